@@ -6,7 +6,7 @@ a partial result for each of those buckets.
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, combinations
+from itertools import chain, combinations, pairwise
 from math import ceil
 from typing import Any
 
@@ -16,7 +16,15 @@ from services.search.aggregations import kinds
 from services.search.aggregations.intervals import auto_intervals, auto_level, too_many_buckets
 from services.search.aggregations.metric_collection import collect_metric, extremes, metric_values
 from services.search.aggregations.paths import resolve
-from services.search.aggregations.selection import Groups, Keys, Selection, check_entries, first_of_each, join, split
+from services.search.aggregations.selection import (
+    Groups,
+    Keys,
+    Selection,
+    TooManyEntriesError,
+    first_of_each,
+    join,
+    split,
+)
 from services.search.aggregations.significance import significance
 from services.search.aggregations.term_filters import accepted
 from services.search.aggregations.values import (
@@ -32,6 +40,7 @@ from services.search.engine import query as q
 from services.search.engine.columns import Array, Matches
 from services.search.engine.geo import distances_m
 from services.search.engine.interface import Snapshot
+from services.search.errors import SearchError
 from services.search.execution.column_ranking import rank_matches
 from services.search.execution.ranking import Ranked
 from services.search.mapping.fields import NODE, PARENT
@@ -40,6 +49,10 @@ from services.search.result_size import ITEM_BYTES, ResultSize
 
 SHARD_BUCKETS_MAX = 500_000
 """The limit on the buckets and top hits of one shard, which returns more terms than the response has."""
+SPLITS_MAX = 200
+"""The number of times that one request can halve a selection with too many entries, which limits its work."""
+LISTED_BATCH_ENTRIES = 2_000_000
+"""The number of entries after which `filters` and ranges collect the sub-aggregations of their buckets so far."""
 UNPRUNED_TERMS_MAX = 1000
 """A shard returns all its terms up to this number if their order depends on other shards, so that it is exact."""
 
@@ -51,6 +64,23 @@ def _needs_scores(aggregations: list[Aggregation]) -> bool:
     )
 
 
+def _next_batch(selection: Selection, buckets: Iterator[Array], first: int, has_members: bool) -> Groups | None:
+    """Returns the next listed buckets, ordered by code, or None after the last. `first` is the code of the first."""
+    counts, members, entries = [], [np.zeros((2, 0), np.int64)], 0
+    for at, positions in enumerate(buckets):
+        if (first + at + 1) * selection.size > 4 * SHARD_BUCKETS_MAX:
+            raise too_many_buckets()
+        counts.append(np.bincount(owners := selection.owners[positions], minlength=selection.size))
+        if has_members:
+            members.append(np.stack([positions, at * selection.size + owners]))
+            if (entries := entries + len(positions)) >= LISTED_BATCH_ENTRIES:
+                break
+    if not counts:
+        return None
+    codes, owners = np.divmod(np.arange(len(counts) * selection.size), selection.size)
+    return Groups(owners, first + codes, np.concatenate(counts), *np.concatenate(members, axis=1))
+
+
 class ColumnCollector:
     """Collects the aggregations of one request. `fetch` reads the documents of ranked matches, given their total."""
 
@@ -59,6 +89,7 @@ class ColumnCollector:
         self._size = size
         self._fetch = fetch
         self._buckets = 0
+        self._splits = 0
 
     def collect(self, aggregations: list[Aggregation], query: q.Query) -> list[Partial]:
         is_global = all(each.kind == "global" for each in aggregations)
@@ -76,6 +107,18 @@ class ColumnCollector:
             raise too_many_buckets()
 
     def _collect(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
+        """Collects an aggregation for all buckets of its parent, or for each half of them if that needs less memory."""
+        try:
+            return self._collect_at_once(aggregation, selection)
+        except TooManyEntriesError as error:
+            self._splits += 1
+            if selection.size == 1 or self._splits > SPLITS_MAX:
+                # Another type, so that the parent does not split its own selection.
+                raise SearchError(error.error_type, error.reason, error.status) from None
+        halves = pairwise((0, selection.size // 2, selection.size))
+        return [partial for half in halves for partial in self._collect(aggregation, selection.part(*half))]
+
+    def _collect_at_once(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
         kind, options = aggregation.kind, aggregation.options
         if kind in kinds.PIPELINES or not selection.size:
             return [Partial()] * selection.size
@@ -94,19 +137,16 @@ class ColumnCollector:
             case "auto_date_histogram":
                 return self._auto_histogram(aggregation, selection)
             case "filters" | "adjacency_matrix":
-                masks = [self._mask(each)[selection.rows] for _, each in aggregation.filters]
-                pairs = combinations(masks, 2) if kind == "adjacency_matrix" else ()
-                return self._listed(
-                    aggregation, selection, map(np.flatnonzero, chain(masks, (a & b for a, b in pairs)))
-                )
+                return self._listed(aggregation, selection, self._filters(aggregation, selection))
             case "range" | "date_range" | "ip_range" | "geo_distance":
                 return self._listed(aggregation, selection, self._ranges(aggregation, selection))
             case "composite":
-                size, sources = len(selection.rows), aggregation.sources
-                parts = [ordered_for_composite(each, self._keys(each, selection.rows), size) for each in sources]
-                keys = combined_keys(
-                    [own for own, _ in parts], [at for _, at in parts] if options["has_after"] else None
-                )
+                parts = [
+                    ordered_for_composite(each, read_keys(self._snapshot, each, selection.rows), len(selection.rows))
+                    for each in aggregation.sources
+                ]
+                after = [at for _, at in parts] if options["has_after"] else None
+                keys = self._combined([own for own, _ in parts], selection.rows, after)
                 groups = Groups.of(selection, keys)
                 groups = groups.take(first_of_each(groups.owners, [], options["size"]))
             case _:
@@ -178,7 +218,7 @@ class ColumnCollector:
         rows = self._snapshot.matches(query).rows
         sources, targets = self._snapshot.column(source, selection.rows), self._snapshot.column(target, rows)
         order = np.argsort(targets.values, kind="stable")
-        left, right = join(sources.values, targets.values[order])
+        left, right = join(sources.values, targets.values[order], self._snapshot.row_count)
         joined = selection.take(sources.owners[left])._replace(rows=rows[targets.owners[order[right]]])
         return self._distinct(joined) if target == NODE else joined
 
@@ -187,20 +227,27 @@ class ColumnCollector:
 
     def _listed(self, aggregation: Aggregation, selection: Selection, buckets: Iterable[Array]) -> list[Partial]:
         """Collects the buckets that the request lists, given the positions of the entries of each."""
-        counts, members, entries = [], [np.zeros((2, 0), np.int64)], 0
-        for at, positions in enumerate(buckets):
-            if (at + 1) * selection.size > 4 * SHARD_BUCKETS_MAX:
-                raise too_many_buckets()
-            counts.append(np.bincount(owners := selection.owners[positions], minlength=selection.size))
-            if aggregation.children:
-                check_entries(entries := entries + len(positions), len(selection.rows))
-                members.append(np.stack([positions, at * selection.size + owners]))
-        codes, owners = np.divmod(np.arange(len(counts) * selection.size), selection.size)
-        groups = Groups(owners, codes, np.concatenate(counts), *np.concatenate(members, axis=1))
-        kept = np.argsort(owners, kind="stable")
-        if aggregation.kind == "adjacency_matrix" or not aggregation.children:
-            kept = kept[groups.counts[kept] > 0]
-        return self._partials(aggregation, selection, groups.take(kept), np.ndarray.tolist)
+        partials = [Partial(buckets=[]) for _ in range(selection.size)]
+        remaining, first = iter(buckets), 0
+        while (groups := _next_batch(selection, remaining, first, bool(aggregation.children))) is not None:
+            first += len(groups.codes) // selection.size
+            kept = np.argsort(groups.owners, kind="stable")
+            if aggregation.kind == "adjacency_matrix" or not aggregation.children:
+                kept = kept[groups.counts[kept] > 0]
+            batch = self._partials(aggregation, selection, groups.take(kept), np.ndarray.tolist)
+            for partial, own in zip(partials, batch, strict=True):
+                partial.buckets += own.buckets
+        return partials
+
+    def _filters(self, aggregation: Aggregation, selection: Selection) -> Iterator[Array]:
+        """Yields the entries that match each filter, and for an `adjacency_matrix` then each pair of filters."""
+        packed = []
+        for _, query in aggregation.filters:
+            yield np.flatnonzero(mask := self._mask(query)[selection.rows])
+            if aggregation.kind == "adjacency_matrix":
+                packed.append(np.packbits(mask))
+        for first, second in combinations(packed, 2):
+            yield np.flatnonzero(np.unpackbits(first & second).view(bool))
 
     def _ranges(self, aggregation: Aggregation, selection: Selection) -> Iterator[Array]:
         options = aggregation.options
@@ -222,11 +269,17 @@ class ColumnCollector:
 
     def _keys(self, aggregation: Aggregation, rows: Array) -> Keys:
         if aggregation.kind == "multi_terms":
-            return combined_keys([read_keys(self._snapshot, each, rows) for each in aggregation.sources])
+            return self._combined([read_keys(self._snapshot, each, rows) for each in aggregation.sources], rows)
         keys = read_keys(self._snapshot, aggregation, rows)
         if kinds.has_term_filter(aggregation):
             return keys.take(accepted(aggregation.options, keys.decode(np.arange(keys.size)))[keys.codes])
         return keys
+
+    def _combined(self, parts: list[Keys], rows: Array, after: list[float] | None = None) -> Keys:
+        stored = self._snapshot.row_count
+        if len(rows) <= stored:  # Otherwise, the parents have multiplied the values.
+            stored = max(stored, *(len(each.codes) for each in parts))
+        return combined_keys(parts, stored, after)
 
     def _with_background(self, aggregation: Aggregation, selection: Selection, rows: Array) -> tuple[Keys, Array]:
         """Returns the keys of a selection, and for each code the number of the other `rows` that have it."""
@@ -236,7 +289,7 @@ class ColumnCollector:
 
     def _terms(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
         options, empty = aggregation.options, None
-        order, limit = options["order"], options["shard_size"]
+        order, limit = options["order"] or [("_key", False)], options["shard_size"]  # Older nodes can send no order.
         if options["min_doc_count"] == 0:
             keys, background = self._with_background(aggregation, selection, self._snapshot.matches(q.All()).rows)
             empty = np.flatnonzero(background)

@@ -1,6 +1,5 @@
 """Validates the aggregations of a request."""
 
-from collections import Counter
 from typing import Any
 
 from msgspec.structs import replace
@@ -31,7 +30,6 @@ SOURCES_MAX = 8
 TOP_HITS_MAX = 100
 ADJACENCY_FILTERS_MAX = 100
 _COMPOSITE_SOURCES = ("terms", "histogram", "date_histogram", "geotile_grid")
-_COMPOSITE_PARENTS = ("nested", "reverse_nested", "filter", "global")
 
 
 class AggregationCompiler:
@@ -50,8 +48,6 @@ class AggregationCompiler:
         if bodies and depth >= DEPTH_MAX:
             raise unsupported(f"nesting aggregations more than {DEPTH_MAX} levels deep")
         found = [self._compile(name, Options(name, body), scope, depth) for name, body in bodies.items()]
-        if parent and parent.kind not in _COMPOSITE_PARENTS and any(each.kind == "composite" for each in found):
-            raise illegal(f"[composite] aggregation cannot be used with a parent aggregation of type: [{parent.kind}]")
         check_pipelines(parent, found)
         return found
 
@@ -124,7 +120,7 @@ class AggregationCompiler:
         return source
 
     def _filters(self, name: str, kind: str, options: Options, scope: str) -> Aggregation:
-        if not (given := options.get("filters")):
+        if (given := options.get("filters")) is None or (not given and kind == "adjacency_matrix"):
             raise illegal("[filters] cannot be empty")
         pairs = given.items() if isinstance(given, dict) else enumerate(as_list(given))
         filters = [(str(key), self._queries.compile(each, scope)) for key, each in pairs]
@@ -154,10 +150,7 @@ class AggregationCompiler:
             raise illegal("Required [sources]")
         if not 0 < len(entries := [Options("sources", each).only_entry() for each in as_list(given)]) <= SOURCES_MAX:
             raise illegal(f"Composite [sources] cannot be null or empty, or have more than {SOURCES_MAX} entries")
-        names = Counter(source_name for source_name, _ in entries)
-        if duplicates := [each for each, count in names.items() if count > 1]:
-            raise illegal(f"Composite source names must be unique, found duplicates: [{', '.join(duplicates)}]")
-        if (after := options.object("after")) and after.keys() != names.keys():
+        if (after := options.object("after")) and after.keys() != dict(entries).keys():
             raise options.error("requires one value in [after] for each source")
         if (size := options.integer("size", 10, 1)) > BUCKETS_MAX:
             raise too_many_buckets()
@@ -173,8 +166,9 @@ class AggregationCompiler:
         own |= {"missing_bucket": options.flag("missing_bucket"), "formatted": "format" in options.unread}
         if (position := options.choice("missing_order", ("first", "last", "default"), "default")) != "default":
             own["missing_order"] = position
-        for key in ("include", "exclude", "size", "min_doc_count", "extended_bounds", "hard_bounds"):
-            if key in options.unread:
+        # Lists of terms, sizes and extended bounds are accepted without effect, because existing programs send them.
+        for key in ("include", "exclude", "hard_bounds"):
+            if (value := options.unread.get(key)) is not None and not isinstance(value, list):
                 raise unsupported(f"the option [{key}] of a composite source", PARSING)
         compiler = FieldCompiler(self._queries, name, kind, options)
         source = compiler.compile()

@@ -75,8 +75,10 @@ def non_negative(name: str, options: Options, key: str, default: float) -> float
 
 def percentile_options(options: Options, key: str) -> dict[str, Any]:
     """Reads the list of `percents`, or of the `values` whose ranks are requested."""
-    given = as_list(options.unread.pop(key, [1, 5, 25, 50, 75, 95, 99] if key == "percents" else None))
-    if not 0 < len(given) <= PERCENTS_MAX or None in given:
+    given = as_list(options.get(key, [1, 5, 25, 50, 75, 95, 99] if key == "percents" else None))
+    if options.name == "percentiles":
+        given = given[:PERCENTS_MAX]
+    elif not 0 < len(given) <= PERCENTS_MAX or None in given:
         raise illegal(f"[{key}] must have between 1 and {PERCENTS_MAX} numbers")
     limits = (0, 100) if key == "percents" else (-1e308, 1e308)
     numbers = {Options(options.name, {key: each}).number(key, 0.0, *limits) for each in given}
@@ -85,7 +87,9 @@ def percentile_options(options: Options, key: str) -> dict[str, Any]:
 
 def order_option(options: Options, default: tuple[str, bool]) -> list[tuple[str, bool]]:
     """Returns each order path with whether it is descending."""
-    entries = [item for each in as_list(options.get("order")) for item in Options("order", each).unread.items()]
+    if (order := options.get("order")) == []:
+        return [("_key", False)]
+    entries = [item for each in as_list(order)[:ORDER_KEYS_MAX] for item in Options("order", each).unread.items()]
     if len(entries) > ORDER_KEYS_MAX:
         raise unsupported(f"an [order] with more than {ORDER_KEYS_MAX} keys")
     return [
@@ -177,7 +181,8 @@ class FieldCompiler:
             elif field.type in kinds.DATES:
                 missing = self.bound(as_text(missing))
             elif field.key[0] == "i" and field.type != "boolean" and self.bound(missing) % 1:
-                missing, field_type = self.bound(missing), "double"
+                missing = self.bound(missing)
+                field_type = field_type if kind in (*kinds.STATISTICS, "histogram") else "double"
             else:
                 missing = self.bound(missing) if field.key[0] == "f" and kind != "terms" else self.term(missing)
         own["missing"] = missing
@@ -227,10 +232,7 @@ class FieldCompiler:
             case "extended_stats":
                 own["sigma"] = non_negative(name, options, "sigma", 2.0)
             case "cardinality":
-                if (threshold := int(_number(options, "precision_threshold", 0))) < 0:
-                    found = f"Found [{threshold}] in [{name}]"
-                    raise illegal(f"[precisionThreshold] must be greater than or equal to 0. {found}")
-                options.get("execution_hint")
+                options.get("precision_threshold"), options.get("execution_hint")
             case "median_absolute_deviation":
                 if (compression := _number(options, "compression", 1000)) <= 0:
                     raise illegal(f"[compression] must be greater than 0. Found [{compression}] in [{name}]")
@@ -332,7 +334,7 @@ class FieldCompiler:
                 bounds = [self.bound(entry.get(key), kind == "date_range") for key in ("from", "to")]
                 own["ranges"].append([*bounds, entry.text("key", "")])
             entry.finish()
-        if not own["ranges"]:
+        if not own["ranges"] and kind not in ("range", "date_range"):
             raise illegal(f"No [ranges] specified for the [{self._name}] aggregation")
         own["ranges"].sort(key=lambda r: (r[0] is not None, r[0] or 0, r[1] is None, r[1] or 0))
         if kind == "geo_distance":

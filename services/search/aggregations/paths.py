@@ -46,7 +46,8 @@ def resolve(aggregations: list[Aggregation], text: str) -> Path:
     if len(text) > PATH_LENGTH_MAX:
         raise _invalid(text[:100], f"it is longer than {PATH_LENGTH_MAX} characters")
     steps: list[tuple[Aggregation, str | None]] = []
-    parts = _parts(text)
+    is_name = any(each.name in (text, text.rpartition(".")[0]) for each in aggregations)
+    parts = [text] if is_name else _parts(text)  # A name can contain the separators of a path.
     while parts and parts[0] not in ("_count", "_key", "_bucket_count"):
         by_name, name = {each.name: each for each in aggregations}, parts.pop(0)
         if steps and steps[-1][0].kind in kinds.SINGLE_BUCKET and name == "doc_count" and name not in by_name:

@@ -203,7 +203,8 @@ class Reducer:
             self._size.add(sum(len(options["separator"]) + sum(map(len, pairs[at])) for at in groups))
             rows = [({"key": options["separator"].join(pairs[at])}, own) for at, own in groups.items()]
             return {"buckets": self._buckets_of(aggregation, sorted(rows, key=lambda row: row[0]["key"]))}
-        fields = [{"key": name} for name in names] or [_range_fields(aggregation, *each) for each in options["ranges"]]
+        fields = [{"key": name} for name in names]
+        fields += [_range_fields(aggregation, *each) for each in options.get("ranges", ())]
         buckets = self._buckets_of(aggregation, [(own, groups.get(at, [])) for at, own in enumerate(fields)])
         if not options["keyed"] and kind != "filters":
             return {"buckets": buckets}

@@ -9,15 +9,22 @@ import numpy as np
 from services.search.engine.columns import Array, expand_ranges, offsets_of
 from services.search.errors import SearchError
 
-ENTRIES_MAX = 20_000_000
-"""The limit on the entries to which one aggregation multiplies its documents, as one can be in many buckets."""
+ENTRIES_MAX = 5_000_000
+"""The limit on the entries that one aggregation has in memory at once, as a document can be in many buckets."""
 
 
-def check_entries(count: float, before: int) -> None:
-    """Raises SearchError if `before` entries would become too many."""
-    if count > max(ENTRIES_MAX, 4 * before):
-        reason = f"an aggregation has more than {ENTRIES_MAX} pairs of a document and a bucket or value"
-        raise SearchError("circuit_breaking_exception", reason, 429)
+class TooManyEntriesError(SearchError):
+    """The entries exceed the limit. Those of fewer parent buckets can still fit."""
+
+
+def check_entries(count: float, stored: int) -> None:
+    """Raises SearchError if there would be too many entries for `stored` rows or values.
+
+    That number must not count the entries of a parent, or else each level of aggregations would raise the limit.
+    """
+    if count > (limit := max(ENTRIES_MAX, 4 * stored)):
+        reason = f"an aggregation has more than {limit} pairs of a document and a bucket or value"
+        raise TooManyEntriesError("circuit_breaking_exception", reason, 429)
 
 
 class Selection(NamedTuple):
@@ -31,6 +38,11 @@ class Selection(NamedTuple):
     def take(self, positions: Array) -> "Selection":
         scores = None if self.scores is None else self.scores[positions]
         return Selection(self.rows[positions], self.owners[positions], self.size, scores)
+
+    def part(self, start: int, end: int) -> "Selection":
+        """Returns the documents of a range of the buckets."""
+        own = self.take(np.flatnonzero((self.owners >= start) & (self.owners < end)))
+        return own._replace(owners=own.owners - start, size=end - start)
 
     def counts(self) -> Array:
         return np.bincount(self.owners, minlength=self.size)
@@ -111,7 +123,7 @@ def split(items: list[Any], owners: Array, size: int) -> list[list[Any]]:
     return [items[start:end] for start, end in pairwise(np.searchsorted(owners, np.arange(size + 1)).tolist())]
 
 
-def join(left: Array, right: Array) -> tuple[Array, Array]:
+def join(left: Array, right: Array, stored: int) -> tuple[Array, Array]:
     """Returns the positions of all pairs of equal values, in the order of `left`. `right` must ascend."""
     if not len(right):
         return right, right
@@ -120,5 +132,5 @@ def join(left: Array, right: Array) -> tuple[Array, Array]:
     ends = np.append(np.flatnonzero(right[1:] != right[:-1]) + 1, len(right))
     ends = np.repeat(ends, np.diff(ends, prepend=0))
     counts = np.where(right[starts] == left, ends[starts] - starts, 0)
-    check_entries(counts.sum(), max(len(left), len(right)))
+    check_entries(counts.sum(), stored)
     return np.repeat(np.arange(len(left)), counts), expand_ranges(starts, counts)

@@ -3,9 +3,10 @@
 from typing import Any
 
 import numpy as np
+import re2
 
 from services.search.engine.columns import Array
-from services.search.engine.query import regexp_matcher
+from services.search.engine.query import REGEXP_BYTES_MAX
 from services.search.query.regexp import compile_regexp
 
 _STRING_SEED = 31
@@ -49,11 +50,29 @@ def _hash_numbers(numbers: list[Any]) -> Array:
     return (bits ^ (bits >> 32)).view(np.int64)
 
 
+def _matching_lines(pattern: str, lines: bytes) -> Array:
+    """Returns whether a pattern matches each line. One search finds a run of lines, which saves a call for each."""
+    options = re2.Options()
+    options.max_mem, options.log_errors = 4 * REGEXP_BYTES_MAX, False
+    options.never_capture = options.never_nl = True  # Only `\C` then matches a line feed.
+    runs = re2.compile(rf"(?m)^(?:(?:{pattern})$\C)+".encode(), options).finditer(lines)
+    re2.purge()
+    ends = np.flatnonzero(np.frombuffer(lines, np.uint8) == ord("\n"))
+    edges = np.array([edge for run in runs for edge in run.span()], np.int64)
+    matches: Array = np.searchsorted(edges, ends, "right") % 2 == 1
+    return matches
+
+
 def _matching(text: str, terms: list[str]) -> Array:
     """Returns whether a regular expression matches each term."""
     query, result = compile_regexp("", text), np.ones(len(terms), bool)
+    lines = "\n".join([*terms, ""]).encode()
+    multiline = [at for at, term in enumerate(terms) if "\n" in term] if lines.count(b"\n") > len(terms) else []
+    if multiline:
+        lines = "\n".join([*("" if "\n" in term else term for term in terms), ""]).encode()
     for pattern in (query.pattern, *query.others):
-        result &= np.fromiter(map(bool, map(regexp_matcher(pattern), map(str.encode, terms))), bool, len(terms))
+        result &= _matching_lines(pattern, lines)
+    result[multiline] = [query.matches(terms[at]) for at in multiline]
     return result
 
 

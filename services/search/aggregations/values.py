@@ -10,7 +10,7 @@ from services.search.aggregations import kinds
 from services.search.aggregations.grids import TILE_BITS
 from services.search.aggregations.intervals import BUCKETS_MAX, Intervals, too_many_buckets
 from services.search.aggregations.selection import Keys, check_entries, enumerate_values, join
-from services.search.engine.columns import Array, expand_ranges
+from services.search.engine.columns import Array, Column, expand_ranges
 from services.search.engine.interface import Snapshot
 from services.search.mapping.dates import NANOS_PER_MS
 from services.search.mapping.geo import decode_point
@@ -28,9 +28,20 @@ class Values(NamedTuple):
         return Values(self.positions[selected], self.values[selected], self.terms)
 
 
+def _read_column(snapshot: Snapshot, key: str, rows: Array) -> Column:
+    """Reads each row once, and checks the number of values before it copies them for the rows that repeat."""
+    if np.all(rows[1:] > rows[:-1]):
+        return snapshot.column(key, rows)
+    distinct, positions = enumerate_values(rows)
+    column = snapshot.column(key, distinct)
+    if column.is_multi_valued:
+        check_entries(column.counts[positions].sum(), max(snapshot.row_count, len(column.values)))
+    return column.take(positions)
+
+
 def read_values(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Values:
     """Returns the values of an aggregation's field. A row without any has the option `missing`, if that is set."""
-    column = snapshot.column(aggregation.key, rows)
+    column = _read_column(snapshot, aggregation.key, rows)
     positions, values, terms = column.owners, column.values, column.terms
     if aggregation.type == "date_nanos":
         values = values // NANOS_PER_MS
@@ -104,7 +115,7 @@ def _range_histogram(snapshot: Snapshot, aggregation: Aggregation, rows: Array) 
         default if each is None else each
         for each, default in zip(aggregation.options.get("hard_bounds", (None, None)), (-(2**62), 2**62), strict=True)
     )
-    columns = [[snapshot.column(key, rows) for key in pair] for pair in aggregation.options["range_keys"]]
+    columns = [[_read_column(snapshot, key, rows) for key in pair] for pair in aggregation.options["range_keys"]]
     positions = np.concatenate([lower.owners for lower, _ in columns])
     lowers, uppers = (np.concatenate([pair[side].values for pair in columns]) for side in (0, 1))
     lowers, uppers = np.maximum(lowers, lowest), np.minimum(uppers, highest)
@@ -116,7 +127,7 @@ def _range_histogram(snapshot: Snapshot, aggregation: Aggregation, rows: Array) 
     ) is None:
         raise too_many_buckets()
     starts, ends = (np.searchsorted(edges, _rounded(aggregation, each[kept])) for each in (lowers, uppers))
-    check_entries((counts := ends - starts + 1).sum(), len(kept))
+    check_entries((counts := ends - starts + 1).sum(), snapshot.row_count)
     pairs = np.unique(np.repeat(positions[kept], counts) * len(edges) + expand_ranges(starts, counts))
     return Values(pairs // len(edges), np.array(edges)[pairs % len(edges)])
 
@@ -188,11 +199,14 @@ def ordered_for_composite(source: Aggregation, keys: Keys, size: int) -> tuple[K
     return Keys(positions, codes, count + 2, decode), after
 
 
-def combined_keys(parts: list[Keys], after: list[float] | None = None) -> Keys:
-    """Returns each combination of one key from every part as a list. With `after`, only the later ones are kept."""
+def combined_keys(parts: list[Keys], stored: int, after: list[float] | None = None) -> Keys:
+    """Returns each combination of one key from every part as a list. With `after`, only the later ones are kept.
+
+    `stored` is the argument of `check_entries`.
+    """
     positions, columns = parts[0].positions, [parts[0].codes]
     for part in parts[1:]:
-        left, right = join(positions, part.positions)
+        left, right = join(positions, part.positions, stored)
         positions, columns = positions[left], [*(each[left] for each in columns), part.codes[right]]
     if after is not None:
         is_later = np.zeros(len(positions), bool)

@@ -2,12 +2,14 @@
 
 from typing import Any
 
+from services.search.options import as_list
 from tests.unit.services.search.generator import VALUE_FIELDS, Generator
 
 PROPERTIES = {
     "address": {"type": "ip"},
     "place": {"type": "geo_point"},
     "exact": {"type": "date_nanos"},
+    "distinct": {"type": "long"},
     "span": {"type": "integer_range"},
     "parts": {
         "type": "nested",
@@ -35,6 +37,7 @@ class AggregationGenerator(Generator):
             "address": f"10.0.{r.randint(0, 3)}.{r.randint(0, 3)}",
             "place": [[r.uniform(-180, 180), r.uniform(-80, 80)] for _ in range(r.randint(1, 2))],
             "exact": f"2024-03-{r.randint(28, 31)}T0{r.randint(0, 3)}:00:00.{r.randint(0, 2999):06}Z",
+            "distinct": sorted(set(as_list(document.get("counts")))),
             "span": {"gte": (lower := r.randint(-9, 30)), "lte": lower + r.randint(0, 12)},
         }
         return document | {name: value for name, value in values.items() if r.random() < 0.85}
@@ -57,6 +60,8 @@ class AggregationGenerator(Generator):
             return level | {"b": self.single_bucket(depth)}
         children = self.level(depth + 1)
         bucket = r.choice([self.terms, self.histogram, self.listed])(depth, children)
+        if "rare_terms" in bucket:  # OpenSearch gives its sub-aggregations the documents of other buckets.
+            return level | {"b": bucket}
         level["b"] = bucket | {"aggs": children}
         if "composite" not in bucket and r.random() < 0.3:
             kind = r.choice(["min", "max", "sum", "avg", "stats", "percentiles"])
@@ -114,8 +119,9 @@ class AggregationGenerator(Generator):
             {"multi_terms": {"terms": [{"field": "tags"}, {"field": r.choice(["counts", "sold"])}]} | limits},
             {"geohash_grid": {"field": "place", "precision": 1, "size": 5} | ALL_TERMS},
             {"geotile_grid": {"field": "place", "precision": r.randint(0, 3), "size": 5} | ALL_TERMS},
+            # The `rare_terms` of OpenSearch counts a document twice if it repeats a number, as `counts` does.
+            {"rare_terms": {"field": r.choice(["distinct", "count", "tags"]), "max_doc_count": r.randint(1, 3)}},
             *[
-                {"rare_terms": {"field": r.choice(["counts", "count"]), "max_doc_count": r.randint(1, 3)}},
                 {"terms": {"field": r.choice(["tag", "count"]), "min_doc_count": 0} | limits},
                 {"composite": {"sources": sources, "size": 6} | self.some(after=after)},
             ] * (depth == 0),

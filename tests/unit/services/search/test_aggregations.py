@@ -7,10 +7,12 @@ import random
 import pytest
 
 from services.search.aggregations import bucket_collection, collection, selection
+from services.search.aggregations.term_filters import accepted
 from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
+from services.search.query.regexp import compile_regexp
 from services.search.query.request import compile_search
 from tests.conformance.search.peer import difference
 from tests.unit.services.search.aggregation_generator import AggregationGenerator
@@ -191,16 +193,76 @@ def test_errors(aggregate, body, reason):
     assert caught.value.status == 400
 
 
-def test_combinations_of_values_are_limited(aggregate, monkeypatch):
+def test_too_many_entries_are_collected_in_parts_or_rejected(load, monkeypatch):
+    _, search = load("wide", DEFINITION, [{"m": [*range(n, n + 12)]} for n in range(3)], 1)
+    terms = on("terms", "m", {"t": on("terms", "m", {"s": on("sum", "m")}, size=20)}, size=20)
+    ranges = on("range", "m", {"s": on("sum", "m")}, ranges=[{"from": n} for n in range(15)])
+    body = {"aggs": {"terms": terms, "ranges": on("terms", "m", {"r": ranges})}}
+    expected = search(body)
     monkeypatch.setattr(selection, "ENTRIES_MAX", 10)
+    monkeypatch.setattr(bucket_collection, "LISTED_BATCH_ENTRIES", 100)
+    assert search(body) == expected
     with pytest.raises(SearchError, match="pairs of a document"):
-        aggregate(on("range", "n", {"s": on("sum", "n")}, ranges=[{"from": 0}] * 5))
+        search({"aggs": {"a": {"multi_terms": {"terms": [{"field": "m"}] * 2}}}})
+    monkeypatch.setattr(bucket_collection, "SPLITS_MAX", 5)
+    with pytest.raises(SearchError, match="pairs of a document"):
+        search(body)
+
+
+def test_a_pattern_selects_the_same_terms_in_one_search_as_one_by_one():
+    r = random.Random(1)
+    parts = ["a", "b", "é", ".", ".*", "[^a]", "\\D", "\\s", "\n", "a?", "(a|b)+", "()", "@", "#", "b|a", ".&."]
+    for _ in range(300):
+        text = "".join(r.choices(parts, k=r.randint(0, 3)))
+        terms = ["".join(r.choices("aabé\r\n", k=r.randint(0, 3))) for _ in range(r.randint(0, 20))]
+        if "&" not in text or "b|a" not in text:
+            found = accepted({"include": None, "exclude": None, "include_pattern": text}, terms)
+            assert found.tolist() == list(map(compile_regexp("", text).matches, terms)), (text, terms)
+
+
+def composite(*sources):
+    return {"composite": {"sources": [{"x": each} for each in sources]}}
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ({"filters": {"filters": []}}, []),
+        ({"filters": {"filters": {}}, "aggs": {"s": on("sum", "n")}}, {}),
+        ({"filters": {"filters": [], "other_bucket": True}}, [{"doc_count": 5}]),
+        (on("range", "n", ranges=[]), []),
+        (on("date_range", "at", ranges=[], keyed=True), {}),
+    ],
+)
+def test_empty_lists_of_buckets_are_accepted(aggregate, body, expected):
+    assert aggregate(body) == {"buckets": expected}
+
+
+def test_requests_that_only_opensearch_rejects_keep_their_meaning(aggregate):
+    keys = [({"x": "a"}, 3), ({"x": "b"}, 1), ({"x": "c"}, 1)]
+    assert counts(aggregate(composite(on("terms", "k", include=["b"], exclude=["a"], size=1)))) == keys
+    assert counts(aggregate(composite(on("terms", "k"), on("terms", "k")))) == keys
+    parents = aggregate(on("histogram", "n", {"c": composite(on("terms", "k"))}, interval=20))["buckets"]
+    assert [counts(each["c"]) for each in parents] == [[({"x": "a"}, 2), *keys[1:]], [({"x": "a"}, 1)]]
+    assert counts(aggregate(on("terms", "n", order=[], size=1))) == [(1, 1)]
+    assert counts(aggregate(on("terms", "k", {"a>[b]": on("min", "n")}, order={"a>[b]": "desc"}, size=1))) == [("c", 1)]
+    assert aggregate(on("percentiles", "n", percents=[])) == {"values": {}}
+    assert aggregate(on("cardinality", "k", precision_threshold=-1)) == {"value": 3}
+    with pytest.raises(SearchError, match="of a composite source"):
+        aggregate(composite(on("terms", "k", include="b")))
+
+
+def test_rare_terms_counts_a_document_once_in_each_parent_bucket(aggregate):
+    parents = aggregate(on("terms", "k", {"r": on("rare_terms", "m")}, size=2))["buckets"]
+    assert [counts(each["r"]) for each in parents] == [[(2, 1), (20, 1)], [(1, 1), (4, 1)]]
 
 
 @pytest.mark.parametrize(
     ("body", "is_marked"),
     [
         (on("terms", "k", {"m": on("max", "n")}, order={"m": "desc"}, include=["a"]), False),
+        (on("avg", "n", missing=0.5), False),
+        (on("histogram", "n", interval=5, missing=0.5), False),
         (on("terms", "k", include="a"), True),
         (on("terms", "k", {"m": on("max", "ns")}), True),
         (on("rare_terms", "k"), True),
