@@ -6,7 +6,7 @@ import numpy as np
 import re2
 
 from services.search.engine.columns import Array
-from services.search.engine.query import REGEXP_BYTES_MAX
+from services.search.engine.term_matching import REGEXP_BYTES_MAX
 from services.search.query.regexp import compile_regexp
 
 _STRING_SEED = 31

@@ -5,10 +5,11 @@ differs between replicas, so ties must be broken by the column `NODE`. Arrays ca
 Importing this module imports numpy, so modules that every search needs import it on first use.
 """
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import chain
+from itertools import chain, compress, pairwise, repeat
 from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
@@ -19,6 +20,8 @@ COMPUTED_SCORE_MAX = 1e30
 """The limit on a computed score, which leaves room for boosts and sums in 32-bit floats."""
 _TERM_BYTES = 64
 """The memory of a string in a list, without its characters."""
+MERGE_STEP_TERMS = 16_384
+"""The approximate number of terms that one step of a merge handles. Other threads can run only between steps."""
 
 
 class Matches(NamedTuple):
@@ -65,9 +68,8 @@ class Column:
         offsets = offsets_of(np.concatenate([each.counts for each in parts]))
         if field[0] in "if":
             return cls(offsets, np.concatenate([each.values for each in parts]))
-        terms = list(dict.fromkeys(sorted(chain.from_iterable(each.terms or () for each in parts))))
-        positions = _positions(terms)
-        values = [_ordinals(each.terms or [], positions)[each.values] for each in parts]
+        terms, ordinals = _merge_terms([each.terms or [] for each in parts])
+        values = [own[each.values] for own, each in zip(ordinals, parts, strict=True)]
         return cls(offsets, np.concatenate(values), terms)
 
     def __len__(self) -> int:
@@ -76,7 +78,9 @@ class Column:
     @property
     def nbytes(self) -> int:
         terms = self.terms or []
-        return self.offsets.nbytes + self.values.nbytes + _TERM_BYTES * len(terms) + sum(map(len, terms))
+        steps = (terms[at : at + MERGE_STEP_TERMS] for at in range(0, len(terms), MERGE_STEP_TERMS))
+        characters = sum(sum(map(len, each)) for each in steps)
+        return self.offsets.nbytes + self.values.nbytes + _TERM_BYTES * len(terms) + characters
 
     @property
     def counts(self) -> Array:
@@ -189,6 +193,34 @@ def expand_ranges(starts: Array, counts: Array) -> Array:
     offsets = offsets_of(counts)
     positions: Array = np.repeat(starts - offsets[:-1], counts) + np.arange(offsets[-1])
     return positions
+
+
+def _merge_terms(lists: list[list[str]]) -> tuple[list[str], list[Array]]:
+    """Returns the sorted union of sorted lists, and the position that each term of each list has in it."""
+    stride = max(1, MERGE_STEP_TERMS // len(lists))
+    bounds = sorted(chain.from_iterable(each[stride::stride] for each in lists))[:: len(lists)]
+    edges = [[0, *map(bisect_left, repeat(each), bounds), len(each)] for each in lists]
+    terms: list[str] = []
+    ordinals = [np.empty(len(each), np.int64) for each in lists]
+    for starts, ends in pairwise(zip(*edges, strict=True)):
+        ranges = list(map(slice, starts, ends))
+        merged, positions = _insert_terms([each[own] for each, own in zip(lists, ranges, strict=True)])
+        for target, own, values in zip(ordinals, ranges, positions, strict=True):
+            target[own] = len(terms) + values
+        terms += merged
+    return terms, ordinals
+
+
+def _insert_terms(lists: list[list[str]]) -> tuple[list[str], list[Array]]:
+    """Returns the result of `_merge_terms` in one step. The terms of the longest list are only copied."""
+    base = max(lists, key=len)
+    others = list(dict.fromkeys(sorted(chain.from_iterable(each for each in lists if each is not base))))
+    at, after = (np.fromiter(map(find, repeat(base), others), np.int64) for find in (bisect_left, bisect_right))
+    is_new = at == after
+    merged = np.insert(np.array(base, object), at[is_new], np.array([*compress(others, is_new.tolist())], object))
+    shifted = np.arange(len(base)) + np.cumsum(np.bincount(at[is_new], minlength=len(base)))[: len(base)]
+    inserted, positions = at + np.cumsum(is_new) - is_new, _positions(others)
+    return merged.tolist(), [shifted if each is base else inserted[_ordinals(each, positions)] for each in lists]
 
 
 def _positions(terms: list[str]) -> dict[str, int]:

@@ -5,6 +5,7 @@ as terms of `NODE`. Otherwise `combine` evaluates the clauses above them on arra
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import TypeAlias
 
 import numpy as np
@@ -32,41 +33,47 @@ RESOLVED_ROWS_MAX = 8_000_000
 
 def resolve(snapshot: Snapshot, query: q.Query, scores: bool) -> q.Query:
     """Returns an equivalent query whose only computed nodes are `Resolved`. Raises QueryFailed."""
-    rows_left = max(RESOLVED_ROWS_MAX, 4 * snapshot.row_count)
+    return _Resolver(snapshot).visit(query, scores, 1)
 
-    def each(clauses: tuple[q.Query, ...], scores: bool, boost: float) -> tuple[q.Query, ...]:
-        return tuple(visit(clause, scores, boost) for clause in clauses)
 
-    def visit(query: q.Query, scores: bool, boost: float) -> q.Query:
-        nonlocal rows_left
+class _Resolver:
+    """Resolves one query. A recursive closure would keep the snapshot in a reference cycle after the search."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._rows_left = max(RESOLVED_ROWS_MAX, 4 * snapshot.row_count)
+
+    def _each(self, clauses: tuple[q.Query, ...], scores: bool, boost: float) -> tuple[q.Query, ...]:
+        return tuple(self.visit(clause, scores, boost) for clause in clauses)
+
+    def visit(self, query: q.Query, scores: bool, boost: float) -> q.Query:
         match query:
             case q.Resolved():
                 return query
             case q.BestFuzzy():
-                return rewrite_fuzzy(snapshot, query)
+                return rewrite_fuzzy(self._snapshot, query)
             case q.Completions():
-                return rewrite_completions(snapshot, query) if scores else query.query
+                return rewrite_completions(self._snapshot, query) if scores else query.query
             case q.Like():
-                return rewrite_like(snapshot, query)
+                return rewrite_like(self._snapshot, query)
             case q.Computed():
-                found = _evaluate_boosted(snapshot, query, scores, boost)
-                if (rows_left := rows_left - len(found.rows)) < 0:
+                found = _evaluate_boosted(self._snapshot, query, scores, boost)
+                self._rows_left -= len(found.rows)
+                if self._rows_left < 0:
                     raise QueryFailed(
                         "the clauses of the query match too many documents; use fewer or narrower clauses"
                     )
                 return q.Resolved(q.NOTHING, *found)
             case q.Bool():
-                must, should = each(query.must, scores, boost), each(query.should, scores, boost)
-                filters, must_not = each(query.filter, False, boost), each(query.must_not, False, boost)
+                must, should = self._each(query.must, scores, boost), self._each(query.should, scores, boost)
+                filters, must_not = self._each(query.filter, False, boost), self._each(query.must_not, False, boost)
                 return q.Bool(must, filters, should, must_not, query.minimum)
             case q.DisMax():
-                return replace(query, queries=each(query.queries, scores, boost))
+                return replace(query, queries=self._each(query.queries, scores, boost))
             case q.Boost():
                 inner = 1 if query.constant else boost * query.factor
-                return replace(query, query=visit(query.query, scores and not query.constant, inner))
+                return replace(query, query=self.visit(query.query, scores and not query.constant, inner))
         return query
-
-    return visit(query, scores, 1)
 
 
 def needs_arrays(resolved: q.Query) -> bool:
@@ -92,13 +99,14 @@ def as_terms(snapshot: Snapshot, query: q.Query, scores: bool) -> q.Query:
 
 def find(snapshot: Snapshot, query: q.Query, scores: bool, search: Search) -> Matches:
     """Returns the matches of any query. `search` runs the parts that the index can run."""
+    return _find_resolved(snapshot.row_count, search, resolve(snapshot, query, scores), scores)
 
-    def visit(query: q.Query, scores: bool) -> Matches:
-        if not needs_arrays(query):
-            return search(query, scores)
-        return combine(_grouped(query) if isinstance(query, q.Bool) else query, scores, snapshot.row_count, visit)
 
-    return visit(resolve(snapshot, query, scores), scores)
+def _find_resolved(row_count: int, search: Search, query: q.Query, scores: bool) -> Matches:
+    if not needs_arrays(query):
+        return search(query, scores)
+    grouped = _grouped(query) if isinstance(query, q.Bool) else query
+    return combine(grouped, scores, row_count, partial(_find_resolved, row_count, search))
 
 
 def _grouped(query: q.Bool) -> q.Bool:

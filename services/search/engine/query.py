@@ -6,18 +6,17 @@ A field name starts with its kind: `t:` (text with positions), `k:` (keyword), `
 
 import math
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct
 
 from services.search.engine.score_functions import Function, Similarity
+from services.search.engine.term_matching import is_within_edits, matches_wildcard, regexp_matcher
 from services.search.mapping.geo import encode_point
 
 Value: TypeAlias = str | int | float
 DEFAULT_EXPANSIONS = 50
 """The number of terms to which OpenSearch and tantivy expand the prefix of a phrase by default."""
-REGEXP_BYTES_MAX = 512 << 10
 SCORE_MAX = 3.4028234663852886e38
 """The highest 32-bit float."""
 EARTH_RADIUS_M = 6_371_008.7714
@@ -89,21 +88,7 @@ class Wildcard(_Node, frozen=True, tag="wildcard"):
     ignore_case: bool = False
 
     def matches(self, term: str) -> bool:
-        def found(part: list[str | None], at: int) -> bool:
-            pairs = zip(part, term[at : at + len(part)], strict=False)
-            return 0 <= at <= len(term) - len(part) and all(
-                a is None or a == b or (self.ignore_case and a.lower() == b.lower()) for a, b in pairs
-            )
-
-        first, *rest = self.parts
-        if not found(first, 0):
-            return False
-        at = len(first)
-        if not rest:
-            return at == len(term)
-        for part in rest[:-1]:
-            at = next((start for start in range(at, len(term) + 1) if found(part, start)), len(term) + 1) + len(part)
-        return at <= len(term) - len(rest[-1]) and found(rest[-1], len(term) - len(rest[-1]))
+        return matches_wildcard(self.parts, term, self.ignore_case)
 
 
 class Fuzzy(_Node, frozen=True, tag="fuzzy"):
@@ -116,32 +101,8 @@ class Fuzzy(_Node, frozen=True, tag="fuzzy"):
     transpositions: bool = True
 
     def matches(self, term: str) -> bool:
-        def within(a: str, b: str, edits: int) -> bool:
-            if abs(len(a) - len(b)) > edits:
-                return False
-            same = next((at for at, (x, y) in enumerate(zip(a, b, strict=False)) if x != y), None)
-            if same is None or edits == 0:
-                return same is None
-            a, b = a[same:], b[same:]
-            steps = [(1, 0), (0, 1), (1, 1)] + [(2, 2)] * (self.transpositions and a[:2] == b[:2][::-1])
-            return any(within(a[i:], b[j:], edits - 1) for i, j in steps)
-
-        return term.startswith(self.value[: self.prefix_length]) and within(term, self.value, self.distance)
-
-
-@lru_cache(32)
-def regexp_matcher(pattern: str) -> Callable[[bytes], object]:
-    """Returns a function that matches a whole text in linear time. Raises ValueError if the pattern is too large."""
-    import re2
-
-    options = re2.Options()
-    options.max_mem, options.log_errors, options.never_capture = REGEXP_BYTES_MAX, False, True
-    try:
-        matcher: Callable[[bytes], object] = re2.compile(pattern.encode(), options).fullmatch
-    except re2.error as error:
-        raise ValueError(error.args[0].decode(errors="replace")) from None
-    re2.purge()
-    return matcher
+        has_prefix = term.startswith(self.value[: self.prefix_length])
+        return has_prefix and is_within_edits(term, self.value, self.distance, self.transpositions)
 
 
 class Regexp(_Node, frozen=True, tag="regexp"):

@@ -4,6 +4,7 @@ The constants were fitted to the resident size of tantivy 0.27 with Latin, Cyril
 """
 
 from services.search.engine import query as q
+from services.search.engine.term_matching import REGEXP_BYTES_MAX
 
 AUTOMATA_BYTES_MAX = 512 << 20
 """The limit for one request on one shard. A node runs two searches at a time."""
@@ -40,7 +41,7 @@ def regexp_bytes(query: q.Regexp) -> int:
     is_plain = not any(each in query.pattern.removeprefix("(?s)") for each in "([|*")
     states = len(query.pattern.encode()) + _ANY_CHARACTER_STATES * query.pattern.count(".")
     states = min(states, _PATTERN_STATES_MAX) if is_plain else _PATTERN_STATES_MAX
-    return _PATTERN_STATE_BYTES * states + q.REGEXP_BYTES_MAX * len(query.others)
+    return _PATTERN_STATE_BYTES * states + REGEXP_BYTES_MAX * len(query.others)
 
 
 def phrase_bytes(query: q.Phrase) -> int:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 
 from services.search.engine import query as q
+from services.search.engine.term_matching import regexp_matcher
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
 
 FLAGS = {"INTERSECTION": 1, "COMPLEMENT": 0x10000, "EMPTY": 4, "ANYSTRING": 8, "INTERVAL": 32, "NONE": 0, "ALL": 255}
@@ -201,7 +202,7 @@ def compile_regexp(field: str, text: str, flags: int = FLAGS["ALL"], *, ignore_c
     query = q.Regexp(field, first, tuple(others))
     try:
         for pattern in (first, *others):
-            q.regexp_matcher(pattern)
+            regexp_matcher(pattern)
     except ValueError as error:
         raise SearchError(QUERY_SHARD, f"the regular expression [{text}] is too complex: {error}") from None
     return query

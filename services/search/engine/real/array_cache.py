@@ -11,6 +11,8 @@ import msgspec
 CACHE_BYTES_MAX = 512 << 20
 ENTRIES_MAX = 2048
 """The limit on the entries of one segment or snapshot."""
+EVICTED_RATIO = 16
+"""An eviction frees this fraction of the limit beyond the excess, because it sorts all entries."""
 
 _lock = threading.Lock()
 _caches: "WeakSet[ArrayCache]" = WeakSet()
@@ -49,6 +51,7 @@ class ArrayCache:
             self._entries[key] = _Entry(value, size_bytes, next(_clock))
             self.size_bytes += size_bytes
             if (excess := sum(each.size_bytes for each in _caches) - CACHE_BYTES_MAX) > 0:
+                excess += CACHE_BYTES_MAX // EVICTED_RATIO
                 entries = [(entry, cache, own) for cache in _caches for own, entry in cache._entries.items()]
                 for _, cache, own in sorted(entries, key=lambda each: each[0].used):
                     if (excess := excess - cache._remove(own)) <= 0:
@@ -63,6 +66,8 @@ class ArrayCache:
 class Segment(msgspec.Struct, frozen=True):
     """A segment in one snapshot. `size` includes the deleted documents. Snapshots share the segment's `cache`."""
 
+    name: str
     size: int
     deleted: int
+    deletions_path: str
     cache: ArrayCache

@@ -34,6 +34,14 @@ class _Segment(msgspec.Struct):
     def documents(self) -> int:
         return self.max_doc - (self.deletes.num_deleted_docs if self.deletes else 0)
 
+    def file(self, extension: str) -> str:
+        return f"{self.segment_id.replace('-', '')}.{extension}"
+
+    @property
+    def deletions_file(self) -> str:
+        assert self.deletes is not None
+        return self.file(f"{self.deletes.opstamp}.del")
+
 
 class Summary(msgspec.Struct, frozen=True):
     """The properties of a commit that no merge changes. They substitute for a checksum of `meta.json`."""
@@ -88,8 +96,15 @@ def has_intact_segments(path: str) -> bool:
 
 def _verify_segments(path: str, metadata: Metadata) -> None:
     for segment in metadata.segments:
-        for extension in (*SEGMENT_EXTENSIONS, *([f"{segment.deletes.opstamp}.del"] if segment.deletes else ())):
-            _verify_file(os.path.join(path, f"{segment.segment_id.replace('-', '')}.{extension}"))
+        for name in (*map(segment.file, SEGMENT_EXTENSIONS), *([segment.deletions_file] if segment.deletes else ())):
+            _verify_file(os.path.join(path, name))
+
+
+def read_verified(path: str) -> bytes:
+    """Returns a small segment file, including its footer. Raises OSError or ValueError unless it is intact."""
+    _verify_file(path)
+    with open(path, "rb") as file:
+        return file.read()
 
 
 def _verify_file(path: str) -> None:

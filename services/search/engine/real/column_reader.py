@@ -15,9 +15,10 @@ from tantivy import DocAddress
 from tantivy import Query as Native
 
 from services.search.engine import query as q
-from services.search.engine.columns import Array, Column, Matches, Vectors, offsets_of, value_type
+from services.search.engine.columns import Array, Column, Matches, Vectors, expand_ranges, offsets_of, value_type
 from services.search.engine.computed import combine
 from services.search.engine.real.array_cache import ArrayCache, Segment
+from services.search.engine.real.checksums import read_verified
 from services.search.mapping.documents import decode_stored
 from services.search.mapping.fields import MARKS, NODE
 
@@ -31,6 +32,12 @@ CACHED_LEAVES_MAX = 16
 """The most leaves of a query whose matches are combined from the cache."""
 CACHED_SCORES_MIN = 10_000
 """The fewest matches whose scores a snapshot caches."""
+READ_ROWS = 20_000
+"""The rows whose values are read together. Sorting their keywords holds the interpreter lock."""
+LARGE_SEGMENT_RATIO = 50
+"""A segment is large unless the snapshot has this many times more rows."""
+SHARED_TERMS_MIN = 10_000
+"""The fewest terms of large segments whose merged column is cached."""
 TERM_COST, STORED_COST = 60, 20
 """The cost of a search for one term and of reading one stored document, relative to reading one match."""
 _FIRST, _SECOND = itemgetter(0), itemgetter(1)
@@ -84,29 +91,30 @@ class ColumnReader:
 
     def select(self, query: q.Query, native: Callable[[q.Query], Native]) -> Matches:
         """Returns the matches of a query without scores."""
-
-        def visit(query: q.Query, scores: bool = False) -> Matches:
-            if isinstance(query, q.Bool | q.DisMax | q.Boost | q.Resolved):
-                return combine(query, False, self._row_count, visit)
-            return Matches.unscored(np.flatnonzero(self._leaf_mask(query, native) & self._live()))
-
         if isinstance(query, q.All):
-            return visit(query)
+            return self._combine_masks(query, native)
         own = _unscored(native(query))
         count = self._searcher.search(own, 1).count
         if count == self._searcher.num_docs:
-            return visit(q.All())
+            return self._combine_masks(q.All(), native)
         if count * SPARSE_RATIO < self._row_count or _leaves(query) > CACHED_LEAVES_MAX:
             return self.search(own, count)
-        return visit(query)
+        return self._combine_masks(query, native)
+
+    def _combine_masks(self, query: q.Query, native: Callable[[q.Query], Native]) -> Matches:
+        if isinstance(query, q.Bool | q.DisMax | q.Boost | q.Resolved):
+            return combine(query, False, self._row_count, lambda clause, _: self._combine_masks(clause, native))
+        return Matches.unscored(np.flatnonzero(self._leaf_mask(query, native) & self._live()))
 
     def _live(self) -> Array:
         """Returns a mask of the rows that are not deleted."""
         mask: Array | None = self._cache.get("live")
         if mask is None:
-            mask = np.full(self._row_count, self._row_count == self._searcher.num_docs)
-            if not mask.all():
-                mask[self.search(Native.all_query(), self._searcher.num_docs).rows] = True
+            try:
+                mask = np.concatenate([np.zeros(0, bool), *map(_read_live, self._segments)])
+            except (OSError, ValueError, msgspec.DecodeError):  # A later commit or merge has removed a file.
+                mask = np.zeros(self._row_count, bool)
+                mask[self.search(_unscored(Native.all_query()), self._searcher.num_docs).rows] = True
             self._cache.put("live", mask, mask.nbytes)
         return mask
 
@@ -165,9 +173,26 @@ class ColumnReader:
             cost = 1 if field[0] in "if" else STORED_COST // 4
             if rows is not None and len(rows) * cost * SPARSE_RATIO < self._row_count and _is_stored(field):
                 return self._read(field, rows, np.arange(len(rows)) if self._has_arrays(field) else rows[:0])
-            column = Column.concatenate(field, self._segment_columns(field, native))
+            column = self._concatenate(field, self._segment_columns(field, native))
             self._cache.put(("column", field), column, column.nbytes)
         return column if rows is None else column.take(rows)
+
+    def _concatenate(self, field: str, parts: list[Column]) -> Column:
+        """Joins the columns of all segments. Snapshots share the merged terms of the large ones, which come first."""
+        count = sum(each.size * LARGE_SEGMENT_RATIO >= self._row_count for each in self._segments)
+        if count < 2 or sum(len(each.terms or ()) for each in parts[:count]) < SHARED_TERMS_MIN:
+            return Column.concatenate(field, parts)
+        # A commit can reorder segments of the same size.
+        numbers = sorted(range(count), key=lambda at: self._segments[at].name)
+        large = [self._segments[at] for at in numbers]
+        names, deleted = [each.name for each in large], sum(each.deleted for each in large)
+        cached_names, cached_deleted, merged = large[0].cache.get(("merged", field)) or ([], 0, None)
+        if cached_names != names or cached_deleted > deleted:  # As in `_per_segment`.
+            merged = Column.concatenate(field, [parts[at] for at in numbers])
+            large[0].cache.put(("merged", field), (names, deleted, merged), merged.nbytes)
+        starts = offsets_of(np.array([each.size for each in large]))[np.argsort(numbers)]
+        merged = merged.take(expand_ranges(starts, np.diff(self._starts[: count + 1])))
+        return Column.concatenate(field, [merged, *parts[count:]])
 
     def _has_arrays(self, field: str) -> bool:
         return MARKS in self._slots and self._searcher.doc_freq(self._slots[MARKS], f"many:{field}") > 0
@@ -178,14 +203,18 @@ class ColumnReader:
     def _segment_columns(self, field: str, native: Callable[[q.Query], Native]) -> list[Column]:
         def load(numbers: list[int]) -> Iterator[Column]:
             if field[0] in "kt" and (terms := self._few_terms(field, numbers)) is not None:
-                whole = self._invert(field, terms, native)
+                cover = self._cover(numbers, native)
+                if cover and not _is_stored(field):
+                    pairs = self._searcher.terms_with_prefix(self._slots[field], "", native(cover[0]))
+                    terms = sorted(term for term, count in pairs if count)
+                whole = self._invert(field, terms, cover, native)
                 yield from (whole.take(self._segment_rows(at)) for at in numbers)
                 return
             arrays = np.zeros(self._row_count, bool)
             if field[0] in "if" and self._has_arrays(field):
                 arrays = self._leaf_mask(q.Terms(MARKS, [f"many:{field}"]), native)
             for rows in map(self._segment_rows, numbers):
-                batches = np.split(rows, range(BATCH_ROWS, len(rows), BATCH_ROWS))
+                batches = np.split(rows, range(READ_ROWS, len(rows), READ_ROWS))
                 yield Column.concatenate(
                     field, [self._read(field, own, np.flatnonzero(arrays[own])) for own in batches]
                 )
@@ -202,9 +231,11 @@ class ColumnReader:
         terms = self._searcher.terms_with_prefix(self._slots[field], "", None, limit)
         return None if len(terms) == limit else sorted(map(_FIRST, terms))
 
-    def _invert(self, field: str, terms: list[str], native: Callable[[q.Query], Native]) -> Column:
-        """Builds the column of all rows from the matches of each term."""
-        postings = [self.search(native(q.Terms(field, [term]))).rows for term in terms]
+    def _invert(
+        self, field: str, terms: list[str], filters: list[q.Query], native: Callable[[q.Query], Native]
+    ) -> Column:
+        """Builds a column from the matches of each term. Only the rows that match `filters` have values."""
+        postings = [self.search(native(q.filtered(q.Terms(field, [term]), *filters))).rows for term in terms]
         rows = np.concatenate([np.zeros(0, np.int64), *postings])
         ordinals = np.repeat(np.arange(len(terms)), np.array(list(map(len, postings)), np.int64))
         offsets = offsets_of(np.bincount(rows, minlength=self._row_count))
@@ -249,6 +280,17 @@ class ColumnReader:
         if field == "k:_id":
             return [(each.document.id,) for each in stored]
         return list(map(dict.get, map(attrgetter("values"), stored), repeat(field), repeat(())))
+
+
+def _read_live(segment: Segment) -> Array:
+    """Returns a mask of a segment's live documents. Its deletions file has a 32-bit size and then a bit for each."""
+    if not segment.deleted:
+        return np.ones(segment.size, bool)
+    bits = np.frombuffer(read_verified(segment.deletions_path), np.uint8, offset=4)
+    mask = np.unpackbits(bits, count=segment.size, bitorder="little").view(bool)
+    if np.count_nonzero(mask) != segment.size - segment.deleted:
+        raise ValueError("the deletions do not match the metadata")
+    return mask
 
 
 def _is_stored(field: str) -> bool:

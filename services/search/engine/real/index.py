@@ -176,7 +176,13 @@ class TantivyIndex:
             index.reload()
             listed, previous = read_metadata(self._path).segments, listed
         segments = [
-            Segment(each.max_doc, each.max_doc - each.documents, self._caches.setdefault(each.segment_id, ArrayCache()))
+            Segment(
+                each.segment_id,
+                each.max_doc,
+                each.max_doc - each.documents,
+                os.path.join(self._path, each.deletions_file) if each.deletes else "",
+                self._caches.setdefault(each.segment_id, ArrayCache()),
+            )
             for each in listed
         ]
         slots = dict(self._state.slots)

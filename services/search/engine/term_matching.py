@@ -1,0 +1,53 @@
+"""Matches a single term against a wildcard pattern, a fuzzy term or a regular expression."""
+
+from collections.abc import Callable
+from functools import lru_cache
+
+REGEXP_BYTES_MAX = 512 << 10
+
+
+def matches_wildcard(parts: list[list[str | None]], term: str, ignore_case: bool) -> bool:
+    """Returns whether a term consists of `parts` with any text between them. None matches one character."""
+
+    def found(part: list[str | None], at: int) -> bool:
+        pairs = zip(part, term[at : at + len(part)], strict=False)
+        return 0 <= at <= len(term) - len(part) and all(
+            a is None or a == b or (ignore_case and a.lower() == b.lower()) for a, b in pairs
+        )
+
+    first, *rest = parts
+    if not found(first, 0):
+        return False
+    at = len(first)
+    if not rest:
+        return at == len(term)
+    for part in rest[:-1]:
+        at = next((start for start in range(at, len(term) + 1) if found(part, start)), len(term) + 1) + len(part)
+    return at <= len(term) - len(rest[-1]) and found(rest[-1], len(term) - len(rest[-1]))
+
+
+def is_within_edits(a: str, b: str, edits: int, transpositions: bool) -> bool:
+    """Returns whether the edit distance of two terms is at most `edits`, which must be small."""
+    if abs(len(a) - len(b)) > edits:
+        return False
+    same = next((at for at, (x, y) in enumerate(zip(a, b, strict=False)) if x != y), None)
+    if same is None or edits == 0:
+        return same is None
+    a, b = a[same:], b[same:]
+    steps = [(1, 0), (0, 1), (1, 1)] + [(2, 2)] * (transpositions and a[:2] == b[:2][::-1])
+    return any(is_within_edits(a[i:], b[j:], edits - 1, transpositions) for i, j in steps)
+
+
+@lru_cache(32)
+def regexp_matcher(pattern: str) -> Callable[[bytes], object]:
+    """Returns a function that matches a whole text in linear time. Raises ValueError if the pattern is too large."""
+    import re2
+
+    options = re2.Options()
+    options.max_mem, options.log_errors, options.never_capture = REGEXP_BYTES_MAX, False, True
+    try:
+        matcher: Callable[[bytes], object] = re2.compile(pattern.encode(), options).fullmatch
+    except re2.error as error:
+        raise ValueError(error.args[0].decode(errors="replace")) from None
+    re2.purge()
+    return matcher
