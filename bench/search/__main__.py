@@ -39,6 +39,10 @@ NDCG_DIFFERENCE_MAX = 0.005
 WARM_UP_DOCUMENTS = 10_000
 IDLE_MEMORY, LOADED_MEMORY, NDCG = "idle memory, no index (MiB)", "idle memory after the workloads (MiB)", "nDCG@10"
 COMPILER_BEFORE, COMPILER_AFTER = "JIT time before the measurement (s)", "JIT time after the measurement (s)"
+SCAN_METHOD = (
+    "The last four workloads each repeat one request on an unchanged index, after the memory measurement.\n"
+    "Caches are warm: Orrery has its columns in memory. OpenSearch's request cache is off, and Orrery has none."
+)
 
 
 def warm_up(server: Server, documents: Documents, queries: int, rounds: int) -> None:
@@ -60,6 +64,7 @@ def measure_scans(ours: Server, peer: Server, arguments: argparse.Namespace) -> 
     for server in (ours, peer):
         index_documents(server, "scanned", SCAN_PROPERTIES, documents)
     measure_queries([peer], "scanned", documents, queries, arguments.warm_up_rounds, SCAN_WORKLOADS)
+    measure_queries([ours], "scanned", documents, 1, 1, SCAN_WORKLOADS)  # An idle node has released its columns.
     return measure_queries([ours, peer], "scanned", documents, queries, arguments.rounds, SCAN_WORKLOADS)
 
 
@@ -100,7 +105,8 @@ def report(ours: dict[str, float], peer: dict[str, float]) -> None:
         verdict = _verdict(f"at least {target}", ratio >= target) if target else None
         rows.append((f"{name} (per CPU second)", ours[name], peer[name], format_ratio(ratio), verdict))
         if target:
-            workload = f"search: {name}{', busiest node' if name == INDEXING else ''}"
+            condition = ", busiest node" if name == INDEXING else ", warm caches" if name in SCAN_WORKLOADS else ""
+            workload = f"search: {name}{condition}"
             record_headline(Headline(workload, ours[name], "OpenSearch", peer[name], "/CPU s"))
     for name in (IDLE_MEMORY, LOADED_MEMORY):
         ratio = ours[name] / peer[name]
@@ -115,6 +121,7 @@ def report(ours: dict[str, float], peer: dict[str, float]) -> None:
     print(
         f"JIT compilation took {before_s:.0f} CPU seconds before and {after_s - before_s:.0f} during the measurement."
     )
+    print(SCAN_METHOD)
     print(cranfield.CREDIT if NDCG in ours else f"{NDCG} was not measured, because `CRANFIELD` was not set.")
 
 
