@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections import Counter
 from contextlib import suppress
+from math import inf
 
 from cluster.jobs import job_item
 from cluster.replica import ReplicaError
@@ -374,6 +375,7 @@ class Feeder:
         is_unused = self._now_s() - max(shard.committed_s, shard.searched_s) > suspend_s and not shard.waiters
         if is_unused and not shard.is_suspended and not shard.has_writer:
             shard.suspend()
+            self._released_s = -inf  # A large index frees its columns long after the node has become idle.
 
     def has_mapping(self, entry: Index, header: Header) -> bool:
         """Returns whether the local catalog has every field of the shard's documents. Unmapped fields are skipped."""

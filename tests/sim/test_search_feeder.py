@@ -275,6 +275,20 @@ def test_an_idle_node_releases_its_log_once_unless_a_member_needs_it():
         run_books(steps, nodes=3)
 
 
+@patch.object(feeder, "SUSPEND_S_PER_DOCUMENT", 1.0)
+def test_an_idle_node_releases_memory_again_when_it_suspends_a_large_index():
+    async def steps(books):
+        await books.add(20, "?refresh")
+        await asyncio.sleep(10)
+        releases = release.await_count
+        assert not books.shard("search-1").is_suspended
+        await asyncio.sleep(20)
+        assert (books.shard("search-1").is_suspended, release.await_count) == (True, releases + 1)
+
+    with patch.object(SimulatedIndexes, "release_memory", release := AsyncMock()):
+        run_books(steps, nodes=1)
+
+
 @pytest.mark.parametrize(("owner", "name"), [(batch, "index_entries"), (feeder.Feeder, "_detect_idleness")])
 def test_feeder_reports_an_unexpected_error_and_loses_no_document(owner, name):
     async def steps(books):
