@@ -12,7 +12,7 @@ from lab.sim.cluster import SimCluster
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from tests.sim.test_grants import ALL, Session, simulate
+from tests.sim.test_grants import ALL, DENIAL, Session, simulate
 from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_requests import TEXTS, mutated, run_client
 
@@ -70,8 +70,10 @@ def test_every_survivor_reports_a_dead_node():
 def test_elasticsearch_clients_need_the_setting(is_enabled):
     async def steps(cluster, send):
         media_type = "application/vnd.elasticsearch+json;compatible-with=8"
-        response = await send(1, "GET", "/", [("accept", media_type)])
+        response = await send(1, "GET", "/", [("accept", media_type), ("user-agent", "elasticsearch-py/8.19.3")])
         if not is_enabled:
+            for agent in ("curl/8.5.0", "elasticsearch-java/8.19.0 (Java/21)"):
+                assert (await send(1, "GET", "/", [("accept", media_type), ("user-agent", agent)])).status == 200
             assert (response.status, b"--services elasticsearch" in response.body) == (406, True)
             assert not (await send(1, "GET", "/")).headers.get("x-elastic-product")
             return
@@ -112,6 +114,9 @@ async def check_rollover_and_remove_index(call):
     assert (await succeed(call, "PUT", "/logs/_doc/2", {}))["_index"] == "logs-000002"
     table = await call("GET", "/_cat/aliases/logs?v&h=index,is_write_index&s=index:desc")
     assert table == (200, b"index       is_write_index\nlogs-1      false\nlogs-000002 true\n")
+    await assert_rejected(call, "null", "POST", "/logs/_rollover", {"conditions": {"max_docs": None}})
+    for names in ({"index": "logs-1,logs-000002"}, {"index": "logs-1", "indices": ["logs-000002"]}):
+        await assert_rejected(call, "one name", "POST", "/_aliases", {"actions": [{"remove_index": names}]})
     remove = {"remove_index": {"index": "logs-1"}}
     assert (await call("POST", "/_aliases", {"actions": [remove, {"add": {"index": "logs-1", "alias": "a"}}]}))[
         0
@@ -146,6 +151,7 @@ async def check_settings(call):
         "settings": {"index": {"knn": "true", "knn.algo_param": {"ef_search": "100"}}},
         "defaults": {"index": {"max_terms_count": "65536"}},
     }
+    await assert_rejected(call, "space_type", "PUT", "/tuned-1970/_settings", {"knn.space_type": "cosinesimil"})
     await assert_rejected(call, "similarity", "PUT", "/other", {"settings": {"similarity.default.b": 0}})
     assert [*await succeed(call, "GET", "/" + quote("<tuned-{1970||/y{yyyy}}>", safe=""))] == ["tuned-1970"]
     guards = {"auto_create_index": "-no*,+n*", "destructive_requires_name": True}
@@ -179,6 +185,8 @@ def test_malformed_requests_cause_no_internal_error():
         ("GET", "/_cluster/settings"),
         ("GET", "/_cluster/state/_all/a"),
         ("GET", "/_cluster/health/a?timeout=1ms"),
+        ("GET", "/_cluster/health?timeout=-1&wait_for_nodes=&level=awareness_attributes"),
+        ("GET", "/_cat/indices?format=yaml"),
         ("GET", "/_nodes/_local/http"),
         ("GET", "/a/_search_shards"),
         ("GET", "/a/_mapping/field/*"),
@@ -228,5 +236,12 @@ def test_the_operations_check_grants():
         for path in ("/_cat/aliases", "/_cluster/state", "/_search_shards", "/_cluster/health?level=indices"):
             listing = (await session.http("ann", "GET", path))[1]
             assert ("open-1" in listing, "secret" in listing) == (True, False), path
+        await session.http("ann", "POST", "/_aliases", '{"actions": [{"remove_index": {"index": "*-1"}}]}')
+        assert await session.http("bob", "GET", "/_cat/indices?h=index") == (200, "secret-1\n")
+        await session.http("bob", "PUT", "/secret-1/_doc/1?refresh", "{}")
+        await session.grant_ann(ALL, DENIAL.for_name(b"secret"))
+        for user, count in (("bob", 1), ("ann", 0)):
+            response = await session.http(user, "GET", "/secret-1/_count?q=_index:secret")
+            assert json.loads(response[1])["count"] == count
 
     simulate("search", script)

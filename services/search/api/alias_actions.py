@@ -79,8 +79,11 @@ class AliasActions:
         """Returns False if the action finds no alias to remove and has no `must_exist`."""
         kind, body = Options("actions", action).only_entry()
         options = Options(kind, body)
-        expression = ",".join(options.texts("index") + options.texts("indices"))
+        one, several = options.texts("index"), options.texts("indices")
+        expression = ",".join(one + several)
         if kind == "remove_index" and expression:
+            if (one and several) or len(one) > 1 or any("," in each for each in one + several):
+                raise options.error("requires one name in [index], or an array of names in [indices]")
             options.finish("must_exist")
             require_explicit_names(self._before, expression)
             for index in await self._resolve(expression):

@@ -60,7 +60,7 @@ def _table(call: Call, columns: str, rows: Sequence[Sequence[Any]]) -> Any:
         rows = sorted(rows, key=itemgetter(at), reverse=key.endswith(":desc"))
     unit = call.options.choice("bytes", ("", *_UNITS, *"kmgtp"), "")
     cells = [[_cell(row[at], unit) for at in positions.values()] for row in rows]
-    if call.options.choice("format", ("json", "text", "txt"), "text") == "json":
+    if call.options.choice("format", ("json", "yaml", "text", "txt"), "text") in ("json", "yaml"):  # JSON is YAML.
         return [dict(zip(positions, row, strict=True)) for row in cells]
     cells = [[*positions]] * call.flag("v") + cells
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]

@@ -134,9 +134,10 @@ class ClusterApi:
 
     async def health(self, call: Call, index: str = "") -> Any:
         """Waits until the indexes exist and the conditions hold. After the timeout, it responds with status 408."""
+        call.options.unread = {key: value for key, value in call.options.unread.items() if value}
         is_reached = _wait_condition(call)
-        level = call.options.choice("level", ("cluster", "indices", "shards"), "cluster")
-        deadline_s = call.started_s + min(parse_seconds(call.options.text("timeout", "30s")), WAIT_S_MAX)
+        level = call.options.choice("level", ("cluster", "indices", "shards", "awareness_attributes"), "cluster")
+        timeout = call.options.text("timeout", "30s")
         while True:
             live = await self._nodes.live()
             try:
@@ -147,7 +148,8 @@ class ClusterApi:
                 if error.status != 404:
                     raise
                 found, health, is_done = [], Health("red", 0, 0, 0, 0), False
-            if is_done or call.now_s() >= deadline_s:
+            # Only a request that must wait needs a valid timeout, because earlier releases accept any.
+            if is_done or call.now_s() - call.started_s >= min(parse_seconds(timeout), WAIT_S_MAX):
                 break
             await asyncio.sleep(POLL_INTERVAL_S)
         call.status = 200 if is_done else 408
@@ -166,7 +168,7 @@ class ClusterApi:
             "task_max_waiting_in_queue_millis": 0,
             "active_shards_percent_as_number": active_percent(health),
         }
-        if level != "cluster":
+        if level in ("indices", "shards"):
             response["indices"] = {each.name: self._index_health(call, each, live, level) for each in found}
         return response
 

@@ -12,6 +12,8 @@ VERSIONS = {"7": "7.17.0", "8": "8.19.0", "9": "9.0.0"}
 _PRODUCT = ("x-elastic-product", "Elasticsearch")
 _COMPATIBLE_WITH = re.compile(r"compatible-with=([0-9]{1,9})")
 _MEDIA_TYPE = "media_type_header_exception"
+_PRODUCT_CHECKERS = ("elasticsearch-py/", "elasticsearch-js/")
+"""The user agents that reject every response without the product header. Other programs can omit that check."""
 
 
 def _requested_major(http: Request) -> str:
@@ -23,7 +25,11 @@ def _requested_major(http: Request) -> str:
 def elasticsearch_version(http: Request, *, is_enabled: bool) -> str:
     """Returns the version to report, or an empty string for a client of OpenSearch. Raises SearchError."""
     if not is_enabled:
-        if "vnd.elasticsearch" in http.headers.get("accept", "") and _requested_major(http) != "7":
+        if (
+            "vnd.elasticsearch" in http.headers.get("accept", "")
+            and _requested_major(http) != "7"
+            and http.headers.get("user-agent", "").startswith(_PRODUCT_CHECKERS)
+        ):
             raise SearchError(
                 _MEDIA_TYPE,
                 "Elasticsearch's clients require the setting search.elasticsearch_clients; "

@@ -97,6 +97,8 @@ class MaintenanceApi:
         await self._documents.read_barrier(index.shard_keys)
         (count, size), options, results = self._totals(index.shard_keys), Options("conditions", conditions), {}
         for key, value in conditions.items():
+            if value is None:
+                raise options.error(f"option [{key}] must not be null")
             if key == "max_age":
                 is_met = call.wall_ms() - index.created_ms >= parse_seconds(options.text(key)) * 1000
             elif key == "max_docs":

@@ -124,6 +124,9 @@ class SearchRunner:
     ) -> Scroll:
         """Fetches the documents that the body refers to, and compiles a search of the indexes."""
         scope.allows_expensive = cluster_setting(catalog, "search.allow_expensive_queries") == "true"
+        if not scope.is_strict and any(each.entry.aliases for each in targets):
+            # A query on `_index` must not reveal a denied alias. In a write, such an alias still protects its indexes.
+            targets = [Target(entry.without_denied_aliases(call.caller, "read"), own) for entry, own in targets]
         size = len(call.body)
         if may_have_lookups(call.body):
             default_index = targets[0].entry.name if len(targets) == 1 else ""

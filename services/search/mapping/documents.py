@@ -37,7 +37,8 @@ REBUILD_FACTOR = 2
 """The factor by which a stored document may exceed its limit under a later mapping before values are skipped."""
 ENTRY_COST, ANALYZED_COST_FACTOR = 128, 2
 """The indexing cost of an entry and of a character of analyzed terms. A character of a value costs 1."""
-_NODE_BITS = 14
+NODE_BITS = 14
+"""`NODE` is a sequence number, followed by this many bits."""
 _SURROGATES = re.compile(rb"((?:\\\\|\\ud[89ab]..\\ud[c-f]..)+)|\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
 
 
@@ -124,7 +125,7 @@ def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int]
     """
     size_max = REBUILD_FACTOR * _indexed_size_max(document.source)
     parser = Parser(mapping, True, size_max, ANALYZED_SIZE_MAX).parse(_decode_source(document.source))
-    root = document.seq_no << _NODE_BITS
+    root = document.seq_no << NODE_BITS
     entries = []
     analyzed_size_left = REBUILD_FACTOR * ANALYZED_SIZE_MAX
     validity: list[bool] = []

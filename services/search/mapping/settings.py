@@ -41,7 +41,7 @@ _STATIC = (
     "number_of_shards", "analysis.*", "codec", "codec.*", "knn", "load_fixed_bitset_filters_eagerly", "mapping.coerce",
     "mapping.ignore_malformed", "number_of_routing_shards", "queries.cache.enabled", "query_string.lenient",
     "replication.type", "shard.check_on_startup", "similarity.*", "soft_deletes.*", "sort.field",
-    "sort.missing", "sort.mode", "sort.order", "store.*",
+    "sort.missing", "sort.mode", "sort.order", "store.*", "knn.space_type",
 )  # fmt: skip
 _DYNAMIC = (
     *LIMITS, "allocation.max_retries", "auto_expand_replicas", "blocks.read_only", "blocks.read_only_allow_delete",

@@ -133,7 +133,8 @@ class QueryCompiler:
             self.leaves.count_clauses()
             return q.NOTHING
         if self.leaves.uses_metadata:
-            query, self.leaves.uses_metadata = replace_metadata(query, (self.leaves.index, *self.leaves.aliases)), False
+            query = replace_metadata(query, (self.leaves.index, *self.leaves.aliases), self.leaves.is_strict)
+            self.leaves.uses_metadata = False
         query = build.boosted(query, options.number("boost", 1, 0, build.BOOST_MAX))
         options.finish("rewrite")
         if label:
@@ -241,9 +242,8 @@ class QueryCompiler:
         leaves, text = self.leaves, options.text("query")
         kind = options.choice("type", _MULTI_MATCH_TYPES, "best_fields")
         tie_breaker = options.number("tie_breaker", int(kind in ("most_fields", "bool_prefix")), 0, 1)
-        for key in ("slop", "cutoff_frequency") if kind == "bool_prefix" else ():
-            if options.unread.get(key) not in (None, 0, "0"):
-                raise SearchError(PARSING, f"[{key}] not allowed for type [bool_prefix]")
+        if kind == "bool_prefix" and options.unread.get("cutoff_frequency") is not None:
+            raise SearchError(PARSING, "[cutoff_frequency] not allowed for type [bool_prefix]")
         fields, all_fields = leaves.weighted_fields(options.texts("fields"))
         is_lenient = all_fields and not leaves.forbids_leniency(options)
         match = leaves.match_options(options)

@@ -12,6 +12,8 @@ from services.search.options import Options, as_list, as_text
 
 GEO_QUERIES = ("geo_distance", "geo_bounding_box", "geo_polygon")
 POLYGON_POINTS_MAX = 1000
+RADIUS_M_MIN = 0.05
+"""Encoding moves a point by up to 1 cm. As in OpenSearch, every circle must still contain its own center."""
 UNIT_METERS = {
     name: meters
     for names, meters in {
@@ -31,7 +33,8 @@ def parse_distance(value: Any, default_unit: str = "m") -> float:
     text = as_text(value)
     unit = next((name for name in UNIT_METERS if text.endswith(name)), "")
     try:
-        if math.isfinite(meters := float(text.removesuffix(unit)) * UNIT_METERS[unit or default_unit]):
+        meters = float(text.removesuffix(unit)) * UNIT_METERS[unit or default_unit]
+        if math.isfinite(meters) and "_" not in text:
             return meters
     except (ValueError, KeyError):
         pass
@@ -98,7 +101,7 @@ def compile_geo(mapping: Mapping, kind: str, options: Options) -> q.Query:
     try:
         shape: q.Shape
         if kind == "geo_distance":
-            shape = q.Circle(*_valid(parse_point(body), coerces=coerces), radius_m)
+            shape = q.Circle(*_valid(parse_point(body), coerces=coerces), max(radius_m, RADIUS_M_MIN))
         else:
             shape = (_box if kind == "geo_bounding_box" else _polygon)(Options(kind, body), coerces=coerces)
     except ValueError as error:

@@ -222,6 +222,8 @@ class Leaves:
             raise _over_limit(
                 f"The number of terms [{len(values)}] used in the Terms Query request", limit, "max_terms_count"
             )
+        if self.is_strict and any("*" in str(each) for each in values):
+            self._reject_constant_pattern(field)
         try:
             if _searchable(field).type in INTEGER_BITS:
                 values = [value for value in values if (number := parse_number(value)) == int(number)]
@@ -235,6 +237,11 @@ class Leaves:
             if len(signs) == 1:
                 return or_zero(q.Terms(field.key, [term for term in terms if term != 0]), field, negative=signs.pop())
         return q.Terms(field.key, terms)
+
+    def _reject_constant_pattern(self, field: Field) -> None:
+        """OpenSearch has other rules for patterns in a `constant_keyword`, whose match decides for all documents."""
+        if self.is_strict and field.declared_type == "constant_keyword":
+            raise unsupported(f"a deletion or update by a pattern in the [constant_keyword] field [{field.name}]")
 
     def range(
         self, field: Field, bounds: dict[str, Any], date_format: str = "", zone: str = "", relation: str = "intersects"
@@ -261,6 +268,8 @@ class Leaves:
                 f"The length of regex [{len(text)}] used in the Regexp Query request", limit, "max_regex_length"
             )
         key = _textual(field, "regexp").key
+        if self.is_strict and ignore_case and "[" in text:  # A class lacks cases such as the Kelvin sign for `k`.
+            raise unsupported("a deletion or update by a [case_insensitive] regular expression with a class")
         if not ignore_case and _REGEXP_OPERATORS.isdisjoint(text):
             return q.Terms(key, [text])
         query = compile_regexp(key, text, flags, ignore_case=ignore_case)
@@ -271,6 +280,7 @@ class Leaves:
         self.count_clauses()
         if len(parts) + sum(map(len, parts)) > PATTERN_LENGTH_MAX:
             raise unsupported(f"a pattern of more than {PATTERN_LENGTH_MAX} characters")
+        self._reject_constant_pattern(field)
         if parts[1:] == [[]] and None not in parts[0]:
             self.check_expensive(
                 "[prefix] queries", " For optimised prefix queries on text fields please enable [index_prefixes]."

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.errors import QUERY_SHARD, unsupported
+from services.search.mapping.documents import NODE_BITS
 from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, Field
 from services.search.options import glob_matches
 
@@ -16,18 +17,28 @@ METADATA = {
     "_version": Field("_version", "long", "i:_version"),
 }
 SEQUENCE_NUMBERS_MAX = 128
-_NODE_BITS = 14
-"""`NODE` is a sequence number, followed by this many bits."""
-_SEQUENCE_MAX = 2 ** (63 - _NODE_BITS) - 1
+_SEQUENCE_MAX = 2 ** (63 - NODE_BITS) - 1
 _KEYS = {field.key for field in METADATA.values()}
 
 
 def _sequence_range(first: int, last: int) -> q.Query:
     first, last = max(first, 0), min(last, _SEQUENCE_MAX)
-    return q.Range(NODE, first << _NODE_BITS, (last + 1 << _NODE_BITS) - 1) if first <= last else q.NOTHING
+    return q.Range(NODE, first << NODE_BITS, (last + 1 << NODE_BITS) - 1) if first <= last else q.NOTHING
 
 
-def _replacement(leaf: q.Unscored, index_names: Collection[str]) -> q.Query:
+def _is_plain_pattern(leaf: q.Unscored) -> bool:
+    """Returns whether a leaf has only names and `*`. OpenSearch resolves `_all` and date math, and has no `?`."""
+    if isinstance(leaf, q.Terms):
+        return not any(str(each)[:1] in "_<" for each in leaf.values)
+    if isinstance(leaf, q.Wildcard):
+        is_literal = not any(None in part or "*" in part for part in leaf.parts)
+        return is_literal and not leaf.ignore_case and leaf.parts[0][:1] not in (["_"], ["<"])
+    return True
+
+
+def _replacement(leaf: q.Unscored, index_names: Collection[str], is_strict: bool) -> q.Query:
+    if is_strict and leaf.field == "k:_index" and not _is_plain_pattern(leaf):
+        raise unsupported("a deletion or update by a value of [_index] other than a name or a pattern with [*]")
     match leaf.field[2:], leaf:
         case "_routing", _:
             return q.Boost(q.Routed(q.negated(q.Terms(MARKS, [NESTED_MARK])), leaf), 1, True)
@@ -47,11 +58,11 @@ def _replacement(leaf: q.Unscored, index_names: Collection[str]) -> q.Query:
     raise unsupported(f"this query on the metadata field [{leaf.field[2:]}]", QUERY_SHARD)
 
 
-def replace_metadata(query: q.Query, index_names: Collection[str]) -> q.Query:
+def replace_metadata(query: q.Query, index_names: Collection[str], is_strict: bool) -> q.Query:
     """Replaces the leaves on `METADATA`. `index_names` are the name and the aliases of the index."""
 
     def each(clauses: tuple[q.Query, ...]) -> tuple[q.Query, ...]:
-        return tuple(replace_metadata(clause, index_names) for clause in clauses)
+        return tuple(replace_metadata(clause, index_names, is_strict) for clause in clauses)
 
     match query:
         case q.Bool():
@@ -59,9 +70,9 @@ def replace_metadata(query: q.Query, index_names: Collection[str]) -> q.Query:
         case q.DisMax():
             return replace(query, queries=each(query.queries))
         case q.Boost():
-            return replace(query, query=replace_metadata(query.query, index_names))
+            return replace(query, query=replace_metadata(query.query, index_names, is_strict))
         case q.BestFuzzy(q.Fuzzy() as fuzzy) if fuzzy.field in _KEYS:
-            return _replacement(fuzzy, index_names)
+            return _replacement(fuzzy, index_names, is_strict)
         case q.Terms() | q.Range() | q.Wildcard() | q.Fuzzy() | q.Regexp() if query.field in _KEYS:
-            return _replacement(query, index_names)
+            return _replacement(query, index_names, is_strict)
     return query

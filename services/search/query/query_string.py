@@ -202,6 +202,8 @@ class _Parser:
         if (bounds := self._bounds()) is not None:
             return on_fields(partial(self._range, bounds))
         if regexp := self._take(_REGEXP):
+            if leaves.is_strict:  # The negation of an invalid pattern must not match everything.
+                leaves.regexp(Field("", "keyword", "k:"), regexp[1])
             return on_fields(lambda field: leaves.regexp(field, build.normalized(field, regexp[1])))
         if not (word := self._take(_WORD)) or (text := word[0]) in _KEYWORDS:
             raise self._error("expected a term")

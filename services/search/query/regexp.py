@@ -114,7 +114,7 @@ class _Parser:
         if not depth and len(alternatives) == 1:
             return alternatives[0]
         if any(len(each) > 1 for each in alternatives):
-            raise unsupported("the operator [&] within a group or an alternative of a regular expression", QUERY_SHARD)
+            raise unsupported("the operator [&] within a group or an alternative of a regular expression")
         return ["|".join(each[0] for each in alternatives)]
 
     def _sequence(self, depth: int) -> str:
@@ -137,12 +137,12 @@ class _Parser:
 
     def _checked(self, depth: int) -> int:
         if depth > DEPTH_MAX:
-            raise self._error(f"more than {DEPTH_MAX} levels of nesting")
+            raise unsupported(f"a regular expression with more than {DEPTH_MAX} levels of nesting")
         return depth
 
     def _operand(self, depth: int) -> str:
         if self._take("~", "COMPLEMENT"):
-            raise unsupported("the operator [~] of a regular expression", QUERY_SHARD)
+            raise unsupported("the operator [~] of a regular expression")
         if self._take("["):
             negation, members = "^" * self._take("^"), [self._class_member()]
             while not self._take("]"):
@@ -195,7 +195,10 @@ class _Parser:
 
 
 def compile_regexp(field: str, text: str, flags: int = FLAGS["ALL"], *, ignore_case: bool = False) -> q.Regexp:
-    """Returns the query for a regular expression. Its method `matches` takes linear time. Raises SearchError."""
+    """Returns the query for a regular expression. Its method `matches` takes linear time. Raises SearchError.
+
+    Only invalid syntax has the type `QUERY_SHARD`, which a lenient query treats as matching nothing.
+    """
     if len(text) > LENGTH_MAX:
         raise unsupported(f"a regular expression of more than {LENGTH_MAX} characters")
     first, *others = (f"(?s){each}" for each in _Parser(text, flags, ignore_case).parse())
@@ -204,5 +207,5 @@ def compile_regexp(field: str, text: str, flags: int = FLAGS["ALL"], *, ignore_c
         for pattern in (first, *others):
             regexp_matcher(pattern)
     except ValueError as error:
-        raise SearchError(QUERY_SHARD, f"the regular expression [{text}] is too complex: {error}") from None
+        raise SearchError(ILLEGAL_ARGUMENT, f"the regular expression [{text}] is too complex: {error}") from None
     return query

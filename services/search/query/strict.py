@@ -9,7 +9,7 @@ from services.search.errors import PARSING, unsupported
 from services.search.options import Options
 
 _EXPANSIONS = ("max_expansions", "fuzzy_max_expansions")
-_APPROXIMATE = ("more_like_this", "intervals")
+_APPROXIMATE = ("more_like_this", "intervals", "geo_polygon")
 """The queries that, like span queries, can select other documents than in OpenSearch."""
 _FUZZY = "fuzziness fuzzy_rewrite fuzzy_transpositions"
 _TERMS = f"query analyzer operator minimum_should_match max_expansions prefix_length {_FUZZY}"
@@ -66,6 +66,8 @@ def check_options(kind: str, body: Options) -> None:
         variant = options.text("type", "").lower()
         if "fuzziness" in given and variant in ("cross_fields", "phrase", "phrase_prefix"):
             problem = f"[fuzziness] and the type [{variant}]"
+        elif variant == "bool_prefix" and options.integer("slop", 0):
+            problem = "[slop] and the type [bool_prefix]"
     elif kind == "range" and _overrides_a_bound(body):
         problem = "a bound that a later option replaces"
     elif kind == "wildcard" and "" in (given.get("value"), given.get("wildcard")):

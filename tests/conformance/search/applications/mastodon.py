@@ -8,6 +8,8 @@
 | app/services/account_search_service.rb | 032730f6 |
 | app/services/statuses_search_service.rb | 0cb6266d |
 | app/services/tag_search_service.rb | 0486db9f |
+
+The script that ranks accounts is our own. Like the application's, it requires Painless.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -124,7 +126,7 @@ def _accounts(text):
             "queries": [{"multi_match": {"query": text, "type": "most_fields", "fields": own}} for own in fields]
         }
     }
-    script = {"script_score": {"script": {"source": "Math.log10((Math.max(doc['followers_count'].value, 0) + 1))"}}}
+    script = {"script_score": {"script": {"source": "Math.log1p(doc['followers_count'].value)"}}}
     scored = {"query": {"bool": {"must": [names], "must_not": []}}, "functions": [script]}
     scored |= {"boost_mode": "sum", "score_mode": "sum"}
     query = {"bool": {"must": {"function_score": scored}, "should": [{"terms": {"id": [1], "boost": 100}}]}}

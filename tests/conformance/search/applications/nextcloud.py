@@ -2,19 +2,15 @@
 
 The documents are plain text. The application sends files as Base64 to an `attachment` ingest pipeline, which neither
 Orrery nor OpenSearch without its plugin has. The caller chooses the parts, and the fields that wildcards search.
+No analyzer uses the application's character filters, so one of our own with the same regex features replaces them.
 """
 
 from tests.conformance.search.applications.model import Application, Search, typed
 
-_NEGATIONS = (
-    "((?i:never|no|nothing|nowhere|noone|none|not|havent|hasnt|hadnt|cant|couldnt|shouldnt|wont|wouldnt|dont|doesnt|"
-    "didnt|isnt|arent|aint))"
-)
 _ANALYSIS = {
     "filter": {"shingle": {"type": "shingle"}},
     "char_filter": {
-        "pre_negs": {"type": "pattern_replace", "pattern": rf"(\w+)\s+{_NEGATIONS}\b", "replacement": "~$1 $2"},
-        "post_negs": {"type": "pattern_replace", "pattern": rf"\b{_NEGATIONS}\s+(\w+)", "replacement": "$1 ~$2"},
+        "mark": {"type": "pattern_replace", "pattern": r"\b((?i:un|non))\s+(\w+)", "replacement": "$1 ~$2"},
     },
     "analyzer": {"analyzer": {"type": "custom", "tokenizer": "standard", "filter": ["lowercase", "stop", "kstem"]}},
 }

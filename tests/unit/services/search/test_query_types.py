@@ -82,6 +82,7 @@ CASES = [
     (regexp("#|.{70}"), "3"),
     ({"query_string": {"query": "text:/[MS]IL./"}}, "0234"),
     ({"geo_distance": {"place": "10,180", "distance": "12km"}}, "01"),
+    ({"geo_distance": {"place": "10,179.9", "distance": "1mm"}}, "0"),
     ({"geo_distance": {"place": [90, 90], "distance": "7mi"}}, "23"),
     ({"geo_bounding_box": {"place": {"top_left": "11,179", "bottom_right": "9,-179"}}}, "01"),
     ({"geo_bounding_box": {"place": {"wkt": "BBOX (-1, 1, 90, 80)"}}}, "2"),
@@ -163,6 +164,9 @@ def test_invalid_queries_name_their_cause():
         (regexp("(" * 100), "levels of nesting"),
         (regexp("(.{1000}){1000}"), "too complex"),
         (regexp("(a&b)"), r"operator \[&\]"),
+        ({"query_string": {"query": "/(a&b)/", "lenient": True}}, r"operator \[&\]"),
+        ({"query_string": {"query": "/(.{1000}){1000}/"}}, "too complex"),
+        ({"geo_distance": {"place": "0,0", "distance": "1_0km"}}, "invalid distance"),
         (regexp("~a", flags="COMPLEMENT"), r"operator \[~\]"),
         (simple("(" * 50 + "a" + ")" * 50), "levels of operators"),
         (simple("a + b | " * 50), "levels of operators"),
@@ -178,10 +182,31 @@ def test_invalid_queries_name_their_cause():
 
 
 def test_a_write_rejects_queries_that_can_select_more_than_in_opensearch():
-    for query in (like("a"), rule(words("a")), near("a", "b"), simple('"a b"~2'), simple("a~", fuzzy_max_expansions=2)):
-        compiler().compile(query)
-        with pytest.raises(SearchError, match="deletion or update"):
-            compiler(is_strict=True).compile(query)
+    mapping = Mapping({}, INDEX["mappings"]).merged(
+        {"properties": {"kind": {"type": "constant_keyword", "value": "a"}}}
+    )
+    for query in (
+        like("a"),
+        rule(words("a")),
+        near("a", "b"),
+        simple('"a b"~2'),
+        simple("a~", fuzzy_max_expansions=2),
+        simple("a*", fields=["kind"], analyze_wildcard=True),
+        regexp("[^k]", case_insensitive=True),
+        {"multi_match": {"query": "a b", "fields": ["text"], "type": "bool_prefix", "slop": 1}},
+        {"geo_polygon": {"place": {"points": ["0,0", "5,5", "10,10"]}}},
+        {"term": {"kind": "*"}},
+        {"term": {"_index": "_all"}},
+        {"terms": {"_index": ["<things>"]}},
+        {"prefix": {"_index": "*"}},
+        {"wildcard": {"_index": "?"}},
+        {"query_string": {"query": "/a[/", "fields": ["text", "code"]}},
+    ):
+        QueryCompiler(mapping, 0).compile(query)
+        with pytest.raises(SearchError, match=r"deletion or update|invalid regular expression"):
+            QueryCompiler(mapping, 0, is_strict=True).compile(query)
+    for query in ({"term": {"kind": "a"}}, {"wildcard": {"_index": "*s"}}, {"query_string": {"query": "code:/a+/"}}):
+        QueryCompiler(mapping, 0, is_strict=True).compile(query)
 
 
 def test_exists_is_rejected_for_a_binary_field_of_the_first_format():
