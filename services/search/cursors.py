@@ -129,22 +129,20 @@ def compile_cursors(
     cursors, merged, first_error = [], None, None
     size = new_shard_results_size()
     for at, (index, alias_filter) in enumerate(targets):
-        own, error = body, None
-        if scope.boosts and (boost := scope.boosts.get(index.name, 1)) != 1:
-            query = {"match_all": {}} if body.get("query") is None else body["query"]
-            own = body | {"query": {"bool": {"must": [query], "boost": boost}}}
+        error = None
         if scope.is_scroll:
             check_scroll(body, mappings[at])
         try:
             plan = compile_search(
                 index.name,
                 mappings[at],
-                own,
+                body,
                 now_ms,
                 alias_filter,
                 is_strict=scope.is_strict,
                 aliases=index.aliases,
                 allows_expensive=scope.allows_expensive,
+                boost=scope.boosts.get(index.name, 1) if scope.boosts else 1,
             )
         except SearchError as failure:
             # OpenSearch would search an index that needs a missing feature, so a partial result would mislead.

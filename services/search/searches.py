@@ -43,7 +43,7 @@ INLINE_COST_MAX = 500_000
 """The most postings that a search on the event loop may read, which takes up to about 10 ms."""
 INLINE_TIMEOUT_S = 0.02
 INLINE_MERGE_BYTES_MAX = 300_000
-"""The size of the shards' results up to which aggregations are reduced on the event loop."""
+"""The size of the shards' results up to which aggregations, suggestions and groups are merged on the event loop."""
 INLINE_FIELDS_MAX = 1000
 """The most fields of all indexes for which a search is compiled on the event loop. A pattern can select them all."""
 
@@ -166,7 +166,8 @@ class Searches:
             advance=is_scroll,
         )
         # The size of another member's result is unknown.
-        is_large = search.plan.aggregations and any(
+        plan = search.plan
+        is_large = (plan.aggregations or plan.suggesters or plan.page.collapse) and any(
             each.result and (each.opened is None or each.size.used_bytes > INLINE_MERGE_BYTES_MAX)
             for each in search.cursors
         )

@@ -10,7 +10,12 @@ from services.search.options import Options, as_list
 from services.search.plan import SCORE, Page, SortKey
 from services.search.query.dsl import QueryCompiler
 from services.search.query.highlights import compile_highlights
-from services.search.query.returned_fields import PATTERNS_MAX, limit_exceeded, with_returned_fields
+from services.search.query.returned_fields import (
+    METADATA_DOC_VALUES,
+    PATTERNS_MAX,
+    limit_exceeded,
+    with_returned_fields,
+)
 from services.search.query.sort import check_doc_values, compile_after, compile_sort, field_value
 
 __all__ = ["PATTERNS_MAX", "check_doc_values", "compile_page", "field_value"]
@@ -67,5 +72,6 @@ def compile_page(
         whole_source=compiler.leaves.is_strict,
     )
     page = with_returned_fields(page, compiler.leaves.index, mapping, options)
-    compiler.needs_marker |= bool(explain or page.formats or not page.ids)
+    has_metadata = any(name in page.docvalue_fields for name in METADATA_DOC_VALUES)
+    compiler.needs_marker |= bool(explain or page.formats or not page.ids or has_metadata)
     return page

@@ -10,11 +10,12 @@ from services.search.engine import query as q
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
-from services.search.options import Options
+from services.search.options import Options, as_list
 from services.search.plan import Plan
 from services.search.query.dsl import QueryCompiler, in_scope
 from services.search.query.inner_hits import nested_inner_hits, with_collapse
 from services.search.query.knn import compile_top_level_knn
+from services.search.query.leaves import BOOST_MAX, boosted
 from services.search.query.page import compile_page
 from services.search.query.scoring import compile_rescore
 from services.search.suggest.compiler import compile_suggesters
@@ -41,10 +42,13 @@ def _total_max(options: Options) -> int | None:
     return None if limit < 0 else limit
 
 
-def _main_query(compiler: QueryCompiler, options: Options) -> q.Query:
+def _main_query(compiler: QueryCompiler, options: Options, alias_filter: Any) -> q.Query:
     """Compiles `query` and Elasticsearch's `knn`. A request that has only suggesters matches nothing."""
     query, knn = options.get("query"), options.get("knn")
     if knn:
+        if alias_filter is not None:  # Documents outside the alias must not count toward `k`.
+            searches = (Options("knn", each).unread for each in as_list(knn))
+            knn = [each | {"filter": [*as_list(each.get("filter")), alias_filter]} for each in searches]
         size = Options("search", options.unread).integer("size", 10)
         nearest = compile_top_level_knn(compiler.leaves, knn, compiler.compile, size)
         return nearest if query is None else q.any_of([compiler.compile(query), nearest])
@@ -64,11 +68,12 @@ def compile_search(
     is_strict: bool = False,
     aliases: Collection[str] = (),
     allows_expensive: bool = True,
+    boost: float = 1,
 ) -> Plan:
     """Returns the plan for one index. Raises SearchError if the request is invalid or not supported.
 
     `is_strict` is set if the hits will be deleted or rewritten. It rejects the options that a search ignores.
-    `aliases` are the further names that a query on `_index` matches.
+    `aliases` are the further names that a query on `_index` matches. `boost` multiplies the scores.
     """
     options, compiler = Options("search", body), QueryCompiler(mapping, now_ms, is_strict=is_strict)
     compiler.leaves.index = index
@@ -78,7 +83,7 @@ def compile_search(
     if alias_filter is not None:
         filters.append(compiler.compile(alias_filter))
         compiler.named, compiler.inner_hits = {}, []
-    compiler.main_query = own = _main_query(compiler, options)
+    compiler.main_query = own = boosted(_main_query(compiler, options, alias_filter), min(boost, BOOST_MAX))
     if (post_filter := options.get("post_filter")) is not None:
         post_filter = compiler.compile(post_filter)
     named, requests = compiler.named, compiler.inner_hits

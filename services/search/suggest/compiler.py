@@ -154,7 +154,7 @@ def _completion(_: Mapping, name: str, text: str, field: Field, analyzer: Analyz
         options.integer("size", 5, 1, OPTIONS_MAX),
         text,
         field.key,
-        [form for form in field.completion.analyzed(analyzer, text) if form],
+        [form for form in field.completion.analyzed(analyzer, text) if form and "\0" not in form],  # A NUL ends a form.
         _fuzziness(options.get("fuzzy", False)),
         _contexts(field.completion, options.object("contexts")),
         options.flag("skip_duplicates"),
@@ -170,6 +170,7 @@ def _with_pattern(suggester: Suggester, options: Options) -> Suggester:
     own = Options("regex", options.object("regex"))
     flags = parse_flags(own.text("flags", "ALL"))
     own.finish("max_determinized_states")
+    compile_regexp("", text, flags)  # The parentheses below would balance a pattern such as `a)(b`.
     letters = "" if "|" in text else "".join(takewhile(str.isalnum, text))  # The last one can have a quantifier.
     return replace(suggester, prefixes=[letters[:-1]], pattern=compile_regexp("", f"({text}).*", flags))
 

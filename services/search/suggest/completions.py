@@ -23,10 +23,10 @@ def fuzzy_ranges(keywords: list[str], prefix: str, rules: Fuzziness) -> Iterator
     """Yields each range of the sorted keywords that starts with a variant of `prefix`, and that variant.
 
     All keywords must have the exact part of the prefix. They are traversed as a trie, with one row of the edit
-    distance matrix for each character.
+    distance matrix for each character. A row ends with the first column that must exceed the allowed edits.
     """
     exact, rest = prefix[: rules.prefix_length], prefix[rules.prefix_length :]
-    first_row = [*range(len(rest) + 1)]
+    first_row = [*range(min(len(rest), rules.edits + 1) + 1)]
     pending = [(0, len(keywords), exact, first_row, first_row)]
     while pending:
         start, end, path, before, row = pending.pop()
@@ -40,9 +40,11 @@ def fuzzy_ranges(keywords: list[str], prefix: str, rules: Fuzziness) -> Iterator
                 stop = bisect_left(keywords, path + chr(ord(character) + 1), start, end)
             swapped = character + path[-1] if rules.transpositions and len(path) > len(exact) else None
             following = [row[0] + 1]
-            for at, own in enumerate(rest):
+            for at, own in enumerate(rest[: len(row) - 1]):
                 cost = min(row[at] + (own != character), row[at + 1] + 1, following[at] + 1)
                 following.append(min(cost, before[at - 1] + 1) if at and rest[at - 1 : at + 1] == swapped else cost)
+            if len(row) <= len(rest):
+                following.append(rules.edits + 1)
             if character != "\0" and min(following) <= rules.edits:  # A NUL ends the analyzed form.
                 pending.append((start, stop, path + character, row, following))
             start = stop

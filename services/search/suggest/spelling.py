@@ -38,7 +38,7 @@ class Dictionary:
         """Returns the best terms within the edit distance that more than `frequency_above` documents contain."""
         if not rules.min_word_length <= len(word) <= WORD_LENGTH_MAX:
             return []
-        own = self.frequency(rules.key, word)
+        own = self._frequency(rules.key, word)  # Bypasses the cache, so that the snapshot checks the deadline.
         own_max = rules.max_term_freq if rules.max_term_freq >= 1 else ceil(rules.max_term_freq * self.documents)
         if own > own_max or (own and rules.suggest_mode == "missing"):
             return []

@@ -48,8 +48,8 @@ class LocalIndex:
             await shard.commit(shard.snapshot.watermark + len(ids))
             await shard.close()
 
-    async def search(self, body: Any) -> Any:
-        plan = transmitted(compile_search(self.name, self.mapping, body, 1_720_000_000_000), Plan)
+    async def search(self, body: Any, alias_filter: Any = None) -> Any:
+        plan = transmitted(compile_search(self.name, self.mapping, body, 1_720_000_000_000, alias_filter), Plan)
         results = await self._execute(plan)
         if groups := groups_to_expand(plan, results):
             seconds = await self._execute(replace(plan, groups=groups))

@@ -1,0 +1,104 @@
+"""The search option `knn`, hidden source fields, the work of suggesters, and the marker of new plan options."""
+
+from itertools import count
+
+import pytest
+
+from services.search.cursors import TimedSnapshot
+from services.search.engine import query as q
+from services.search.engine.real.index import TantivyIndexes
+from services.search.errors import SearchError
+from services.search.execution.search import ShardSearch
+from services.search.query.request import compile_search
+from tests.unit.services.search.local_index import LocalIndex
+
+PROPERTIES = {
+    "g": {"type": "keyword"},
+    "u": {"type": "long"},
+    "v": {"type": "dense_vector", "dims": 1, "similarity": "l2_norm"},
+    "c": {"type": "completion", "analyzer": "keyword"},
+    "n": {"type": "nested"},
+}
+SOURCES = [
+    {"g": "a", "v": [0], "u": 1, "t": "hello", "c": "ab", "n": [{"shown": 1, "hidden": "x"}]},
+    {"g": "a", "v": [1], "u": 2},
+    {"g": "b", "v": [2]},
+    {"g": "b", "v": [3]},
+]
+KNN = {"field": "v", "query_vector": [0], "k": 2}
+
+
+@pytest.fixture
+async def index(tmp_path):
+    indexes = TantivyIndexes(lambda directory: str(tmp_path / directory))
+    mappings = {"_source": {"excludes": ["n.hidden"]}, "properties": PROPERTIES}
+    yield await LocalIndex(indexes, "a", {"mappings": mappings}).load(SOURCES)
+    indexes.close()
+
+
+async def scores(index, alias_filter=None, **body):
+    return {hit["_id"]: hit["_score"] for hit in (await index.search(body, alias_filter))["hits"]["hits"]}
+
+
+async def test_knn_option(index):
+    is_b = {"constant_score": {"filter": {"term": {"g": "b"}}}}
+    assert await scores(index, knn=KNN) == {"0": 1, "1": 0.5}
+    expected = {"0": 2, "1": 1, "2": 1.4, "3": 1}
+    assert await scores(index, knn=KNN | {"k": 3, "boost": 2}, query=is_b) == pytest.approx(expected)
+    assert await scores(index, knn=KNN | {"filter": is_b}) == pytest.approx({"2": 0.2, "3": 0.1})
+    assert await scores(index, is_b, knn=KNN) == pytest.approx({"2": 0.2, "3": 0.1})
+
+
+async def test_inner_hits_omit_hidden_fields_and_negated_queries(index):
+    inner_hits = {"fields": ["*"], "highlight": {"fields": {"*": {}}}}
+    found = {"nested": {"path": "n", "query": {"match": {"n.hidden": "x"}}, "inner_hits": inner_hits}}
+    negated = {"nested": {"path": "n", "query": {"term": {"n.shown": 2}}, "inner_hits": {"name": "negated"}}}
+    (hit,) = (await index.search({"query": {"bool": {"must": found, "must_not": negated}}}))["hits"]["hits"]
+    assert [*hit["inner_hits"]] == ["n"]
+    (child,) = hit["inner_hits"]["n"]["hits"]["hits"]
+    assert (child["_source"], child["fields"], child.get("highlight")) == ({"shown": 1}, {"n.shown": [1]}, None)
+
+
+async def test_the_boost_of_an_index_does_not_add_matches(index):
+    for body, expected in (({"knn": KNN}, [2, 1]), ({"suggest": {"s": {"text": "a", "term": {"field": "t"}}}}, [])):
+        plan = compile_search("a", index.mapping, body, 0, boost=2)
+        result = ShardSearch(index.shards[0].snapshot, index.mapping, plan).execute()
+        assert [hit.values[0] for hit in result.hits.hits] == expected
+
+
+async def test_repeated_words_do_not_outlast_the_deadline(index):
+    plan = compile_search("a", index.mapping, {"suggest": {"s": {"text": "hellp " * 100, "term": {"field": "t"}}}}, 0)
+    snapshot = TimedSnapshot(index.shards[0].snapshot, count().__next__, 50)
+    with pytest.raises(SearchError, match="time limit"):
+        ShardSearch(snapshot, index.mapping, plan).execute()
+
+
+async def test_unusual_completion_prefixes(index):
+    ((keyword, _),) = index.shards[0].snapshot.terms(index.mapping.fields["c"].key, "")
+    suggester = {"prefix": keyword + "cde", "completion": {"field": "c", "fuzzy": {"prefix_length": 3}}}
+    assert (await index.search({"suggest": {"s": suggester}}))["suggest"]["s"][0]["options"] == []
+    with pytest.raises(SearchError):
+        await index.search({"suggest": {"s": {"regex": "a)(b", "completion": {"field": "c"}}}})
+
+
+async def test_options_that_an_earlier_release_would_ignore_have_the_marker(index):
+    nested = {"path": "n", "query": {"match_all": {}}}
+    pages = [
+        {"docvalue_fields": ["_id"]},
+        {"docvalue_fields": [{"field": "u", "format": "0"}]},
+        {"stored_fields": "_none_"},
+        {"explain": True},
+        {"sort": [{"u": {"mode": "median"}}]},
+        {"sort": [{"u": {"numeric_type": "double"}}]},
+        {"sort": [{"n.shown": {"nested": {"path": "n"}}}]},
+        {"highlight": {"order": "score", "fields": {"t": {}}}},
+    ]
+    for body in (
+        *pages,
+        *({"aggs": {"a": {"top_hits": page}}} for page in pages),
+        {"query": {"match_all": {"_name": "a"}}},
+        {"post_filter": {"nested": nested | {"inner_hits": {}}}},
+        {"rescore": {"query": {"rescore_query": {"match_all": {}}}}},
+        {"suggest": {"s": {"text": "a", "term": {"field": "t"}}}},
+    ):
+        assert isinstance(compile_search("a", index.mapping, body, 0).query, q.Marker), body
