@@ -36,6 +36,8 @@ FOLDERS = (
 )
 REPEATS_MAX = 16
 """A repetition with an upper bound up to this is not treated as a loop, because its cost is bounded."""
+ATOMIC_REPEATS_MAX = 64
+"""The same bound for a repetition that is possessive or in an atomic group, whose cost does not multiply."""
 ANYWHERE = frozenset({"search", "sub", "subn", "split", "findall", "finditer"})
 CALLS = ANYWHERE | {"compile", "match", "fullmatch"}
 _ALL = (1 << 258) - 1
@@ -116,6 +118,7 @@ class AutomatonBuilder:
     def __init__(self, flags: int) -> None:
         self.graph = Automaton()
         self._flags = flags
+        self._atomic_depth = 0
         self.before = _ALL ^ _END
         """The characters that may precede a match, according to a leading anchor or lookbehind."""
 
@@ -145,10 +148,13 @@ class AutomatonBuilder:
             if name == "POSSESSIVE_REPEAT":
                 self.graph.atomic |= set(range(start, len(self.graph.sets)))
             part = Subexpression(part.first, part.last, part.is_empty or least == 0)
-            return self.graph.repeat(part) if most > max(REPEATS_MAX, least) else part
+            bound = ATOMIC_REPEATS_MAX if self._atomic_depth or name == "POSSESSIVE_REPEAT" else REPEATS_MAX
+            return self.graph.repeat(part) if most > max(bound, least) else part
         if name == "ATOMIC_GROUP":
             start = len(self.graph.sets)
+            self._atomic_depth += 1
             part = self.build_sequence(value)
+            self._atomic_depth -= 1
             self.graph.atomic |= set(range(start, len(self.graph.sets)))
             return part
         if name == "AT" and "END" in str(value):

@@ -96,7 +96,7 @@ class Snapshot(Protocol):
 
     def top_by(
         self, query: Query, field: str, descending: bool, limit: int, count_max: int
-    ) -> tuple[int, list[tuple[Value, Address]]]:
+    ) -> tuple[int, list[tuple[Any, Address]]]:
         """Returns the number of matches and the first `limit` in the order of `field`, which must not have arrays.
 
         Matches without a value come last, with None, or are omitted.

@@ -39,7 +39,7 @@ ENTRY_COST, ANALYZED_COST_FACTOR = 128, 2
 """The indexing cost of an entry and of a character of analyzed terms. A character of a value costs 1."""
 NODE_BITS = 14
 """`NODE` is a sequence number, followed by this many bits."""
-_SURROGATES = re.compile(rb"((?:\\\\|\\ud[89ab]..\\ud[c-f]..)+)|\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
+_SURROGATES = re.compile(rb"((?>\\\\|\\ud[89ab]..\\ud[c-f]..){1,64}+)|\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
 
 
 class Document(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -23,7 +23,7 @@ Span = tuple[int, int]
 _FLAGS = {"CASE_INSENSITIVE": "i", "MULTILINE": "m", "DOTALL": "s", "UNICODE_CASE": "", "": ""}
 _POSIX = ("Lower", "Upper", "ASCII", "Alpha", "Digit", "Alnum", "Punct", "Graph", "Print", "Blank", "Cntrl", "Space")
 _SYNTAX = re.compile(
-    r"\\Q.*?(?:\\E|$)|\\u(?P<code>[0-9a-fA-F]{4})|\\[pP]\{(?P<name>\w+)\}|\\.|\[\^?\]?|\]|&&", re.DOTALL
+    r"\\Q(?>[^\\]|\\(?!E))*+(?:\\E)?|\\u(?P<code>[0-9a-fA-F]{4})|\\[pP]\{(?P<name>\w+)\}|\\.|\[\^?\]?|\]|&&", re.DOTALL
 )
 _REPLACEMENT = re.compile(r"\\(.)|\$(\d)|\$\{(\w+)\}|([^\\$]+)|.", re.DOTALL)
 

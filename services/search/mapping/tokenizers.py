@@ -23,8 +23,8 @@ _EMOJI = (
     r"\p{Regional_Indicator}{2}|[#*0-9]\x{FE0F}?\x{20E3}"
     r"|\p{Extended_Pictographic}(?:[\x{FE0F}\p{Emoji_Modifier}\x{E0020}-\x{E007F}]|\x{200D}\p{Extended_Pictographic})*"
 )
-_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
-_LABELS = rf"(?:(?>{_LABEL})\.){{1,16}}"
+_LABEL = r"(?>[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?)"
+_LABELS = rf"(?:{_LABEL}\.){{1,16}}"
 _COMMON_DOMAINS = "com|org|net|edu|gov|mil|int|info|biz|name|app|dev|blog|cloud|online|site|social|tech|xyz|[a-z]{2}"
 _PATH = r"(?:[a-z0-9&./:;=@_~-]|%[0-9a-f]{2})*"
 _QUERY = r"(?:[a-z0-9&./:;=@_~!$'()*+,?-]|%[0-9a-f]{2})*"
@@ -33,7 +33,7 @@ _ATOM = r"[a-z0-9!#$%&'*+/=?^_`{|}~-]{1,64}+"
 _ADDRESS = re.compile(
     rf"(?<![^\W\u3040-\u9fff])(?:(?P<url>(?:https?|ftp)://(?:[\w.%-]{{1,64}}+(?::[\w.%-]{{1,64}}+)?@)?"
     rf"(?a:(?:{_LABELS})?{_LABEL}{_URL_REST}))"
-    rf"|(?a:(?P<email>{_ATOM}(?:\.{_ATOM}){{0,8}}@{_LABELS}[a-z]{{2,24}}(?![a-z0-9])\.?)"
+    rf"|(?a:(?P<email>{_ATOM}(?:\.{_ATOM}){{0,8}}@{_LABELS}[a-z]{{2,24}}+(?![a-z0-9])\.?)"
     rf"|{_LABELS}(?:{_COMMON_DOMAINS})(?!\w|\.[a-z])(?:\.|{_URL_REST})"
     rf"|\d{{1,3}}(?:\.\d{{1,3}}){{3}}(?=:\d|/){_URL_REST}|file://{_PATH}))",
     re.IGNORECASE,

@@ -34,7 +34,8 @@ def detect_delimiter(lines: Sequence[str], start: int) -> str:
 
 def detect_header(lines: Sequence[str], start: int, delimiter: str) -> int:
     """Returns the header's line: the first row that fills over half of the columns, if it has only distinct names."""
-    reader, rows, line = csv.reader(lines[start - 1 :], delimiter=delimiter, skipinitialspace=True), {}, start
+    reader, line = csv.reader(lines[start - 1 :], delimiter=delimiter, skipinitialspace=True), start
+    rows: dict[int, list[str]] = {}
     with suppress(csv.Error):
         for row in reader:
             if not rows and len(row) > 1 and not row[0] and row[-1]:  # pandas and R leave index columns unnamed.

@@ -14,6 +14,7 @@ SLOW = [
     (r"\s+$", "search"),
     (r"[^;]*;\s*name=", "search"),
     (r"(\w+)=", "search"),
+    (r"\w++=", "search"),
     (r"[a-z]*[0-9a-f]*", "fullmatch"),
     (r"(?i)[a-f]*[A-Z]*!", "match"),
 ]
@@ -28,6 +29,8 @@ FAST = [
     (r"[a-z](?:[a-z0-9-]{0,61}[a-z0-9])?", "fullmatch"),
     (r"\s*(?:==|\(|\"(?:[^\"\\]|\\.)*\")", "match"),
     (r"\S+", "search"),
+    (r"\w{1,64}+=", "search"),
+    (r"(?>\w{1,64})=", "search"),
 ]
 
 

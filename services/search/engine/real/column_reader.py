@@ -187,7 +187,7 @@ class ColumnReader:
         large = [self._segments[at] for at in numbers]
         names, deleted = [each.name for each in large], sum(each.deleted for each in large)
         cached_names, cached_deleted, merged = large[0].cache.get(("merged", field)) or ([], 0, None)
-        if cached_names != names or cached_deleted > deleted:  # As in `_per_segment`.
+        if merged is None or cached_names != names or cached_deleted > deleted:  # As in `_per_segment`.
             merged = Column.concatenate(field, [parts[at] for at in numbers])
             large[0].cache.put(("merged", field), (names, deleted, merged), merged.nbytes)
         starts = offsets_of(np.array([each.size for each in large]))[np.argsort(numbers)]
