@@ -203,27 +203,38 @@ class ColumnCollector:
             return selection.take(np.flatnonzero(self._mask(query)[selection.rows]))
         if "ancestor" not in aggregation.options:
             source, target = aggregation.options["link"]
-            return self._joined(selection, source, target, query)
+            return self._descendants(selection, target, query) if source == NODE else self._ancestors(selection, source)
         is_ancestor = self._mask(query)
         found: list[Selection] = []
         while len(selection.rows) or not found:
             found.append(selection.take(np.flatnonzero(is_ancestor[selection.rows])))
-            selection = self._joined(selection, PARENT, NODE, q.All())
+            selection = self._ancestors(selection, PARENT)
         rows, owners, _, scores = zip(*found, strict=True)
         all_scores = None if selection.scores is None else np.concatenate(scores)
         return self._distinct(Selection(np.concatenate(rows), np.concatenate(owners), selection.size, all_scores))
 
-    def _joined(self, selection: Selection, source: str, target: str, query: q.Query) -> Selection:
-        """Replaces each document with the matches of `query` whose field `target` equals its field `source`."""
+    def _descendants(self, selection: Selection, link: str, query: q.Query) -> Selection:
+        """Replaces each document with the matches of `query` whose field `link` refers to it."""
         rows = self._snapshot.matches(query).rows
-        sources, targets = self._snapshot.column(source, selection.rows), self._snapshot.column(target, rows)
-        order = np.argsort(targets.values, kind="stable")
-        left, right = join(sources.values, targets.values[order], self._snapshot.row_count)
-        joined = selection.take(sources.owners[left])._replace(rows=rows[targets.owners[order[right]]])
-        return self._distinct(joined) if target == NODE else joined
+        ancestors = self._snapshot.linked_rows(link)[rows]
+        if np.all(selection.rows[1:] > selection.rows[:-1]):  # Each document has one entry.
+            entries = np.full(self._snapshot.row_count + 1, -1)  # The last one stands for a missing ancestor.
+            entries[selection.rows] = np.arange(len(selection.rows))
+            right = np.flatnonzero((left := entries[ancestors]) >= 0)
+            return selection.take(left[right])._replace(rows=rows[right])
+        order = np.argsort(ancestors, kind="stable")
+        left, right = join(selection.rows, ancestors[order], self._snapshot.row_count)
+        return selection.take(left)._replace(rows=rows[order[right]])
+
+    def _ancestors(self, selection: Selection, link: str) -> Selection:
+        """Replaces each document with the one to which its field `link` refers."""
+        rows = self._snapshot.linked_rows(link)[selection.rows]
+        return self._distinct(selection._replace(rows=rows).take(np.flatnonzero(rows >= 0)))
 
     def _distinct(self, selection: Selection) -> Selection:
-        return selection.take(np.unique(selection.rows * selection.size + selection.owners, True)[1])
+        pairs = selection.rows * selection.size + selection.owners
+        order = np.argsort(pairs, kind="stable")  # It takes linear time if the rows nearly ascend.
+        return selection.take(order[np.flatnonzero(np.diff(pairs[order], prepend=-1))])
 
     def _listed(self, aggregation: Aggregation, selection: Selection, buckets: Iterable[Array]) -> list[Partial]:
         """Collects the buckets that the request lists, given the positions of the entries of each."""

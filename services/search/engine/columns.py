@@ -97,7 +97,7 @@ class Column:
         """Whether a row has several values."""
         return bool(self.counts.max(initial=0) > 1)
 
-    @property
+    @cached_property
     def is_dense(self) -> bool:
         """Whether every row has exactly one value, so that `values` is aligned with the rows."""
         return len(self.values) == len(self) and not self.is_multi_valued
@@ -193,6 +193,15 @@ def expand_ranges(starts: Array, counts: Array) -> Array:
     offsets = offsets_of(counts)
     positions: Array = np.repeat(starts - offsets[:-1], counts) + np.arange(offsets[-1])
     return positions
+
+
+def follow_links(links: Column, nodes: Array, rows: Array) -> Array:
+    """Returns for each row of `links` the one of `rows` whose node equals its value, or -1 if there is none."""
+    linked, order = np.full(len(links), -1), np.argsort(nodes, kind="stable")
+    if len(rows):
+        found = order[np.minimum(np.searchsorted(nodes[order], links.values), len(rows) - 1)]
+        linked[links.owners] = np.where(nodes[found] == links.values, rows[found], -1)
+    return linked
 
 
 def _merge_terms(lists: list[list[str]]) -> tuple[list[str], list[Array]]:

@@ -76,6 +76,9 @@ class Snapshot(Protocol):
     def column(self, field: str, rows: "Array | None" = None) -> "Column":
         """Returns the values of a field in the given rows, or in all rows. Those of deleted rows are arbitrary."""
 
+    def linked_rows(self, link: str) -> "Array":
+        """Returns for each row the live row whose `NODE` is its value of the field `link`, or -1 if there is none."""
+
     def vectors(self, field: str, rows: "Array") -> Iterator["Vectors"]:
         """Yields the vectors of the ascending rows in blocks of a limited size, which can include other rows."""
 

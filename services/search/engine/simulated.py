@@ -10,10 +10,11 @@ import numpy as np
 
 from runtime.disk import Disk
 from services.search.engine import query as q
-from services.search.engine.columns import Array, Column, Matches, Vectors
+from services.search.engine.columns import Array, Column, Matches, Vectors, follow_links
 from services.search.engine.computed import find
 from services.search.engine.interface import COUNT_ALL, Address, Change, Entry, Snapshot
 from services.search.mapping.documents import decode_stored
+from services.search.mapping.fields import NODE
 
 ResultT = TypeVar("ResultT")
 _Contents = tuple[int, dict[str, list[Entry]]]
@@ -47,6 +48,9 @@ class SimulatedSnapshot:
     def column(self, field: str, rows: Array | None = None) -> Column:
         values = (_values(entry, field) for entry in (self._entries if rows is None else self.addresses(rows)))
         return Column.of(field, [sorted(own if field[0] in "if" else set(own)) for own in values])
+
+    def linked_rows(self, link: str) -> Array:
+        return follow_links(self.column(link), self.column(NODE).values, np.arange(self.row_count))
 
     def vectors(self, field: str, rows: Array) -> Iterator[Vectors]:
         yield Vectors.of(

@@ -1,6 +1,7 @@
 """Compiles the body of a search request to a plan."""
 
 from collections.abc import Collection
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -58,6 +59,24 @@ def _main_query(compiler: QueryCompiler, options: Options, alias_filter: Any) ->
     return q.NOTHING if given("suggest") and not (given("aggs") or given("aggregations")) else q.All()
 
 
+def _matches_only_roots(mapping: Mapping, query: q.Query) -> bool:
+    """Returns whether a query requires a value of a field that no nested document has."""
+    is_root = partial(_matches_only_roots, mapping)
+    match query:
+        case q.Term() | q.Terms() | q.Phrase() | q.Range() | q.Wildcard() | q.Fuzzy():
+            field = mapping.fields.get(query.field[2:])
+            return field is not None and field.key == query.field and not field.scope and field.name[0] != "_"
+        case q.Bool():
+            return any(map(is_root, query.must + query.filter)) or (
+                query.minimum > 0 and all(map(is_root, query.should))
+            )
+        case q.DisMax():
+            return all(map(is_root, query.queries))
+        case q.Boost():
+            return is_root(query.query)
+    return False
+
+
 def compile_search(
     index: str,
     mapping: Mapping,
@@ -93,7 +112,9 @@ def compile_search(
         named_scores = options.flag("include_named_queries_score")
         page = replace(page, named=named, named_scores=named_scores, inner_hits=nested_inner_hits(compiler, requests))
         compiler.needs_marker = True
-    plan = Plan(index, q.filtered(own, *filters), page, post_filter, [], _total_max(options))
+    # Without the exclusion of nested documents, the index can count from its dictionary and skip low scores.
+    skips_scope = mapping.has_nested and _matches_only_roots(mapping, own)
+    plan = Plan(index, q.filtered(own, *filters[skips_scope:]), page, post_filter, [], _total_max(options))
     if options.unread:
         plan = _with_rare_options(plan, compiler, options, filters)
     return replace(plan, query=q.Marker(plan.query)) if compiler.needs_marker else plan

@@ -15,7 +15,16 @@ from tantivy import DocAddress
 from tantivy import Query as Native
 
 from services.search.engine import query as q
-from services.search.engine.columns import Array, Column, Matches, Vectors, expand_ranges, offsets_of, value_type
+from services.search.engine.columns import (
+    Array,
+    Column,
+    Matches,
+    Vectors,
+    expand_ranges,
+    follow_links,
+    offsets_of,
+    value_type,
+)
 from services.search.engine.computed import combine
 from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.engine.real.checksums import read_verified
@@ -30,8 +39,8 @@ SPARSE_RATIO = 50
 """Rows are read directly, without filling the cache, if the snapshot has this many times more."""
 CACHED_LEAVES_MAX = 16
 """The most leaves of a query whose matches are combined from the cache."""
-CACHED_SCORES_MIN = 10_000
-"""The fewest matches whose scores a snapshot caches."""
+CACHED_MATCHES_MIN = 10_000
+"""The fewest matches whose rows or scores a snapshot caches."""
 READ_ROWS = 20_000
 """The rows whose values are read together. Sorting their keywords holds the interpreter lock."""
 LARGE_SEGMENT_RATIO = 50
@@ -85,12 +94,21 @@ class ColumnReader:
         found: Matches | None = self._cache.get(key)
         if found is None:
             found = self.search(native())
-            if key and len(found.rows) >= CACHED_SCORES_MIN:
+            if key and len(found.rows) >= CACHED_MATCHES_MIN:
                 self._cache.put(key, found, len(key) + found.rows.nbytes + found.scores.nbytes)
         return found
 
     def select(self, query: q.Query, native: Callable[[q.Query], Native]) -> Matches:
-        """Returns the matches of a query without scores."""
+        """Returns the matches of a query without scores. Many are cached, because finding them needs a search."""
+        key = b"" if q.is_computed(query) else msgspec.msgpack.encode(query)
+        rows: Array | None = self._cache.get(("rows", key))
+        if rows is None:
+            rows = self._select(query, native).rows
+            if key and len(rows) >= CACHED_MATCHES_MIN:
+                self._cache.put(("rows", key), rows, len(key) + rows.nbytes)
+        return Matches.unscored(rows)
+
+    def _select(self, query: q.Query, native: Callable[[q.Query], Native]) -> Matches:
         if isinstance(query, q.All):
             return self._combine_masks(query, native)
         own = _unscored(native(query))
@@ -176,6 +194,15 @@ class ColumnReader:
             column = self._concatenate(field, self._segment_columns(field, native))
             self._cache.put(("column", field), column, column.nbytes)
         return column if rows is None else column.take(rows)
+
+    def linked_rows(self, link: str, native: Callable[[q.Query], Native]) -> Array:
+        """Implements `Snapshot.linked_rows`."""
+        linked: Array | None = self._cache.get(("linked", link))
+        if linked is None:
+            rows = np.flatnonzero(self._live())
+            linked = follow_links(self.column(link, None, native), self.column(NODE, rows, native).values, rows)
+            self._cache.put(("linked", link), linked, linked.nbytes)
+        return linked
 
     def _concatenate(self, field: str, parts: list[Column]) -> Column:
         """Joins the columns of all segments. Snapshots share the merged terms of the large ones, which come first."""

@@ -114,6 +114,9 @@ class TantivySnapshot:
     def column(self, field: str, rows: "Array | None" = None) -> "Column":
         return self._reader.column(field, rows, self._native)
 
+    def linked_rows(self, link: str) -> "Array":
+        return self._reader.linked_rows(link, self._native)
+
     def vectors(self, field: str, rows: "Array") -> Iterator["Vectors"]:
         return self._reader.vectors(field, rows)
 

@@ -128,7 +128,7 @@ def with_nodes(snapshot, ranked):
 async def test_sorts_equal_those_of_python(load, monkeypatch, counts):
     monkeypatch.setattr(field_ranking, "PROBES_MIN", 1)
     monkeypatch.setattr(ranking, "EARLY_PAGE_MATCHES", (10, 40))
-    monkeypatch.setattr(column_reader, "CACHED_SCORES_MIN", 1)
+    monkeypatch.setattr(column_reader, "CACHED_MATCHES_MIN", 1)
     snapshot, r = (await load(counts)).shards[0].snapshot, ScoringGenerator(2).random
     matches = snapshot.matches(QUERY, True)
     score_of = dict(zip(snapshot.column(NODE, matches.rows).values.tolist(), matches.scores.tolist(), strict=True))

@@ -102,3 +102,18 @@ async def test_options_that_an_earlier_release_would_ignore_have_the_marker(inde
         {"suggest": {"s": {"text": "a", "term": {"field": "t"}}}},
     ):
         assert isinstance(compile_search("a", index.mapping, body, 0).query, q.Marker), body
+
+
+async def test_nested_documents_are_never_hits(index):
+    root, child = {"term": {"g": "a"}}, {"term": {"n.shown": 1}}
+    for query, expected in (
+        (root, {"0", "1"}),
+        (child, set()),
+        ({"bool": {"should": [root, child]}}, {"0", "1"}),
+        ({"dis_max": {"queries": [root, child]}}, {"0", "1"}),
+        ({"bool": {"must_not": root}}, {"2", "3"}),
+        ({"bool": {"should": root, "must": {"match_all": {}}}}, {"0", "1", "2", "3"}),
+        ({"range": {"_seq_no": {"lte": 0}}}, {"0"}),
+    ):
+        hits = (await index.search({"query": query}))["hits"]
+        assert ({hit["_id"] for hit in hits["hits"]}, hits["total"]["value"]) == (expected, len(expected)), query
