@@ -25,8 +25,8 @@ class _History(NamedTuple):
     addresses: Sequence[str] = ()
     """The last addresses of a name, unless a prompt failure has shown that it no longer exists."""
     expires_s: float = 0.0
-    is_hanging: bool = False
-    """Whether the last lookup failed slowly."""
+    is_slow: bool = False
+    """Whether the last lookup was slow, even if it succeeded."""
 
 
 def _spawn(
@@ -44,7 +44,7 @@ def _spawn(
 
 
 class BoundedResolver:
-    """Limits concurrent lookups to `lookups_max` for each combination of known or unknown and hanging or other names.
+    """Limits concurrent lookups to `lookups_max` for each combination of known or unknown and slow or prompt names.
 
     An abandoned lookup counts against the limit until its thread is free. If a lookup is slow, the name's last
     addresses are used, as in RFC 8767.
@@ -86,7 +86,7 @@ class BoundedResolver:
         return history.addresses if asyncio.get_running_loop().time() < history.expires_s else ()
 
     def _slots_of(self, host: str) -> asyncio.Semaphore:
-        return self._slots[bool(self._last_addresses(host)), self._history(host).is_hanging]
+        return self._slots[bool(self._last_addresses(host)), self._history(host).is_slow]
 
     async def _look_up(self, host: str) -> Sequence[str]:
         while host not in self._under_way:
@@ -106,7 +106,7 @@ class BoundedResolver:
             is_slow, last = loop.time() - started_s >= SLOW_S, self._histories.pop(host, _History())
             if addresses or not is_slow:
                 last = _History(addresses, loop.time() + STALE_S_MAX)
-            self._histories[host] = last._replace(is_hanging=is_slow and not addresses)
+            self._histories[host] = last._replace(is_slow=is_slow)
             if len(self._histories) > NAMES_MAX:
                 del self._histories[next(iter(self._histories))]
             slots.release()
