@@ -19,7 +19,9 @@ EMBEDDED_BYTES_MAX = 8 << 20
 
 _MEDIA_TYPE = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 _HTML_SLICE = re.compile(r".{1,16384}[^<]{0,16384}", re.DOTALL)
-_CONTENT_ID = re.compile(r"""(?<=["'=(])cid:([^"'\s<>)]{1,500})""", re.IGNORECASE)
+_CONTENT_ID = re.compile(
+    r"""(?<=")cid:[^"<>]{1,500}|(?<=')cid:[^'<>]{1,500}|(?<=[=(])cid:[^"'\s<>)]{1,500}""", re.IGNORECASE
+)
 _CONNECTING_TAG = re.compile("<(?=link|i?frame)", re.IGNORECASE)
 """The elements to whose hosts a browser connects in advance, regardless of the content security policy."""
 _LIST_LINK = re.compile(r"<((?:mailto:|https?://)[^<>\s]+)>", re.IGNORECASE)
@@ -101,14 +103,15 @@ async def html_response(mail: Mail) -> Response:
     for part in mail.parts:
         if part.content_id and (size := part.end - part.start) <= left:
             left -= size
-            urls[part.content_id] = (
+            urls[part.content_id.lower()] = (
                 f"data:{_media_type(part)};base64,{b64encode(await _decode_part(mail, part)).decode()}"
             )
     left = 2 * EMBEDDED_BYTES_MAX
 
     def embed(reference: re.Match[str]) -> str:
         nonlocal left
-        url = urls.get(unquote(reference[1]), reference[0])
+        name = reference[0][len("cid:") :].strip()
+        url = urls.get(unquote(name).lower()) or urls.get(name.lower(), reference[0])
         left -= len(url)
         return url if left >= 0 else reference[0]
 

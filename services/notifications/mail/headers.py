@@ -103,6 +103,12 @@ def decode_words(value: str) -> str:
     return _ENCODED_WORDS.sub(decode, value)
 
 
+def _decode_whole(value: str) -> str:
+    """Decodes a structured field that consists only of encoded words, as Python's `compat32` policy writes it."""
+    is_encoded = len(value) <= FIELD_CHARS_MAX and _ENCODED_WORDS.fullmatch(value)
+    return " ".join(decode_words(value).split()) if is_encoded else value
+
+
 class Header:
     """The header at `raw[start:end]`. Lines beyond the limits count as the body."""
 
@@ -120,7 +126,8 @@ class Header:
         self._message = Message()
         for name in ("content-type", "content-disposition"):
             if name in self.fields:
-                self._message[name] = ";".join(self.get(name)[:PARAMETER_CHARS_MAX].split(";")[: 1 + PARAMETERS_MAX])
+                value = _decode_whole(self.get(name)[:PARAMETER_CHARS_MAX])
+                self._message[name] = ";".join(value.split(";")[: 1 + PARAMETERS_MAX])
         self.content_type = self._message.get_content_type()
         self.disposition = self._message.get_content_disposition()
 
@@ -137,7 +144,7 @@ class Header:
 
     def addresses(self, name: str) -> list[Address]:
         """Returns the addresses of a field. `getaddresses` returns none if any of them is malformed."""
-        whole, found = ", ".join(self.fields.get(name, ())), list[Address]()
+        whole, found = ", ".join(map(_decode_whole, self.fields.get(name, ()))), list[Address]()
         mailboxes = [*filter(str.strip, _MAILBOX.findall(whole, 0, FIELD_CHARS_MAX))]
         if len(whole) > FIELD_CHARS_MAX:
             mailboxes = mailboxes[:-1] or mailboxes  # The last address may be incomplete.

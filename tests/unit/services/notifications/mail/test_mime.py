@@ -6,6 +6,8 @@ import quopri
 import random
 import time
 from contextlib import suppress
+from email.mime.application import MIMEApplication
+from email.mime.multipart import MIMEMultipart
 
 import msgspec
 import pytest
@@ -233,3 +235,20 @@ async def test_hostile_mail_does_not_hold_the_event_loop(name):
         longest_s = max(longest_s, time.thread_time() - before_s)
     assert len((await task)["Attachments"]) <= mime.PARTS_MAX
     assert longest_s < 0.15
+
+
+@pytest.mark.parametrize("reference", ['"cid:logo (1).png"', "'cid:LOGO (1).png'", "cid:logo%20%281%29.png"])
+async def test_a_content_id_can_be_a_file_name(reference):
+    image = b"--b\r\nContent-ID: <logo (1).png>\r\nContent-Type: image/gif\r\n\r\nGIF\r\n--b--\r\n"
+    html = f"--b\r\nContent-Type: text/html\r\n\r\n<img src={reference}>\r\n".encode()
+    page = (await content.html_response(await Mail.parse(MULTIPART + html + image))).body
+    assert (b"data:image/gif;base64,R0lG" in page, b"cid:" in page) == (True, False)
+
+
+async def test_fields_that_are_encoded_whole():
+    message, part = MIMEMultipart(), MIMEApplication(b"a")
+    message["From"], part["Content-Disposition"] = "Zoë <z@b>", 'attachment; filename="März.pdf"'
+    part["Content-ID"] = "<1>"
+    message.attach(part)
+    assert [each["FileName"] for each in (await display(message.as_bytes()))["Attachments"]] == ["März.pdf"]
+    assert (await Mail.parse(message.as_bytes())).header.addresses("from") == [Address("Zoë", "z@b")]
