@@ -118,6 +118,8 @@ async def check_rollover_and_remove_index(call):
     for names in ({"index": "logs-1,logs-000002"}, {"index": "logs-1", "indices": ["logs-000002"]}):
         await assert_rejected(call, "one name", "POST", "/_aliases", {"actions": [{"remove_index": names}]})
     remove = {"remove_index": {"index": "logs-1"}}
+    repeated = {"add": {"index": "logs-1", "alias": "logs", "is_write_index": False}}
+    assert (await call("POST", "/_aliases", {"actions": [repeated, remove]}))[0] == 404
     assert (await call("POST", "/_aliases", {"actions": [remove, {"add": {"index": "logs-1", "alias": "a"}}]}))[
         0
     ] == 404

@@ -63,6 +63,8 @@ class AliasActions:
         self._removable: dict[str, Index] = {}
         """The earlier entry of an index, with only the aliases that the client may remove."""
         self._removed_indexes: set[str] = set()
+        self._aliased_indexes: set[str] = set()
+        """The indexes that an `add` action selects."""
         self._work = 0
         self._budget = store.budget()
         self._yielder = CooperativeYielder()
@@ -71,9 +73,10 @@ class AliasActions:
         """Changes the catalog. Raises SearchError and AccessDenied."""
         if not sum([await self._apply_action(each) for each in actions]):
             raise _aliases_not_found("none of the aliases to remove exists")
+        if contradictory := self._removed_indexes & self._aliased_indexes:
+            raise index_not_found(min(contradictory))
         for name in self._removed_indexes:
-            if not self._catalog.indexes.pop(name).aliases.keys() <= self._before.indexes[name].aliases.keys():
-                raise index_not_found(name)  # The alias that an action adds to it would be lost.
+            del self._catalog.indexes[name]
 
     async def _apply_action(self, action: Any) -> bool:
         """Returns False if the action finds no alias to remove and has no `must_exist`."""
@@ -105,6 +108,7 @@ class AliasActions:
             await self._add_work(_NAME_WORK * len(names) + pattern_work * len(index.aliases))
             aliases = dict(self._catalog.indexes[index.name].aliases)
             if kind == "add":
+                self._aliased_indexes.add(index.name)
                 aliases |= await self._define_aliases(index, names, Options(kind, options.unread))
             else:
                 if index.name not in self._removable:

@@ -115,8 +115,15 @@ class Mapping:
     def merged(self, update: Any) -> "Mapping":
         """Returns this mapping with `update` added. Raises SearchError if the update conflicts with it."""
         merged = Mapping(self.settings, _merge("", self.definition, update, 0), self.analysis)
+        if self.filters_source and self._hidden_source() != merged._hidden_source():  # The whole source is stored.
+            raise SearchError(
+                ILLEGAL_ARGUMENT, "Cannot update parameter [enabled], [includes] or [excludes] of [_source]"
+            )
         merged.check_limits()
         return merged
+
+    def _hidden_source(self) -> tuple[object, ...]:
+        return self.has_source, *map(set, self._source_patterns)
 
     def check_limits(self) -> None:
         """Raises SearchError if the mapping exceeds a limit that the index sets."""

@@ -117,3 +117,11 @@ async def test_nested_documents_are_never_hits(index):
     ):
         hits = (await index.search({"query": query}))["hits"]
         assert ({hit["_id"] for hit in hits["hits"]}, hits["total"]["value"]) == (expected, len(expected)), query
+
+
+async def test_a_mapping_update_cannot_reveal_hidden_fields(index):
+    for source in ({"enabled": True}, {"excludes": ["g"]}, {}, None):
+        with pytest.raises(SearchError, match="Cannot update parameter"):
+            index.mapping.merged({"_source": source})
+    for update in ({}, {"_source": {"enabled": True, "excludes": ["n.hidden"]}}):
+        assert index.mapping.merged(update).filters_source
