@@ -103,15 +103,21 @@ async def html_response(mail: Mail) -> Response:
     for part in mail.parts:
         if part.content_id and (size := part.end - part.start) <= left:
             left -= size
-            urls[part.content_id.lower()] = (
+            urls[part.content_id] = (
                 f"data:{_media_type(part)};base64,{b64encode(await _decode_part(mail, part)).decode()}"
             )
     left = 2 * EMBEDDED_BYTES_MAX
 
+    lowercase = {name.lower(): url for name, url in urls.items()}
+
+    def find(name: str) -> str | None:
+        return urls.get(unquote(name)) or urls.get(name) or lowercase.get(unquote(name).lower())
+
     def embed(reference: re.Match[str]) -> str:
         nonlocal left
-        name = reference[0][len("cid:") :].strip()
-        url = urls.get(unquote(name).lower()) or urls.get(name.lower(), reference[0])
+        name = reference[0][len("cid:") :]
+        first, space, rest = name.partition(" ")  # In `srcset`, a size follows the URL.
+        url = find(name) or (find(first) or f"cid:{first}") + space + rest
         left -= len(url)
         return url if left >= 0 else reference[0]
 

@@ -237,7 +237,9 @@ async def test_hostile_mail_does_not_hold_the_event_loop(name):
     assert longest_s < 0.15
 
 
-@pytest.mark.parametrize("reference", ['"cid:logo (1).png"', "'cid:LOGO (1).png'", "cid:logo%20%281%29.png"])
+@pytest.mark.parametrize(
+    "reference", ['"cid:logo (1).png"', "'cid:LOGO (1).png'", "cid:logo%20%281%29.png", '"cid:logo%20(1).png 2x"']
+)
 async def test_a_content_id_can_be_a_file_name(reference):
     image = b"--b\r\nContent-ID: <logo (1).png>\r\nContent-Type: image/gif\r\n\r\nGIF\r\n--b--\r\n"
     html = f"--b\r\nContent-Type: text/html\r\n\r\n<img src={reference}>\r\n".encode()
