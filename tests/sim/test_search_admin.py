@@ -43,6 +43,26 @@ def run_nodes(count, steps, settings=None):
     run(1, main, options=SwarmOptions())
 
 
+def test_a_response_repeats_the_opaque_id():
+    async def steps(cluster, send):
+        assert (await send(1, "PUT", "/books")).status == 200
+        for path, status in (("/books/_mapping/_all", 200), ("/absent", 404)):
+            response = await send(1, "GET", path, [("x-opaque-id", "job 1")])
+            assert (response.status, response.headers.get("x-opaque-id")) == (status, "job 1")
+
+    run_nodes(1, steps)
+
+
+def test_a_bulk_line_can_have_further_keys_that_are_not_options():
+    async def steps(call):
+        action = {"index": {"_index": "logs"}}
+        assert not (await succeed(call, "POST", "/_bulk", action | {"attempts": 0}, {"a": 1}))["errors"]
+        for misplaced in ({"if_seq_no": 1}, {"delete": {"_index": "logs", "_id": "1"}}):
+            await assert_rejected(call, "exactly one entry", "POST", "/_bulk", action | misplaced, {"a": 1})
+
+    run_client(steps)
+
+
 def test_every_survivor_reports_a_dead_node():
     async def steps(cluster, send):
         async def health(node, parameters):

@@ -31,6 +31,11 @@ RESULT_US = 2
 """The estimated time to build the result of a write."""
 CREATE_WITH_VERSION = "Validation Failed: 1: create operations only support internal versioning. use index instead;"
 _UPDATE_OPTIONS = ("_source", "detect_noop", "doc", "doc_as_upsert", "scripted_upsert", "upsert")
+_BULK_ACTIONS = ("index", "create", "update", "delete")
+_BULK_OPTIONS = (
+    "_id", "_index", "if_primary_term", "if_seq_no", "op_type", "pipeline", "require_alias", "routing", "version",
+    "version_type",
+)  # fmt: skip
 _SHARDS = {"total": 1, "successful": 1, "failed": 0}
 _STATUSES = {"created": 201, "not_found": 404}
 
@@ -65,6 +70,13 @@ def long_option(options: Options, key: str) -> int | None:
     if not ((text := options.text(key)).isdecimal() and len(text) < 20 and int(text) < VERSION_MAX):
         raise options.error(f"option [{key}] must be a non-negative integer")
     return int(text)
+
+
+def _bulk_action(entry: dict[str, Any]) -> tuple[str, Any]:
+    """Returns the action of a line and its metadata. Later keys are ignored, unless they are misplaced options."""
+    first = next(iter(entry))
+    known = {key: value for key, value in entry.items() if key in (first, *_BULK_ACTIONS, *_BULK_OPTIONS)}
+    return Options("action", known, ILLEGAL_ARGUMENT).only_entry()
 
 
 def _operation(action: str, index: str, document_id: str, source: bytes, options: Options) -> Operation:
@@ -221,8 +233,8 @@ class DocumentApi:
                 number = call.body.count(b"\n", 0, lines.tell() - 1) + 1
                 reason = f"Malformed action/metadata line [{number}], expected FIELD_NAME but found [END_OBJECT]"
                 raise SearchError(ILLEGAL_ARGUMENT, reason)
-            action, metadata = Options("action", entry, ILLEGAL_ARGUMENT).only_entry()
-            if action not in ("index", "create", "update", "delete"):
+            action, metadata = _bulk_action(entry)
+            if action not in _BULK_ACTIONS:
                 raise unsupported(f"the bulk action [{action}]")
             options = Options(action, metadata, ILLEGAL_ARGUMENT)
             options.unread = defaults | {key: value for key, value in options.unread.items() if value is not None}

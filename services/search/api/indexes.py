@@ -104,7 +104,7 @@ class IndexApi:
         for name, methods, templates, handler in (
             ("indices.create", "PUT", "/{index}", self.create_index),
             ("indices.analyze", "GET POST", "/_analyze /{index}/_analyze", self.analyze),
-            ("indices.get_mapping", "GET", "/_mapping /{index}/_mapping", self.get_mapping),
+            ("indices.get_mapping", "GET", "/_mapping /{index}/_mapping /{index}/_mapping/_all", self.get_mapping),
             ("indices.get_field_mapping", "GET", fields, self.get_field_mapping),
             ("indices.get_alias", "GET", aliases, self.get_alias),
             ("indices.put_alias", "PUT POST", alias, self.put_alias),

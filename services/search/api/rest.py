@@ -7,6 +7,7 @@ from typing import Any, NoReturn, cast
 from urllib.parse import parse_qsl
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.pipeline import Caller, Operation, Pipeline, Result
 from cluster.pipeline.core import UNKNOWN
@@ -218,6 +219,8 @@ class RestApi(RestDispatcher):
 
     def _respond(self, http: Request, status: int, result: Any, query: dict[str, str]) -> Response:
         response = _response(status, result, query)
+        if (opaque_id := http.headers.get("x-opaque-id", "")) and opaque_id.isascii() and opaque_id.isprintable():
+            response = replace(response, headers=(*response.headers, ("x-opaque-id", opaque_id)))
         return with_product_headers(http, response) if self._elasticsearch_clients else response
 
     async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> NoReturn:

@@ -47,7 +47,7 @@ def _is_plain(key: SortKey, has_after: bool) -> bool:
     """Returns whether the index can sort by a key. It has no cheap filter for a range of scores or keywords."""
     if key.key == SCORE:
         return key.descending and not has_after
-    if key.origins or key.nested or key.scale != 1 or (has_after and key.key[0] == "k"):
+    if key.origins or key.nested or key.scale != 1 or key.key[0] == "t" or (has_after and key.key[0] == "k"):
         return False
     return key.missing is None or key.missing != sentinel(key)
 

@@ -140,10 +140,12 @@ def _sort_key(compiler: QueryCompiler, name: str, body: Any, scope: str) -> Sort
     options.finish()
     if name in (SCORE, "_doc"):
         return SortKey(SCORE if name == SCORE else NODE, "long", descending)
-    check_doc_values(field := _sorted_field(compiler.mapping, name, unmapped_type))
+    field = _sorted_field(compiler.mapping, name, unmapped_type)
+    if not (field.type == "text" and field.fielddata):
+        check_doc_values(field)
     if field.type == "geo_point":
         raise SearchError(ILLEGAL_ARGUMENT, "can't sort on geo_point field without using specific sorting feature")
-    if field.key[0] == "k" and key.mode not in ("min", "max"):
+    if field.key[0] in "kt" and key.mode not in ("min", "max"):
         raise unsupported(f"the sort mode [{key.mode}] on the field [{name}]")
     key = replace(key, key=field.key, type=field.type, missing_first=missing == "_first")
     if numeric_type:
@@ -177,7 +179,8 @@ def compile_sort(compiler: QueryCompiler, body: Any, scope: str) -> list[SortKey
         raise unsupported(f"a sort with more than {SORT_KEYS_MAX} keys")
     keys = [_sort_key(compiler, name, own, scope) for name, own in entries]
     compiler.needs_marker |= any(
-        key.origins or key.nested or key.format or key.scale != 1 or key.mode == "median" for key in keys
+        key.origins or key.nested or key.format or key.scale != 1 or key.mode == "median" or key.type == "text"
+        for key in keys
     )
     return keys
 

@@ -125,3 +125,15 @@ async def test_a_mapping_update_cannot_reveal_hidden_fields(index):
             index.mapping.merged({"_source": source})
     for update in ({}, {"_source": {"enabled": True, "excludes": ["n.hidden"]}}):
         assert index.mapping.merged(update).filters_source
+
+
+async def test_a_text_field_with_fielddata_sorts_by_its_terms(index):
+    mappings = {"properties": {"t": {"type": "text", "fielddata": True}}}
+    sources = [{"t": "Pear apple"}, {"t": "fig"}, {}, {"t": ["kiwi", "Zest"]}]
+    own = await LocalIndex(index.indexes, "b", {"mappings": mappings}).load(sources, 2)
+    for body, expected in (
+        ({"sort": "t"}, ["apple", "fig", "kiwi", None]),
+        ({"sort": {"t": "desc"}}, ["zest", "pear", "fig", None]),
+        ({"sort": {"t": {"missing": "g"}}, "search_after": ["apple"]}, ["fig", "g", "kiwi"]),
+    ):
+        assert [hit["sort"][0] for hit in (await own.search(body))["hits"]["hits"]] == expected
