@@ -115,7 +115,7 @@ class Mapping:
     def merged(self, update: Any) -> "Mapping":
         """Returns this mapping with `update` added. Raises SearchError if the update conflicts with it."""
         merged = Mapping(self.settings, _merge("", self.definition, update, 0), self.analysis)
-        if self.filters_source and self._hidden_source() != merged._hidden_source():  # The whole source is stored.
+        if self.definition and self._hidden_source() != merged._hidden_source():
             raise SearchError(
                 ILLEGAL_ARGUMENT, "Cannot update parameter [enabled], [includes] or [excludes] of [_source]"
             )
