@@ -9,6 +9,7 @@ from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
+from services.search.mapping.mapping import Mapping
 from services.search.query.request import compile_search
 from tests.unit.services.search.local_index import LocalIndex
 
@@ -137,3 +138,10 @@ async def test_a_text_field_with_fielddata_sorts_by_its_terms(index):
         ({"sort": {"t": {"missing": "g"}}, "search_after": ["apple"]}, ["fig", "g", "kiwi"]),
     ):
         assert [hit["sort"][0] for hit in (await own.search(body))["hits"]["hits"]] == expected
+
+
+def test_a_mapping_update_cannot_hide_the_source():
+    mapping = Mapping({}, {}).merged({"properties": PROPERTIES})
+    assert not mapping.merged({"_source": {"enabled": True}}).filters_source
+    with pytest.raises(SearchError, match="Cannot update parameter"):
+        mapping.merged({"_source": {"enabled": False}})
