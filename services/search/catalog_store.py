@@ -73,6 +73,8 @@ def _overlay(old: dict[str, Any], new: dict[str, Any], is_composable: bool = Fal
         are_objects = name in fields and {fields[name].get("type"), field.get("type")} <= {None, "object", "nested"}
         fields[name] = _overlay(fields[name], field) if are_objects else field
     combined = old | new | {"properties": fields}
+    if not is_composable and old.get("_source") and "_source" in new:  # Otherwise, `enabled` would drop `excludes`.
+        combined["_source"] = old["_source"] | (new["_source"] or {})
     if is_composable and all(templates := [as_list(each.get("dynamic_templates")) for each in (old, new)]):
         combined["dynamic_templates"] = [*{min(each): each for own in templates for each in own}.values()]
     return combined

@@ -4,6 +4,7 @@ from itertools import count
 
 import pytest
 
+from services.search.catalog_store import build_index
 from services.search.cursors import TimedSnapshot
 from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
@@ -145,3 +146,9 @@ def test_a_mapping_update_cannot_hide_the_source():
     assert not mapping.merged({"_source": {"enabled": True}}).filters_source
     with pytest.raises(SearchError, match="Cannot update parameter"):
         mapping.merged({"_source": {"enabled": False}})
+
+
+@pytest.mark.parametrize("source", [{"enabled": True}, {"includes": ["*"]}, {}, None])
+def test_a_creation_request_keeps_the_excludes_of_a_legacy_template(source):
+    built = build_index("a", [{"mappings": {"_source": each}} for each in ({"excludes": ["a"]}, source)])
+    assert Mapping(built.settings, built.mappings).visible_source(b'{"a":1,"b":2}') == b'{"b":2}'
