@@ -74,7 +74,8 @@ def _overlay(old: dict[str, Any], new: dict[str, Any], is_composable: bool = Fal
         fields[name] = _overlay(fields[name], field) if are_objects else field
     combined = old | new | {"properties": fields}
     if not is_composable and old.get("_source") and "_source" in new:  # Otherwise, `enabled` would drop `excludes`.
-        combined["_source"] = old["_source"] | (new["_source"] or {})
+        given = {key: value for key, value in (new["_source"] or {}).items() if value is not None}
+        combined["_source"] = old["_source"] | given
     if is_composable and all(templates := [as_list(each.get("dynamic_templates")) for each in (old, new)]):
         combined["dynamic_templates"] = [*{min(each): each for own in templates for each in own}.values()]
     return combined

@@ -63,6 +63,18 @@ def test_a_bulk_line_can_have_further_keys_that_are_not_options():
     run_client(steps)
 
 
+def test_overlapping_templates_need_different_priorities():
+    async def steps(call):
+        for _ in range(2):
+            await succeed(call, "PUT", "/_index_template/logs", {"index_patterns": ["logs-*-a", "audit"]})
+        for pattern in ("logs*", "*a", "logs-1-a", "audit", "au*", "logs-app-*"):
+            await assert_rejected(call, "same priority", "PUT", "/_index_template/b", {"index_patterns": [pattern]})
+        await succeed(call, "PUT", "/_index_template/b", {"index_patterns": ["logs-*-b", "logs", "audit-*"]})
+        await succeed(call, "PUT", "/_index_template/b", {"index_patterns": ["*"], "priority": 1})
+
+    run_client(steps)
+
+
 def test_every_survivor_reports_a_dead_node():
     async def steps(cluster, send):
         async def health(node, parameters):
@@ -138,6 +150,8 @@ async def check_rollover_and_remove_index(call):
     for names in ({"index": "logs-1,logs-000002"}, {"index": "logs-1", "indices": ["logs-000002"]}):
         await assert_rejected(call, "one name", "POST", "/_aliases", {"actions": [{"remove_index": names}]})
     remove = {"remove_index": {"index": "logs-1"}}
+    unfiltered = {"add": {"index": "logs-1", "alias": "a", "filter": None}}
+    await assert_rejected(call, "null", "POST", "/_aliases", {"actions": [unfiltered]})
     repeated = {"add": {"index": "logs-1", "alias": "logs", "is_write_index": False}}
     assert (await call("POST", "/_aliases", {"actions": [repeated, remove]}))[0] == 404
     assert (await call("POST", "/_aliases", {"actions": [remove, {"add": {"index": "logs-1", "alias": "a"}}]}))[

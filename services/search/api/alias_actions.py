@@ -132,7 +132,9 @@ class AliasActions:
         for name in names:
             self._caller.require("admin", name)
             validate_name(name, "alias")
-        if not (query := options.unread.get("filter")):
+        if (query := options.unread.get("filter", {})) is None:  # It could replace a filter by mistake.
+            raise options.error("option [filter] must not be null")
+        if not query:
             return dict.fromkeys(names, alias_definition(names[0], options, None))
         await self._add_work(len(msgspec.json.encode(query)) // _FILTER_BYTES_PER_UNIT)
         define = partial(alias_definition, names[0], options, await self._store.mapping(index, self._budget))

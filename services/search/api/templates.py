@@ -5,6 +5,7 @@ entry, as nodes of earlier releases do. Changing a component therefore rewrites 
 """
 
 from functools import partial
+from itertools import product
 from typing import Any
 
 from services.search.api.indexes import render_settings
@@ -19,6 +20,8 @@ from services.search.work_budget import WorkBudget
 LEGACY, COMPOSABLE, COMPONENT = KINDS = ("_template", "_index_template", "_component_template")
 COMPONENTS_MAX = 100
 NAMES_MAX = 20
+OVERLAP_WORK_MAX = 5_000_000
+"""The limit on the characters of a template's patterns, times the other patterns of the same priority."""
 _OWN = "own_template"
 """The key of a template's own layer, if its key `template` is missing or includes components."""
 
@@ -52,6 +55,28 @@ async def _compose(catalog: Catalog, template: dict[str, Any], budget: WorkBudge
 
 def _users(catalog: Catalog, component: str) -> list[str]:
     return [key for key, each in catalog.templates.items() if component in each.get("composed_of", ())]
+
+
+def _can_match_same_name(one: str, other: str) -> bool:
+    if "*" not in one or "*" not in other:
+        return glob_matches(one, other) or glob_matches(other, one)
+    (a, *_, b), (c, *_, d) = one.split("*"), other.split("*")
+    return (a.startswith(c) or c.startswith(a)) and (b.endswith(d) or d.endswith(b))
+
+
+def _check_priority(name: str, template: dict[str, Any], stored: dict[str, Any]) -> None:
+    """Raises SearchError if another composable template could apply to the same index with the same priority."""
+    rivals = {key: each for key, each in stored.items() if key != name and each["priority"] == template["priority"]}
+    patterns = [(key, pattern) for key, each in rivals.items() for pattern in each["index_patterns"]]
+    if len(patterns) * sum(map(len, template["index_patterns"])) > OVERLAP_WORK_MAX:
+        raise SearchError(ILLEGAL_ARGUMENT, "the templates of this priority have too many patterns; use another one")
+    for (key, pattern), own in product(patterns, template["index_patterns"]):
+        if _can_match_same_name(own, pattern):
+            raise SearchError(
+                ILLEGAL_ARGUMENT,
+                f"index template [{name}] has the pattern [{own}], which overlaps [{pattern}] of the template [{key}] "
+                f"with the same priority [{template['priority']}]; use a different priority",
+            )
 
 
 class TemplateApi:
@@ -123,6 +148,10 @@ class TemplateApi:
         async def edit(catalog: Catalog) -> None:
             if call.flag("create") and key in catalog.templates:
                 raise SearchError(ILLEGAL_ARGUMENT, f"index template [{name}] already exists")
+            if self._kind == COMPOSABLE:
+                stored = stored_templates(catalog, COMPOSABLE, "*")
+                patterns = [each["index_patterns"] for each in stored.values()]
+                await budget.run(partial(_check_priority, name, template, stored), patterns)
             catalog.templates[key] = template
             for each in _users(catalog, name) if self._kind == COMPONENT else [key] * ("composed_of" in template):
                 catalog.templates[each] = await _compose(catalog, catalog.templates[each], budget)

@@ -56,7 +56,7 @@ _NAMED = {
         for name, time in _TIMES.items()
     },
 }
-_PIECE = re.compile(r"'[^']{0,16}'|[XZ]{1,3}|([A-Za-z])\1*|.", re.DOTALL)
+_PIECE = re.compile(r"'[^']{0,16}'|[XZ]{1,5}|([A-Za-z])\1*|.", re.DOTALL)
 _WIDTHS = {"y": (1, 2, 4), "Y": (4,), "D": (1, 2, 3), "e": (1,), "S": range(1, 10), **dict.fromkeys("MdHhmsw", (1, 2))}
 """The supported numbers of repetitions of each numeric letter."""
 _WORDS = {
@@ -66,6 +66,8 @@ _WORDS = {
     "EEEE": f"(?:{'|'.join(_DAYS)})",
     "a": "(?P<a>AM|PM)",
     **dict.fromkeys(("X", "XX", "XXX", "Z", "ZZ", "ZZZ", "x", "xx", "xxx", "z", "zz", "zzz"), _ZONE),
+    **dict.fromkeys(("XXXX", "XXXXX", "ZZZZZ", "xxxx", "xxxxx"), _ZONE),
+    "VV": r"[A-Za-z0-9_/:+-]{1,64}",  # The name of a zone. The offset before it decides.
 }
 _DEFAULTS, _HIGHEST_DEFAULTS = (1970, 1, 1, 0, 0, 0), (1970, 1, 1, 23, 59, 59)
 
@@ -89,7 +91,7 @@ def date_pattern(name: str) -> re.Pattern[str]:
             parts.append("(?:" if piece == "[" else ")?")
         elif not (letter.isascii() and letter.isalpha()):
             parts.append(re.escape(piece.strip("'")))
-        elif piece in _WORDS:
+        elif piece in _WORDS and (piece != "VV" or (_ZONE in parts and "(?:" not in parts)):
             parts.append(_WORDS[piece])
         elif width not in _WIDTHS.get(letter, ()):
             raise unsupported(f"the date format [{name}]")
@@ -157,8 +159,12 @@ def render_date(name: str, moment: datetime, year: int, nanos: int) -> str:
                 return "AM" if moment.hour < 12 else "PM"
             case "X" | "z":
                 return offset
+            case "V":
+                return getattr(moment.tzinfo, "key", offset)
+            case "Z" if piece == "ZZZZZ":
+                return offset
             case "Z" | "x":
-                return iso[19:] if piece == "xxx" else moment.strftime("%z")
+                return iso[19:] if piece in ("xxx", "xxxxx") else moment.strftime("%z")
             case letter if letter in _WIDTHS:
                 return f"{year % 100:02}" if piece == "yy" else str(numbers[letter]).zfill(len(piece))
         return piece.strip("[]").strip("'")

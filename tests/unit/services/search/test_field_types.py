@@ -3,16 +3,20 @@
 import random
 import struct
 from contextlib import suppress
+from datetime import UTC, datetime
 from math import inf
 
 import msgspec
 import pytest
 
+from services.search.mapping.date_patterns import date_pattern, render_date
+from services.search.mapping.dates import parse_date
+
 pytest.importorskip("tantivy")
 
 from services.search.errors import SearchError
 from services.search.mapping.completion import Suggestion, decode_suggestion
-from services.search.mapping.dates import DEFAULT_FORMAT, format_date, parse_date
+from services.search.mapping.dates import DEFAULT_FORMAT, format_date
 from services.search.mapping.documents import (
     Document,
     decode_stored,
@@ -229,3 +233,13 @@ def test_malformed_value_is_ignored_and_does_not_fail_a_rebuild(kind, value):
 def test_search_as_you_type_has_its_subfields_as_a_multi_field():
     mapping = mapped({"type": "keyword", "fields": {"typed": {"type": "search_as_you_type"}}})
     assert [[term for term, _ in each] for each in entry(mapping, {"f": "A b"}).fields["t:f.typed._2gram"]] == [["a b"]]
+
+
+def test_the_date_formats_of_hibernate_search():
+    pattern = "uuuu-MM-dd'T'HH:mm:ss.SSSSSSSSSZZZZZ"
+    zoned, text = f"{pattern}'['VV']'", "1970-01-01T01:00:01.000000000+01:00"
+    assert (parse_date(text, pattern), parse_date(f"{text}[Europe/Paris]", zoned)) == (1000, 1000)
+    assert render_date(zoned, datetime(1970, 1, 1, tzinfo=UTC), 1970, 0) == "1970-01-01T00:00:00.000000000Z[Z]"
+    for unsupported in ("yyyy VV", "yyyy[XXX] VV", "yyyy ZZZZ"):
+        with pytest.raises(SearchError, match="date format"):
+            date_pattern(unsupported)

@@ -148,7 +148,7 @@ def test_a_mapping_update_cannot_hide_the_source():
         mapping.merged({"_source": {"enabled": False}})
 
 
-@pytest.mark.parametrize("source", [{"enabled": True}, {"includes": ["*"]}, {}, None])
+@pytest.mark.parametrize("source", [{"enabled": True}, {"includes": ["*"]}, {"excludes": None}, {}, None])
 def test_a_creation_request_keeps_the_excludes_of_a_legacy_template(source):
     built = build_index("a", [{"mappings": {"_source": each}} for each in ({"excludes": ["a"]}, source)])
     assert Mapping(built.settings, built.mappings).visible_source(b'{"a":1,"b":2}') == b'{"b":2}'
