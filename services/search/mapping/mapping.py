@@ -115,15 +115,20 @@ class Mapping:
     def merged(self, update: Any) -> "Mapping":
         """Returns this mapping with `update` added. Raises SearchError if the update conflicts with it."""
         merged = Mapping(self.settings, _merge("", self.definition, update, 0), self.analysis)
-        if self.definition and self._hidden_source() != merged._hidden_source():
-            raise SearchError(
-                ILLEGAL_ARGUMENT, "Cannot update parameter [enabled], [includes] or [excludes] of [_source]"
-            )
+        fixed = merged._fixed_parameters()
+        for name, value in self._fixed_parameters().items() if self.definition else ():
+            if value != fixed[name]:
+                raise SearchError(ILLEGAL_ARGUMENT, f"Cannot update parameter [{name}]; create a new index instead")
         merged.check_limits()
         return merged
 
-    def _hidden_source(self) -> tuple[object, ...]:
-        return self.has_source, *map(set, self._source_patterns)
+    def _fixed_parameters(self) -> dict[str, object]:
+        """Returns the parameters of the root that only the first mapping of an index can set."""
+        return {
+            "_source": (self.has_source, *map(set, self._source_patterns)),
+            "_routing": requires_routing(self.definition),
+            "enabled": self.objects[""].enabled,
+        }
 
     def check_limits(self) -> None:
         """Raises SearchError if the mapping exceeds a limit that the index sets."""

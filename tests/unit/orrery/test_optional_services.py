@@ -122,4 +122,4 @@ def test_every_optional_service_has_its_ports_and_its_extra(echo):
         assert spec.first_port + spec.room * PORTS_PER_NODE <= OPTIONAL_PORTS.stop
         if spec.extra_modules and spec is not echo:
             assert extras[spec.name]
-    assert sorted(extras.pop("all")) == sorted(requirement for each in extras.values() for requirement in each)
+    assert sorted(extras.pop("all")) == sorted({requirement for each in extras.values() for requirement in each})

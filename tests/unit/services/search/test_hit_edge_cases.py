@@ -141,11 +141,12 @@ async def test_a_text_field_with_fielddata_sorts_by_its_terms(index):
         assert [hit["sort"][0] for hit in (await own.search(body))["hits"]["hits"]] == expected
 
 
-def test_a_mapping_update_cannot_hide_the_source():
+def test_a_mapping_update_cannot_change_the_root():
     mapping = Mapping({}, {}).merged({"properties": PROPERTIES})
     assert not mapping.merged({"_source": {"enabled": True}}).filters_source
-    with pytest.raises(SearchError, match="Cannot update parameter"):
-        mapping.merged({"_source": {"enabled": False}})
+    for update in ({"_source": {"enabled": False}}, {"enabled": False}, {"_routing": {"required": True}}):
+        with pytest.raises(SearchError, match="Cannot update parameter"):
+            mapping.merged(update)
 
 
 @pytest.mark.parametrize("source", [{"enabled": True}, {"includes": ["*"]}, {"excludes": None}, {}, None])
