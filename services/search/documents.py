@@ -99,13 +99,21 @@ def _restrict_to_writing(operation: Operation, caller: Caller, name: str) -> Non
     """Keeps an update from revealing the document to a client that may not read its index or the alias `name`."""
     assert operation.update is not None
     # The result `noop` would confirm a guessed value.
-    operation.update = dataclasses.replace(operation.update, detect_noop=False)
+    operation.update = dataclasses.replace(operation.update, detect_noop=False, can_read=False)
     if operation.update.returned is not False:
         try:
             reject_denied_alias(caller, "read", name)
             caller.require("read", operation.index)
         except AccessDenied as denial:
             operation.error = to_security_exception(denial)
+
+
+def _visible_error(operation: Operation, error: SearchError) -> SearchError:
+    """Returns a validation error, without its reason if that can quote a document that the client may not read."""
+    if operation.update is None or operation.update.can_read or not operation.read_sequence:
+        return error
+    reason = "the mapping rejects the updated document; the reason requires the permission [read]"
+    return SearchError(error.error_type, reason, error.status)
 
 
 def _with_required_aliases(run: list[Operation], catalog: Catalog, caller: Caller) -> list[Operation]:
@@ -360,7 +368,7 @@ class DocumentStore:
                 if latest.mappings != new.definition:
                     continue
             for each, error in rejected:
-                each.error = error
+                each.error = _visible_error(each, error)
             return index
         raise SearchError("rejected_execution_exception", "too many concurrent changes of the mapping", 429)
 

@@ -25,6 +25,8 @@ class Update:
     retries: int
     returned: Any = False
     """The `_source` option, which selects the part of the updated document that the response contains."""
+    can_read: bool = True
+    """Whether the client may see the stored document."""
 
 
 class Operation(msgspec.Struct):

@@ -7,6 +7,7 @@ from contextlib import suppress
 from urllib.parse import quote
 
 import pytest
+from msgspec.structs import replace
 
 from lab.sim.cluster import SimCluster
 from net.http import parse_url
@@ -246,6 +247,21 @@ def test_malformed_requests_cause_no_internal_error():
             assert (await call(method, path, *lines))[0] != 500, (path, lines)
 
     run_client(steps)
+
+
+def test_an_invalid_update_shows_no_stored_value_to_a_writer():
+    async def script(session: Session):
+        await session.http("bob", "PUT", "/a", '{"mappings": {"dynamic": false}}')
+        await session.http("bob", "PUT", "/a/_doc/1", '{"late": "SECRET"}')
+        await session.http("bob", "PUT", "/a/_mapping", '{"properties": {"late": {"type": "long"}}}')
+        await session.grant_ann(ALL, replace(DENIAL.for_name(b"a"), actions=("read",)))
+        bulk = '{"update": {"_id": "1"}}\n{"doc": {"k": 1}}\n'
+        for path, body in (("/a/_update/1", '{"doc": {"k": 1}}'), ("/a/_bulk", bulk)):
+            for user in ("bob", "ann"):
+                text = (await session.http(user, "POST", path, body))[1]
+                assert ("mapper_parsing_exception" in text, "SECRET" in text) == (True, user == "bob")
+
+    simulate("search", script)
 
 
 def test_the_operations_check_grants():

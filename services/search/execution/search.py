@@ -35,7 +35,14 @@ class ShardSearch:
     def cost(self) -> float:
         """Estimates the postings that the first page reads. Returns infinity if other work can dominate."""
         page, aggregations = self._plan.page, self._plan.aggregations
-        if page.sort or page.highlights or page.fields or page.includes or page.excludes:
+        if (
+            page.sort
+            or page.highlights
+            or page.fields
+            or page.includes
+            or page.excludes
+            or self._mapping.filters_source
+        ):
             return inf
         if page.named or page.inner_hits or page.collapse or page.rescore or self._plan.suggesters:
             return inf

@@ -23,7 +23,8 @@ Span = tuple[int, int]
 _FLAGS = {"CASE_INSENSITIVE": "i", "MULTILINE": "m", "DOTALL": "s", "UNICODE_CASE": "", "": ""}
 _POSIX = ("Lower", "Upper", "ASCII", "Alpha", "Digit", "Alnum", "Punct", "Graph", "Print", "Blank", "Cntrl", "Space")
 _SYNTAX = re.compile(
-    r"\\Q(?>[^\\]|\\(?!E))*+(?:\\E)?|\\u(?P<code>[0-9a-fA-F]{4})|\\[pP]\{(?P<name>\w+)\}|\\.|\[\^?\]?|\]|&&", re.DOTALL
+    r"\\Q(?>[^\\]|\\(?!E))*+(?:\\E)?|\\u(?P<code>[0-9a-fA-F]{4})|\\[pP]\{(?P<name>\w+)\}|\\.|\[\^?\]?|\]|&&|\(\?[a-z-]{0,9}U",
+    re.DOTALL,
 )
 _REPLACEMENT = re.compile(r"\\(.)|\$(\d)|\$\{(\w+)\}|([^\\$]+)|.", re.DOTALL)
 
@@ -37,6 +38,8 @@ def _translate(pattern: str) -> str:
         text, name = match[0], match["name"]
         if in_class and (text[0] == "[" or text == "&&"):
             raise unsupported(f"a nested character class in the pattern [{pattern}]")
+        if text[0] == "(" and not in_class:  # In RE2, the flag makes repetitions lazy.
+            raise unsupported(f"the flag [U] in the pattern [{pattern}]")
         if text[0] in "[]":
             in_class = text[0] == "["
         if name in _POSIX:

@@ -175,3 +175,10 @@ def test_random_chains_produce_ordered_tokens_within_the_text():
         positions = [0, *(each.position for each in tokens)]
         assert positions == sorted(positions), (filters, text)
         assert all(each.term and 0 <= each.start <= len(text) and 0 <= each.end <= len(text) for each in tokens)
+
+
+def test_the_flag_for_unicode_classes_is_rejected():
+    assert Pattern(r"[(?U]").matches("U")
+    for pattern in (r"(?U)\w+", r"(?iU:a+)"):
+        with pytest.raises(SearchError, match=r"flag \[U\]"):
+            Pattern(pattern)
