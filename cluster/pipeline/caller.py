@@ -80,6 +80,11 @@ class Caller:
         if self.principal is not None and not self.principal.allows(action, resource, kind):
             raise self.deny(f"{action} {describe_resource(resource, kind)}", action, resource)
 
+    def require_valid_credentials(self) -> None:
+        """Raises AccessDenied if the credentials were revoked or have expired since the client was identified."""
+        if self.principal is not None and self.principal.policy is None:
+            raise self.deny("the credentials were revoked or expired during the request", "access")
+
     def deny(self, detail: str, action: str = "", resource: Resource = None) -> AccessDenied:
         """Records a denial in the audit log, and returns the error to raise. `detail` must contain no secret."""
         self._record_denial(detail)

@@ -193,8 +193,7 @@ class ClientRequest(Caller):
 
     def admit_again(self, subject: object = None) -> None:
         """Repeats `admit` with the current users, for a request that has been held back. Raises AccessDenied."""
-        if self.principal is not None and self.principal.policy is None:
-            raise self.deny("the credentials were revoked or expired during the request", "access")
+        self.require_valid_credentials()
         self.admit(subject)
 
     def require(self, action: str, resource: Resource = None, kind: str = "") -> None:

@@ -120,7 +120,8 @@ def _with_required_aliases(run: list[Operation], catalog: Catalog, caller: Calle
     """Fails the operations with `require_alias` that name no alias, and returns the others."""
     aliases = {alias for index in catalog.indexes.values() for alias in index.aliases}
     for each in run:
-        if each.requires_alias and (name := each.index) not in aliases:
+        # A retry already has the name of the alias's index.
+        if each.requires_alias and each.index_id is None and (name := each.index) not in aliases:
             reason = f"no such index [{name}] and [require_alias] request flag is [true] and [{name}] is not an alias"
             try:
                 caller.require("write", name)

@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 from contextlib import suppress
+from unittest.mock import patch
 from urllib.parse import quote
 
 import pytest
@@ -13,8 +14,10 @@ from lab.sim.cluster import SimCluster
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
+from services.search.searches import Searches
 from tests.sim.test_grants import ALL, DENIAL, Session, simulate
 from tests.sim.test_search_api import assert_rejected, succeed
+from tests.sim.test_search_request_options import slow_page
 from tests.sim.test_search_requests import TEXTS, mutated, run_client
 
 PROPERTIES = {"properties": {"a": {"type": "long"}}}
@@ -262,6 +265,35 @@ def test_an_invalid_update_shows_no_stored_value_to_a_writer():
                 assert ("mapper_parsing_exception" in text, "SECRET" in text) == (True, user == "bob")
 
     simulate("search", script)
+
+
+def test_a_waiting_request_of_a_removed_user_is_rejected():
+    async def script(session: Session):
+        await session.http("ann", "PUT", "/a/_doc/1?refresh", "{}")
+        with patch.object(Searches, "next_page", slow_page):
+            await session.http("ann", "PUT", "/a/_doc/2?refresh", "{}")
+            started = await session.http("ann", "POST", "/a/_update_by_query?wait_for_completion=false&scroll_size=1")
+            task = json.loads(started[1])["task"]
+            requests = [("GET", f"/_tasks/{task}?wait_for_completion"), ("GET", "/_cluster/health?wait_for_nodes=9")]
+            requests.append(("POST", f"/_tasks/{task}/_cancel?wait_for_completion"))
+            await asyncio.sleep(0.2)
+            waiting = asyncio.gather(*(session.http("ann", *each) for each in requests))
+            await asyncio.sleep(0.2)
+            await session.service.process.users.change(lambda change: change.remove_user("ann"), actor="root")
+            assert [status for status, _ in await waiting] == [403] * 3
+
+    simulate("search", script)
+
+
+def test_an_update_that_requires_an_alias_is_retried():
+    async def steps(call):
+        await succeed(call, "PUT", "/a-1", {"aliases": {"a": {}}})
+        await succeed(call, "PUT", "/a/_doc/1", {})
+        path = "/a/_update/1?require_alias=true&retry_on_conflict=15"
+        await asyncio.gather(*(succeed(call, "POST", path, {"doc": {"n": number}}) for number in range(8)))
+        assert (await succeed(call, "GET", "/a/_doc/1"))["_version"] == 9
+
+    run_client(steps)
 
 
 def test_the_operations_check_grants():

@@ -160,6 +160,7 @@ def test_requests_that_name_an_index_in_their_body_need_its_grants():
                 await session.grant_ann(ALL, denial("*", name.encode()))
                 response = (await call("ann", "GET", f"/_tasks/{task}?wait_for_completion=true"))[1]["response"]
             assert (response["updated"], [each["status"] for each in response["failures"]]) == (1, [403])
+            assert ("id" in response["failures"][0]) == (name == "copy")
 
         for name in ("pay-1", "current"):
             await session.grant_ann(ALL, denial("*", name.encode()))

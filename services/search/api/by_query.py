@@ -226,11 +226,11 @@ class ByQueryApi:
             raise SearchError(ILLEGAL_ARGUMENT, "a matching document has no [_source]")
         try:
             require_scroll(change.reader, change.scroll.index_ids, change.scroll.aliases)
-        except AccessDenied as denial:
-            for each in operations:
-                each.error = to_search_error(denial)
-        else:
-            await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
+        except AccessDenied as denial:  # The client may no longer see the IDs of this batch.
+            error = to_search_error(denial)
+            call.failure, call.status = error.cause(), error.status
+            return [{"cause": call.failure, "status": call.status}]
+        await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
         counts["batches"] += 1
         for each in operations:
             if each.error is None:

@@ -152,6 +152,7 @@ class ClusterApi:
             if is_done or call.now_s() - call.started_s >= min(parse_seconds(timeout), WAIT_S_MAX):
                 break
             await asyncio.sleep(POLL_INTERVAL_S)
+            call.caller.require_valid_credentials()
         call.status = 200 if is_done else 408
         response = {
             "cluster_name": CLUSTER_NAME,

@@ -211,6 +211,8 @@ class RestApi(RestDispatcher):
                 request.fault.kind if request.fault else None
             )
         result = await handler(call, **parameters)
+        if not request.operation.is_write:  # The client of a write must learn its result.
+            request.require_valid_credentials()
         if call.failure is not None:
             request.set_error(call.failure["type"], call.failure["reason"])
         if response_filter is not None and not isinstance(result, str):

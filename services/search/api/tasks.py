@@ -61,4 +61,5 @@ class TaskApi:
 
     async def cancel_task(self, call: Call, name: str) -> Any:
         task = (await self._tasks.get(TaskRequest(_task_id(name), call.caller.user, "cancel", _wait_s(call))))["task"]
+        call.caller.require_valid_credentials()
         return _by_node([task] if task["cancelled"] else [])
