@@ -1,4 +1,4 @@
-"""The servers and the main workloads of six benchmarks, as short turns for a given `orrery` executable."""
+"""The servers and the main workloads of seven benchmarks, as short turns for a given `orrery` executable."""
 
 import asyncio
 import os
@@ -22,6 +22,8 @@ from bench.kv.latency import KEYS, VALUE, wait_for_leader
 from bench.objects.__main__ import HEADLINE_CASES, Case, StoreDriver
 from bench.objects.stores import Orrery
 from bench.procfs import precise_cpu_seconds
+from bench.search import load as search_load
+from bench.search import servers as search_servers
 from bench.turns import repeat_until
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import PutRequest, RangeRequest
 from cluster.pb.etcd.etcdserverpb.rpc_pb2_grpc import KVStub
@@ -41,6 +43,8 @@ CACHE_REQUESTS = 5000
 BROKER_MESSAGES = 50_000
 """A multiple of the consumer's batch size, because it waits one second for an incomplete batch."""
 DOCUMENTS_REQUESTS = 2000
+SEARCH_DOCUMENTS = 20_000
+SEARCH_QUERIES = 400
 WRK_TURN_S = 1
 """The shortest duration that wrk accepts."""
 
@@ -176,6 +180,29 @@ def start_gateway(folder: Path, orrery: Path) -> Iterator[Side]:
         yield Side([pid], [lambda: {"HTTP/1.1 requests": Sample(*gateway.run_wrk(port, WRK_TURN_S, "/", pid))}])
 
 
+@contextmanager
+def start_search(folder: Path, orrery: Path) -> Iterator[Side]:
+    """Reports rates per CPU second, as `bench.search` does, because indexing continues after the last response."""
+    documents = search_load.generate_documents(SEARCH_DOCUMENTS)
+    words = [document["text"].split()[:2] for _, document in documents[:SEARCH_QUERIES]]
+    indexes = (f"turn-{number}" for number in count())
+
+    def index() -> dict[str, Sample]:
+        rate = search_load.index_documents(server, next(indexes), search_load.PROPERTIES, documents[::4])
+        return {f"{search_load.INDEXING}, per CPU second of the busiest node": Sample(rate, 1e6 / rate)}
+
+    def query(name: str, workload: search_load.Workload) -> dict[str, Sample]:
+        bodies = [search_load.search_body(workload.kind, *each) for each in words]
+        rate = search_load.run_queries(server, "read", bodies, workload)
+        return {f"{name}, per CPU second": Sample(rate, 1e6 / rate)}
+
+    with search_servers.orrery(folder, orrery) as server:
+        search_load.index_documents(server, "read", search_load.PROPERTIES, documents)
+        workloads = search_load.QUERY_WORKLOADS.items()
+        queries = [partial(query, name, workload) for name, workload in workloads if not workload.uses_all_nodes]
+        yield Side(server.pids, [*queries, index])
+
+
 class Benchmark(NamedTuple):
     start: Callable[[Path, Path], AbstractContextManager[Side]]
     """Runs the servers of an `orrery` executable in an empty directory."""
@@ -189,4 +216,5 @@ BENCHMARKS = {
     "objects": Benchmark(start_objects, [needs.WRK]),
     "documents": Benchmark(start_documents),
     "gateway": Benchmark(start_gateway, [needs.WRK, needs.NGINX]),
+    "search": Benchmark(start_search),
 }

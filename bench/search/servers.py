@@ -14,7 +14,7 @@ from typing import Any
 
 from bench import prerequisites as needs
 from bench.procfs import precise_cpu_seconds, process_stat
-from tests.conformance.clusters import OrreryCluster, accepts_connections, wait_for
+from tests.conformance.clusters import ORRERY, OrreryCluster, accepts_connections, wait_for
 from tests.unit.free_ports import free_port
 
 START_S_MAX = 240.0
@@ -39,7 +39,7 @@ class Server:
     def __init__(self, address: str, pids: list[int], shared_address: str = "") -> None:
         self.address = address
         self.shared_address = shared_address or address
-        self._pids = pids
+        self.pids = pids
 
     def request(self, method: str, path: str, body: object = None) -> Any:
         """Returns the decoded response. Exits if the request fails."""
@@ -53,11 +53,11 @@ class Server:
 
     def cpu_s(self) -> list[float]:
         """Returns the CPU time of each process, without the JVM's compiler threads."""
-        return [precise_cpu_seconds(pid) - _compiler_s(pid) for pid in self._pids]
+        return [precise_cpu_seconds(pid) - _compiler_s(pid) for pid in self.pids]
 
     def compiler_s(self) -> float:
         """Returns the CPU time of the JVM's compiler threads."""
-        return sum(map(_compiler_s, self._pids))
+        return sum(map(_compiler_s, self.pids))
 
     def cpu_s_since(self, before: list[float]) -> list[float]:
         """Returns the CPU time that each process has used since `cpu_s` returned `before`."""
@@ -74,13 +74,16 @@ class Server:
         wait_for("the server is idle", is_idle, START_S_MAX, every=0)
 
     def memory_mib(self) -> int:
-        return sum(process_stat(pid).rss_mib for pid in self._pids)
+        return sum(process_stat(pid).rss_mib for pid in self.pids)
 
 
 @contextmanager
-def orrery() -> Iterator[Server]:
-    """Runs three search nodes."""
-    with tempfile.TemporaryDirectory() as folder, closing(OrreryCluster(Path(folder), services="search")) as cluster:
+def orrery(parent: Path | None = None, executable: Path = ORRERY) -> Iterator[Server]:
+    """Runs three search nodes in a temporary directory, optionally within `parent`."""
+    with (
+        tempfile.TemporaryDirectory(dir=parent) as folder,
+        closing(OrreryCluster(Path(folder), services="search", orrery=executable)) as cluster,
+    ):
         shared = json.loads(cluster.command("env", "--json"))["OPENSEARCH_URL"].removeprefix("http://")
         nodes = [row for row in cluster.status() if row["service"] == "search"]
         yield Server(nodes[0]["endpoints"]["search"], [row["pid"] for row in nodes], shared)
