@@ -119,6 +119,9 @@ class Mapping:
         for name, value in self._fixed_parameters().items() if self.definition else ():
             if value != fixed[name]:
                 raise SearchError(ILLEGAL_ARGUMENT, f"Cannot update parameter [{name}]; create a new index instead")
+        for each in merged.constants if self.definition else ():
+            if each.name not in self.fields:  # The indexed documents lack the value, so a negation would match them.
+                raise unsupported(f"adding the [constant_keyword] field [{each.name}] to an existing mapping")
         merged.check_limits()
         return merged
 

@@ -243,3 +243,10 @@ def test_the_date_formats_of_hibernate_search():
     for unsupported in ("yyyy VV", "yyyy[XXX] VV", "yyyy ZZZZ"):
         with pytest.raises(SearchError, match="date format"):
             date_pattern(unsupported)
+
+
+def test_only_the_first_mapping_can_add_a_constant():
+    constant = {"type": "constant_keyword", "value": "x"}
+    assert [*mapped(constant).merged({"properties": {"f": constant, "g": {"type": "long"}}}).fields] == ["f", "g"]
+    with pytest.raises(SearchError, match="existing mapping"):
+        mapped({"type": "long"}).merged({"properties": {"g": constant}})

@@ -182,9 +182,8 @@ def test_invalid_queries_name_their_cause():
 
 
 def test_a_write_rejects_queries_that_can_select_more_than_in_opensearch():
-    mapping = Mapping({}, INDEX["mappings"]).merged(
-        {"properties": {"kind": {"type": "constant_keyword", "value": "a"}}}
-    )
+    constant = {"properties": {"kind": {"type": "constant_keyword", "value": "a"}}}
+    mapping = Mapping({}, constant).merged(INDEX["mappings"])
     for query in (
         like("a"),
         rule(words("a")),
