@@ -109,7 +109,9 @@ class Completion:
             if context.type == "category":
                 own = [*own, *(each for each in others.get(context.path, ()) if type(each) is str)]
             else:
-                points = (each for each in others.get(context.path, ()) if type(each) is tuple)
+                points = (
+                    each for each in others.get(context.path, ()) if type(each) is tuple and type(each[0]) is float
+                )
                 own = [*own, *(geohash(each[0], each[1], context.precision) for each in points)]
             if own:
                 contexts[name] = sorted(set(own))

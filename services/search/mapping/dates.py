@@ -83,7 +83,7 @@ def parse_date(
                 fraction = int((found.get("S") or ("999999999" if round_up else "0")).ljust(9, "0"))
                 ms = _to_ms(matched_time(found, own_zone, round_up))
                 return ms * NANOS_PER_MS + fraction if nanos else ms + fraction // NANOS_PER_MS
-        except (ValueError, OverflowError, SearchError):
+        except (ValueError, ArithmeticError, SearchError):
             continue
     raise ValueError(f"failed to parse date field [{text}] with format [{formats}]")
 

@@ -140,6 +140,8 @@ def _with_type_parameters(field: Field, options: Options, analysis: Analysis, se
             changes = {"counted": analysis.analyzer(options.text("analyzer"))}
         case "search_as_you_type":
             shingles = _shingle_fields(field, options.integer("max_shingle_size", 3, 2, 4))
+            if taken := {each.name for each in shingles} & {each.name for each in field.multi_fields}:
+                raise options.error(f"cannot define the multi-field [{min(taken)}], which its type already has")
             changes = {"multi_fields": (*field.multi_fields, *shingles)}
         case _ if field.type in RANGE_TYPES:
             kind = field.type.removesuffix("_range")

@@ -155,6 +155,7 @@ class Field:
 def _feature(number: float, is_positive: bool) -> float:
     if (
         number <= 0
+        or math.isinf(1 / number)
         or not (bits := struct.unpack("<I", struct.pack("<f", number if is_positive else 1 / number))[0]) >> 23
     ):
         raise ValueError(f"the value must be a positive normal float, but found [{number}]")

@@ -250,3 +250,24 @@ def test_only_the_first_mapping_can_add_a_constant():
     assert [*mapped(constant).merged({"properties": {"f": constant, "g": {"type": "long"}}}).fields] == ["f", "g"]
     with pytest.raises(SearchError, match="existing mapping"):
         mapped({"type": "long"}).merged({"properties": {"g": constant}})
+
+
+def test_a_multi_field_cannot_replace_a_subfield_of_search_as_you_type():
+    with pytest.raises(SearchError, match=r"multi-field \[f._2gram\]"):
+        mapped({"type": "search_as_you_type", "fields": {"_2gram": {"type": "long"}}})
+
+
+@pytest.mark.parametrize(
+    ("definition", "value"),
+    [
+        ({"type": "date_nanos"}, "1.0e-" + "9" * 22),
+        ({"type": "rank_feature", "positive_score_impact": False}, 5e-324),
+        ({"type": "completion", "contexts": [{"name": "place", "type": "geo", "path": "network"}]}, "a"),
+    ],
+)
+def test_an_unusable_value_is_rejected_and_a_rebuild_skips_it(definition, value):
+    mapping = mapped(definition).merged({"properties": {"network": {"type": "ip_range"}}})
+    source = msgspec.json.encode({"f": value, "network": "::/8"})
+    with pytest.raises(SearchError):
+        validate_document(mapping, source)
+    assert mapping.fields["f"].key not in index_entries(mapping, Document("1", source, 1))[0].fields
