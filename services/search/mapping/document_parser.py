@@ -82,6 +82,9 @@ class Parser(msgspec.Struct, gc=False):
         if self._mapping.constants:
             for node, field in product(self.nodes, self._mapping.constants):
                 if field.scope == node.scope:
+                    self.size += VALUE_SIZE + len(field.constant or "")
+                    if not self._count_path(field.name, 1):
+                        break
                     node.values[field.name] = [field.constant]
         if self._mapping.completions and not self._lenient and not self.new:
             for node, field in product(self.nodes, self._mapping.completions):
@@ -214,6 +217,8 @@ class Parser(msgspec.Struct, gc=False):
             self._malformed(field, error)
             return
         if parsed:
+            if field.completion is not None:  # One object can have any number of inputs, which share its contexts.
+                self.size += VALUE_SIZE * (len(parsed) + sum(map(len, parsed[0].contexts.values())))
             node.values.setdefault(field.name, []).extend(parsed)
 
     def completion_keywords(self, field: Field, node: Node) -> list[str]:

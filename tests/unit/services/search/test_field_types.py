@@ -17,6 +17,7 @@ pytest.importorskip("tantivy")
 from services.search.errors import SearchError
 from services.search.mapping.completion import Suggestion, decode_suggestion
 from services.search.mapping.dates import DEFAULT_FORMAT, format_date
+from services.search.mapping.document_parser import Parser
 from services.search.mapping.documents import (
     Document,
     decode_stored,
@@ -271,3 +272,17 @@ def test_an_unusable_value_is_rejected_and_a_rebuild_skips_it(definition, value)
     with pytest.raises(SearchError):
         validate_document(mapping, source)
     assert mapping.fields["f"].key not in index_entries(mapping, Document("1", source, 1))[0].fields
+
+
+def test_a_constant_counts_for_each_nested_document():
+    mapping = mapped({"type": "nested", "properties": {"c": {"type": "constant_keyword", "value": "x" * 30_000}}})
+    source = msgspec.json.encode({"f": [{}] * 100})
+    with pytest.raises(SearchError, match="values of the document"):
+        validate_document(mapping, source)
+    assert sum("k:f.c" in each.fields for each in index_entries(mapping, Document("1", source, 1))) == 6
+
+
+@pytest.mark.parametrize("value", [{"input": ["a"] * 100}, {"input": "a", "contexts": {"kind": ["a"] * 100}}])
+def test_completion_inputs_count_while_they_are_parsed(value):
+    mapping = mapped(CATEGORIES | {"fields": {f"m{at}": CATEGORIES for at in range(20)}})
+    assert len(Parser(mapping, True, 2000, 0).parse({"f": value}).nodes[0].values) == 3
