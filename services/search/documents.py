@@ -343,7 +343,7 @@ class DocumentStore:
         self, index: Index, mapping: Mapping, operations: list[Operation], budget: WorkBudget
     ) -> _Validation:
         validate, sources = partial(_validate, mapping, operations), [each.source for each in operations]
-        if sum(map(len, sources)) > INLINE_VALIDATION_BYTES_MAX:
+        if sum(map(len, sources)) > (0 if mapping.has_costly_validation else INLINE_VALIDATION_BYTES_MAX):
             return await self._indexes.run(validate)
         try:
             return validate(may_extend=False)

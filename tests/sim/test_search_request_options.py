@@ -4,6 +4,7 @@ import asyncio
 import json
 from unittest.mock import patch
 
+from services.search.engine.simulated import SimulatedIndexes
 from services.search.searches import Searches
 from tests.sim.test_entry_point_grants import create_index, denial
 from tests.sim.test_grants import ALL, simulate
@@ -175,3 +176,15 @@ def test_requests_that_name_an_index_in_their_body_need_its_grants():
                 assert (await call("ann", "POST", path, body))[0] == 403, body
 
     simulate("search", script)
+
+
+def test_validation_that_analyzes_short_values_leaves_the_event_loop():
+    async def steps(call):
+        for kind, calls in (("text", 0), ("completion", 1), ("token_count", 1)):
+            mappings = {"properties": {"f": {"type": kind, "analyzer": "simple"}}}
+            await succeed(call, "PUT", f"/{kind}", {"mappings": mappings})
+            with patch.object(SimulatedIndexes, "run", autospec=True, side_effect=SimulatedIndexes.run) as run:
+                await succeed(call, "PUT", f"/{kind}/_doc/1", {"f": "a"})
+            assert run.call_count == calls
+
+    run_client(steps)

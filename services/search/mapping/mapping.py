@@ -78,6 +78,8 @@ class Mapping:
         self.constants = [each for each in self.fields.values() if each.constant is not None]
         self._flat = tuple(f"{name}." for name, each in self.fields.items() if each.declared_type in FLAT_TYPES)
         self.completions = [each for each in self.fields.values() if each.completion]
+        self.has_costly_validation = any(each.completion or each.counted for each in self.fields.values())
+        """Whether validation runs a text analyzer even on short values."""
         self.has_nested = any(each.is_nested for each in self.objects.values())
 
     def field(self, name: str) -> Field | None:
