@@ -6,6 +6,7 @@ from operator import itemgetter
 from typing import TypeAlias
 
 from services.search.errors import unsupported
+from services.search.mapping.char_filters import grown_length_max
 from services.search.mapping.tokenizers import Token, TokenFilter, Tokenizer
 from services.search.options import Options
 
@@ -58,6 +59,14 @@ class Synonyms:
             shift += max(map(len, targets)) - 1 - (last.position - first.position)
 
 
+def _truncated(tokens: Iterable[Token], size_max: int) -> Iterator[Token]:
+    """Ends a stream at a total size. It raises no error, because stored definitions must remain valid."""
+    for token in tokens:
+        if (size_max := size_max - len(token.term) - 1) < 0:
+            return
+        yield token
+
+
 def synonyms(options: Options, is_graph: bool, tokenizer: Tokenizer, preceding: list[TokenFilter]) -> TokenFilter:
     """Returns a filter for rules in Solr's format."""
 
@@ -66,7 +75,7 @@ def synonyms(options: Options, is_graph: bool, tokenizer: Tokenizer, preceding: 
         for phrase in text.split(","):
             tokens = tokenizer(phrase.strip())
             for token_filter in preceding:
-                tokens = token_filter(tokens)
+                tokens = _truncated(token_filter(tokens), grown_length_max(phrase))
             found.append(tuple(token.term for token, _ in zip(tokens, range(16), strict=False)))
         return [phrase for phrase in found if phrase]
 

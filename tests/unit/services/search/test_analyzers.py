@@ -182,3 +182,13 @@ def test_the_flag_for_unicode_classes_is_rejected():
     for pattern in (r"(?U)\w+", r"(?iU:a+)"):
         with pytest.raises(SearchError, match=r"flag \[U\]"):
             Pattern(pattern)
+
+
+def test_preceding_filters_cannot_multiply_a_synonym_rule():
+    synonym = {"type": "synonym", "synonyms": ["a, b"]}
+    growing = {"type": "pattern_replace", "pattern": ".+", "replacement": "$0" * 30}
+    analysis = Mapping({}, {}).analysis
+    assert [len(analysis.build(chain(*[growing] * count, synonym)).terms("a")) for count in (2, 3)] == [2, 1]
+    started_s = time.process_time()
+    analysis.build(chain(*["keyword_repeat"] * 20, "unique", synonym))
+    assert time.process_time() - started_s < 1
