@@ -188,3 +188,18 @@ def test_validation_that_analyzes_short_values_leaves_the_event_loop():
             assert run.call_count == calls
 
     run_client(steps)
+
+
+@patch("services.search.api.field_caps.UNMAPPED_MAX", 2)
+def test_unmapped_fields_and_task_descriptions_are_limited():
+    async def steps(call):
+        for name in "abc":
+            await succeed(call, "PUT", f"/{name}/_doc/1", {name: 1})
+        await succeed(call, "GET", "/_field_caps?fields=*")
+        await succeed(call, "GET", "/_field_caps?fields=a&include_unmapped")
+        await assert_rejected(call, "include_unmapped", "GET", "/_field_caps?fields=*&include_unmapped")
+        body = {"source": {"index": "z" * 10_000 + "*"}, "dest": {"index": "a"}}
+        task = (await succeed(call, "POST", "/_reindex?wait_for_completion=false", body))["task"]
+        assert len((await succeed(call, "GET", f"/_tasks/{task}"))["task"]["description"]) == 4096
+
+    run_client(steps)

@@ -29,6 +29,7 @@ from services.search.writes import CONFLICT, Operation
 
 BATCH_DOCUMENTS, BATCH_BYTES = 1000, 16 << 20
 """The limits of one batch."""
+DESCRIPTION_LENGTH_MAX = 4096
 _STRICT = Expansion(states=("open",), is_strict=True)
 _COMMON_PARAMETERS = "max_docs refresh requests_per_second scroll slices wait_for_completion"
 _SEARCH_HINTS = (
@@ -117,7 +118,7 @@ def _limits(call: Call, body: Options) -> tuple[int, bool]:
 def _new_task(call: Call, action: str, description: str, page: dict[str, Any], limit: int) -> Task:
     counters = ("updated", *(("created",) if action == "reindex" else ()), "deleted", "batches", "version_conflicts")
     status = {"total": min(limit, page["hits"]["total"]["value"]), **dict.fromkeys(counters, 0), **_UNTHROTTLED}
-    return Task(call.caller.user, f"indices:data/write/{action}", description, status)
+    return Task(call.caller.user, f"indices:data/write/{action}", description[:DESCRIPTION_LENGTH_MAX], status)
 
 
 class ByQueryApi:

@@ -14,6 +14,8 @@ from services.search.options import Options, as_text, glob_matches
 
 PATTERNS_MAX = 100
 """The limit on the patterns with `*`, each of which is compared with every distinct field name."""
+UNMAPPED_MAX = 2_000_000
+"""The limit on the pairs of a field and an index without it, all of which `include_unmapped` lists."""
 _NO_DOC_VALUES = (
     "text",
     "match_only_text",
@@ -87,6 +89,9 @@ def _merge(indexes: list[Index], names: set[str], patterns: list[str], include_u
             for name in accumulate(selected.split("."), "{}.{}".format):  # Its parent objects are listed too.
                 if name == selected or (name in capabilities and capabilities[name].type in ("object", "nested")):
                     fields.setdefault(name, {})[index.name] = capabilities[name]
+    if include_unmapped and sum(len(indexes) - len(each) for each in fields.values()) > UNMAPPED_MAX:
+        reason = f"[include_unmapped] would list more than {UNMAPPED_MAX} entries; select fewer fields or indexes"
+        raise SearchError(ILLEGAL_ARGUMENT, reason)
     merged = {}
     for name, by_index in sorted(fields.items()):
         by_type: dict[str, dict[str, _Capability]] = {}

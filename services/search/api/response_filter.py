@@ -53,15 +53,15 @@ class ResponseFilter:
                 body = await self._select(body, paths, includes) or (b"[]" if body[:1] == b"[" else b"{}")
         return body
 
-    async def _select(self, value: bytes, paths: _Paths, includes: bool) -> bytes:
+    async def _select(self, value: bytes | memoryview, paths: _Paths, includes: bool) -> bytes:
         """Returns the filtered value, or nothing if it is omitted."""
         if self._yielder.should_yield(2 + len(value) // _BYTES_PER_US):
             await asyncio.sleep(0)
         if value[:1] == b"[":
-            items = [await self._select(bytes(each), paths, includes) for each in _decode_array(value)]
+            items = [await self._select(memoryview(each), paths, includes) for each in _decode_array(value)]
             return b"[%b]" % b",".join(filter(None, items)) if any(items) else b""
         if value[:1] != b"{":
-            return b"" if includes else value
+            return b"" if includes else bytes(value)
         entries = {}
         for key, child in _decode_object(value).items():
             if self._yielder.should_yield(2 * len(paths)):
@@ -69,6 +69,6 @@ class ResponseFilter:
             if (matches := () in (below := _descend(paths, key))) or not below:
                 if matches == includes:
                     entries[key] = child
-            elif selected := await self._select(bytes(child), below, includes):
+            elif selected := await self._select(memoryview(child), below, includes):
                 entries[key] = Raw(selected)
         return encode(entries) if entries else b""
