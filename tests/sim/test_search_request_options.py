@@ -203,3 +203,12 @@ def test_unmapped_fields_and_task_descriptions_are_limited():
         assert len((await succeed(call, "GET", f"/_tasks/{task}"))["task"]["description"]) == 4096
 
     run_client(steps)
+
+
+def test_any_value_of_refresh_is_accepted_as_in_earlier_releases():
+    async def steps(call):
+        assert (await succeed(call, "PUT", "/a/_doc/1?refresh=1", {}))["forced_refresh"]
+        await succeed(call, "POST", "/a/_bulk?refresh=yes", {"index": {}}, {})
+        assert await count(call, "a") == 2
+
+    run_client(steps)

@@ -158,7 +158,7 @@ def _returned_source(call: Call) -> dict[str, Any]:
 
 def _forces_refresh(call: Call) -> bool:
     """Returns whether the results report `forced_refresh`. `wait_for` also refreshes, but is not reported."""
-    return call.options.choice("refresh", ("", "true", "false", "wait_for"), "false") in ("", "true")
+    return call.options.text("refresh", "false").lower() not in ("false", "wait_for")
 
 
 class DocumentApi:
