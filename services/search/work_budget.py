@@ -28,5 +28,9 @@ class WorkBudget:
             self._remaining_bytes -= len(msgspec.json.encode(each))
         if self._remaining_bytes >= 0:
             return step()
+        return await self.run_in_thread(step)
+
+    async def run_in_thread(self, step: Callable[[], ResultT]) -> ResultT:
+        """Calls a thread-safe `step` whose cost is high or unknown."""
         async with self._thread:
             return await asyncio.get_running_loop().run_in_executor(None, step)

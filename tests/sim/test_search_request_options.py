@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 from services.search.engine.simulated import SimulatedIndexes
 from services.search.searches import Searches
+from services.search.work_budget import WorkBudget
 from tests.sim.test_entry_point_grants import create_index, denial
 from tests.sim.test_grants import ALL, simulate
 from tests.sim.test_search_api import EVERYTHING, assert_rejected, count, succeed
@@ -210,5 +211,14 @@ def test_any_value_of_refresh_is_accepted_as_in_earlier_releases():
         assert (await succeed(call, "PUT", "/a/_doc/1?refresh=1", {}))["forced_refresh"]
         await succeed(call, "POST", "/a/_bulk?refresh=yes", {"index": {}}, {})
         assert await count(call, "a") == 2
+
+    run_client(steps)
+
+
+def test_the_analysis_of_a_short_text_leaves_the_event_loop():
+    async def steps(call):
+        with patch.object(WorkBudget, "run_in_thread", autospec=True, side_effect=WorkBudget.run_in_thread) as run:
+            (token,) = (await succeed(call, "POST", "/_analyze", {"text": "A"}))["tokens"]
+        assert (token["token"], run.call_count) == ("a", 1)
 
     run_client(steps)

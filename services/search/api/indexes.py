@@ -24,8 +24,6 @@ from services.search.mapping.settings import (
 from services.search.options import Options, as_list, glob_matches
 
 PATTERNS_MAX = 100
-_ANALYSIS_COST = 64
-"""The cost of analyzing a byte of text, relative to that of processing a byte of a definition."""
 # OpenSearch's defaults for the index expression of each kind of change.
 _DELETE = Expansion(aliases=False, is_strict=True)
 _OPEN_OR_CLOSE = Expansion(is_strict=True)
@@ -206,8 +204,7 @@ class IndexApi:
             raise index_not_found(index)
         else:
             mapping = await self._catalog.mapping(found)
-        body = call.json()
-        return await self._catalog.budget().run(partial(analyze, mapping, body), [body] * _ANALYSIS_COST)
+        return await self._catalog.budget().run_in_thread(partial(analyze, mapping, call.json()))
 
     async def get_mapping(self, call: Call, index: str = "") -> Any:
         return {each.name: {"mappings": each.mappings} for each in await self._find(call, index)}
