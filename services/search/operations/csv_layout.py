@@ -4,6 +4,7 @@ import csv
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import pairwise
 
 from services.search.operations.cells import DECIMAL_MARKS, read_number
 
@@ -28,7 +29,8 @@ def detect_delimiter(lines: Sequence[str], start: int) -> str:
     # A quoted value can contain line breaks and delimiters.
     first, *others = re.split(r"[\r\n]+", "".join("".join(lines[start - 1 :]).split('"')[::2]))
     if " " in first and sum(map(first.count, DELIMITERS)) < 2:  # The line can be a title.
-        return max(DELIMITERS, key=lambda each: (sum(each in text for text in (first, *others)), first.count(each)))
+        pairs = [*pairwise((first, *others))]  # A table has its delimiter in consecutive lines.
+        return max(DELIMITERS, key=lambda each: (sum(each in a and each in b for a, b in pairs), first.count(each)))
     return max(DELIMITERS, key=first.count)
 
 

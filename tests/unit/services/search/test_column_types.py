@@ -156,3 +156,7 @@ def test_the_index_accepts_every_date_that_is_read():
                 parse_date(value, DEFAULT_FORMAT)
                 dates += 1
     assert dates > 1000
+
+
+def test_a_semicolon_in_a_value_of_the_only_column_is_not_a_delimiter(tmp_path):
+    assert values(opened(tmp_path, "Book title\nA\nB; C\nD\n"), "Book title") == ["A", "B; C", "D"]
