@@ -116,10 +116,11 @@ async def html_response(mail: Mail) -> Response:
     def embed(reference: re.Match[str]) -> str:
         nonlocal left
         name = reference[0][len("cid:") :]
-        first, space, rest = name.partition(" ")  # In `srcset`, a size follows the URL.
-        url = find(name) or (find(first) or f"cid:{first}") + space + rest
-        left -= len(url)
-        return url if left >= 0 else reference[0]
+        for own in (name, name.partition(" ")[0]):  # In `srcset`, a size follows the URL.
+            if url := find(own):
+                left -= len(url)
+                return url + name[len(own) :] if left >= 0 else reference[0]
+        return reference[0]
 
     for piece in _HTML_SLICE.finditer(html):
         page.write(_CONTENT_ID.sub(embed, _CONNECTING_TAG.sub("<x-", piece[0])).encode())

@@ -254,3 +254,13 @@ async def test_fields_that_are_encoded_whole():
     message.attach(part)
     assert [each["FileName"] for each in (await display(message.as_bytes()))["Attachments"]] == ["März.pdf"]
     assert (await Mail.parse(message.as_bytes())).header.addresses("from") == [Address("Zoë", "z@b")]
+
+
+async def test_an_image_is_not_copied_for_references_beyond_the_limit():
+    image = b"--b\r\nContent-ID: <a>\r\nContent-Type: image/gif\r\n\r\n%b\r\n--b--\r\n" % (b"G" * (5 << 20))
+    html = b"--b\r\nContent-Type: text/html\r\n\r\n" + b'<img srcset="cid:a 2x">\r\n' * 10_000
+    mail = await Mail.parse(MULTIPART + html + image)
+    before_s = time.thread_time()
+    page = (await content.html_response(mail)).body
+    assert time.thread_time() - before_s < 3  # The copies would total 140 GB.
+    assert (page.count(b"data:"), page.count(b"cid:a 2x")) == (2, 9998)
