@@ -104,7 +104,8 @@ class SnsState(RecordState):
         return self.topics[name]
 
     def delivery_policy(self, subscription: Subscription) -> DeliveryPolicy:
-        records = self.topics.get(subscription.topic), subscription
+        """Returns the effective policy. A deleted subscription stores its own, because it can outlive its topic."""
+        records = None if subscription.state == "deleted" else self.topics.get(subscription.topic), subscription
         return effective_policy(*(each.attributes.get("DeliveryPolicy", "") if each else "" for each in records))
 
     def message(self, sequence: int) -> Message | None:
@@ -141,6 +142,9 @@ class SnsState(RecordState):
     def save_subscription(self, subscription: Subscription) -> None:
         """Stores a subscription with its next revision. The caller then calls `save_backlog`."""
         stored = replace(subscription, revision=subscription.revision + 1)
+        if stored.state == "deleted" and stored.is_http:
+            policy = self.delivery_policy(self.subscriptions[stored.id]).to_json()
+            stored = replace(stored, attributes=stored.attributes | {"DeliveryPolicy": policy})
         self.resize(self.subscriptions.get(stored.id), stored)
         self.subscriptions[stored.id] = self.by_topic[stored.topic][stored.id] = stored
         if stored.state == "deleted":

@@ -288,3 +288,26 @@ def test_a_deleted_subscription_waits_for_a_full_dead_letter_queue_until_it_has_
         assert sns.bodies("q.fifo") == ["a", "b"]
 
     simulate(test)
+
+
+@pytest.mark.parametrize("unsubscribes", [False, True])
+def test_a_backlog_keeps_the_delivery_policy_of_its_deleted_topic(unsubscribes):
+    async def test(sns):
+        defaults = {
+            "defaultRequestPolicy": {"headerContentType": "application/json"},
+            "defaultThrottlePolicy": {"maxReceivesPerSecond": 1},
+        }
+        topic = await sns.create_topic("t", DeliveryPolicy={"http": defaults})
+        subscription = await sns.subscribe(topic, "http", "http://a/200")
+        for number in range(10):
+            await sns.publish(topic, str(number))
+        if unsubscribes:
+            await sns.call("Unsubscribe", SubscriptionArn=subscription)
+        await sns.call("DeleteTopic", TopicArn=topic)
+        await sns.create_topic("t", DeliveryPolicy={"http": {"disableSubscriptionOverrides": True}})
+        await sns.drain()
+        times_s, headers, _ = zip(*sns.requests["/200"][:10], strict=True)
+        assert [each["Content-Type"] for each in headers] == ["application/json"] * 10
+        assert times_s[-1] - times_s[0] > 8
+
+    simulate(test)
