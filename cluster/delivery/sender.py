@@ -32,6 +32,7 @@ from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesStub, TopicsStub
 from net.http import ClientLimits, HttpClient
 from net.http.body import IncompleteBody
+from net.http.client_connection import KERNEL_BUFFER_BYTES_MIN
 from net.http.url import Url, parse_url
 from net.resilience.balancers import RoundRobin
 from net.security.egress_filter import EgressFilterNet, Network
@@ -47,8 +48,6 @@ REDIRECTS_MAX = 5
 RESPONSE_BYTES_MAX = 64 * 1024
 """The number of response bytes that are read and discarded, so that the connection can be reused."""
 RESPONSE_BODY_S_MAX = 1.0
-REQUEST_BODY_S_MAX = 2.0
-"""The time to send the rest of a large request, and to close its connection, after the target has accepted it."""
 ERROR_CHARACTERS_MAX = 200
 DEDUPLICATION_ID_CHARACTERS_MAX = 128
 
@@ -200,6 +199,7 @@ class TargetSender:
     async def _call_webhook(
         self, target: HttpTarget, message_id: str, body: bytes, public: list[tuple[str, str]], timeout: asyncio.Timeout
     ) -> None:
+        loop = asyncio.get_running_loop()
         url, private = parse_url(target.url), [*target.headers]
         if target.secret:
             private.append((SIGNATURE_HEADER, sign(target.secret, int(self._runtime.clock.wall_s()), message_id, body)))
@@ -209,14 +209,17 @@ class TargetSender:
                 target.method, url, [*public, *private], body, is_idempotent=True
             ) as response:
                 status, location, remaining = response.status, response.headers.get("location"), RESPONSE_BYTES_MAX
+                deadline_s = loop.time() + RESPONSE_BODY_S_MAX
                 if 200 <= status < 300 and not timeout.expired():
+                    if len(body) > KERNEL_BUFFER_BYTES_MIN:  # An abort would discard the part that is still unsent.
+                        deadline_s = max(deadline_s, timeout.when() or 0)
                     timeout.reschedule(None)  # The target has accepted the message, however slow the body is.
                 with suppress(OSError, IncompleteBody):
-                    async with asyncio.timeout(RESPONSE_BODY_S_MAX):
+                    async with asyncio.timeout_at(deadline_s):
                         while remaining > 0 and (chunk := await response.stream.read(remaining)):
                             remaining -= len(chunk)
             if 200 <= status < 300:
-                await response.finish_request(REQUEST_BODY_S_MAX)
+                await response.finish_request(deadline_s - loop.time())
                 return
             # The other redirects change the method to GET, which would drop the message.
             keeps_method = status in (307, 308) or (status in (301, 302, 303) and target.method == "GET")

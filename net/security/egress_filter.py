@@ -9,13 +9,17 @@ A name is resolved once, and the connection goes to the address that was checked
 different address.
 """
 
+import asyncio
 from collections.abc import Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_network
+from itertools import count, takewhile
 from typing import TypeAlias, Unpack
 
 from net.http.address import parse_ip
 from net.security.resolver import BoundedResolver
 from runtime import ClientTlsOptions, Net, Stream, StreamFactory
+
+UNRESPONSIVE_MAX = 4096
 
 Network: TypeAlias = IPv4Network | IPv6Network
 
@@ -37,21 +41,31 @@ class EgressFilterNet:
         self.listen, self.datagram = net.listen, net.datagram
         self._denied = denied
         self.resolver = resolver or BoundedResolver()
+        self._unresponsive: dict[tuple[str, int], int] = {}
+        """The order in which callers last gave up on addresses. Such an address is tried after the others."""
+        self._order = count(1)
 
     async def connect(
         self, protocol_factory: StreamFactory, host: str, port: int, **tls: Unpack[ClientTlsOptions]
     ) -> Stream:
         """Tries each address of a name. Raises PermissionError, an OSError, for an address that is denied."""
         failure: OSError = OSError(f"{host} has no address")
-        for address in await self.resolver.resolve(host):
-            self._reject_if_denied(address)
+        addresses = await self.resolver.resolve(host)
+        permitted = [*takewhile(self._is_permitted, addresses)]
+        for address in sorted(permitted, key=lambda each: self._unresponsive.get((each, port), 0)):
             try:
                 return await self._net.connect(protocol_factory, address, port, **tls)
             except OSError as error:  # The server may listen on only some of the addresses.
                 failure = error
+            except asyncio.CancelledError:
+                self._unresponsive[address, port] = next(self._order)
+                if len(self._unresponsive) > UNRESPONSIVE_MAX:
+                    del self._unresponsive[next(iter(self._unresponsive))]
+                raise
+        if len(permitted) < len(addresses):
+            raise PermissionError(f"{addresses[len(permitted)]} is in a denied network")
         raise failure
 
-    def _reject_if_denied(self, host: str) -> None:
+    def _is_permitted(self, host: str) -> bool:
         address = parse_ip(host)
-        if any(address in network for network in self._denied):
-            raise PermissionError(f"{host} is in a denied network")
+        return not any(address in network for network in self._denied)

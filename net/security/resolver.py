@@ -6,8 +6,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import NamedTuple, TypeAlias
+from weakref import WeakKeyDictionary
 
-from runtime.real.lookups import system_lookup
+from runtime.real.lookups import TemporaryLookupFailure, system_lookup
 
 LOOKUPS_MAX = 16
 ADDRESSES_MAX = 4
@@ -54,6 +55,8 @@ class BoundedResolver:
         self._lookup = lookup
         self._slots = defaultdict[tuple[bool, bool], asyncio.Semaphore](lambda: asyncio.Semaphore(lookups_max))
         self._refreshes: dict[str, asyncio.Task[Sequence[str]]] = {}
+        self._refresh_deadlines_s = WeakKeyDictionary[asyncio.Task[Sequence[str]], float]()
+        """The time until which callers wait for each refresh. Later callers get the last addresses at once."""
         self._under_way: dict[str, asyncio.Task[Sequence[str]]] = {}
         self._histories: dict[str, _History] = {}
 
@@ -70,9 +73,11 @@ class BoundedResolver:
             return await self._look_up(host)
         if host not in self._refreshes:  # A refresh keeps its place in the queue after its callers have left.
             _spawn(self._refreshes, host, self._look_up(host))
+        refresh = self._refreshes[host]
+        deadline_s = self._refresh_deadlines_s.setdefault(refresh, asyncio.get_running_loop().time() + SLOW_S)
         try:
-            async with asyncio.timeout(SLOW_S):
-                return await asyncio.shield(self._refreshes[host])
+            async with asyncio.timeout_at(deadline_s):
+                return await asyncio.shield(refresh)
         except OSError:  # This includes TimeoutError.
             if latest := self._history(host).addresses:
                 return latest
@@ -100,11 +105,15 @@ class BoundedResolver:
     async def _run(self, host: str, slots: asyncio.Semaphore) -> Sequence[str]:
         loop, addresses = asyncio.get_running_loop(), tuple[str, ...]()
         started_s = loop.time()
+        is_definite = True
         try:
             return (addresses := tuple(await self._lookup(host))[:ADDRESSES_MAX])
+        except TemporaryLookupFailure:
+            is_definite = False
+            raise
         finally:
             is_slow, last = loop.time() - started_s >= SLOW_S, self._histories.pop(host, _History())
-            if addresses or not is_slow:
+            if addresses or (is_definite and not is_slow):
                 last = _History(addresses, loop.time() + STALE_S_MAX)
             self._histories[host] = last._replace(is_slow=is_slow)
             if len(self._histories) > NAMES_MAX:

@@ -8,6 +8,10 @@ from concurrent.futures import Future
 from typing import Any
 
 
+class TemporaryLookupFailure(OSError):
+    """A lookup failed without showing that the name has no address, for example with SERVFAIL."""
+
+
 async def system_lookup(host: str) -> Sequence[str]:
     """Resolves a name with the system's resolver, preferred address first. Raises OSError.
 
@@ -22,7 +26,8 @@ async def system_lookup(host: str) -> Sequence[str]:
     except UnicodeError as error:
         raise OSError(f"{host!r} is not a valid DNS name") from error
     except (OSError, RuntimeError) as error:  # RuntimeError means that no thread could be started.
-        raise OSError(f"cannot resolve {host}: {error}") from error
+        is_definite = isinstance(error, socket.gaierror) and error.errno not in (socket.EAI_AGAIN, socket.EAI_FAIL)
+        raise (OSError if is_definite else TemporaryLookupFailure)(f"cannot resolve {host}: {error}") from error
     return list(dict.fromkeys(str(item[4][0]) for item in found))
 
 

@@ -1,8 +1,9 @@
 import asyncio
+import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_network
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from hypothesis import given
@@ -213,3 +214,39 @@ async def test_other_operations_are_passed_through() -> None:
     server.close()
     datagrams, _ = await net.datagram(asyncio.DatagramProtocol, "127.0.0.1", 0)
     datagrams.close()
+
+
+async def test_a_server_failure_keeps_the_last_addresses(monkeypatch) -> None:
+    monkeypatch.setattr(resolution, "SLOW_S", 600.0)
+    failures = [socket.gaierror(code, "failed") for code in (socket.EAI_AGAIN, socket.EAI_NONAME)]
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=[[(0, 0, 0, "", ("127.0.0.2", 0))], *failures]))
+    resolver = BoundedResolver()
+    assert await resolver.resolve("a") == await resolver.resolve("a") == ("127.0.0.2",)
+    with pytest.raises(OSError, match="failed"):
+        await resolver.resolve("a")
+
+
+async def test_later_callers_do_not_wait_for_an_overdue_refresh(monkeypatch) -> None:
+    (dns := FakeDns()).go_on.set()
+    resolver = BoundedResolver(dns)
+    addresses = await resolver.resolve("a")
+    dns.go_on.clear()
+    for slow_s in (0.0, 600.0):
+        monkeypatch.setattr(resolution, "SLOW_S", slow_s)
+        assert await asyncio.wait_for(resolver.resolve("a"), 10) == addresses
+
+
+async def test_attempts_rotate_through_the_permitted_addresses_that_do_not_respond() -> None:
+    tried = asyncio.Queue()
+
+    async def connect(_factory, address, _port):
+        tried.put_nowait(address)
+        await asyncio.Event().wait()
+
+    resolver = BoundedResolver(AsyncMock(return_value=["127.0.0.2", "127.0.0.4", "127.0.0.3"]))
+    net = EgressFilterNet(Mock(connect=connect), [ip_network("127.0.0.3/32")], resolver=resolver)
+    for expected in ["127.0.0.2", "127.0.0.4"] * 2:
+        attempt = asyncio.create_task(net.connect(asyncio.Protocol, "a", 80))
+        assert await tried.get() == expected
+        attempt.cancel()
+        await asyncio.wait([attempt])
