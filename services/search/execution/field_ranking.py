@@ -24,6 +24,8 @@ def rank_by_fields(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -
     """Returns the first `limit` matches that follow `page.after`, or None if the sort needs columns."""
     if not all(_is_plain(key, page.after is not None) for key in page.sort):
         return None
+    if page.scores and _has_sloppy_phrase(query):
+        return None
     arrays = q.Terms(MARKS, [f"many:{key.key}" for key in page.sort])
     irregular = q.any_of([arrays, *(q.Terms(key.key, [value]) for key in page.sort if (value := sentinel(key)))])
     if snapshot.cost(irregular) and snapshot.count(q.filtered(query, irregular)):
@@ -41,6 +43,13 @@ def rank_by_fields(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -
     elif page.scores:
         scores = _scores(snapshot, query, addresses)
     return list(map(Ranked, (each.values[: len(names)] for each in found), scores, addresses))
+
+
+def _has_sloppy_phrase(query: q.Query) -> bool:
+    """Returns whether the index can find other matches with scores than without, so that they cannot be combined."""
+    if isinstance(query, q.Phrase):
+        return query.slop > 0 and len(query.terms) > 2
+    return any(map(_has_sloppy_phrase, q.clauses(query)))
 
 
 def _is_plain(key: SortKey, has_after: bool) -> bool:

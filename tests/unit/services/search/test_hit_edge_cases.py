@@ -1,6 +1,6 @@
 """The search option `knn`, hidden source fields, the work of suggesters, and the marker of new plan options."""
 
-from itertools import count
+from itertools import count, product
 
 import pytest
 
@@ -153,3 +153,13 @@ def test_a_mapping_update_cannot_change_the_root():
 def test_a_creation_request_keeps_the_excludes_of_a_legacy_template(source):
     built = build_index("a", [{"mappings": {"_source": each}} for each in ({"excludes": ["a"]}, source)])
     assert Mapping(built.settings, built.mappings).visible_source(b'{"a":1,"b":2}') == b'{"b":2}'
+
+
+async def test_a_phrase_with_slop_keeps_its_scores_in_a_sort(index):
+    sources = [{"t": " ".join(words), "u": at} for at, words in enumerate(product("abc", repeat=5))]
+    own = await LocalIndex(index.indexes, "b", {}).load(sources)
+    body = {"query": {"bool": {"must": {"match_phrase": {"t": {"query": "a b c", "slop": 1}}}}}, "size": 300}
+    expected = await scores(own, **body)
+    for options in ({"sort": ["u"], "track_scores": True}, {"sort": ["u", "_score"]}):
+        found = await scores(own, **body, **options)
+        assert ([*found], found) == (sorted(expected, key=int), pytest.approx(expected))
