@@ -118,7 +118,11 @@ def _matched_queries(snapshot: Snapshot, page: Page, nodes: list[int]) -> dict[i
     """Returns the names and scores of the named queries that each document matches, by its `NODE`."""
     found: dict[int, dict[str, float]] = {}
     for name, query in page.named.items():
-        hits = snapshot.top(q.filtered(query, q.Terms(NODE, [*nodes])), len(nodes), COUNT_NONE)[1]
+        own = q.filtered(query, q.Terms(NODE, [*nodes]))
+        if q.is_computed(query):  # The index would need a clause for each distinct score in the shard.
+            hits = [(each.values[0], each.address) for each in rank(snapshot, own, Page(), len(nodes), COUNT_NONE)[1]]
+        else:
+            hits = snapshot.top(own, len(nodes), COUNT_NONE)[1]
         for node, (score, _) in zip(snapshot.numbers(NODE, [address for _, address in hits]), hits, strict=True):
             found.setdefault(node, {})[name] = score
     return found

@@ -163,3 +163,11 @@ async def test_a_phrase_with_slop_keeps_its_scores_in_a_sort(index):
     for options in ({"sort": ["u"], "track_scores": True}, {"sort": ["u", "_score"]}):
         found = await scores(own, **body, **options)
         assert ([*found], found) == (sorted(expected, key=int), pytest.approx(expected))
+
+
+async def test_a_named_query_can_have_many_distinct_scores(index, monkeypatch):
+    monkeypatch.setattr("services.search.engine.real.snapshot.EXPANSION_BYTES_MAX", 1 << 20)
+    own = await LocalIndex(index.indexes, "b", {}).load([{"u": at} for at in range(600)])
+    query = {"function_score": {"field_value_factor": {"field": "u"}, "_name": "a"}}
+    hits = (await own.search({"query": query, "size": 2, "include_named_queries_score": True}))["hits"]["hits"]
+    assert [hit["matched_queries"] for hit in hits] == [{"a": 599}, {"a": 598}]
