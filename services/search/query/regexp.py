@@ -12,6 +12,8 @@ FLAGS = {"INTERSECTION": 1, "COMPLEMENT": 0x10000, "EMPTY": 4, "ANYSTRING": 8, "
 LENGTH_MAX = 10_000
 DEPTH_MAX = 30
 """The limit on nested groups and repetitions."""
+INTERSECTED_MAX = 8
+"""The limit on the operands of `&`. All must fit in the cache of `regexp_matcher`, or each term compiles them again."""
 _CHARACTER_MAX = 0x10FFFF
 _CLASSES = {"d": [(48, 57)], "s": [(9, 10), (13, 13), (32, 32)], "w": [(48, 57), (65, 90), (95, 95), (97, 122)]}
 _NO_CHARACTER = f"[^\\x00-{chr(_CHARACTER_MAX)}]"
@@ -202,6 +204,8 @@ def compile_regexp(field: str, text: str, flags: int = FLAGS["ALL"], *, ignore_c
     if len(text) > LENGTH_MAX:
         raise unsupported(f"a regular expression of more than {LENGTH_MAX} characters")
     first, *others = (f"(?s){each}" for each in _Parser(text, flags, ignore_case).parse())
+    if len(others) >= INTERSECTED_MAX:
+        raise unsupported(f"a regular expression with more than {INTERSECTED_MAX} operands of [&]")
     query = q.Regexp(field, first, tuple(others))
     try:
         for pattern in (first, *others):

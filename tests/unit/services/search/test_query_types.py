@@ -163,6 +163,7 @@ def test_invalid_queries_name_their_cause():
         (regexp("a" * 1001), "max_regex_length"),
         (regexp("(" * 100), "levels of nesting"),
         (regexp("(.{1000}){1000}"), "too complex"),
+        (regexp("&".join("abcdefghi")), "more than 8 operands"),
         (regexp("(a&b)"), r"operator \[&\]"),
         ({"query_string": {"query": "/(a&b)/", "lenient": True}}, r"operator \[&\]"),
         ({"query_string": {"query": "/(.{1000}){1000}/"}}, "too complex"),
