@@ -79,14 +79,15 @@ class _Parser:
                 found[opened.pop()] = match.start()
         return found
 
-    def group(self, text: str, depth: int) -> q.Query | None:
-        """Parses clauses. The operators have the same precedence, and associate to the left."""
+    def group(self, text: str, depth: int) -> tuple[q.Query | None, int]:
+        """Returns the clauses and their deepest level. Operators have the same precedence and associate to the left."""
         closing = self._closing_parentheses(text)
         clauses: list[q.Query] = []
         operator = previous = ""
         at = negations = 0
+        deepest = depth
         while at < len(text):
-            if depth > LEVELS_MAX:
+            if deepest > LEVELS_MAX:
                 raise unsupported(f"a [simple_query_string] with more than {LEVELS_MAX} levels of operators")
             symbol, start, at = text[at] if text[at] in self._syntax else "", at, at + 1
             query = None
@@ -97,7 +98,8 @@ class _Parser:
                 self._leaves.count_clauses()
                 at = closing[start] + 1
                 operator = operator if at > start + 2 else ""
-                query = self.group(text[start + 1 : at - 1], depth + 1)
+                query, inner = self.group(text[start + 1 : at - 1], depth + 1)
+                deepest = max(deepest, inner)
             elif symbol == '"' and (phrase := self._phrase.match(text, start)):
                 suffix = self._suffix.match(text, phrase.end()) if self._has_slop else None
                 if not phrase[1] or (suffix and phrase.end() + 1 == len(text)):
@@ -116,11 +118,11 @@ class _Parser:
             if query is not None:
                 operator = operator or self._options.operator
                 if len(clauses) > 1 and operator != previous:
-                    clauses, depth = [self._combined(clauses, previous)], depth + 1
+                    clauses, deepest = [self._combined(clauses, previous)], deepest + 1
                 clauses.append(q.Bool((), (), (q.All(),), (query,), 1) if negations % 2 else query)
                 operator, previous = "", operator
             negations = 0
-        return self._combined(clauses, previous) if clauses else None
+        return self._combined(clauses, previous) if clauses else None, deepest
 
     def _combined(self, clauses: list[q.Query], operator: str) -> q.Query:
         return build.combine(clauses, build.MatchOptions(operator))
@@ -170,5 +172,5 @@ def parse_simple_query_string(leaves: build.Leaves, options: Options) -> q.Query
     if len(text) > build.QUERY_TEXT_LENGTH_MAX:
         raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
     parser = _Parser(leaves, options)
-    query = q.All() if text.strip() == "*" else parser.group(text, 0) or q.NOTHING
+    query = q.All() if text.strip() == "*" else parser.group(text, 0)[0] or q.NOTHING
     return with_minimum(query, minimum) if minimum else query

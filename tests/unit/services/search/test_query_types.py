@@ -170,6 +170,7 @@ def test_invalid_queries_name_their_cause():
         ({"geo_distance": {"place": "0,0", "distance": "1_0km"}}, "invalid distance"),
         (regexp("~a", flags="COMPLEMENT"), r"operator \[~\]"),
         (simple("(" * 50 + "a" + ")" * 50), "levels of operators"),
+        (simple("(" * 16 + "a" + (")" + "+b|c" * 11) * 16), "levels of operators"),
         (simple("a + b | " * 50), "levels of operators"),
         (simple("a", fields=["count"]), "failed to create query"),
         ({"geo_distance": {"place": "91,0", "distance": "1km"}}, "latitude"),
