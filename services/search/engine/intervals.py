@@ -6,7 +6,7 @@ queries keep them.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import product
+from itertools import accumulate, product
 from typing import NamedTuple
 
 from services.search.engine import query as q
@@ -66,8 +66,11 @@ def _unordered(parts: list[list[Interval]]) -> Iterator[Interval]:
 
 
 def _repeated(part: list[Interval], count: int) -> list[Interval]:
-    runs = (part[at : at + count] for at in range(len(part) - count + 1))
-    return [Interval(run[0].start, run[-1].end, sum(each.covered for each in run)) for run in runs]
+    covered = [0, *accumulate(each.covered for each in part)]
+    return [
+        Interval(part[at].start, last.end, covered[at + count] - covered[at])
+        for at, last in enumerate(part[count - 1 :])
+    ]
 
 
 def _is_related(relation: str, interval: Interval, others: list[Interval]) -> bool:

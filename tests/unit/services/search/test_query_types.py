@@ -1,6 +1,7 @@
 """Queries with their own syntax, on points, ranges, positions and metadata. The matches are those of OpenSearch 3.5."""
 
 import random
+import time
 from contextlib import closing, suppress
 
 import pytest
@@ -240,3 +241,13 @@ def test_random_syntax():
         compiler().compile(simple(text, flags=generator.randrange(-1, 1024)))
         with suppress(SearchError):
             compile_regexp("", text).matches("ab1")
+
+
+def test_a_repeated_word_does_not_multiply_the_work():
+    def cpu_s(count):
+        own, start_s = compiler().compile(rule(words("a " * count))).rule, time.thread_time()
+        found = intervals.IntervalFinder(minimizes=True).find(own, {"a": [*range(10_000)]})
+        assert found == [(at, at + count - 1, count) for at in range(10_001 - count)]
+        return time.thread_time() - start_s
+
+    assert any(cpu_s(900) < 3 * cpu_s(2) for _ in range(3))
