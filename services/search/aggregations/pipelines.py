@@ -16,6 +16,8 @@ from services.search.execution.ranking import sort_items
 from services.search.plan import Aggregation, Partial, SortKey
 
 Bucket = dict[str, Any]
+READ_BUCKETS_MAX = 500_000
+"""The limit on the buckets that the paths of one request read. A reduction has no deadline."""
 WINDOW_VALUES_MAX = 2_000_000
 """The limit on the values that the moving functions of one request read."""
 WINDOW_FUNCTIONS: dict[str, Callable[[list[float], float], float]] = {
@@ -61,12 +63,21 @@ class Pipelines:
     def __init__(self, name: Callable[[Aggregation], str]) -> None:
         self._name = name
         self._window_values = 0
+        self._read_buckets = 0
+
+    def _count_buckets(self, count: int) -> None:
+        self._read_buckets += count
+        if self._read_buckets > READ_BUCKETS_MAX:
+            reason = f"the pipeline aggregations read more than {READ_BUCKETS_MAX} buckets; request less at once"
+            raise SearchError(ILLEGAL_ARGUMENT, reason)
 
     def value(self, bucket: Bucket, path: Path) -> Any:
         """Returns the value at a path, or None if there is none."""
+        self._count_buckets(1)
         for aggregation, key in path.steps:
             found = bucket.get(self._name(aggregation))
             if found is not None and key is not None:
+                self._count_buckets(len(found["buckets"]))
                 found = dict(_keyed_buckets(found)).get(key)
             if found is None:
                 return None

@@ -121,7 +121,9 @@ class Reducer:
         }
         for each, paths in level.pipelines:
             if each.kind in kinds.SIBLING_PIPELINES:
-                results[self._name(each)] = _with_meta(each, self._pipelines.sibling(each, paths[0], results))
+                result = self._pipelines.sibling(each, paths[0], results)
+                self._size.add(sum(map(len, result.get("keys", ()))))
+                results[self._name(each)] = _with_meta(each, result)
         return results
 
     def _level(self, aggregations: list[Aggregation]) -> _Level:

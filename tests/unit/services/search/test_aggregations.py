@@ -326,3 +326,18 @@ def test_damaged_requests_fail_only_with_a_search_error(generated):
         except SearchError as error:
             assert error.status == 400  # noqa: PT017 - most requests succeed
     assert 30 < answered < 150
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "reason"),
+    [("pipelines.READ_BUCKETS_MAX", 5, "more than 5 buckets"), ("reduction.AGGREGATIONS_BYTES_MAX", 50_000, "exceed")],
+)
+def test_the_work_and_the_keys_of_pipelines_are_limited(small, monkeypatch, limit, value, reason):
+    def search(count):
+        pipelines = {f"p{at}": {"max_bucket": {"buckets_path": "t>_count"}} for at in range(count)}
+        return small[1]({"aggs": {"t": on("terms", "absent", missing="x" * 9000), **pipelines}})
+
+    monkeypatch.setattr(f"services.search.aggregations.{limit}", value)
+    assert search(5)["p4"] == {"value": 5, "keys": ["x" * 9000]}
+    with pytest.raises(SearchError, match=reason):
+        search(6)
