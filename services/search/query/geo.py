@@ -47,7 +47,9 @@ def _valid(point: tuple[float, float], *, coerces: bool) -> tuple[float, float]:
 
 
 def _box(options: Options, *, coerces: bool) -> q.Box:
-    edges: dict[str, float] = {key: options.number(key, 0, -1e9) for key in _EDGES if key in options.unread}
+    edges: dict[str, float] = {
+        key: options.number(key, 0, -1e9) for key in _EDGES if options.unread.get(key) is not None
+    }
     for key in _CORNERS:
         if (value := options.get(key)) is None:
             continue
@@ -62,7 +64,7 @@ def _box(options: Options, *, coerces: bool) -> q.Box:
             raise options.error("option [wkt] must be a BBOX, and excludes other corners")
         edges["top"], edges["left"] = parse_point(f"{match[3]},{match[1]}")
         edges["bottom"], edges["right"] = parse_point(f"{match[4]},{match[2]}")
-    options.finish()
+    options.finish(*_EDGES)
     if len(edges) < 4:
         raise options.error("requires the top, left, bottom and right edges")
     if not coerces and (edges["top"] <= edges["bottom"] or edges["left"] == edges["right"]):

@@ -126,6 +126,10 @@ class Leaves:
         if name in METADATA and name not in self.mapping.fields:
             self.uses_metadata = True
             return METADATA[name]
+        if self.is_strict and "#" in name and name not in self.mapping.fields:
+            join = self.mapping.fields.get(name.partition("#")[0])
+            if join is not None and join.type == "join":  # Its negation would match everything.
+                raise unsupported(f"a deletion or update by the parent ID [{name}]")
         if name == "_source":
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
         return self.mapping.field(name)

@@ -25,10 +25,11 @@ _SYNTAX = _SEPARATORS | {"NOT": "-", "PREFIX": "*", "ESCAPE": "\\", "FUZZY": "~"
 def _enabled_flags(value: object) -> set[str]:
     """Returns the names of the flags in a number, or in a list such as `OR|PREFIX`."""
     if type(value) is not int:
-        names = {name.upper() for name in str(value or "ALL").split("|") if name}
-        if unknown := names - _FLAGS.keys():
+        names = [name.upper() for name in str("ALL" if value in (None, "") else value).split("|") if name]
+        if unknown := set(names) - _FLAGS.keys():
             raise SearchError(ILLEGAL_ARGUMENT, f"Unknown simple_query_string flag [{min(unknown)}]")
-        value = -1 if "ALL" in names else sum({_FLAGS[name] for name in names})
+        overriding = [name for name in names if name in ("ALL", "NONE")]
+        value = sum({_FLAGS[name] for name in overriding[:1] or names})
     return {name for name, bit in _FLAGS.items() if value & bit}
 
 

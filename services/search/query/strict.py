@@ -72,6 +72,8 @@ def check_options(kind: str, body: Options) -> None:
         problem = "a bound that a later option replaces"
     elif kind == "wildcard" and "" in (given.get("value"), given.get("wildcard")):
         problem = "an empty pattern"
+    elif kind == "regexp" and "flags" in given and "flags_value" in given:
+        problem = "both [flags] and [flags_value]"
     elif kind == "dis_max":
         options.required("queries")
     if problem:

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 TYPES = {"text": "text", "code": "keyword", "count": "long", "place": "geo_point", "span": "integer_range"}
 TYPES |= {"time": "date_nanos"}
 INDEX = {"mappings": {"properties": {name: {"type": kind} for name, kind in TYPES.items()}}}
+JOIN = {"type": "join", "relations": {"question": "answer"}}
 DOCUMENTS = [
     {"text": "cold milk outside", "code": "ab-7", "place": "10,179.9", "span": {"gte": 1, "lte": 5}},
     {"text": "outside it is cold", "code": "AB-19", "place": "10,-179.9", "span": {"gt": 4}},
@@ -73,6 +74,7 @@ CASES = [
     (simple("sal\\*"), ""),
     (simple("mil~1"), "024"),
     (simple("-salsa", flags="PREFIX|AND"), "4"),
+    (simple("-salsa", flags="NOT|NONE|ALL"), "4"),
     (simple("warm silk milk", minimum_should_match=2), "2"),
     (simple("salsa", fields=["text", "count"], lenient=True), "4"),
     (regexp("ab-\\d"), "0"),
@@ -173,9 +175,11 @@ def test_invalid_queries_name_their_cause():
         (simple("(" * 50 + "a" + ")" * 50), "levels of operators"),
         (simple("(" * 16 + "a" + (")" + "+b|c" * 11) * 16), "levels of operators"),
         (simple("a + b | " * 50), "levels of operators"),
+        (simple("a", flags=False), "Unknown simple_query_string flag"),
         (simple("a", fields=["count"]), "failed to create query"),
         ({"geo_distance": {"place": "91,0", "distance": "1km"}}, "latitude"),
         ({"geo_distance": {"text": "0,0", "distance": "1km"}}, "geo_point field"),
+        ({"geo_bounding_box": {"place": {"top": 6, "bottom": 1, "left": None, "right": -1}}}, "requires the top"),
         ({"term": {"_version": 1}}, "metadata field"),
         ({"intervals": {"code": words("a")}}, "not text"),
         (rule({"all_of": {"intervals": [{"any_of": {"intervals": [words("a b"), words("c d")]}}] * 11}}), "maxClause"),
@@ -185,7 +189,7 @@ def test_invalid_queries_name_their_cause():
 
 
 def test_a_write_rejects_queries_that_can_select_more_than_in_opensearch():
-    constant = {"properties": {"kind": {"type": "constant_keyword", "value": "a"}}}
+    constant = {"properties": {"kind": {"type": "constant_keyword", "value": "a"}, "link": JOIN}}
     mapping = Mapping({}, constant).merged(INDEX["mappings"])
     for query in (
         like("a"),
@@ -197,6 +201,9 @@ def test_a_write_rejects_queries_that_can_select_more_than_in_opensearch():
         regexp("[^k]", case_insensitive=True),
         {"multi_match": {"query": "a b", "fields": ["text"], "type": "bool_prefix", "slop": 1}},
         {"geo_polygon": {"place": {"points": ["0,0", "5,5", "10,10"]}}},
+        regexp("@", flags_value=255, flags="NONE"),
+        {"term": {"link#question": "1"}},
+        {"exists": {"field": "link#question"}},
         {"term": {"kind": "*"}},
         {"term": {"_index": "_all"}},
         {"terms": {"_index": ["<things>"]}},
