@@ -20,7 +20,7 @@ from tests.conformance.search.rest_spec.steps import Session, StepFailed, send
 ARCHIVE = ROOT / "build/rest-spec/lib/rest-api-spec-7.10.2.jar"
 PEER_RESULTS = ROOT / "build/rest-spec/opensearch.json"
 VERSION = (7, 10, 2)
-FAILURES_MAX = 108
+FAILURES_MAX = 42
 FOLDERS = (
     "bulk", "count", "create", "delete", "exists", "explain", "field_caps", "get", "get_source", "index", "mget", "mlt",
     "msearch", "mtermvectors", "range", "scroll", "search", "search.aggregation", "search.highlight",
