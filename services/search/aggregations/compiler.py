@@ -110,7 +110,8 @@ class AggregationCompiler:
             raise unsupported(f"the aggregation [{kind}]", PARSING)
         result = FieldCompiler(queries, name, kind, options).compile()
         if kind in kinds.SIGNIFICANT:
-            return replace(result, filters=[("", q.filtered(self._everything, *(each for _, each in result.filters)))])
+            own_scope = q.filtered(q.Join(self._everything, NODE, ROOT), in_scope(scope)) if scope else self._everything
+            return replace(result, filters=[("", q.filtered(own_scope, *(each for _, each in result.filters)))])
         return result
 
     def _source(self, name: str, kind: str, body: Any) -> Aggregation:

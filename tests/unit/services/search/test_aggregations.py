@@ -341,3 +341,10 @@ def test_the_work_and_the_keys_of_pipelines_are_limited(small, monkeypatch, limi
     assert search(5)["p4"] == {"value": 5, "keys": ["x" * 9000]}
     with pytest.raises(SearchError, match=reason):
         search(6)
+
+
+def test_the_background_of_nested_terms_is_the_nested_documents(aggregate):
+    nested = {"nested": {"path": "parts"}, "aggs": {"s": on("significant_terms", "parts.name", min_doc_count=1)}}
+    result = aggregate({"filter": {"term": {"k": "a"}}, "aggs": {"n": nested}})["n"]["s"]
+    assert result["bg_count"] == 15  # OpenSearch also counts the 5 root documents.
+    assert [(each["key"], each["doc_count"], each["bg_count"]) for each in result["buckets"]] == [("a", 3, 3)]
