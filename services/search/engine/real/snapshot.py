@@ -16,6 +16,7 @@ from tantivy import Query as Native
 from services.search.engine import query as q
 from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
 from services.search.engine.real.array_cache import Segment
+from services.search.engine.real.sort_ranges import SortRanges
 
 if TYPE_CHECKING:
     from services.search.engine.columns import Array, Column, Matches, Vectors
@@ -87,6 +88,7 @@ class TantivySnapshot:
         excess_bytes = position_bytes / max(1, self.row_count) - SHORT_DOCUMENT_POSITION_BYTES
         self._phrase_cost = PHRASE_COST_FACTOR + int(POSITION_BYTE_COST * max(0, excess_bytes))
         self._slots = slots
+        self._sort_ranges = SortRanges(self._searcher, slots, segments)
         self._dictionaries: dict[str, list[str]] = {}
         self._last_frequency: tuple[str, q.Value, int] = ("", "", 0)
         """The last term that was looked up. A term query needs its frequency for both its cost and its count."""
@@ -197,7 +199,14 @@ class TantivySnapshot:
     ) -> tuple[int, list[tuple[q.Value, Address]]]:
         if field not in self._slots:
             return 0, []
-        return self._search(query, limit, count_max, self._slots[field], 0, Order.Desc if descending else Order.Asc)
+        order = (self._slots[field], 0, Order.Desc if descending else Order.Asc)
+        known = self._known_count(query, count_max)
+        if known is not None and (first := self._sort_ranges.choose(query, field, descending, limit, self.cost)):
+            clauses = [(Occur.Must, self._native(query)), (Occur.Must, self._numeric_range(first, postings=True))]
+            hits = self._searcher.search(Native.boolean_query(clauses), self._clamp(limit), False, *order).hits
+            if len(hits) == limit > 0 and first.contains(hits[-1][0]):  # An array can match by a later value.
+                return known, hits
+        return self._search(query, limit, count_max, *order)
 
     def _search(self, query: q.Query, limit: int, count_max: int, *order: object) -> tuple[int, list[Any]]:
         """Counts the matches only if necessary, because a second collector doubles the cost of each match."""
@@ -364,10 +373,15 @@ class TantivySnapshot:
                 return Native.exists_query(slot)
         if slot[0] in "tk":
             return self._unscored(q.Terms(query.field, list(self._terms_in(query, slot))), slot, budget)
+        return self._numeric_range(query)
+
+    def _numeric_range(self, query: q.Range, *, postings: bool = False) -> Native:
+        """Returns a query that scans the field's column, or reads the `postings` of each value in the range."""
+        slot = self._slots[query.field]
         kind = FieldType.Integer if slot[0] == "i" else FieldType.Float
         bounds: Any = (query.lower, query.upper)
         inclusive = (query.include_lower or query.lower is None, query.include_upper or query.upper is None)
-        return Native.range_query(schema, slot, kind, bounds[0], bounds[1], inclusive[0], inclusive[1])
+        return Native.range_query(self._schema, slot, kind, bounds[0], bounds[1], inclusive[0], inclusive[1], postings)
 
     def _dictionary(self, slot: str) -> list[str]:
         if slot not in self._dictionaries:
