@@ -51,7 +51,7 @@ async def _create_topic(call: Call) -> Result:
     attributes = settings.topic_attributes(topic, changes, is_creation=True)
     if topic is new:
         await _save(call, replace(new, attributes=attributes))
-    elif attributes != topic.attributes:
+    elif settings.TOPIC_DEFAULTS | attributes != settings.TOPIC_DEFAULTS | topic.attributes:
         raise invalid("Attributes Reason: Topic already exists with different attributes")
     elif not new.tags.items() <= topic.tags.items():
         raise invalid("Tags Reason: Topic already exists with different tags")

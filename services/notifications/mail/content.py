@@ -20,7 +20,9 @@ EMBEDDED_BYTES_MAX = 8 << 20
 _MEDIA_TYPE = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 _HTML_SLICE = re.compile(r".{1,16384}[^<]{0,16384}", re.DOTALL)
 _CONTENT_ID = re.compile(
-    r"""(?<=")cid:[^"<>]{1,500}|(?<=')cid:[^'<>]{1,500}|(?<=[=(])cid:[^"'\s<>)]{1,500}""", re.IGNORECASE
+    r"""(?:(?<=[=(]["'])|(?<=[=(]\s["'])|(?<=[=(]))"""
+    r"""(?:(?<=")cid:[^"<>]{1,500}|(?<=')cid:[^'<>]{1,500}|cid:[^"'\s<>)]{1,500})""",
+    re.IGNORECASE,
 )
 _CONNECTING_TAG = re.compile("<(?=link|i?frame)", re.IGNORECASE)
 """The elements to whose hosts a browser connects in advance, regardless of the content security policy."""

@@ -103,10 +103,13 @@ def decode_words(value: str) -> str:
     return _ENCODED_WORDS.sub(decode, value)
 
 
-def _decode_whole(value: str) -> str:
-    """Decodes a structured field that consists only of encoded words, as Python's `compat32` policy writes it."""
+def _decode_whole(value: str, required: str = "") -> str:
+    """Decodes a structured field that consists only of encoded words, as Python's `compat32` policy writes it.
+
+    The field stays encoded unless its text contains `required`.
+    """
     is_encoded = len(value) <= FIELD_CHARS_MAX and _ENCODED_WORDS.fullmatch(value)
-    return " ".join(decode_words(value).split()) if is_encoded else value
+    return " ".join(text.splitlines()) if is_encoded and required in (text := decode_words(value)) else value
 
 
 class Header:
@@ -144,14 +147,16 @@ class Header:
 
     def addresses(self, name: str) -> list[Address]:
         """Returns the addresses of a field. `getaddresses` returns none if any of them is malformed."""
-        whole, found = ", ".join(map(_decode_whole, self.fields.get(name, ()))), list[Address]()
+        whole, found = ", ".join(_decode_whole(each, "@") for each in self.fields.get(name, ())), list[Address]()
         mailboxes = [*filter(str.strip, _MAILBOX.findall(whole, 0, FIELD_CHARS_MAX))]
         if len(whole) > FIELD_CHARS_MAX:
             mailboxes = mailboxes[:-1] or mailboxes  # The last address may be incomplete.
         for mailbox in mailboxes[:ADDRESSES_MAX]:
             display_name, bracket, rest = mailbox.rpartition("<")
             address, _, rest = rest.partition(">")
-            if not bracket or rest.strip()[:1] == ")":
+            if _ENCODED_WORDS.fullmatch(mailbox.strip()):
+                display_name, address = mailbox, ""
+            elif not bracket or rest.strip()[:1] == ")":
                 display_name, address = " ".join(_COMMENT.findall(mailbox)), _COMMENT.sub("", mailbox)
             found.append(Address(decode_words(_QUOTING.sub(r"\1", display_name.strip())), address.strip()))
         return found

@@ -53,7 +53,9 @@ def parse_address(text: str) -> tuple[str, str]:
     if len(text) <= ADDRESS_BYTES_MAX and len(text.encode()) <= ADDRESS_BYTES_MAX and not _CONTROL.search(text):
         text = text.strip()
         name, _, address = text[:-1].rpartition("<") if text.endswith(">") and "<" in text else ("", "", text)
-        if _ADDRESS.fullmatch(address):
+        unquoted = "".join(name.replace('\\"', "").split('"')[::2])
+        is_list = not {",", ";", ">"}.isdisjoint(unquoted.partition("@")[2])
+        if _ADDRESS.fullmatch(address) and not is_list:
             return unquote(name.strip()), address
     raise ValueError(f"Illegal address {text[:100]!a}: expected ADDRESS or NAME <ADDRESS> with an ASCII address.")
 

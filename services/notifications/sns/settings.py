@@ -28,6 +28,12 @@ _TOPIC_CHOICES = {
     "ContentBasedDeduplication": _BOOLEAN,
     "FifoThroughputScope": ("Topic", "MessageGroup"),
 }
+TOPIC_DEFAULTS = {
+    "DisplayName": "",
+    "SignatureVersion": "1",
+    "TracingConfig": "PassThrough",
+    "FifoThroughputScope": "Topic",
+}
 _FIFO_ATTRIBUTES = ("ContentBasedDeduplication", "FifoThroughputScope")
 _is_topic_text = re.compile(
     r"DisplayName|Policy|DeliveryPolicy|KmsMasterKeyId|MaximumMessageSize"
@@ -144,7 +150,7 @@ def _check_subscription_attribute(subscription: Subscription, name: str, value: 
             if not is_queue_arn(arn := str(policy.get("deadLetterTargetArn"))):
                 raise ValueError("RedrivePolicy: deadLetterTargetArn is an invalid arn")
             is_fifo = arn_resource(arn).endswith(".fifo")
-            if is_fifo != subscription.endpoint.endswith(".fifo"):
+            if is_fifo != (subscription.protocol == "sqs" and subscription.endpoint.endswith(".fifo")):
                 if is_fifo:
                     raise ValueError("RedrivePolicy: must use a standard queue as DLQ for a standard subscription.")
                 raise ValueError("RedrivePolicy: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")

@@ -249,10 +249,10 @@ async def test_a_content_id_can_be_a_file_name(reference):
 
 async def test_fields_that_are_encoded_whole():
     message, part = MIMEMultipart(), MIMEApplication(b"a")
-    message["From"], part["Content-Disposition"] = "Zoë <z@b>", 'attachment; filename="März.pdf"'
+    message["From"], part["Content-Disposition"] = "Zoë <z@b>", 'attachment; filename="März  1\u202fPM.pdf"'
     part["Content-ID"] = "<1>"
     message.attach(part)
-    assert [each["FileName"] for each in (await display(message.as_bytes()))["Attachments"]] == ["März.pdf"]
+    assert [each["FileName"] for each in (await display(message.as_bytes()))["Attachments"]] == ["März  1\u202fPM.pdf"]
     assert (await Mail.parse(message.as_bytes())).header.addresses("from") == [Address("Zoë", "z@b")]
 
 
@@ -264,3 +264,11 @@ async def test_an_image_is_not_copied_for_references_beyond_the_limit():
     page = (await content.html_response(mail)).body
     assert time.thread_time() - before_s < 3  # The copies would total 140 GB.
     assert (page.count(b"data:"), page.count(b"cid:a 2x")) == (2, 9998)
+
+
+async def test_an_encoded_name_without_an_address_and_a_content_id_in_text():
+    image = b"--b\r\nContent-ID: <a>\r\nContent-Type: image/gif\r\n\r\nGIF\r\n--b--\r\n"
+    html = b'--b\r\nContent-Type: text/html\r\n\r\nUse "cid:a" <img src = "cid:a">\r\n'
+    mail = await Mail.parse(b"From: =?utf-8?q?B=C3=BCro=2C_Nord?=\r\n" + MULTIPART + html + image)
+    assert mail.header.addresses("from") == [Address("Büro, Nord", "")]
+    assert (await content.html_response(mail)).body == b'Use "cid:a" <img src = "data:image/gif;base64,R0lG">'

@@ -13,7 +13,7 @@ import pytest
 from cluster.replica import Overloaded
 from net.http import Headers, Request
 from services.notifications.ses.api import SesApi
-from services.notifications.ses.message import raw_mail
+from services.notifications.ses.message import parse_address, raw_mail
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import new_pipeline
 
@@ -215,3 +215,11 @@ async def test_mutated_requests_never_cause_a_server_error():
 def test_the_envelope_of_a_raw_message_accepts_irregular_addresses():
     mail = raw_mail(b"From: a@b <a@b>\r\nTo: c@d; e@f\r\n\r\n", "", [], "id")
     assert (mail.sender, mail.recipients) == ("a@b", ["c@d", "e@f"])
+
+
+def test_an_address_is_not_taken_for_the_name_of_the_next_one():
+    for first in ("A <a@x>,", '"A" <a@x>', "a@x;"):
+        with pytest.raises(ValueError, match="Illegal address"):
+            parse_address(f"{first} B <b@x>")
+    for name in ('"a@x, A"', "b@x", "B, Inc."):
+        assert parse_address(f"{name} <b@x>") == (name.strip('"'), "b@x")

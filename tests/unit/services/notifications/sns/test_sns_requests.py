@@ -122,3 +122,14 @@ def test_a_topic_sets_the_maximum_size_and_stores_no_control_characters():
                 await sns.create_topic("u", **attributes)
 
     simulate(test)
+
+
+def test_default_attributes_match_an_existing_topic_and_a_url_is_not_a_fifo_queue():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        assert await sns.create_topic("t", DisplayName="", SignatureVersion="1") == topic
+        with pytest.raises(Rejected, match="different attributes"):
+            await sns.create_topic("t", SignatureVersion="2")
+        await sns.subscribe(topic, "http", "http://a/b.fifo", RedrivePolicy={"deadLetterTargetArn": queue_arn("d")})
+
+    simulate(test)
