@@ -57,10 +57,11 @@ def is_first_format(settings: dict[str, Any]) -> bool:
     return bool(settings) and FORMAT_SETTING not in settings
 
 
-def _limited(tokens: Iterable[Token]) -> Iterator[Token]:
-    size = 0
+def _limited(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]:
+    """Raises SearchError if one of several `streams` exceeds its share of the limit."""
+    size, size_max = 0, TERM_CHARACTERS_MAX // streams
     for token in tokens:
-        if (size := size + len(token.term) + 8) > TERM_CHARACTERS_MAX:
+        if (size := size + len(token.term) + 8) > size_max:
             raise SearchError(ILLEGAL_ARGUMENT, "the analyzer produces too many tokens for one value")
         yield token
 
@@ -100,11 +101,11 @@ class Analyzer:
         for each in self.filters:
             found = (
                 each.paths(own) if isinstance(each, Synonyms | WordDelimiter) else [each(own)]
-                for own in map(_limited, streams)
+                for own in map(partial(_limited, streams=len(streams)), streams)
             )
             if len(streams := list(islice((path for own in found for path in own), PATHS_MAX + 1))) > PATHS_MAX:
-                raise unsupported(f"a query with more than {PATHS_MAX} combinations of synonyms")
-        return ([(token.term, token.position) for token in _limited(own)] for own in streams)
+                raise unsupported(f"a query with more than {PATHS_MAX} combinations of synonyms or split words")
+        return ([(token.term, token.position) for token in _limited(own, len(streams))] for own in streams)
 
 
 class Analysis:

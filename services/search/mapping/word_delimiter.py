@@ -9,7 +9,6 @@ from services.search.mapping.char_filters import parse_rules, unescape
 from services.search.mapping.tokenizers import Token
 from services.search.options import Options
 
-_ROUTES_MAX = 128
 _DELIMITER, _LOWER, _UPPER, _ALPHA, _DIGIT = 0, 1, 2, 3, 4
 _TYPES = {
     "SUBWORD_DELIM": _DELIMITER, "LOWER": _LOWER, "UPPER": _UPPER, "ALPHA": _ALPHA, "DIGIT": _DIGIT,
@@ -127,8 +126,13 @@ class WordDelimiter:
         """Yields one stream for each way to read the terms: by their parts, or by a token that spans several."""
         if not self.is_graph:
             return iter([self(tokens)])
-        choices = ([(token, route) for route in _routes(self._split(token))] for token in tokens)
-        return map(self._place, product(*choices))
+        splits = [(token, self._split(token)) for token in tokens]
+        choices = ([None, *(part for part in parts if part.length > 1)] for _, parts in splits)
+        # The streams are lazy, so that the caller can reject too many of them before any is built.
+        return (
+            self._place((token, _route(parts, each)) for (token, parts), each in zip(splits, chosen, strict=True))
+            for chosen in product(*choices)
+        )
 
     def _place(self, replacements: Iterable[tuple[Token, list[Token]]]) -> Iterator[Token]:
         shift = last = 0
@@ -141,22 +145,14 @@ class WordDelimiter:
                 shift -= 1
 
 
-def _routes(parts: list[Token]) -> list[list[Token]]:
-    """Returns the single parts, and for each longer token the sequence in which it replaces the parts that it spans."""
+def _route(parts: list[Token], spanning: Token | None) -> list[Token]:
+    """Returns the single parts. The token `spanning`, if any, replaces those that it spans."""
     single = [part for part in parts if part.length == 1]
-    spanning = [part for part in parts if part.length > 1][:_ROUTES_MAX]
+    if spanning is None:
+        return single
+    following = (part for part in single if part.position >= spanning.position + spanning.length)
     return [
-        single,
-        *(
-            [
-                *(part for part in single if part.position < each.position),
-                each,
-                *(
-                    part._replace(position=part.position - each.length + 1)
-                    for part in single
-                    if part.position >= each.position + each.length
-                ),
-            ]
-            for each in spanning
-        ),
+        *(part for part in single if part.position < spanning.position),
+        spanning,
+        *(part._replace(position=part.position - spanning.length + 1) for part in following),
     ]

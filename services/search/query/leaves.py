@@ -4,6 +4,7 @@ import ipaddress
 import re
 from collections.abc import Collection, Iterator
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from msgspec import Struct
@@ -361,7 +362,7 @@ class Leaves:
         assert analyzer is not None
         if self.is_strict and not (is_phrase or analyzer.is_standard):
             is_exact = options.operator == "and" and not options.synonym_phrases
-            if not is_exact and len([*analyzer.paths(text)]) > 1:  # Its words would match in any order, or alone.
+            if not is_exact and [*islice(analyzer.paths(text), 1, 2)]:  # Its words would match in any order, or alone.
                 raise unsupported(
                     f"a deletion or update by a multi-word synonym in [{field.name}], except in a phrase,"
                 )
