@@ -30,11 +30,15 @@ def _timed_out() -> SearchError:
 
 
 class TimedSnapshot(Struct):
-    """A snapshot that checks a deadline before each call. A call into the index cannot be interrupted."""
+    """A snapshot that checks a deadline before each call. `run_with_deadline` also checks it within a call."""
 
     snapshot: Snapshot
     now_s: Callable[[], float]
     deadline_s: float = 0.0
+
+    def check(self) -> None:
+        if self.now_s() > self.deadline_s:
+            raise _timed_out()
 
     def __getattr__(self, name: str) -> Any:
         if self.now_s() > self.deadline_s:

@@ -22,6 +22,7 @@ from services.search.catalog_store import CatalogStore
 from services.search.contexts import Points, Scrolls
 from services.search.cursors import TIMEOUT, Cursor, Scroll, SearchScope, TimedSnapshot, compile_cursors
 from services.search.documents import FAILURES, DocumentStore, to_search_error
+from services.search.engine.deadline import run_with_deadline
 from services.search.engine.interface import QueryFailed, SearchIndexes, Snapshot
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.groups import groups_to_expand
@@ -303,7 +304,8 @@ class Searches:
         timed = TimedSnapshot(snapshot, self._now_s)
         if cursor.terminate_after:
             timed.deadline_s = self._now_s() + timeout_s
-            await self._indexes.run(partial(cursor.restrict_to_first_matches, timed))
+            restrict = partial(cursor.restrict_to_first_matches, timed)
+            await self._indexes.run(partial(run_with_deadline, timed.check, restrict))
         cursor.opened = timed, ShardSearch(cast("Snapshot", timed), cursor.mapping, cursor.plan)
         cursor.result = await self._execute(cursor, timeout_s)
 
@@ -320,9 +322,8 @@ class Searches:
                 await asyncio.sleep(0)
             snapshot.deadline_s = self._now_s() + timeout_s
             with self.rounds.on_thread():
-                return await self._indexes.run(
-                    partial(search.execute, cursor.offset, cursor.source_bytes_max, cursor.size)
-                )
+                execute = partial(search.execute, cursor.offset, cursor.source_bytes_max, cursor.size)
+                return await self._indexes.run(partial(run_with_deadline, snapshot.check, execute))
         except QueryFailed:
             self._feeder.verify(cursor.key)
             raise

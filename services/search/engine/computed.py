@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.engine.columns import Array, Matches
+from services.search.engine.deadline import check_deadline
 from services.search.engine.functions import function_score
 from services.search.engine.geo import contains
 from services.search.engine.interface import QueryFailed, Snapshot
@@ -47,6 +48,7 @@ class _Resolver:
         return tuple(self.visit(clause, scores, boost) for clause in clauses)
 
     def visit(self, query: q.Query, scores: bool, boost: float) -> q.Query:
+        check_deadline()
         match query:
             case q.Resolved():
                 return query
@@ -103,6 +105,7 @@ def find(snapshot: Snapshot, query: q.Query, scores: bool, search: Search) -> Ma
 
 
 def _find_resolved(row_count: int, search: Search, query: q.Query, scores: bool) -> Matches:
+    check_deadline()
     if not needs_arrays(query):
         return search(query, scores)
     grouped = _grouped(query) if isinstance(query, q.Bool) else query

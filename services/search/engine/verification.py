@@ -8,6 +8,7 @@ import numpy as np
 
 from services.search.engine import query as q
 from services.search.engine.columns import Matches
+from services.search.engine.deadline import until_deadline
 from services.search.engine.interface import QueryFailed, Snapshot
 from services.search.engine.intervals import IntervalFinder, shortest_length
 from services.search.errors import SearchError
@@ -22,7 +23,7 @@ CANDIDATE_BYTES_MAX = 32 << 20
 
 def _candidates(snapshot: Snapshot, found: Matches) -> Iterator[Stored]:
     size = 0
-    for stored in snapshot.stored(snapshot.addresses(found.rows[:CANDIDATES_MAX])):
+    for stored in until_deadline(snapshot.stored(snapshot.addresses(found.rows[:CANDIDATES_MAX]))):
         size += len(stored)
         if len(found.rows) > CANDIDATES_MAX or size > CANDIDATE_BYTES_MAX:
             limit = f"{CANDIDATES_MAX} documents or {CANDIDATE_BYTES_MAX >> 20} MiB"

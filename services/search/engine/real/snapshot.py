@@ -14,6 +14,7 @@ from tantivy import FieldType, Occur, Order
 from tantivy import Query as Native
 
 from services.search.engine import query as q
+from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
 from services.search.engine.real.array_cache import Segment
 from services.search.engine.real.sort_ranges import SortRanges
@@ -114,13 +115,14 @@ class TantivySnapshot:
         return find(self, query, scores, search)
 
     def column(self, field: str, rows: "Array | None" = None) -> "Column":
+        check_deadline()
         return self._reader.column(field, rows, self._native)
 
     def linked_rows(self, link: str) -> "Array":
         return self._reader.linked_rows(link, self._native)
 
     def vectors(self, field: str, rows: "Array") -> Iterator["Vectors"]:
-        return self._reader.vectors(field, rows)
+        return until_deadline(self._reader.vectors(field, rows))
 
     def addresses(self, rows: "Array") -> list[Address]:
         return self._reader.addresses(rows)
@@ -308,6 +310,7 @@ class TantivySnapshot:
 
     def _phrase_prefix(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
         slot = self._slots[query.field]
+        check_deadline()
         *words, (position, prefix) = query.terms
         if query.may_need_patterns:
             terms = self._searcher.terms_with_prefix(slot, prefix)
@@ -347,6 +350,9 @@ class TantivySnapshot:
 
     def _unscored(self, query: q.Unscored, slot: str, budget: _ExpansionBudget) -> Native:
         schema = self._schema
+        # Terms and numeric ranges also build columns, which must reach the cache even if the search times out.
+        if type(query) is not q.Terms and slot[0] in "tk":
+            check_deadline()
         match query:
             case q.Terms(values=[value]):
                 return Native.term_query(schema, slot, value, "basic")
@@ -358,13 +364,15 @@ class TantivySnapshot:
             case q.Fuzzy():
                 terms = self._searcher.terms_with_prefix(slot, query.value[: query.prefix_length])
                 return self._unscored(
-                    q.Terms(query.field, [term for term, _ in terms if query.matches(term)]), slot, budget
+                    q.Terms(query.field, [term for term, _ in until_deadline(terms) if query.matches(term)]),
+                    slot,
+                    budget,
                 )
             case q.Regexp():
                 with suppress(ValueError):  # tantivy limits an automaton to 1,000 states.
                     if not query.others:
                         return Native.regex_query(schema, slot, query.pattern)
-                matching: list[q.Value] = [*filter(query.matches, self._dictionary(slot))]
+                matching: list[q.Value] = [*filter(query.matches, until_deadline(self._dictionary(slot)))]
                 return self._unscored(q.Terms(query.field, matching), slot, budget)
             case q.Wildcard():
                 parts = map(_regex, query.parts)

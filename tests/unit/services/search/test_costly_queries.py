@@ -1,11 +1,19 @@
 """Short queries that cause much work end early."""
 
+from contextlib import closing
+from itertools import count
 from unittest.mock import Mock
 
 import pytest
 
+from services.search.cursors import TimedSnapshot
+from services.search.engine.deadline import run_with_deadline
+from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
+from services.search.execution.search import ShardSearch
 from services.search.mapping import analysis, word_delimiter
+from services.search.query.request import compile_search
+from tests.unit.services.search.local_index import LocalIndex
 
 SPLITTER = {"tokenizer": "keyword", "filter": [{"type": "word_delimiter_graph", "catenate_words": True}]}
 
@@ -23,3 +31,29 @@ def test_the_readings_of_a_text_share_the_limit_on_terms(monkeypatch):
     assert len([*analyzer.paths("a-b-1-" * 10)]) == 11
     with pytest.raises(SearchError, match="too many tokens"):
         list(analyzer.paths("a-b-1-" * 100))
+
+
+@pytest.mark.parametrize(
+    "clause",
+    [
+        {"term": {"_routing": "a"}},
+        {"regexp": {"text": "a.*b"}},
+        {"wildcard": {"text": "a*b"}},
+        {"range": {"text": {"gte": "a"}}},
+        {"match_phrase_prefix": {"text": "a b"}},
+    ],
+    ids=min,
+)
+async def test_the_deadline_is_checked_between_clauses(tmp_path, clause):
+    query = {"bool": {"should": [clause] * 40}}
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", {}).load([{"text": "a b", "number": 1}])
+        for body in (
+            {"query": query, "size": 0},
+            {"query": {"function_score": {"query": query, "random_score": {}}}},
+            {"query": query, "size": 0, "track_total_hits": False, "aggs": {"a": {"sum": {"field": "number"}}}},
+        ):
+            snapshot = TimedSnapshot(index.shards[0].snapshot, count().__next__, 30)
+            search = ShardSearch(snapshot, index.mapping, compile_search("a", index.mapping, body, 0))
+            with pytest.raises(SearchError, match="time limit"):
+                run_with_deadline(snapshot.check, search.execute)
