@@ -28,7 +28,7 @@ from services.search.mapping.mapping import Mapping, requires_routing
 from services.search.permissions import reject_denied_alias, to_security_exception
 from services.search.records import Change, Records, WriteDocuments, group_of
 from services.search.result_size import ResultSize
-from services.search.work_budget import WorkBudget
+from services.search.work_budget import ThreadRequired, WorkBudget
 from services.search.writes import (
     CONFLICT,
     Operation,
@@ -346,7 +346,9 @@ class DocumentStore:
         if sum(map(len, sources)) > (0 if mapping.has_costly_validation else INLINE_VALIDATION_BYTES_MAX):
             return await self._indexes.run(validate)
         try:
-            return validate(may_extend=False)
+            return budget.run_inline(partial(validate, may_extend=False))
+        except ThreadRequired:
+            return await self._indexes.run(validate)
         except UnmappedFields:  # Each document can rebuild the mapping, with the fields of all others.
             return await budget.run(validate, [index, sources] * len(sources))
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from cluster.pipeline.faults.rule import PARTIAL, STALE
 from cluster.service.members import ClusterIdentity
 from runtime import Runtime
+from services.search.aggregations.kinds import may_grow_in_merge
 from services.search.catalog import Target, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.contexts import Points, Scrolls
@@ -36,6 +37,7 @@ from services.search.read_rounds import ReadRound, ReadRounds
 from services.search.result_size import ResultSize, new_shard_results_size
 from services.search.shard_doc import with_shard_doc
 from services.search.tasks import Tasks
+from services.search.work_budget import ThreadRequired
 
 LOCAL_WAIT_S = 2.0
 """Seconds that a search waits for the local index before it tries the other replicas."""
@@ -120,14 +122,17 @@ class Searches:
         return int(self._runtime.clock.wall_s() * 1000)
 
     async def prepare(self, targets: list[Target], body: Any, scope: SearchScope, *, is_large: bool) -> Scroll:
-        """Compiles a search. A large body, or a search of many fields, is compiled outside the event loop."""
+        """Compiles a search. A large or costly body, or a search of many fields, is compiled outside the event loop."""
         budget = self._catalog.budget()
         mappings = [await self._catalog.mapping(target.entry, budget) for target in targets]
         is_large = is_large or (len(mappings) > 1 and sum(len(each.fields) for each in mappings) > INLINE_FIELDS_MAX)
-        arguments = (targets, mappings, body, scope, self.now_ms())
-        return (
-            await self._indexes.run(partial(compile_cursors, *arguments)) if is_large else compile_cursors(*arguments)
-        )
+        step = partial(compile_cursors, targets, mappings, body, scope, self.now_ms())
+        try:
+            if not is_large:
+                return budget.run_inline(step)
+        except ThreadRequired:
+            pass
+        return await self._indexes.run(step)
 
     async def first_page(
         self,
@@ -172,7 +177,8 @@ class Searches:
             each.result and (each.opened is None or each.size.used_bytes > INLINE_MERGE_BYTES_MAX)
             for each in search.cursors
         )
-        page = await self._indexes.run(merge) if is_large else merge()
+        may_grow = plan.aggregations and may_grow_in_merge(plan.aggregations)
+        page = await self._indexes.run(merge) if is_large or may_grow else merge()
         return page | {"timed_out": True} if has_timed_out else page
 
     async def _expand_groups(self, search: Scroll, joined: ReadRound, timeout_s: float) -> None:

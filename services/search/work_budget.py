@@ -1,7 +1,10 @@
-"""Keeps the processing of large index definitions off the event loop."""
+"""Keeps the processing of large index definitions, patterns and analyzed text off the event loop."""
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from contextvars import ContextVar
+from math import inf
 from typing import TypeVar
 
 import msgspec
@@ -10,6 +13,26 @@ ResultT = TypeVar("ResultT")
 
 INLINE_BYTES_MAX = 16 << 10
 """The size of the definitions that one request may process on the event loop. A byte takes up to 2 microseconds."""
+INLINE_CHARACTERS_MAX = 20_000
+"""The characters that all stages of analyzers together may process on the event loop for one request."""
+_inline: "ContextVar[WorkBudget | None]" = ContextVar("inline_budget", default=None)
+
+
+class ThreadRequired(Exception):
+    """A step is too costly for the event loop. The caller must repeat it in a thread."""
+
+
+def charge_inline(characters: float) -> None:
+    """Counts work that the size of a request does not show. Raises ThreadRequired, but only within `run_inline`."""
+    if (budget := _inline.get()) is not None:
+        budget.remaining_characters -= characters
+        if budget.remaining_characters < 0:
+            raise ThreadRequired
+
+
+def require_thread() -> None:
+    """Raises ThreadRequired within `run_inline`."""
+    charge_inline(inf)
 
 
 class WorkBudget:
@@ -19,16 +42,26 @@ class WorkBudget:
         """Creates a budget. Requests take turns through the lock `thread`, because each thread slows the event loop."""
         self._thread = thread
         self._remaining_bytes = INLINE_BYTES_MAX
+        self.remaining_characters: float = INLINE_CHARACTERS_MAX
 
     async def run(self, step: Callable[[], ResultT], definitions: Iterable[object]) -> ResultT:
-        """Calls `step`, which must be thread-safe and take time in proportion to the JSON size of `definitions`."""
+        """Calls a thread-safe, repeatable `step`, whose uncharged work is proportional to the size of `definitions`."""
         for each in definitions:
             if self._remaining_bytes < 0:
                 break
             self._remaining_bytes -= len(msgspec.json.encode(each))
         if self._remaining_bytes >= 0:
-            return step()
+            with suppress(ThreadRequired):
+                return self.run_inline(step)
         return await self.run_in_thread(step)
+
+    def run_inline(self, step: Callable[[], ResultT]) -> ResultT:
+        """Calls `step` on the event loop. Raises ThreadRequired if it charges too much work."""
+        token = _inline.set(self)
+        try:
+            return step()
+        finally:
+            _inline.reset(token)
 
     async def run_in_thread(self, step: Callable[[], ResultT]) -> ResultT:
         """Calls a thread-safe `step` whose cost is high or unknown."""

@@ -23,6 +23,7 @@ PIPELINES = (*PARENT_PIPELINES, *SIBLING_PIPELINES)
 BY_COUNT = ([("_count", True)], [["_count", True]])
 """The default order of terms, as it is compiled and as another node decodes it."""
 
+_GROWING = frozenset((*HISTOGRAMS, *PIPELINES))
 _ORIGINAL_KINDS = frozenset((
     *STATISTICS, "value_count", "cardinality", "percentiles", "top_hits", "terms", "range", "date_range", "histogram",
     "date_histogram", "composite", "filter", "filters", "missing", "global", "nested", "reverse_nested",
@@ -42,6 +43,11 @@ def needs_marker(aggregation: Aggregation) -> bool:
         or (aggregation.type == "double" and aggregation.key[0] == "i")
         or any(map(needs_marker, aggregation.sources))
     )
+
+
+def may_grow_in_merge(aggregations: list[Aggregation]) -> bool:
+    """Returns whether merging small results can be costly, because it adds empty buckets or runs pipelines."""
+    return any(each.kind in _GROWING or (each.children and may_grow_in_merge(each.children)) for each in aggregations)
 
 
 def is_float(aggregation: Aggregation) -> bool:

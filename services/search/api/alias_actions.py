@@ -1,7 +1,6 @@
 """The actions of an `_aliases` request, and the selection of aliases by patterns."""
 
 from collections.abc import Collection
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -137,7 +136,12 @@ class AliasActions:
         if not query:
             return dict.fromkeys(names, alias_definition(names[0], options, None))
         await self._add_work(len(msgspec.json.encode(query)) // _FILTER_BYTES_PER_UNIT)
-        define = partial(alias_definition, names[0], options, await self._store.mapping(index, self._budget))
+        mapping = await self._store.mapping(index, self._budget)
+
+        def define() -> dict[str, Any]:
+            # Reading consumes the options, and the budget can repeat this step.
+            return alias_definition(names[0], Options(options.name, options.unread), mapping)
+
         return dict.fromkeys(names, await self._budget.run(define, [index, query]))
 
     async def _add_work(self, units: int) -> None:

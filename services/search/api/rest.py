@@ -84,6 +84,8 @@ class Call(msgspec.Struct):
     elasticsearch_version: str = ""
     """The version of Elasticsearch whose responses the client expects, or empty for OpenSearch."""
     wall_s: Callable[[], float] = float
+    fetched_bytes: int = 0
+    """The size of the documents that lookups have inserted into the decoded body."""
 
     def wall_ms(self) -> int:
         return int(self.wall_s() * 1000)

@@ -127,11 +127,10 @@ class SearchRunner:
         if not scope.is_strict and any(each.entry.aliases for each in targets):
             # A query on `_index` must not reveal a denied alias. In a write, such an alias still protects its indexes.
             targets = [Target(entry.without_denied_aliases(call.caller, "read"), own) for entry, own in targets]
-        size = len(call.body)
         if may_have_lookups(call.body):
             default_index = targets[0].entry.name if len(targets) == 1 else ""
-            size += await self._lookups.fetch(catalog, call.caller, body, default_index)
-        is_large = size * max(1, len(targets)) > INLINE_BODY_BYTES_MAX
+            call.fetched_bytes += await self._lookups.fetch(catalog, call.caller, body, default_index)
+        is_large = (len(call.body) + call.fetched_bytes) * max(1, len(targets)) > INLINE_BODY_BYTES_MAX
         return await self.searches.prepare(targets, body, scope, is_large=is_large)
 
     async def _prepare_point(

@@ -23,6 +23,7 @@ from services.search.mapping.tokenizers import (
 )
 from services.search.mapping.word_delimiter import WordDelimiter
 from services.search.options import Options, as_list
+from services.search.work_budget import charge_inline
 
 FILTERS_MAX = 32
 PATHS_MAX = 128
@@ -30,6 +31,8 @@ POSITION_GAP = 100
 """The positions between two values of an array, which keep a phrase from spanning both."""
 TERM_CHARACTERS_MAX = 16_000_000
 """The limit on the total length of the terms that one stage of an analyzer produces from one value."""
+_CHARGED_CHARACTERS = 1024
+"""The work that a stage reports at once, which saves a call for each token."""
 _NORMALIZERS = (
     "lowercase",
     "uppercase",
@@ -59,11 +62,16 @@ def is_first_format(settings: dict[str, Any]) -> bool:
 
 def _limited(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]:
     """Raises SearchError if one of several `streams` exceeds its share of the limit."""
-    size, size_max = 0, TERM_CHARACTERS_MAX // streams
+    size, size_left = 0, TERM_CHARACTERS_MAX // streams
     for token in tokens:
-        if (size := size + len(token.term) + 8) > size_max:
+        if (size := size + len(token.term) + 8) > size_left:
             raise SearchError(ILLEGAL_ARGUMENT, "the analyzer produces too many tokens for one value")
+        if size > _CHARGED_CHARACTERS:
+            charge_inline(size)
+            size_left -= size
+            size = 0
         yield token
+    charge_inline(size)
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,7 @@ from itertools import count
 from typing import Any
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.work_budget import require_thread
 
 LENGTH_MAX = 4096
 GROUPS_MAX = 32
@@ -56,6 +57,7 @@ class Pattern:
     """A regular expression in Java's syntax. `flags` has names of Java's flags, separated by `|`."""
 
     def __init__(self, pattern: str, flags: str = "") -> None:
+        require_thread()
         import re2  # Most indexes have no pattern, and the library takes memory.
 
         names = [each.strip() for each in flags.upper().split("|")]

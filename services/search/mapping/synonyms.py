@@ -9,6 +9,7 @@ from services.search.errors import unsupported
 from services.search.mapping.char_filters import grown_length_max
 from services.search.mapping.tokenizers import Token, TokenFilter, Tokenizer
 from services.search.options import Options
+from services.search.work_budget import charge_inline
 
 SYNONYMS_MAX = 100_000
 _Replacement: TypeAlias = tuple[Token, Token, list[tuple[str, ...]]]
@@ -62,6 +63,7 @@ class Synonyms:
 def _truncated(tokens: Iterable[Token], size_max: int) -> Iterator[Token]:
     """Ends a stream at a total size. It raises no error, because stored definitions must remain valid."""
     for token in tokens:
+        charge_inline(len(token.term) + 8)
         if (size_max := size_max - len(token.term) - 1) < 0:
             return
         yield token

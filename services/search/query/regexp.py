@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from services.search.engine import query as q
 from services.search.engine.term_matching import regexp_matcher
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
+from services.search.work_budget import require_thread
 
 FLAGS = {"INTERSECTION": 1, "COMPLEMENT": 0x10000, "EMPTY": 4, "ANYSTRING": 8, "INTERVAL": 32, "NONE": 0, "ALL": 255}
 """Lucene's optional operators. As in OpenSearch 3, `ALL` does not include `COMPLEMENT`."""
@@ -203,6 +204,7 @@ def compile_regexp(field: str, text: str, flags: int = FLAGS["ALL"], *, ignore_c
     """
     if len(text) > LENGTH_MAX:
         raise unsupported(f"a regular expression of more than {LENGTH_MAX} characters")
+    require_thread()
     first, *others = (f"(?s){each}" for each in _Parser(text, flags, ignore_case).parse())
     if len(others) >= INTERSECTED_MAX:
         raise unsupported(f"a regular expression with more than {INTERSECTED_MAX} operands of [&]")

@@ -1,0 +1,80 @@
+"""Small requests that cause much work run in a thread."""
+
+import inspect
+from unittest.mock import patch
+
+import pytest
+
+from services.search import catalog_store, documents, searches
+from services.search.engine.simulated import SimulatedIndexes
+from tests.sim.test_search_api import succeed
+from tests.sim.test_search_requests import run_client
+
+FILTERS = ["lowercase"] * 30
+INDEX = {
+    "settings": {"analysis": {"normalizer": {"long": {"filter": FILTERS}}}},
+    "mappings": {"properties": {"code": {"type": "keyword", "normalizer": "long"}, "year": {"type": "long"}}},
+}
+SYNONYMS = {
+    "filter": {"own": {"type": "synonym", "synonyms": ["a, b"] * 100}},
+    "analyzer": {"own": {"tokenizer": "standard", "filter": [*FILTERS, "own"]}},
+}
+LOOKUP = {"terms": {"year": {"index": "a", "id": "1", "path": "year"}}}
+HISTOGRAM = {"years": {"histogram": {"field": "year", "interval": 1000}}}
+TERMS = {"years": {"terms": {"field": "year"}}}
+COMPILE, MERGE = (searches, "compile_cursors"), (searches, "merge_results")
+VALIDATE, BUILD = (documents, "_validate"), (catalog_store, "build_index")
+
+
+@pytest.mark.parametrize(
+    ("step", "request_", "uses_thread"),
+    [
+        (COMPILE, ("POST", "/a/_search", {"query": {"term": {"code": "a"}}}), False),
+        (COMPILE, ("POST", "/a/_search", {"query": {"term": {"code": "a" * 2000}}}), True),
+        (COMPILE, ("GET", "/a/_search?q=code:/a.b/"), True),
+        (COMPILE, ("POST", "/a,b/_validate/query", {"query": LOOKUP}), True),
+        (COMPILE, ("POST", "/a,b/_field_caps?fields=year", {"index_filter": LOOKUP}), True),
+        (MERGE, ("POST", "/a/_search", {"aggs": TERMS}), False),
+        (MERGE, ("POST", "/a/_search", {"aggs": {"all": {"global": {}, "aggs": HISTOGRAM}}}), True),
+        (
+            MERGE,
+            ("POST", "/a/_search", {"aggs": TERMS | {"a": {"max_bucket": {"buckets_path": "years>_count"}}}}),
+            True,
+        ),
+        (VALIDATE, ("PUT", "/a/_doc/2", {"code": "a"}), False),
+        (VALIDATE, ("PUT", "/a/_doc/2", {"code": ["a"] * 200}), True),
+        (BUILD, ("PUT", "/c", INDEX), False),
+        (BUILD, ("PUT", "/c", INDEX | {"aliases": {"d": {"filter": {"regexp": {"code": "a.b"}}}}}), True),
+        (BUILD, ("PUT", "/c", {"settings": {"analysis": SYNONYMS}}), True),
+    ],
+)
+def test_only_costly_steps_use_a_thread(step, request_, uses_thread):
+    original, places = getattr(*step), set()
+
+    def record(*arguments, **options):
+        result = original(*arguments, **options)
+        callers = [each.frame.f_code for each in inspect.stack(0)]
+        has_executor = any(each.co_name == "run_in_executor" for each in callers)
+        has_coroutine = any(each.co_flags & inspect.CO_COROUTINE for each in callers)
+        places.add(SimulatedIndexes.run.__code__ in callers or has_executor or not has_coroutine)
+        return result
+
+    async def steps(call):
+        for name in "ab":
+            await succeed(call, "PUT", f"/{name}", INDEX)
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {"year": [2000] * 1000})
+        with patch.object(*step, record):
+            await succeed(call, *request_)
+        assert places == {uses_thread}
+
+    run_client(steps)
+
+
+def test_an_alias_keeps_a_filter_that_is_compiled_again_in_a_thread():
+    async def steps(call):
+        alias = {"filter": {"regexp": {"code": "a.b"}}}
+        await succeed(call, "PUT", "/a", INDEX | {"aliases": {"b": alias}})
+        await succeed(call, "PUT", "/a/_alias/c", alias)
+        assert await succeed(call, "GET", "/_alias") == {"a": {"aliases": {"b": alias, "c": alias}}}
+
+    run_client(steps)
