@@ -15,6 +15,7 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import (
+    check_fixed_settings,
     default_settings,
     flatten_settings,
     merge_settings,
@@ -234,8 +235,7 @@ class IndexApi:
     async def put_settings(self, call: Call, index: str = "") -> Any:
         def edit(each: Index, body: dict[str, Any]) -> Index:
             settings = merge_settings(each.settings, body.get("settings", body), static=each.is_closed)
-            if settings["number_of_shards"] != each.settings["number_of_shards"]:
-                raise SearchError(ILLEGAL_ARGUMENT, "the setting [index.number_of_shards] cannot be changed")
+            check_fixed_settings(each.settings, settings)
             return replace(each, settings=Mapping(settings, each.mappings).settings)
 
         return await self._redefine(call, index, edit)

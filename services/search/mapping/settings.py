@@ -162,3 +162,15 @@ def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True)
     nested = nest_settings(flat)
     Analysis(nested.get("analysis", {}), nested)
     return nested
+
+
+def check_fixed_settings(old: dict[str, Any], new: dict[str, Any]) -> None:
+    """Raises SearchError if a node that rebuilds the index with `new` would differ from the other nodes."""
+    fixed = {"number_of_shards": "1", "mapping.coerce": "true", "knn.space_type": "l2"}
+    if setting_flag(old, "mapping.ignore_malformed"):  # Enabling it affects no stored document.
+        fixed["mapping.ignore_malformed"] = "false"
+    before, after = flatten_settings(old), flatten_settings(new)
+    for name, default in fixed.items():
+        if str(before.get(name, default)).lower() != str(after.get(name, default)).lower():
+            reason = f"the setting [index.{name}] cannot be changed; create a new index instead"
+            raise SearchError(ILLEGAL_ARGUMENT, reason)
