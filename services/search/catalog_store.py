@@ -90,7 +90,8 @@ def build_index(name: str, layers: list[Any], is_composable: bool = False, is_fi
         settings = merge_settings(settings, part.object("settings"))
     empty, definition, aliases = Mapping(settings, {}), dict[str, Any](), dict[str, Any]()
     for part in parts:
-        definition = _overlay(definition, empty.merged(part.object("mappings")).definition, is_composable)
+        own = empty.merged(part.object("mappings"), is_layer=True)
+        definition = _overlay(definition, own.definition, is_composable)
         aliases |= part.object("aliases")
         part.finish()
     mapping = empty.merged(definition)

@@ -44,7 +44,15 @@ class ObjectField:
 class Mapping:
     """An immutable, validated mapping. `definition` is its JSON form, and `settings` comes from `merge_settings`."""
 
-    def __init__(self, settings: dict[str, Any], definition: dict[str, Any], analysis: Analysis | None = None) -> None:
+    def __init__(
+        self,
+        settings: dict[str, Any],
+        definition: dict[str, Any],
+        analysis: Analysis | None = None,
+        *,
+        is_layer: bool = False,
+    ) -> None:
+        """With `is_layer`, the definition is one layer of an index, whose field aliases can refer to another."""
         self.settings = settings
         self.definition = definition
         self.is_first_format = is_first_format(settings)
@@ -71,7 +79,7 @@ class Mapping:
         limit = int(float(settings.get("mapping", {}).get("total_fields", {}).get("limit", FIELDS_MAX)))
         if len(self.fields) + len(self.objects) + len(self.aliases) - 1 > (limit := min(limit, 10 * FIELDS_MAX)):
             raise SearchError(ILLEGAL_ARGUMENT, f"Limit of total fields [{limit}] has been exceeded")
-        for name, path in self.aliases.items():
+        for name, path in () if is_layer else self.aliases.items():
             if path not in self.fields or self.fields[path].scope != self.objects[name.rpartition(".")[0]].scope:
                 reason = "an alias must refer to an existing field in the same nested scope"
                 raise SearchError(MAPPER_PARSING, f"Invalid [path] value [{path}] for field alias [{name}]: {reason}")
@@ -114,9 +122,9 @@ class Mapping:
             return source if self.has_source else None
         return msgspec.json.encode(SourceFilter(*self._source_patterns).apply(msgspec.json.decode(source), prefix))
 
-    def merged(self, update: Any) -> "Mapping":
+    def merged(self, update: Any, *, is_layer: bool = False) -> "Mapping":
         """Returns this mapping with `update` added. Raises SearchError if the update conflicts with it."""
-        merged = Mapping(self.settings, _merge("", self.definition, update, 0), self.analysis)
+        merged = Mapping(self.settings, _merge("", self.definition, update, 0), self.analysis, is_layer=is_layer)
         fixed = merged._fixed_parameters()
         for name, value in self._fixed_parameters().items() if self.definition else ():
             if value != fixed[name]:
