@@ -125,9 +125,9 @@ def matched_time(found: dict[str, Any], zone: tzinfo, round_up: bool) -> datetim
         h = int(found["h"]) % 12 + 12 * (found.get("a") == "PM")
     if found.get("Y") and (found.get("M") or found.get("month")):  # A common mistake for `yyyy`.
         y = int(found["Y"])
-    elif found.get("Y"):
+    elif found.get("Y") or (found.get("w") and not any(map(found.get, ("M", "month", "D")))):
         y, mo, d = date.fromisocalendar(
-            int(found["Y"]), int(found.get("w") or 1), int(found.get("e") or 1)
+            int(found.get("Y") or y), int(found.get("w") or 1), int(found.get("e") or 1)
         ).timetuple()[:3]
     elif found.get("D"):
         if (day := date(y, 1, 1) + timedelta(int(found["D"]) - 1)).year != y:

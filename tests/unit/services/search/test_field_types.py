@@ -9,7 +9,7 @@ from math import inf
 import msgspec
 import pytest
 
-from services.search.mapping.date_patterns import date_pattern, render_date
+from services.search.mapping.date_patterns import date_pattern, matched_time, render_date
 from services.search.mapping.dates import parse_date
 
 pytest.importorskip("tantivy")
@@ -286,3 +286,12 @@ def test_a_constant_counts_for_each_nested_document():
 def test_completion_inputs_count_while_they_are_parsed(value):
     mapping = mapped(CATEGORIES | {"fields": {f"m{at}": CATEGORIES for at in range(20)}})
     assert len(Parser(mapping, True, 2000, 0).parse({"f": value}).nodes[0].values) == 3
+
+
+@pytest.mark.parametrize(
+    ("pattern", "text", "day"),
+    [("yyyy-ww", "2024-10", 4), ("yy-ww-e", "24-10-2", 5), ("yyyy-MM-dd ww", "2024-03-06 10", 6)],
+)
+def test_a_week_applies_without_a_week_based_year(pattern, text, day):
+    found = date_pattern(pattern).fullmatch(text).groupdict()
+    assert matched_time(found, UTC, False).timetuple()[:3] == (2024, 3, day)
