@@ -14,8 +14,11 @@ TEXT_MAPPING = {"type": "text", "fields": {"keyword": {"type": "keyword", "ignor
 _INTEGER_TYPES = ("long", "integer", "short", "byte")
 _SERIAL_DATES = range(10_000, 60_000)
 """The numbers with which spreadsheets represent the days from 1927 to 2064."""
+_RECENT_SERIAL_DATES = range(36_526, 49_675)
+"""The days from 2000 to 2035, which cause a warning whatever the name of the column is."""
 _DATE_NAME = re.compile(
-    r"date|datum|fecha|born|birth|publish|release|creat|modif|expir|(?:^|[ _])(?:due|day|at|on)$", re.IGNORECASE
+    r"date|datum|fecha|born|birth|publish|release|creat|modif|expir|[a-z]{2}[a-df-z]ed$|(?:^|[ _])(?:due|day|at|on)$",
+    re.IGNORECASE,
 )
 _ALMOST_TYPED = re.compile(r"-?[0-9][0-9.,]* [^\W\d]{1,3}|[0-9]{1,2}([-/.])[0-9]{1,2}\1[0-9]{2}(?: [0-9:]+)?")
 """A number with a unit that is not a currency, or a date with two digits for the year."""
@@ -106,7 +109,8 @@ class Column:
         """The chosen key of `READERS`, or an empty string for text."""
         self._typed = self._untyped = 0
         self._is_float = False
-        self._is_serial = bool(_DATE_NAME.search(name))
+        self._is_serial = True
+        self._serial_dates = _SERIAL_DATES if _DATE_NAME.search(name) else _RECENT_SERIAL_DATES
         self._units: dict[str, Example] = {}
         self._examples: dict[str, Example] = {}
 
@@ -126,7 +130,7 @@ class Column:
         self.readings = [*values]
         if numbers := [values[mark] for mark in DECIMAL_MARKS if mark in values]:
             self._is_float |= all(type(each) is float for each in numbers)
-            self._is_serial = self._is_serial and int(numbers[0]) in _SERIAL_DATES
+            self._is_serial = self._is_serial and int(numbers[0]) in self._serial_dates
             if not (cell[0].isdigit() and cell[-1].isdigit()) and (unit := unit_of(cell)):
                 self._units.setdefault(unit, Example(line, cell))
             elif " " in cell or cell[-1] in ")-":  # Phone numbers and footnotes can look the same.

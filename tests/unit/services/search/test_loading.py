@@ -142,6 +142,9 @@ def test_a_repeated_id_starts_a_new_batch() -> None:
         (b"Report for May\n\na;b;c\n1;2;3\n", "line 3: this line is read as the header"),
         (b"a,b\nx,1\nTotal,1\n", "line 3: the row 'Total' is loaded as a document"),
         (b"Due date\n45292\n", "line 2: column Due date is loaded as numbers, but '45292' can be a spreadsheet's date"),
+        (b"joined\n30000\n", "line 2: column joined is loaded as numbers, but '30000'"),
+        (b"Beginn\n45292\n41000\n", "line 2: column Beginn is loaded as numbers, but '45292'"),
+        (b"salary\n45292\n52000\n", ""),
         (b"a,b\n1 ,Dune\n2,1984\n3,Emma\n", ""),
     ],
 )
