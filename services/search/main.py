@@ -17,6 +17,7 @@ from services.search.api.data_routes import add_data_routes
 from services.search.api.indexes import IndexApi
 from services.search.api.maintenance import MaintenanceApi
 from services.search.api.rest import BODY_BYTES_MAX, RestApi
+from services.search.api.stats import StatsApi
 from services.search.api.templates import KINDS, TemplateApi
 from services.search.catalog import Catalog
 from services.search.catalog_store import CatalogStore
@@ -118,11 +119,13 @@ class SearchService(ShardedService[SearchConfig]):
             self.groups,
             lambda: self.host.replicas[CATALOG_GROUP].leadership.leader,
             address,
+            disk=self.process.disk,
         )
         nodes.register_rpc(self.internal_port.server)
         IndexApi(self.rest, catalog)
         MaintenanceApi(self.rest, catalog, documents, feeder)
-        ClusterApi(self.rest, catalog, nodes)
+        cluster = ClusterApi(self.rest, catalog, nodes)
+        StatsApi(self.rest, catalog, documents, feeder, nodes=nodes, cluster=cluster)
         CatApi(self.rest, catalog, documents, feeder, nodes)
         for kind in KINDS:
             TemplateApi(self.rest, catalog, kind)

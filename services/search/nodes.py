@@ -6,9 +6,11 @@ from typing import NamedTuple
 
 import grpc
 import grpc.aio
+import msgspec
 
 from cluster.replica.shards import FixedShards
 from cluster.service.members import ClusterIdentity, Member
+from runtime import Disk
 from services.search.catalog import Index
 from services.search.records import Records, group_of
 
@@ -39,6 +41,13 @@ class Health(NamedTuple):
     unassigned_primaries: int
 
 
+class DiskSpace(msgspec.Struct, frozen=True):
+    """The size of the disk under a member's data directory."""
+
+    total_bytes: int
+    free_bytes: int
+
+
 class Nodes:
     """Probes the members on demand. Raft cannot replace the probe: a follower knows only about its leader."""
 
@@ -49,6 +58,8 @@ class Nodes:
         groups: FixedShards[Records],
         manager: Callable[[], int],
         address: str,
+        *,
+        disk: Disk,
     ) -> None:
         """`manager` returns the ID of the catalog's leader, and `address` is that of this node's client port."""
         self.identity = identity
@@ -56,6 +67,7 @@ class Nodes:
         self._channel = channel
         self._groups = groups
         self._address = address
+        self._disk = disk
         self._lock = asyncio.Lock()
         self._live: list[Node] = []
         self._expires_s = float("-inf")
@@ -64,8 +76,14 @@ class Nodes:
         async def describe(request: bytes, context: object) -> str:
             return self._address
 
-        handler = grpc.unary_unary_rpc_method_handler(describe, bytes, str.encode)
-        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, {"Describe": handler}),))
+        async def measure(request: bytes, context: object) -> DiskSpace | None:
+            return await self.disk_space(self.identity.member.id)
+
+        handlers = {
+            "Describe": grpc.unary_unary_rpc_method_handler(describe, bytes, str.encode),
+            "DiskSpace": grpc.unary_unary_rpc_method_handler(measure, bytes, msgspec.msgpack.encode),
+        }
+        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, handlers),))
 
     async def live(self) -> list[Node]:
         """Returns the members that respond. Concurrent callers share a probe."""
@@ -87,6 +105,18 @@ class Nodes:
             return Node(member, await describe(b"", timeout=PROBE_TIMEOUT_S))
         except grpc.aio.AioRpcError as error:
             return Node(member, "") if error.code() is grpc.StatusCode.UNIMPLEMENTED else None
+
+    async def disk_space(self, member_id: int) -> DiskSpace | None:
+        """Returns a member's disk space, or None if it does not respond or runs an earlier release."""
+        if member_id == self.identity.member.id:
+            return DiskSpace(await self._disk.total_bytes("."), await self._disk.free_bytes("."))
+        if (channel := self._channel(member_id)) is None:
+            return None
+        measure = channel.unary_unary(f"/{SERVICE}/DiskSpace", bytes, msgspec.msgpack.Decoder(DiskSpace).decode)
+        try:
+            return await measure(b"", timeout=PROBE_TIMEOUT_S)
+        except grpc.aio.AioRpcError:
+            return None
 
     def leader(self, key: bytes) -> int:
         """Returns the ID of the member that leads a shard's Raft group, or 0."""

@@ -25,6 +25,15 @@ async def sources(call, index):
     }
 
 
+async def check_node_stats(call):
+    nodes = (await call(1, "GET", "/_nodes/stats"))["nodes"].values()
+    assert [each["indices"]["docs"]["count"] for each in nodes] == [len(DOCUMENTS)] * 3
+    assert all(0 < each["fs"]["total"]["free_in_bytes"] <= each["fs"]["total"]["total_in_bytes"] for each in nodes)
+    (node,) = (await call(2, "GET", "/_nodes/_local/stats/indices,jvm/store"))["nodes"].values()
+    assert ([*node["indices"]], node.keys() & {"fs", "jvm"}) == (["store"], set())
+    assert (await call(3, "GET", "/_nodes/stats/typo"))["status"] == 400
+
+
 async def check_points_in_time(call):
     point = {"id": (await call(1, "POST", "/books/_pit?keep_alive=1m"))["id"]}
     await call(2, "PUT", "/books/_doc/new?refresh", {"parity": 0})
@@ -95,6 +104,7 @@ def test_any_node_continues_a_point_in_time_and_a_reindex_survives_power_loss():
             assert (await call(1, "PUT", "/books", {"settings": {"number_of_shards": 3}}))["acknowledged"]
             lines = [line for key, source in DOCUMENTS.items() for line in ({"index": {"_id": key}}, source)]
             assert not (await call(2, "POST", "/books/_bulk?refresh", *lines))["errors"]
+            await check_node_stats(call)
             await check_points_in_time(call)
             await check_power_loss(call, cluster)
 

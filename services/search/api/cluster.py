@@ -189,7 +189,7 @@ class ClusterApi:
 
     async def nodes(self, call: Call, name: str = "_all", metrics: str = "") -> Any:
         """Lists the nodes that respond. Of the optional sections, they have `http`, `plugins` and `modules`."""
-        if name in ("stats", "usage", "hot_threads") or metrics in ("stats", "usage", "hot_threads"):
+        if name in ("usage", "hot_threads") or metrics in ("usage", "hot_threads"):
             raise unsupported(f"the request [_nodes/{metrics or name}]")
         if not metrics and _NODE_METRICS.issuperset(name.split(",")):
             name, metrics = "_all", name

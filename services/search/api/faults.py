@@ -35,7 +35,7 @@ _ERRORS: dict[str, Sequence[str]] = {
     **dict.fromkeys(("field_caps", "indices.validate_query", "tasks.list", "tasks.get", "tasks.cancel"), ()),
     **dict.fromkeys(("get_all_pits", *_CLOSES), ()),
     **dict.fromkeys(("info", "ping", "clear_scroll", "indices.refresh", "indices.stats", "indices.analyze"), ()),
-    **dict.fromkeys(("nodes.info", "indices.flush", "indices.forcemerge", "indices.clear_cache"), ()),
+    **dict.fromkeys(("nodes.info", "nodes.stats", "indices.flush", "indices.forcemerge", "indices.clear_cache"), ()),
 }
 """The errors of `error`. All other operations need the cluster manager."""
 _ROUTINE = ("info", "ping", "cluster.health", "nodes.info", "clear_scroll", *_CLOSES)

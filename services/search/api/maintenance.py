@@ -1,12 +1,12 @@
-"""The APIs that measure, refresh and roll over indexes."""
+"""The APIs that refresh and roll over indexes."""
 
 import re
 from typing import Any
 
 from msgspec.structs import replace
 
-from services.search.api.indexes import find_indexes
 from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
+from services.search.api.stats import shard_totals
 from services.search.catalog import Catalog, Index
 from services.search.catalog_store import CatalogStore
 from services.search.documents import DocumentStore
@@ -42,7 +42,6 @@ class MaintenanceApi:
         self._documents = documents
         self._feeder = feeder
         add = rest.add_operation
-        add("indices.stats", "GET", "/_stats /_stats/{name} /{index}/_stats /{index}/_stats/{name}", self.stats)
         add("indices.refresh", "GET POST", "/_refresh /{index}/_refresh", self.refresh, is_write=True)
         add("indices.flush", "GET POST", "/_flush /{index}/_flush", self.flush, "force wait_if_ongoing")
         merge = f"{EXPANSION_PARAMETERS} flush max_num_segments only_expunge_deletes primary_only wait_for_completion"
@@ -50,30 +49,6 @@ class MaintenanceApi:
         caches = f"{EXPANSION_PARAMETERS} fielddata fields file query request"
         add("indices.clear_cache", "POST", "/_cache/clear /{index}/_cache/clear", self.flush, caches, is_write=False)
         add("indices.rollover", "POST", "/{index}/_rollover /{index}/_rollover/{name}", self.rollover, "dry_run")
-
-    def _totals(self, keys: list[bytes]) -> tuple[int, int]:
-        """Returns the number and the size of the documents in some shards."""
-        headers = [self._feeder.records(key).header(key) for key in keys]
-        return sum(each.documents for each in headers), sum(each.size_bytes for each in headers)
-
-    async def stats(self, call: Call, index: str = "", name: str = "_all") -> Any:
-        """Returns the number and size of the documents. `total` equals `primaries`, because it counts one replica."""
-        metrics = ["docs", "store"] if name == "_all" else sorted(set(name.split(",")))
-        if unknown := set(metrics) - {"docs", "store"}:
-            raise unsupported(f"the metric [{min(unknown)}]")
-
-        def summary(keys: list[bytes]) -> dict[str, Any]:
-            count, size = self._totals(keys)
-            values = {"docs": {"count": count, "deleted": 0}, "store": {"size_in_bytes": size, "reserved_in_bytes": 0}}
-            if call.elasticsearch_version:
-                values["docs"]["total_size_in_bytes"] = size
-            return {copy: {metric: values[metric] for metric in metrics} for copy in ("primaries", "total")}
-
-        found = [each for each in await find_indexes(self._catalog, call, index) if not each.is_closed]
-        keys = [key for each in found for key in each.shard_keys]
-        await self._documents.read_barrier(keys)  # Curator deletes the indexes that are reported as empty.
-        indexes = {each.name: {"uuid": each.uuid, **summary(each.shard_keys)} for each in found}
-        return _shards(len(keys)) | {"_all": summary(keys), "indices": indexes}
 
     async def _writable_shards(self, call: Call, index: str) -> list[bytes]:
         targets = (await self._catalog.read()).resolve(index, call.caller, "write", call.expansion())
@@ -95,7 +70,11 @@ class MaintenanceApi:
 
     async def _evaluate(self, call: Call, index: Index, conditions: dict[str, Any]) -> dict[str, bool]:
         await self._documents.read_barrier(index.shard_keys)
-        (count, size), options, results = self._totals(index.shard_keys), Options("conditions", conditions), {}
+        (count, size), options, results = (
+            shard_totals(self._feeder, index.shard_keys),
+            Options("conditions", conditions),
+            {},
+        )
         for key, value in conditions.items():
             if value is None:
                 raise options.error(f"option [{key}] must not be null")

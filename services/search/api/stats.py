@@ -1,0 +1,110 @@
+"""The statistics of indexes and nodes. A metric that the service does not measure is omitted."""
+
+import asyncio
+from typing import Any
+
+from services.search.api.cluster import ClusterApi
+from services.search.api.indexes import find_indexes
+from services.search.api.rest import Call, RestApi
+from services.search.catalog import Index
+from services.search.catalog_store import CatalogStore
+from services.search.documents import DocumentStore
+from services.search.errors import unsupported
+from services.search.feeder import Feeder
+from services.search.nodes import Nodes
+
+_INDEX_METRICS = frozenset((
+    "completion", "docs", "fielddata", "flush", "get", "indexing", "merge", "query_cache", "recovery", "refresh",
+    "request_cache", "search", "segments", "store", "suggest", "translog", "warmer",
+))  # fmt: skip
+_NODE_METRICS = frozenset((
+    "adaptive_selection", "breaker", "discovery", "fs", "http", "indexing_pressure", "indices", "ingest", "jvm", "os",
+    "process", "script", "script_cache", "thread_pool", "transport",
+))  # fmt: skip
+_NODE_KEYS = ("name", "transport_address", "host", "ip", "roles", "attributes")
+
+
+def _select(text: str, known: frozenset[str]) -> frozenset[str]:
+    names = known if text == "_all" else frozenset(text.split(","))
+    if unknown := names - known:
+        raise unsupported(f"the metric [{min(unknown)}]")
+    return names
+
+
+def shard_totals(feeder: Feeder, keys: list[bytes]) -> tuple[int, int]:
+    """Returns the number and the size of the documents in some shards."""
+    headers = [feeder.records(key).header(key) for key in keys]
+    return sum(each.documents for each in headers), sum(each.size_bytes for each in headers)
+
+
+class StatsApi:
+    """Reports the documents of the local replica, which every member also stores, and each member's disk space."""
+
+    def __init__(
+        self,
+        rest: RestApi,
+        catalog: CatalogStore,
+        documents: DocumentStore,
+        feeder: Feeder,
+        *,
+        nodes: Nodes,
+        cluster: ClusterApi,
+    ) -> None:
+        self._catalog = catalog
+        self._documents = documents
+        self._feeder = feeder
+        self._nodes = nodes
+        self._cluster = cluster
+        paths = "/_stats /_stats/{name} /{index}/_stats /{index}/_stats/{name}"
+        rest.add_operation("indices.stats", "GET", paths, self.stats)
+        suffixes = ("", "/{metrics}", "/{metrics}/{index_metrics}")
+        paths = " ".join(f"/_nodes{node}/stats{suffix}" for node in ("", "/{name}") for suffix in suffixes)
+        rest.add_operation("nodes.stats", "GET", paths, self.node_stats)
+
+    def _sections(self, call: Call, indexes: list[Index], metrics: frozenset[str]) -> dict[str, Any]:
+        count, size = shard_totals(self._feeder, [key for each in indexes for key in each.shard_keys])
+        values = {"docs": {"count": count, "deleted": 0}, "store": {"size_in_bytes": size, "reserved_in_bytes": 0}}
+        if call.elasticsearch_version:
+            values["docs"]["total_size_in_bytes"] = size
+        return {name: section for name, section in values.items() if name in metrics}
+
+    async def _open_indexes(self, call: Call, expression: str) -> list[Index]:
+        found = [each for each in await find_indexes(self._catalog, call, expression) if not each.is_closed]
+        # Curator deletes the indexes that are reported as empty.
+        await self._documents.read_barrier([key for each in found for key in each.shard_keys])
+        return found
+
+    async def stats(self, call: Call, index: str = "", name: str = "_all") -> Any:
+        """Returns the number and size of the documents. `total` equals `primaries`, because it counts one replica."""
+
+        def summary(indexes: list[Index]) -> dict[str, Any]:
+            return dict.fromkeys(("primaries", "total"), self._sections(call, indexes, metrics))
+
+        metrics = _select(name, _INDEX_METRICS)
+        found = await self._open_indexes(call, index)
+        shards = sum(len(each.shard_keys) for each in found)
+        return {
+            "_shards": {"total": shards, "successful": shards, "failed": 0},
+            "_all": summary(found),
+            "indices": {each.name: {"uuid": each.uuid, **summary([each])} for each in found},
+        }
+
+    async def node_stats(
+        self, call: Call, name: str = "_all", metrics: str = "_all", index_metrics: str = "_all"
+    ) -> Any:
+        """Lists the nodes that respond, with the sections `indices` and `fs`."""
+        call.caller.require("read", None)
+        selected, sections = _select(metrics, _NODE_METRICS), _select(index_metrics, _INDEX_METRICS)
+        shared: dict[str, Any] = {"timestamp": call.wall_ms()}
+        if "indices" in selected:
+            shared["indices"] = self._sections(call, await self._open_indexes(call, ""), sections)
+        listing = await self._cluster.nodes(call, name, "_none")
+        nodes = {node_id: shared | {key: each[key] for key in _NODE_KEYS} for node_id, each in listing["nodes"].items()}
+        if "fs" in selected:
+            disks = await asyncio.gather(*(self._nodes.disk_space(int(node_id, 16)) for node_id in nodes))
+            for node, disk in zip(nodes.values(), disks, strict=True):
+                if disk is not None:
+                    space = {"total_in_bytes": disk.total_bytes}
+                    space["free_in_bytes"] = space["available_in_bytes"] = disk.free_bytes
+                    node["fs"] = {"timestamp": shared["timestamp"], "total": space}
+        return listing | {"nodes": nodes}
