@@ -30,3 +30,24 @@ def test_a_field_alias_can_refer_to_another_layer():
         await assert_rejected(call, "field alias", "PUT", "/c", alias)
 
     run_client(steps)
+
+
+def test_the_first_valid_vector_sets_the_dimension():
+    async def steps(call):
+        field = {"type": "dense_vector", "index": True, "similarity": "cosine", "meta": {"model": "a"}}
+        definition = {"mappings": {"dynamic": "strict", "properties": {"v": field}}}
+        search = ("POST", "/a/_search", {"knn": {"field": "v", "query_vector": [1, 0], "k": 5}})
+        await succeed(call, "PUT", "/a", definition)
+        await succeed(call, "PUT", "/a/_doc/none?refresh", {"v": None})
+        assert (await succeed(call, *search))["hits"]["hits"] == []
+        vectors = [[], 1, ["x"], [0, 1], [1, 2, 3], [1, 0]]
+        lines = [line for at, each in enumerate(vectors) for line in ({"index": {"_id": str(at)}}, {"v": each})]
+        items = (await succeed(call, "POST", "/a/_bulk?refresh", *lines))["items"]
+        assert [each["index"]["status"] for each in items] == [400, 400, 400, 201, 400, 201]
+        assert [hit["_id"] for hit in (await succeed(call, *search))["hits"]["hits"]] == ["5", "3"]
+        await succeed(call, "PUT", "/a/_mapping", definition["mappings"])
+        assert (await succeed(call, "GET", "/a"))["a"]["mappings"]["properties"] == {"v": field | {"dims": 2}}
+        for dims in (3, None):
+            await assert_rejected(call, "[dims]", "PUT", "/a/_mapping", {"properties": {"v": field | {"dims": dims}}})
+
+    run_client(steps)

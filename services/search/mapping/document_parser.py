@@ -208,6 +208,10 @@ class Parser(msgspec.Struct, gc=False):
         self.size += VALUE_SIZE * (len(value) if isinstance(value, list) else 1)
         if not self._count_path(field.name, field.name not in node.values):
             return
+        sets_dimension = field.vector is not None and not field.vector.dimension and isinstance(value, list)
+        if sets_dimension and (definition := self._mapping.field_definition(field.name)):
+            self.new.setdefault(field.name, definition | {"dims": len(value)})
+            return
         try:
             parsed = parse_structured(field, value)
             limit = 1 if field.vector else RANGES_MAX if field.bound else inf

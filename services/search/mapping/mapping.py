@@ -105,6 +105,13 @@ class Mapping:
             raise unsupported(f"a search on the metadata field [{name}]")
         return None
 
+    def field_definition(self, name: str) -> dict[str, Any]:
+        """Returns the definition of a field. It is empty for a multi-field."""
+        definition = self.definition
+        for key in name.split("."):
+            definition = definition.get("properties", {}).get(key, {})
+        return definition
+
     def matching(self, pattern: str) -> list[Field]:
         """Returns the fields whose names match a pattern with `*`."""
         if "*" not in pattern:
@@ -208,6 +215,7 @@ def _merge(path: str, current: dict[str, Any], update: Any, depth: int) -> dict[
             merged[section] = dict(sorted(children.items()))
     for key, value in options.unread.items():
         before = current.get(key, _DEFAULTS.get(key))
+        before = value if key == "dims" and before is None else before
         if path and current and key not in ("type", *_UPDATABLE) and value != before:
             raise SearchError(
                 ILLEGAL_ARGUMENT, f"Cannot update parameter [{key}] of [{path}] from [{before}] to [{value}]"

@@ -27,13 +27,14 @@ class VectorSpace:
     """The parameters of a vector field. `space` is a `space_type` of OpenSearch, or Elasticsearch's `dot_product`."""
 
     dimension: int
+    """0 for a `dense_vector` without `dims`, until its first vector sets them."""
     space: str
     engine: str = "faiss"
     is_bytes: bool = False
 
     def pack(self, value: Any) -> bytes:
         """Returns a JSON array as packed float32. Raises ValueError if it is not a valid vector of this space."""
-        if not isinstance(value, list):
+        if not isinstance(value, list) or not (value or self.dimension):
             raise ValueError("expected an array of numbers")
         if len(value) != self.dimension:
             raise ValueError(f"Vector dimension mismatch. Expected: {self.dimension}, Given: {len(value)}")
@@ -59,7 +60,7 @@ def unpack_vector(packed: bytes) -> tuple[float, ...]:
 def vector_space(kind: str, options: Options, default_space: str) -> VectorSpace:
     """Reads the parameters of a vector field. `default_space` is the setting `knn.space_type`."""
     size_key, type_key = ("dims", "element_type") if kind == "dense_vector" else ("dimension", "data_type")
-    if not (dimension := options.integer(size_key, 0, 1, DIMENSION_MAX)):
+    if not (dimension := options.integer(size_key, 0, 1, DIMENSION_MAX)) and kind != "dense_vector":
         raise options.error(f"requires [{size_key}]")
     is_bytes = options.choice(type_key, ("float", "byte"), "float") == "byte"
     if kind == "dense_vector":

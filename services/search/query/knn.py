@@ -23,8 +23,9 @@ def _similarity(leaves: Leaves, name: str, vector: Any, space: str = "") -> tupl
     if (field := leaves.mapping.field(name)) is None or field.vector is None:
         raise SearchError(QUERY_SHARD, f"failed to create query: Field '{name}' is not knn_vector type.")
     space = space or field.vector.space
+    dimension = field.vector.dimension or len(as_list(vector))
     try:
-        packed = replace(field.vector, space=space).pack(vector)
+        packed = replace(field.vector, dimension=dimension, space=space).pack(vector)
     except ValueError as error:
         raise SearchError(QUERY_SHARD, f"failed to create query: the query vector is invalid: {error}") from None
     is_byte_product = space == "dot_product" and field.vector.is_bytes
