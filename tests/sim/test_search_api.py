@@ -107,7 +107,7 @@ def test_unsupported_parameters_and_options_are_rejected_before_any_change():
             ("filter", "POST", "/_aliases", {"actions": [{"remove": {"index": "books", "alias": "a", "filter": {}}}]}),
             ("already exists", "PUT", "/_template/t?create=true", {"index_patterns": "u*"}),
             ("PUT /books/_doc", "PUT", "/books/_doc/", {}),
-            ("_segments", "GET", "/_segments"),
+            ("_recovery", "GET", "/_recovery"),
         ):
             await assert_rejected(call, reason, *request)
         assert [*await succeed(call, "GET", "/_alias")] == ["books"]
@@ -387,5 +387,16 @@ def test_the_source_parameter_overrides_stored_fields():
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a"})
         response = await succeed(call, "POST", "/books/_search?_source=true", {"stored_fields": "tag"})
         assert response["hits"]["hits"][0]["_source"] == {"tag": "a"}
+
+    run_client(steps)
+
+
+def test_segments_lists_every_shard():
+    async def steps(call):
+        await succeed(call, "PUT", "/a", {"settings": {"number_of_shards": 2}})
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {})
+        copies = [copy for (copy,) in (await succeed(call, "GET", "/a/_segments"))["indices"]["a"]["shards"].values()]
+        assert sorted(each["num_search_segments"] for each in copies) == [0, 1]
+        assert [segment["num_docs"] for each in copies for segment in each["segments"].values()] == [1]
 
     run_client(steps)

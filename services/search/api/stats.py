@@ -12,6 +12,7 @@ from services.search.documents import DocumentStore
 from services.search.errors import unsupported
 from services.search.feeder import Feeder
 from services.search.nodes import Nodes
+from services.search.searches import LOCAL_WAIT_S
 
 _INDEX_METRICS = frozenset((
     "completion", "docs", "fielddata", "flush", "get", "indexing", "merge", "query_cache", "recovery", "refresh",
@@ -57,6 +58,7 @@ class StatsApi:
         self._cluster = cluster
         paths = "/_stats /_stats/{name} /{index}/_stats /{index}/_stats/{name}"
         rest.add_operation("indices.stats", "GET", paths, self.stats)
+        rest.add_operation("indices.segments", "GET", "/_segments /{index}/_segments", self.segments, "verbose")
         suffixes = ("", "/{metrics}", "/{metrics}/{index_metrics}")
         paths = " ".join(f"/_nodes{node}/stats{suffix}" for node in ("", "/{name}") for suffix in suffixes)
         rest.add_operation("nodes.stats", "GET", paths, self.node_stats)
@@ -87,6 +89,37 @@ class StatsApi:
             "_shards": {"total": shards, "successful": shards, "failed": 0},
             "_all": summary(found),
             "indices": {each.name: {"uuid": each.uuid, **summary([each])} for each in found},
+        }
+
+    async def segments(self, call: Call, index: str = "") -> Any:
+        """Lists the segments of this node's copy of each shard. A copy that is not up to date counts as failed."""
+        found = await self._open_indexes(call, index)
+        keys = [key for each in found for key in each.shard_keys]
+        copies = dict(zip(keys, await asyncio.gather(*map(self._local_segments, keys)), strict=True))
+        failed = sum(each is None for each in copies.values())
+        indexes = {
+            each.name: {"shards": {str(at): [copies[key]] for at, key in enumerate(each.shard_keys) if copies[key]}}
+            for each in found
+        }
+        return {"_shards": {"total": len(keys), "successful": len(keys) - failed, "failed": failed}, "indices": indexes}
+
+    async def _local_segments(self, key: bytes) -> dict[str, Any] | None:
+        segments = {}
+        if (header := self._feeder.records(key).header(key)).sequence:
+            if (snapshot := await self._feeder.wait_for(key, header.refreshed, LOCAL_WAIT_S)) is None:
+                return None
+            for name, live, deleted in snapshot.segments():
+                segments[name] = {"num_docs": live, "deleted_docs": deleted, "committed": True, "search": True}
+        member_id = self._nodes.identity.member.id
+        return {
+            "routing": {
+                "state": "STARTED",
+                "primary": self._nodes.leader(key) == member_id,
+                "node": f"{member_id:016x}",
+            },
+            "num_committed_segments": len(segments),
+            "num_search_segments": len(segments),
+            "segments": segments,
         }
 
     async def node_stats(

@@ -70,6 +70,9 @@ class Snapshot(Protocol):
     def row_count(self) -> int:
         """The number of rows, including those of deleted documents. See `columns`."""
 
+    def segments(self) -> list[tuple[str, int, int]]:
+        """Returns the name of each segment, and its numbers of live and deleted rows. It does not block."""
+
     def matches(self, query: Query, scores: bool = False) -> "Matches":
         """Returns all matches of a query."""
 

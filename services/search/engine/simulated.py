@@ -38,6 +38,9 @@ class SimulatedSnapshot:
         ]
         self.row_count = len(self._entries)
 
+    def segments(self) -> list[tuple[str, int, int]]:
+        return [("0", self.row_count, 0)] if self.row_count else []
+
     def matches(self, query: q.Query, scores: bool = False) -> Matches:
         def search(query: q.Query, scores: bool) -> Matches:
             rows = np.flatnonzero([self._matches(query, row) for row in range(self.row_count)])

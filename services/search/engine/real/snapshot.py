@@ -100,6 +100,9 @@ class TantivySnapshot:
 
         return ColumnReader(self._searcher, self._slots, self._segments)
 
+    def segments(self) -> list[tuple[str, int, int]]:
+        return [(each.name, each.size - each.deleted, each.deleted) for each in self._segments]
+
     def matches(self, query: q.Query, scores: bool = False) -> "Matches":
         from services.search.engine.computed import find
 
