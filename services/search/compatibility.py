@@ -35,6 +35,16 @@ _FIELD_PARAMETERS = (
     "ignore_malformed", "coerce", "index", "fielddata", "scaling_factor", "store", "doc_values", "norms",
     "index_options", "term_vector", "eager_global_ordinals", "meta", "relations", "index_prefixes", "index_phrases",
 )  # fmt: skip
+_COMPOUND_QUERIES = {
+    "bool": ("must", "filter", "should", "must_not", "mustNot"),
+    "dis_max": ("queries",),
+    "constant_score": ("filter",),
+    "nested": ("query",),
+}
+_QUERIES = (
+    *_COMPOUND_QUERIES, "match", "match_phrase", "match_phrase_prefix", "match_bool_prefix", "multi_match", "term",
+    "terms", "prefix", "wildcard", "fuzzy", "range", "match_all", "match_none", "ids", "exists", "query_string",
+)  # fmt: skip
 _DATE_NAMES = (
     "epoch_millis", "epoch_second", "date_optional_time", "date_optional_time_nanos", "date_time", "date", "year",
     "year_month", "year_month_day", "basic_date", "date_time_no_millis", "date_hour_minute_second",
@@ -86,12 +96,26 @@ def require_compatible_change(old: Catalog, indexes: dict[str, Any], templates: 
         before = old.indexes.get(name)
         if index and not (before and (before.settings, before.mappings) == (index.settings, index.mappings)):
             require_compatible(index.settings, index.mappings)
+        for alias, definition in index.aliases.items() if index else ():
+            if not before or before.aliases.get(alias) != definition:
+                _check_query(definition.get("filter"))
     for key, template in templates.items():
         if not key.startswith(("_template/", "_index_template/")):
             raise _upgrade_required(f"the API [{key.partition('/')[0]}]")
         if template:
             layer = template.get("template", template)
             require_compatible(layer.get("settings") or {}, layer.get("mappings") or {})
+            for definition in (layer.get("aliases") or {}).values():
+                _check_query(definition.get("filter"))
+
+
+def _check_query(query: Any) -> None:
+    """Checks the types of the clauses in an alias filter, but not their options."""
+    for kind, body in query.items() if isinstance(query, dict) else ():
+        _require("query", [kind], _QUERIES)
+        for key in _COMPOUND_QUERIES.get(kind, ()) if isinstance(body, dict) else ():
+            for clause in as_list(body.get(key)):
+                _check_query(clause)
 
 
 def require_compatible(settings: Any, mappings: dict[str, Any]) -> None:

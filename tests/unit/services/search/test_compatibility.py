@@ -6,7 +6,7 @@ pytest.importorskip("tantivy")
 
 from services.search.catalog import Catalog
 from services.search.catalog_store import _build_from_templates, build_index
-from services.search.compatibility import require_compatible
+from services.search.compatibility import require_compatible, require_compatible_change
 from services.search.errors import SearchError
 from services.search.mapping.analysis import is_first_format
 from services.search.mapping.documents import validate_document
@@ -86,3 +86,16 @@ def test_first_format_rejects_dates_that_the_release_would_skip(date):
 def test_stored_index_opens_with_any_max_ngram_diff():
     settings = analysis("filter", {"type": "ngram"})["settings"] | {"max_ngram_diff": "any"}
     assert Mapping(settings, {}).analysis.analyzer("a").terms("ab") == [("a", 0), ("ab", 0), ("b", 0)]
+
+
+@pytest.mark.parametrize("is_template", [False, True])
+def test_newer_query_in_an_alias_filter_is_rejected(is_template):
+    def change(kind):
+        body = {"aliases": {"b": {"filter": {"bool": {"must_not": [{kind: {"code": "a"}}]}}}}}
+        index = build_index("a", [body], is_first_format=True)
+        entries = ({}, {"_template/a": body}) if is_template else ({"a": index}, {})
+        require_compatible_change(Catalog(), *entries)
+
+    change("prefix")
+    with pytest.raises(SearchError, match="once all search nodes are upgraded"):
+        change("regexp")
