@@ -1,6 +1,7 @@
 """Ranks arrays of matches by any sort keys. A key is read only for the rows that the earlier keys leave undecided."""
 
 from bisect import bisect_left
+from functools import reduce
 from operator import itemgetter
 from typing import Any
 
@@ -10,10 +11,13 @@ from services.search.engine import query as q
 from services.search.engine.columns import Array, Column, Matches
 from services.search.engine.geo import distances_m
 from services.search.engine.interface import Address, Snapshot
+from services.search.errors import SearchError
 from services.search.execution.order import BY_NODE, BY_SCORE, Ranked, sentinel
 from services.search.mapping.fields import NODE
 from services.search.plan import SCORE, Page, SortKey
 
+MEDIAN_DISTANCES_MAX = 5_000_000
+_COMBINE: dict[str, np.ufunc] = {"min": np.minimum, "max": np.maximum}
 _LONG = np.iinfo(np.int64)
 
 
@@ -74,12 +78,24 @@ def _sort_column(snapshot: Snapshot, key: SortKey, rows: Array) -> Column:
     else:
         column = _nested_column(snapshot, key.key, *key.nested, rows)
     if key.origins:
-        each = [distances_m(column.values, *origin, is_plane=key.is_plane) / key.unit_m for origin in key.origins]
-        return Column(column.offsets * len(each), np.zeros(len(each) * len(column.values))).mapped(np.ravel(each, "F"))
+        return _distances(column, key)
     if key.key[0] == "i" and key.scale != 1:
         scaled = np.clip(column.values, 0, _LONG.max // key.scale) * key.scale if key.scale > 0 else None
         return Column(column.offsets, column.values // -key.scale if scaled is None else scaled)
     return column
+
+
+def _distances(column: Column, key: SortKey) -> Column:
+    """Returns the distances of points from the key's origins. Only a median needs all of them at once."""
+    count = len(key.origins)
+    each = (distances_m(column.values, *origin, is_plane=key.is_plane) / key.unit_m for origin in key.origins)
+    if key.mode != "median" or count == 1:
+        combined = reduce(_COMBINE.get(key.mode, np.add), each)
+        return column.mapped(combined / count if key.mode == "avg" else combined)
+    if count * len(column.values) > MEDIAN_DISTANCES_MAX:
+        reason = f"a sort by the median needs more than {MEDIAN_DISTANCES_MAX} distances; use fewer points"
+        raise SearchError("circuit_breaking_exception", reason, 429)
+    return Column(column.offsets * count, np.zeros(count * len(column.values))).mapped(np.ravel([*each], "F"))
 
 
 def _nested_column(snapshot: Snapshot, field: str, children: q.Query, link: str, rows: Array) -> Column:

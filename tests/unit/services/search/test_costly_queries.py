@@ -10,6 +10,7 @@ from services.search.cursors import TimedSnapshot
 from services.search.engine.deadline import run_with_deadline
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
+from services.search.execution import column_ranking
 from services.search.execution.search import ShardSearch
 from services.search.mapping import analysis, word_delimiter
 from services.search.query.request import compile_search
@@ -57,3 +58,18 @@ async def test_the_deadline_is_checked_between_clauses(tmp_path, clause):
             search = ShardSearch(snapshot, index.mapping, compile_search("a", index.mapping, body, 0))
             with pytest.raises(SearchError, match="time limit"):
                 run_with_deadline(snapshot.check, search.execute)
+
+
+async def test_only_a_median_holds_all_distances(tmp_path, monkeypatch):
+    async def degrees(mode):
+        sort = {"_geo_distance": {"place": ["0,0", "0,1"], "mode": mode}}
+        return round((await index.search({"sort": sort}))["hits"]["hits"][0]["sort"][0] / 111_195, 2)
+
+    definition = {"mappings": {"properties": {"place": {"type": "geo_point"}}}}
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", definition).load([{"place": ["0,2", "0,4", "0,12"]}])
+        assert await degrees("median") == 3.5
+        monkeypatch.setattr(column_ranking, "MEDIAN_DISTANCES_MAX", 5)
+        assert [await degrees(mode) for mode in ("min", "max", "avg")] == [1, 12, 5.5]
+        with pytest.raises(SearchError, match="5 distances"):
+            await degrees("median")
