@@ -41,6 +41,7 @@ class Tasks:
     """The tasks of all nodes. The ID of a task is `NODE:NUMBER`."""
 
     def __init__(self, runtime: Runtime, peers: Peers) -> None:
+        self.identity = peers.identity
         self._runtime = runtime
         self._peers = peers
         self._tasks: dict[str, Task] = {}

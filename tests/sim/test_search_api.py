@@ -400,3 +400,13 @@ def test_segments_lists_every_shard():
         assert [segment["num_docs"] for each in copies for segment in each["segments"].values()] == [1]
 
     run_client(steps)
+
+
+def test_requests_of_the_java_client_for_elasticsearch():
+    async def steps(call, _):
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {})
+        assert (await succeed(call, "POST", "/_cat/count/a?format=json"))[0]["count"] == "1"
+        (node,) = (await succeed(call, "GET", "/_search_shards"))["nodes"].values()
+        assert node["external_id"] == node["name"]
+
+    run_with_disk(steps, {"search": {"search.elasticsearch_clients": "true"}})

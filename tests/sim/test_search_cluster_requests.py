@@ -68,6 +68,9 @@ async def check_power_loss(call, cluster):
     state = await call(2, "GET", f"/_tasks/{task}")
     assert (state["completed"], state["task"]["status"]["created"]) == (False, 4)
     assert [*(await call(3, "GET", "/_tasks?group_by=parents&actions=*reindex"))["tasks"]] == [task]
+    (node,) = (await call(3, "GET", "/_tasks"))["nodes"].values()
+    assert (node["name"], [*node["tasks"]]) == ((await call(1, "GET", "/"))["name"], [task])
+    assert node.keys() >= {"transport_address", "host", "ip", "roles"}
     cluster.members[0].crash()
     listed = await call(3, "GET", "/_tasks")
     assert (listed["nodes"], [each["node_id"] for each in listed["node_failures"]]) == ({}, [task.partition(":")[0]])

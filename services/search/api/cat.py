@@ -91,7 +91,8 @@ class CatApi:
             ("templates", "name", self.cat_templates, ""),
         ):
             paths = f"/_cat/{name} /_cat/{name}/{{{parameter}}}" if parameter else f"/_cat/{name}"
-            rest.add_operation(f"cat.{name}", "GET", paths, handler, f"h help s v {own}")
+            methods = "GET POST" if name == "count" else "GET"
+            rest.add_operation(f"cat.{name}", methods, paths, handler, f"h help s v {own}")
 
     def _size(self, index: Index) -> tuple[int, _Bytes]:
         headers = [self._feeder.records(key).header(key) for key in index.shard_keys]

@@ -67,13 +67,27 @@ def active_percent(health: Health) -> float:
     return 100 * health.active / (health.active + health.unassigned) if health.unassigned else 100.0
 
 
-def _describe_nodes(live: list[Node]) -> dict[str, Any]:
+def describe_node(node: Node) -> dict[str, Any]:
+    """Returns the fields that identify a node in the APIs for nodes and tasks."""
+    member = node.member
+    host = (node.address or member.peer_address).rpartition(":")[0].strip("[]")
+    addresses = {"transport_address": member.peer_address, "host": host, "ip": host}
+    return {"name": member.name, **addresses, "roles": _ROLES, "attributes": {}}
+
+
+def _elasticsearch_fields(call: Call, node: Node) -> dict[str, Any]:
+    versions = {"version": call.elasticsearch_version, "min_index_version": 0, "max_index_version": 0}
+    return {"external_id": node.member.name, "roles": _ELASTICSEARCH_NODE["roles"], **versions}
+
+
+def _describe_nodes(call: Call, live: list[Node]) -> dict[str, Any]:
     return {
         node.id: {
             "name": node.member.name,
             "ephemeral_id": node.id,
             "transport_address": node.member.peer_address,
             "attributes": {},
+            **(_elasticsearch_fields(call, node) if call.elasticsearch_version else {}),
         }
         for node in live
     }
@@ -197,16 +211,10 @@ class ClusterApi:
         for node in await self._nodes.live():
             if not any(glob_matches(pattern, each) for pattern in filters for each in self._names(node)):
                 continue
-            host = (node.address or node.member.peer_address).rpartition(":")[0].strip("[]")
             found[node.id] = description = {
-                "name": node.member.name,
-                "transport_address": node.member.peer_address,
-                "host": host,
-                "ip": host,
+                **describe_node(node),
                 "version": call.elasticsearch_version or API_VERSION,
                 **_BUILD,
-                "roles": _ROLES,
-                "attributes": {},
                 **(_ELASTICSEARCH_NODE if call.elasticsearch_version else {}),
             }
             if node.address and sections & {"_all", "http"}:
@@ -246,7 +254,7 @@ class ClusterApi:
             blocked = {each.name: _blocks(each) for each in found if each.blocks}
             state["blocks"] = {"indices": blocked} if blocked else {}
         if "nodes" in metrics:
-            state["nodes"] = _describe_nodes(await self._nodes.live())
+            state["nodes"] = _describe_nodes(call, await self._nodes.live())
         if "metadata" in metrics:
             indexes = {each.name: _index_metadata(call, each) for each in found}
             state["metadata"] = {"cluster_uuid": self._uuid, "indices": indexes}
@@ -275,7 +283,7 @@ class ClusterApi:
                 if alias in names or any(glob_matches(pattern, alias) for pattern in patterns)
             ]
             indexes[entry.name] = ({"aliases": aliases} if aliases else {}) | ({"filter": query} if query else {})
-        return {"nodes": _describe_nodes(live), "indices": indexes, "shards": shards}
+        return {"nodes": _describe_nodes(call, live), "indices": indexes, "shards": shards}
 
     async def cluster_settings(self, call: Call) -> Any:
         call.caller.require("read", None)

@@ -2,8 +2,11 @@
 
 from typing import Any
 
+from cluster.service.members import ClusterIdentity
+from services.search.api.cluster import describe_node
 from services.search.api.rest import Call, RestApi
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.nodes import Node
 from services.search.options import glob_matches, parse_seconds
 from services.search.peers import TaskRequest
 from services.search.tasks import Tasks
@@ -24,10 +27,11 @@ def _wait_s(call: Call) -> float:
     return min(max(parse_seconds(call.options.text("timeout", "30s")), 0.001), WAIT_S_MAX)
 
 
-def _by_node(tasks: list[dict[str, Any]]) -> dict[str, Any]:
+def _by_node(identity: ClusterIdentity, tasks: list[dict[str, Any]]) -> dict[str, Any]:
     nodes: dict[str, Any] = {}
-    for each in tasks:
-        nodes.setdefault(each["node"], {"tasks": {}})["tasks"][f"{each['node']}:{each['id']}"] = each
+    for node in (Node(member, "") for member in identity.members):
+        if own := {f"{node.id}:{each['id']}": each for each in tasks if each["node"] == node.id}:
+            nodes[node.id] = describe_node(node) | {"tasks": own}
     return {"nodes": nodes}
 
 
@@ -47,7 +51,11 @@ class TaskApi:
         running, unreachable = await self._tasks.running(call.caller.user)
         found = [each for each in running if any(glob_matches(pattern, each["action"]) for pattern in patterns)]
         by_id = {f"{each['node']}:{each['id']}": each for each in found}
-        response = _by_node(found) if grouping == "nodes" else {"tasks": found if grouping == "none" else by_id}
+        response = (
+            _by_node(self._tasks.identity, found)
+            if grouping == "nodes"
+            else {"tasks": found if grouping == "none" else by_id}
+        )
         # Without this list, a client would conclude that the tasks of these nodes have completed.
         failures = [
             {"type": "failed_node_exception", "reason": f"Failed node [{each}]", "node_id": each}
@@ -62,4 +70,4 @@ class TaskApi:
     async def cancel_task(self, call: Call, name: str) -> Any:
         task = (await self._tasks.get(TaskRequest(_task_id(name), call.caller.user, "cancel", _wait_s(call))))["task"]
         call.caller.require_valid_credentials()
-        return _by_node([task] if task["cancelled"] else [])
+        return _by_node(self._tasks.identity, [task] if task["cancelled"] else [])
