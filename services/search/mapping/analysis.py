@@ -3,13 +3,14 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
-from math import inf
+from itertools import islice, starmap
+from math import inf, prod
 from typing import Any
 
 from services.search.engine.interface import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.char_filters import CharFilter, build_char_filter, filter_text, tokenize_filtered
+from services.search.mapping.growth import CHARACTER_SIZE, component_growth
 from services.search.mapping.patterns import PATTERNS_MAX
 from services.search.mapping.synonyms import Synonyms
 from services.search.mapping.token_filters import CJK_STOP_WORDS, LANGUAGES, WITHOUT_STOP_WORDS, build_filter
@@ -83,6 +84,8 @@ class Analyzer:
     is_standard: bool = False
     normalizers: tuple[TokenFilter, ...] = ()
     char_normalizers: tuple[CharFilter, ...] = ()
+    growth: float = CHARACTER_SIZE
+    """A high estimate of the size of the terms for each character of a text."""
 
     def normalize(self, text: str) -> str:
         """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""
@@ -160,6 +163,7 @@ class Analysis:
         if len(filters) > FILTERS_MAX or (len(references) > FILTERS_MAX and not self._is_first_format):
             raise unsupported(f"an analyzer with more than {FILTERS_MAX} filters")
         components = [self._component("char_filter", each) for each in references]
+        definitions = [(kind, dict(own.unread)) for kind, own in components]
         # The first format applies `html_strip` once, without options, and not to synonym rules.
         is_first_html = self._is_first_format and {kind for kind, _ in components} == {"html_strip"}
         char_filters: list[tuple[str, CharFilter]] = []
@@ -167,6 +171,7 @@ class Analysis:
             char_filters.append((kind, build_char_filter(kind, own)))
             own.finish()
         kind, own = self._component("tokenizer", tokenizer)
+        definitions.append((kind, dict(own.unread)))
         split = plain = build_tokenizer(kind, own, self._is_first_format)
         own.finish()
         if char_filters:
@@ -174,15 +179,18 @@ class Analysis:
         kinds, chain = [], list[TokenFilter]()
         for each in filters:
             kind, own = self._component("filter", each)
+            definitions.append((kind, dict(own.unread)))
             chain.append(build_filter(kind, own, plain if is_first_html else split, chain, self._is_first_format))
             own.finish()
             kinds.append(kind)
+        synonyms_growth = prod(each.growth for each in chain if isinstance(each, Synonyms))
         return Analyzer(
             split,
             chain,
             split is standard_words and kinds == ["lowercase"],
             tuple(each for kind, each in zip(kinds, chain, strict=True) if kind in _NORMALIZERS),
             tuple(each for kind, each in char_filters if kind != "html_strip"),
+            prod(starmap(component_growth, definitions), start=float(CHARACTER_SIZE * synonyms_growth)),
         )
 
     def _component(self, section: str, reference: Any) -> tuple[str, Options]:

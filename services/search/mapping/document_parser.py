@@ -56,7 +56,7 @@ class Parser(msgspec.Struct, gc=False):
     _analyzed_size_max: int
     _copies: bool = True
     size: int = 0
-    _analyzed_characters: int = 0
+    _unchecked_size: float = 0
     _analyzed_size: int = 0
     _definitions_size: ResultSize | None = None
     nodes: list[Node] = []
@@ -248,9 +248,11 @@ class Parser(msgspec.Struct, gc=False):
         return keywords
 
     def _check_terms(self, analyzer: Analyzer, text: str) -> None:
-        """Raises SearchError if a text produces too many terms. A document's first short texts are not analyzed."""
-        self._analyzed_characters += len(text)
-        if self._analyzed_characters > UNCHECKED_TEXT_LENGTH_MAX:
+        """Raises SearchError if a text produces too many terms. Texts that are far from the limit are skipped."""
+        estimate = self._unchecked_size + analyzer.growth * (len(text) + 1)
+        if len(text) <= UNCHECKED_TEXT_LENGTH_MAX and estimate <= self._analyzed_size_max / 2:
+            self._unchecked_size = estimate
+        else:
             self._analyzed_size += terms_size(analyzer.terms(text))
             if self._analyzed_size > self._analyzed_size_max:
                 self._reject(f"the terms of the document exceed {self._analyzed_size_max} characters", ILLEGAL_ARGUMENT)

@@ -98,14 +98,6 @@ def repair_surrogates(source: bytes) -> bytes:
     return _SURROGATES.sub(lambda match: match[1] or b"\\ufffd", source)
 
 
-def _is_valid(mapping: Mapping, source: bytes) -> bool:
-    try:
-        Parser(mapping, False, _indexed_size_max(source), ANALYZED_SIZE_MAX).parse(_decode_source(source))
-    except SearchError:
-        return False
-    return True
-
-
 def may_expand(mapping: Mapping) -> bool:
     """Returns whether the cost of indexing a document can be many times its size."""
     return mapping.has_nested or any(
@@ -129,14 +121,6 @@ def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int]
     root = document.seq_no << NODE_BITS
     entries = []
     analyzed_size_left = REBUILD_FACTOR * ANALYZED_SIZE_MAX
-    validity: list[bool] = []
-
-    def is_valid() -> bool:
-        # Validation does not count the terms of short texts, and a document that it accepts must be indexed whole.
-        if not validity:
-            validity.append(_is_valid(mapping, document.source))
-        return validity[0]
-
     for node in parser.nodes:
         fields: dict[str, list[Any]] = {NODE: [root + node.number]}
         marks, sortable = [NESTED_MARK, f"path:{node.scope}"] if node.parent else [], {}
@@ -170,7 +154,7 @@ def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int]
                 analyzed: list[list[tuple[str, int]]] = []
                 with suppress(SearchError):
                     for value in values:
-                        if analyzed_size_left < 0 and not is_valid():
+                        if analyzed_size_left < 0:
                             break
                         terms = field.analyzer.terms(value)
                         analyzed_size_left -= terms_size(terms)

@@ -156,7 +156,8 @@ def _shingle_fields(field: Field, longest: int) -> list[Field]:
 
     def extended(analyzer: Analyzer | None, *filters: Any) -> Analyzer:
         assert analyzer is not None
-        return replace(analyzer, filters=[*analyzer.filters, *filters], is_standard=False)
+        growth = analyzer.growth * longest ** len(filters)
+        return replace(analyzer, filters=[*analyzer.filters, *filters], is_standard=False, growth=growth)
 
     def subfield(suffix: str, size: int, *index_filters: Any) -> Field:
         name, shingles = f"{field.name}.{suffix}", partial(fixed_shingles, size, False)
@@ -171,7 +172,7 @@ def _shingle_fields(field: Field, longest: int) -> list[Field]:
 def _with_plain_limits(field: Field) -> Field:
     if field.multi_fields or field.copy_to or field.declared_type != field.type:
         return field
-    if field.type == "text":
+    if field.type == "text" and field.analyzer is not None and field.analyzer.is_standard:
         return replace(field, plain_length_max=min(field.ignore_above, UNCHECKED_TEXT_LENGTH_MAX))
     if field.type == "keyword" and field.analyzer is None:
         return replace(field, plain_length_max=min(field.ignore_above, TERM_BYTES_MAX // _CHARACTER_BYTES_MAX))

@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from services.search.errors import unsupported
 from services.search.mapping.char_filters import grown_length_max
+from services.search.mapping.growth import CHARACTER_SIZE
 from services.search.mapping.tokenizers import Token, TokenFilter, Tokenizer
 from services.search.options import Options
 from services.search.work_budget import charge_inline
@@ -22,6 +23,9 @@ class Synonyms:
     def __init__(self, rules: dict[tuple[str, ...], list[tuple[str, ...]]]) -> None:
         self._rules = rules
         self._longest = max(map(len, rules), default=1)
+        sizes = (sum(CHARACTER_SIZE + len(term) for target in each for term in target) for each in rules.values())
+        self.growth = max(sizes, default=0) / CHARACTER_SIZE + 1
+        """The highest ratio of the output's size to the input's."""
 
     def __call__(self, stream: Iterable[Token]) -> Iterator[Token]:
         return self._replace(self._find(list(stream)))

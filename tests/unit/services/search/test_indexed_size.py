@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from services.search.mapping import document_parser, documents
+from services.search.errors import SearchError
+from services.search.mapping import documents
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
 
@@ -24,14 +25,35 @@ def test_values_beyond_twice_the_limit_are_skipped(monkeypatch, analyzer, limit,
 
     assert count_fields() == 51
     monkeypatch.setattr(documents, limit, value)
-    monkeypatch.setattr(document_parser, "UNCHECKED_TEXT_LENGTH_MAX", 0)
     assert count_fields() == indexed
 
 
-def test_a_valid_document_is_indexed_whole(monkeypatch):
-    monkeypatch.setattr(documents, "ANALYZED_SIZE_MAX", 100)
-    mapping = Mapping({}, {"properties": {"text": {"type": "text", "analyzer": "whitespace"}}})
-    source = json.dumps({"text": ["a " * 100] * 10}).encode()
-    validate_document(mapping, source)
-    (entry,) = index_entries(mapping, Document("1", source, 1))
-    assert len(entry.fields[mapping.fields["text"].key]) == 10
+@pytest.mark.parametrize("is_array", [False, True])
+@pytest.mark.parametrize(
+    "analyzer",
+    [
+        {"tokenizer": "keyword", "filter": [{"type": "ngram", "min_gram": 1, "max_gram": 255}]},
+        {"tokenizer": {"type": "path_hierarchy", "delimiter": " "}},
+        {"filter": [{"type": "stemmer_override", "rules": ["a => " + "b" * 200]}]},
+        {"filter": [{"type": "synonym", "synonyms": ["a => " + "b" * 200]}]},
+        {"filter": [{"type": "pattern_replace", "pattern": "a", "replacement": "b" * 200}]},
+        {"filter": [{"type": "shingle", "max_shingle_size": 16}]},
+        {"filter": ["keyword_repeat"] * 4},
+        {"char_filter": [{"type": "mapping", "mappings": ["a => " + "b" * 100]}]},
+    ],
+)
+def test_a_short_document_is_rejected_or_indexed_whole(monkeypatch, analyzer, is_array):
+    def source(count):
+        texts = {f"text{at}": "a " * 20 for at in range(count)}
+        return json.dumps({"text0": [*texts.values()]} if is_array else texts).encode()
+
+    monkeypatch.setattr(documents, "ANALYZED_SIZE_MAX", 50_000)
+    fields = {f"text{at}": {"type": "text"} for at in range(100)}
+    mapping = Mapping(
+        {"analysis": {"analyzer": {"default": {"tokenizer": "whitespace"} | analyzer}}}, {"properties": fields}
+    )
+    validate_document(mapping, source(2))
+    (entry,) = index_entries(mapping, Document("1", source(2), 1))
+    assert sum(len(entry.fields.get(each.key, ())) for each in mapping.fields.values()) == 2
+    with pytest.raises(SearchError, match="terms of the document"):
+        validate_document(mapping, source(100))
