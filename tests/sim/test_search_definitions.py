@@ -51,3 +51,13 @@ def test_the_first_valid_vector_sets_the_dimension():
             await assert_rejected(call, "[dims]", "PUT", "/a/_mapping", {"properties": {"v": field | {"dims": dims}}})
 
     run_client(steps)
+
+
+def test_a_prefix_of_search_as_you_type_can_span_words():
+    async def steps(call):
+        await succeed(call, "PUT", "/a", {"mappings": {"properties": {"text": {"type": "search_as_you_type"}}}})
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {"text": "The quick fox"})
+        for prefix, count in (("qui", 1), ("quick f", 1), ("the quick fo", 1), ("quick t", 0)):
+            assert (await succeed(call, "POST", "/a/_count", {"query": {"prefix": {"text": prefix}}}))["count"] == count
+
+    run_client(steps)

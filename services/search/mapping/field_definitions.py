@@ -26,7 +26,7 @@ from services.search.mapping.vectors import vector_space
 from services.search.options import Options, as_text
 
 _CHARACTER_BYTES_MAX = 4
-_PREFIX_LENGTH_MAX = 20
+PREFIX_LENGTH_MAX = 20
 _EQUIVALENT_TYPES = {
     "dense_vector": "knn_vector",
     **dict.fromkeys(("match_only_text", "search_as_you_type"), "text"),
@@ -165,7 +165,7 @@ def _shingle_fields(field: Field, longest: int) -> list[Field]:
         search_analyzer = extended(field.search_analyzer, shingles)
         return Field(name, "text", f"t:{name}", field.scope, analyzer, search_analyzer, declared_type="text")
 
-    prefixes = partial(fixed_shingles, longest, True), partial(grams, 1, _PREFIX_LENGTH_MAX, True, True)
+    prefixes = partial(fixed_shingles, longest, True), partial(grams, 1, PREFIX_LENGTH_MAX, True, True)
     return [*(subfield(f"_{n}gram", n) for n in range(2, longest + 1)), subfield("_index_prefix", longest, *prefixes)]
 
 
