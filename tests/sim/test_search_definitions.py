@@ -59,5 +59,9 @@ def test_a_prefix_of_search_as_you_type_can_span_words():
         await succeed(call, "PUT", "/a/_doc/1?refresh", {"text": "The quick fox"})
         for prefix, count in (("qui", 1), ("quick f", 1), ("the quick fo", 1), ("quick t", 0)):
             assert (await succeed(call, "POST", "/a/_count", {"query": {"prefix": {"text": prefix}}}))["count"] == count
+        text = {"query": r"quick\ f*", "fields": ["text"]}
+        for query in ({"prefix": {"text": "quick f"}}, {"query_string": text}, {"simple_query_string": text}):
+            body = {"query": {"bool": {"must_not": query}}}
+            assert (await succeed(call, "POST", "/a/_delete_by_query", body))["deleted"] == 0
 
     run_client(steps)

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
-from services.search.mapping.field_definitions import PREFIX_LENGTH_MAX
 from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, PARENT, ROOT, Field
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
@@ -168,12 +167,9 @@ class QueryCompiler:
             return leaves.term(field, options.required("value"))
         text = options.text("wildcard" if "wildcard" in options.unread else "value")
         text = str(field.convert(text)) if field.type == "keyword" else text
-        has_prefixes = field.declared_type == "search_as_you_type" and len(text) <= PREFIX_LENGTH_MAX
-        if kind == "prefix" and has_prefixes and " " in text:  # Only the subfield has terms of several words.
-            return leaves.wildcard(leaves.mapping.fields[f"{field.name}._index_prefix"], [list(text)], ignore_case)
         literal: list[list[str | None]] = [list(text), []] if kind == "prefix" else [list(text)]
         parts = build.wildcard_parts(text) if kind == "wildcard" else literal
-        return leaves.wildcard(field, parts, ignore_case)
+        return leaves.wildcard(field, parts, ignore_case, spans_words=kind == "prefix")
 
     def _compound(self, kind: str, options: Options, scope: str, depth: int) -> q.Query:
         def clauses(*keys: str) -> tuple[q.Query, ...]:

@@ -96,7 +96,7 @@ class _Compiler:
         else:
             prefix: list[list[str | None]] = [list(text), []]
             parts = build.wildcard_parts(text) if options.name == "wildcard" else prefix
-            terms = leaves.wildcard(field, parts, ignore_case)
+            terms = leaves.wildcard(field, parts, ignore_case, spans_words=False)
         assert isinstance(terms, q.Terms | q.Wildcard | q.Regexp)
         return q.Occurrence(terms)
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from services.search.engine import query as q
 from services.search.errors import ILLEGAL_ARGUMENT, PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
+from services.search.mapping.field_definitions import PREFIX_LENGTH_MAX
 from services.search.mapping.fields import (
     INTEGER_BITS,
     MARKS,
@@ -281,7 +282,10 @@ class Leaves:
         self._count_automaton(regexp_bytes(query))
         return query
 
-    def wildcard(self, field: Field, parts: list[list[str | None]], ignore_case: bool = False) -> q.Query:
+    def wildcard(
+        self, field: Field, parts: list[list[str | None]], ignore_case: bool = False, *, spans_words: bool = True
+    ) -> q.Query:
+        """With `spans_words`, a prefix can match several words of a `search_as_you_type` field."""
         self.count_clauses()
         if len(parts) + sum(map(len, parts)) > PATTERN_LENGTH_MAX:
             raise unsupported(f"a pattern of more than {PATTERN_LENGTH_MAX} characters")
@@ -290,6 +294,9 @@ class Leaves:
             self.check_expensive(
                 "[prefix] queries", " For optimised prefix queries on text fields please enable [index_prefixes]."
             )
+            has_prefixes = field.declared_type == "search_as_you_type" and len(parts[0]) <= PREFIX_LENGTH_MAX
+            if spans_words and has_prefixes and " " in parts[0]:
+                field, parts = self.mapping.fields[f"{field.name}._index_prefix"], parts[:1]
         else:
             self.check_expensive("[wildcard] queries")
         query = q.Wildcard(_textual(field, "prefix and wildcard").key, parts, ignore_case)
