@@ -5,6 +5,7 @@ as terms of `NODE`. Otherwise `combine` evaluates the clauses above them on arra
 """
 
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import partial
 from typing import TypeAlias
 
@@ -14,9 +15,10 @@ from msgspec.structs import replace
 from services.search.engine import query as q
 from services.search.engine.columns import Array, Matches
 from services.search.engine.deadline import check_deadline
-from services.search.engine.functions import function_score
+from services.search.engine.functions import InvalidScore, function_score
 from services.search.engine.geo import contains
 from services.search.engine.interface import QueryFailed, Snapshot
+from services.search.engine.narrowing import narrowed
 from services.search.engine.term_selection import rewrite_completions, rewrite_fuzzy, rewrite_like
 from services.search.engine.vectors import nearest
 from services.search.engine.verification import match_positions, match_routing
@@ -30,11 +32,23 @@ _SCORE_ERROR = 2**-23
 """The relative error of a score that the index has scaled and rounded to a 32-bit float."""
 RESOLVED_ROWS_MAX = 8_000_000
 """The limit on the matches of all computed nodes of a query, at 16 bytes each. A large shard has a higher one."""
+_is_resolving = ContextVar("is_resolving", default=False)
+"""Whether the query is part of another one. Only the whole query shows which documents need a score."""
 
 
 def resolve(snapshot: Snapshot, query: q.Query, scores: bool) -> q.Query:
     """Returns an equivalent query whose only computed nodes are `Resolved`. Raises QueryFailed."""
-    return _Resolver(snapshot).visit(query, scores, 1)
+    is_part = _is_resolving.get()
+    token = _is_resolving.set(True)
+    try:
+        return _Resolver(snapshot).visit(query, scores, 1)
+    except InvalidScore:
+        if is_part:
+            raise
+        # Narrowing repeats the enclosing clauses for each function, so only a query that needs it pays for it.
+        return _Resolver(snapshot).visit(narrowed(query, q.All()), scores, 1)
+    finally:
+        _is_resolving.reset(token)
 
 
 class _Resolver:

@@ -40,8 +40,12 @@ _FEATURE_SHIFT = 15
 """The low bits of a 32-bit float that Lucene drops from a feature."""
 
 
+class InvalidScore(SearchError):
+    """A function has no valid result for a document."""
+
+
 def function_score(snapshot: Snapshot, query: q.FunctionScore) -> Matches:
-    """Returns the matches with their new scores. Raises SearchError if a score is negative or undefined."""
+    """Returns the matches with their new scores. Raises InvalidScore if a score is negative or undefined."""
     rows, scores = snapshot.matches(query.query, query.boost_mode != "replace")
     factors, weights, is_scored = np.ones(len(rows)), np.zeros(len(rows)), np.zeros(len(rows), bool)
     operator = OPERATORS["sum" if query.score_mode == "avg" else query.score_mode]
@@ -58,7 +62,7 @@ def function_score(snapshot: Snapshot, query: q.FunctionScore) -> Matches:
             factors = np.where(weights == 0, 1, factors / weights if query.score_mode == "avg" else factors)
         scores = OPERATORS[query.boost_mode](scores, np.minimum(factors, query.max_boost))
     if len(invalid := scores[~(scores >= 0)]):
-        raise SearchError(ILLEGAL_ARGUMENT, f"function score query returned an invalid score: {invalid[0]}")
+        raise InvalidScore(ILLEGAL_ARGUMENT, f"function score query returned an invalid score: {invalid[0]}")
     return Matches(rows, rounded(scores))
 
 
@@ -83,7 +87,7 @@ def _field_factor(function: f.FieldFactor, column: Column) -> Array:
     values, present = column.reduce()
     if function.missing is None and not present.all():
         reason = f"Missing value for field [{function.field[2:]}]; set [missing] in [field_value_factor]"
-        raise SearchError(ILLEGAL_ARGUMENT, reason)
+        raise InvalidScore(ILLEGAL_ARGUMENT, reason)
     values = np.where(present, values if function.unit == 1 else values // function.unit, function.missing or 0.0)
     results = _MODIFIERS[function.modifier](values * function.factor)
     if len(negative := np.flatnonzero(results < 0)):
@@ -91,7 +95,7 @@ def _field_factor(function: f.FieldFactor, column: Column) -> Array:
             f"field value function must not produce negative scores, but got: [{results[negative[0]]}] "
             f"for field value: [{values[negative[0]]}]"
         )
-        raise SearchError(ILLEGAL_ARGUMENT, reason)
+        raise InvalidScore(ILLEGAL_ARGUMENT, reason)
     return results
 
 
