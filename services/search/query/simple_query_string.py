@@ -147,6 +147,12 @@ class _Parser:
             lambda f: leaves.match(leaves.suffixed(f, self._quote_suffix), text, options, "phrase"), 0
         )
 
+    def _analyzed_prefix(self, field: Field, text: str) -> q.Query | None:
+        query = self._leaves.match(field, text, self._options, "bool_prefix")
+        if query is None and self._leaves.is_strict:  # A search omits the clause. In OpenSearch it matches nothing.
+            raise unsupported(f"a deletion or update by the prefix [{text}], which the analyzer removes,")
+        return query
+
     def _word(self, token: str, edits: int | None) -> q.Query | None:
         leaves, text, options = self._leaves, self._unescape(token), self._options
         if not text:
@@ -159,7 +165,7 @@ class _Parser:
         elif edits is not None or not is_prefix:
             return self._on_fields(lambda field: leaves.match(field, text, options))
         elif self._analyzes_prefixes:
-            query = self._on_fields(lambda field: leaves.match(field, text[:-1], options, "bool_prefix"))
+            query = self._on_fields(lambda field: self._analyzed_prefix(field, text[:-1]))
         else:
             query = self._on_fields(
                 lambda field: leaves.wildcard(field, [list(build.normalized(field, text[:-1])), []])

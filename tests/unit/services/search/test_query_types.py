@@ -197,6 +197,7 @@ def test_a_write_rejects_queries_that_can_select_more_than_in_opensearch():
         near("a", "b"),
         simple('"a b"~2'),
         simple("a~", fuzzy_max_expansions=2),
+        simple("fox of*", analyzer="english", default_operator="and", analyze_wildcard=True),
         simple("a*", fields=["kind"], analyze_wildcard=True),
         regexp("[^k]", case_insensitive=True),
         {"multi_match": {"query": "a b", "fields": ["text"], "type": "bool_prefix", "slop": 1}},
