@@ -27,7 +27,7 @@ _SYNTAX = re.compile(
     r"\\Q(?>[^\\]|\\(?!E))*+(?:\\E)?|\\u(?P<code>[0-9a-fA-F]{4})|\\[pP]\{(?P<name>\w+)\}|\\.|\[\^?\]?|\]|&&|\(\?[a-z-]{0,9}U",
     re.DOTALL,
 )
-_REPLACEMENT = re.compile(r"\\(.)|\$(\d)|\$\{(\w+)\}|([^\\$]+)|.", re.DOTALL)
+_REPLACEMENT = re.compile(r"\\(.)|\$(\d\d?)|\$\{(\w+)\}|([^\\$]+)|.", re.DOTALL)
 
 
 def _translate(pattern: str) -> str:
@@ -121,8 +121,11 @@ class Pattern:
         """Parses a replacement with `$1` or `${name}`, and returns a function that yields its parts for a match."""
         names = {name.decode() if isinstance(name, bytes) else name: n for name, n in self._compiled.groupindex.items()}
         parts: list[str | int] = []
-        for escaped, number, name, literal in _REPLACEMENT.findall(replacement):
+        for escaped, digits, name, literal in _REPLACEMENT.findall(replacement):
+            # As in Java, a second digit belongs to the number only if that group exists.
+            number = digits if digits and int(digits) <= self.groups else digits[:1]
             parts.append(part := escaped or literal or (int(number) if number else names.get(name, GROUPS_MAX + 1)))
             if (isinstance(part, int) and part > self.groups) or len(replacement) > LENGTH_MAX:
                 raise SearchError(ILLEGAL_ARGUMENT, f"invalid replacement [{replacement}]")
+            parts.extend(digits[len(number) :])
         return lambda text, spans: (each if isinstance(each, str) else text[slice(*spans[each])] for each in parts)

@@ -9,7 +9,7 @@ import pytest
 pytest.importorskip("tantivy")
 
 from services.search.errors import SearchError
-from services.search.mapping.analysis import FORMAT, FORMAT_SETTING
+from services.search.mapping.analysis import FORMAT, FORMAT_SETTING, Analysis
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.patterns import PATTERNS_MAX, Pattern
@@ -192,3 +192,8 @@ def test_preceding_filters_cannot_multiply_a_synonym_rule():
     started_s = time.process_time()
     analysis.build(chain(*["keyword_repeat"] * 20, "unique", synonym))
     assert time.process_time() - started_s < 1
+
+
+def test_a_replacement_can_refer_to_a_group_of_two_digits():
+    replace = {"type": "pattern_replace", "pattern": "(.)" * 10, "replacement": "$10-$11-$100"}
+    assert Analysis({}).build({"tokenizer": "keyword", "filter": [replace]}).terms("abcdefghij") == [("j-a1-j0", 0)]
