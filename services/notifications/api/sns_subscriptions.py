@@ -88,6 +88,9 @@ def _add_caller(call: Call, subscription: Subscription, *, is_dead_letter: bool)
     others = [each for each in getattr(subscription, field) if not _is_caller(call, each)]
     # Later users displace first those who were removed or lost their access, and never the owner or the root key.
     others.sort(key=lambda each: not may_read(call.store.access, subscription, each))
+    if len(others) >= SUBSCRIBERS_MAX:  # This check writes audit entries, so it runs only if a user must leave.
+        access = call.store.access
+        others.sort(key=lambda each: bool(user_denial(access, each, subscription, is_dead_letter=is_dead_letter)))
     pinned = [each for each in others[SUBSCRIBERS_MAX - 1 :] if _is_same(each, subscription.owner) or each is None]
     return replace(subscription, **{field: (_subscriber(call), *others[: SUBSCRIBERS_MAX - 1], *pinned)})
 

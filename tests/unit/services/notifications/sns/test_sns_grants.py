@@ -223,11 +223,13 @@ def test_later_subscribers_never_displace_the_owner_and_a_denied_dead_letter_has
     simulate(test, access)
 
 
-def test_removed_users_do_not_displace_the_successor_of_the_owner(access):
+@pytest.mark.parametrize("keep_read", [False, True])
+def test_users_without_access_do_not_displace_the_successor_of_the_owner(access, keep_read):
     async def test(sns):
         topic, users = await sns.create_topic("t"), [replace(BOB, name=f"u{n}", id=f"u{n}") for n in range(20)]
+        readers = [replace(each, grants=(READ,)) for each in users if keep_read]
         for user in (ANN, BOB, *users):
-            install(access, *{each.name: each for each in (BOB, user)}.values())
+            install(access, *{each.name: each for each in (*readers, BOB, user)}.values())
             sns.user.principal = access.principal(user)
             await sns.subscribe_queue(topic, "q")
         install(access, BOB)
