@@ -2,18 +2,18 @@
 
 import json
 import re
+from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from contextlib import suppress
 from functools import cached_property
 from ipaddress import ip_address
+from operator import itemgetter
 from typing import Any
 
 from services.notifications.sns.attributes import Attributes
 
 PATH_CHARACTERS_MAX = 1024
 """The maximum length of a policy's key, including its parent keys. Longer paths of a body are not indexed."""
-SEPARATOR = "\ud800"
-"""A lone surrogate, which well-formed text does not contain."""
 _resembles_address = re.compile(r"(?:[0-9]{1,3}\.){3}[0-9]{1,3}|(?:[0-9A-Fa-f]{0,4}:){2,8}[0-9A-Fa-f.]{0,15}").fullmatch
 
 
@@ -26,13 +26,18 @@ class Values:
 
     @cached_property
     def strings(self) -> list[str]:
-        """The strings, in no particular order."""
-        return [each for each in self.scalars if isinstance(each, str)]
+        """The strings in ascending order."""
+        return sorted(each for each in self.scalars if isinstance(each, str))
 
     @cached_property
-    def joined(self) -> str:
-        """The strings between separators. One substring search finds a prefix or a suffix of any of them."""
-        return SEPARATOR.join(["", *self.strings, ""]) if self.strings else ""
+    def _reversed_strings(self) -> list[str]:
+        return sorted(each[::-1] for each in self.strings)
+
+    def count_affix(self, text: str, *, is_suffix: bool) -> int:
+        """Returns the number of strings that start with a text, or that end with it."""
+        strings, prefix = (self._reversed_strings, text[::-1]) if is_suffix else (self.strings, text)
+        start = itemgetter(slice(len(prefix)))
+        return bisect_right(strings, prefix, key=start) - bisect_left(strings, prefix)
 
     @cached_property
     def lowercase(self) -> set[str]:

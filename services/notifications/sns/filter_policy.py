@@ -12,7 +12,6 @@ import msgspec
 
 from services.notifications.sns.filter_documents import (
     PATH_CHARACTERS_MAX,
-    SEPARATOR,
     Document,
     Values,
     attribute_document,
@@ -136,10 +135,10 @@ class FilterPolicy:
             parts = _split_wildcard(text)
             self._wildcard_points[path].append((1 if len(parts) <= 2 else 3 * (len(parts) - 1)) + is_negated)
             return lambda values: _count_wildcard(parts, values) != (len(values.scalars) if is_negated else 0)
-        needle = SEPARATOR + text if operator == "prefix" else text + SEPARATOR
-        if is_negated:
-            return lambda values: min(values.joined.count(needle), len(values.strings)) < len(values.scalars)
-        return lambda values: needle in values.joined
+        is_suffix = operator == "suffix"
+        return lambda values: (
+            values.count_affix(text, is_suffix=is_suffix) != (len(values.scalars) if is_negated else 0)
+        )
 
 
 def _is_branch(value: Any) -> bool:

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from services.notifications.sns.filter_documents import Values
 from services.notifications.sns.filter_policy import FilterPolicy, attribute_document, body_document
 
 
@@ -125,3 +126,11 @@ def test_random_policies_are_rejected_or_evaluated():
         except ValueError as error:
             outcomes.add(str(error)[:17])
     assert outcomes == {True, False, "Invalid parameter"}
+
+
+@pytest.mark.parametrize("text", ["", "a", "ab", "b", "c", "\U0010ffff"])
+def test_prefixes_and_suffixes_are_counted_among_the_strings(text):
+    strings = ["ba", "", "a", "abb", "ab", "aab", "a\U0010ffff"]
+    values = Values([*strings, 1, None])
+    assert values.count_affix(text, is_suffix=False) == sum(each.startswith(text) for each in strings)
+    assert values.count_affix(text, is_suffix=True) == sum(each.endswith(text) for each in strings)
