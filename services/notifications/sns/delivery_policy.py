@@ -105,7 +105,7 @@ class DeliveryPolicy(_Section, frozen=True):
 
 def check_topic_policy(text: str) -> str:
     """Returns the DeliveryPolicy of a topic as AWS reports it, without empty sections. Raises ValueError."""
-    if _decode(text, _TopicPolicy).http is None:
+    if _decode_input(text, _TopicPolicy).http is None:
         return text
     given = {name: value for name, value in msgspec.json.decode(text)["http"].items() if value is not None}
     return msgspec.json.encode({"http": {"disableSubscriptionOverrides": False} | given}).decode()
@@ -113,7 +113,7 @@ def check_topic_policy(text: str) -> str:
 
 def check_subscription_policy(text: str) -> str:
     """Returns the DeliveryPolicy of a subscription as AWS reports it, with every section. Raises ValueError."""
-    return text and _decode(text, DeliveryPolicy).to_json()
+    return text and _decode_input(text, DeliveryPolicy).to_json()
 
 
 def effective_topic_policy(topic_text: str) -> str:
@@ -144,9 +144,14 @@ def _topic_defaults(text: str) -> _TopicDefaults:
     )
 
 
-def _decode(text: str, kind: type[_T]) -> _T:
+def _decode_input(text: str, kind: type[_T]) -> _T:
+    """Also checks the length. A stored policy can be longer, because it includes defaults."""
     if len(text) > POLICY_CHARACTERS_MAX:
         raise ValueError(f"Invalid parameter: DeliveryPolicy: longer than {POLICY_CHARACTERS_MAX} characters")
+    return _decode(text, kind)
+
+
+def _decode(text: str, kind: type[_T]) -> _T:
     try:
         return msgspec.json.decode(text or "{}", type=kind)
     except msgspec.DecodeError as error:

@@ -6,6 +6,7 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from contextlib import suppress
 from functools import cached_property
+from hashlib import sha256
 from ipaddress import ip_address
 from operator import itemgetter
 from typing import Any
@@ -65,28 +66,37 @@ class Document:
 
     def __init__(self, root: dict[str, Any]) -> None:
         """Flattens the object without recursion."""
-        self._scalars: defaultdict[str, list[Any]] = defaultdict(list)
+        self._scalars: defaultdict[str | bytes, list[Any]] = defaultdict(list)
         self._values: dict[str, Values] = {}
-        pending = list(root.items())
-        for path, node in pending:
-            if isinstance(node, dict):
-                if len(path) < PATH_CHARACTERS_MAX:
-                    pending += [(f"{path}.{key}", child) for key, child in node.items()]
+        pending = [("", key, child) for key, child in root.items()]  # Siblings share their prefix.
+        while pending:
+            prefix, name, node = pending.pop()
+            if len(prefix) + len(name) > PATH_CHARACTERS_MAX:
                 continue
-            items, scalars = node if isinstance(node, list) else [node], self._scalars[path]
+            path = prefix + name
+            if isinstance(node, dict):
+                prefix = f"{path}."
+                pending += [(prefix, key, child) for key, child in node.items()]
+                continue
+            items, scalars = node if isinstance(node, list) else [node], self._scalars[_key(path)]
             for item in items:
                 if (kind := type(item)) is list:
                     items += item
                 elif kind is dict:
-                    pending.append((path, item))
+                    pending.append((path, "", item))
                 else:
                     scalars.append(item)
 
     def values(self, path: str) -> Values:
         """Returns the values at a path, which are empty if the path does not exist."""
         if path not in self._values:
-            self._values[path] = Values(self._scalars[path])
+            self._values[path] = Values(self._scalars[_key(path)])
         return self._values[path]
+
+
+def _key(path: str) -> str | bytes:
+    """Replaces a long path with its digest, because every child of a long key repeats that key."""
+    return path if len(path) <= 64 else sha256(path.encode(errors="surrogatepass")).digest()
 
 
 def attribute_document(attributes: Attributes) -> object:

@@ -67,6 +67,8 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
     state: Literal["pending", "confirmed", "deleted"] = "pending"
     predecessors: tuple[str, ...] = ()
     """The deleted subscriptions of the same FIFO queue, whose backlogs are delivered first."""
+    topic_policy: str = ""
+    """The topic's DeliveryPolicy when the subscription was deleted, because its backlog can outlive the topic."""
     is_authenticated: bool = False
     """Whether only a signed request can unsubscribe an endpoint that needed a confirmation."""
     revision: int = 0

@@ -104,9 +104,12 @@ class SnsState(RecordState):
         return self.topics[name]
 
     def delivery_policy(self, subscription: Subscription) -> DeliveryPolicy:
-        """Returns the effective policy. A deleted subscription stores its own, because it can outlive its topic."""
-        records = None if subscription.state == "deleted" else self.topics.get(subscription.topic), subscription
-        return effective_policy(*(each.attributes.get("DeliveryPolicy", "") if each else "" for each in records))
+        inherited = subscription.topic_policy if subscription.state == "deleted" else self._topic_policy(subscription)
+        return effective_policy(inherited, subscription.attributes.get("DeliveryPolicy", ""))
+
+    def _topic_policy(self, subscription: Subscription) -> str:
+        topic = self.topics.get(subscription.topic)
+        return topic.attributes.get("DeliveryPolicy", "") if topic else ""
 
     def message(self, sequence: int) -> Message | None:
         return self.load(MESSAGE + sequence.to_bytes(8), Message)
@@ -143,8 +146,7 @@ class SnsState(RecordState):
         """Stores a subscription with its next revision. The caller then calls `save_backlog`."""
         stored = replace(subscription, revision=subscription.revision + 1)
         if stored.state == "deleted" and stored.is_http:
-            policy = self.delivery_policy(self.subscriptions[stored.id]).to_json()
-            stored = replace(stored, attributes=stored.attributes | {"DeliveryPolicy": policy})
+            stored = replace(stored, topic_policy=self._topic_policy(stored))
         self.resize(self.subscriptions.get(stored.id), stored)
         self.subscriptions[stored.id] = self.by_topic[stored.topic][stored.id] = stored
         if stored.state == "deleted":

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cache, lru_cache, partial
 from hashlib import sha256
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -136,7 +137,8 @@ def _complete(topic: Topic, message: Message) -> Message:
                 "The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided "
                 "explicitly"
             )
-        deduplication_id = sha256(message.text.encode()).hexdigest()
+        texts = chain([message.text], *sorted(message.texts.items()))
+        deduplication_id = sha256(b"\xff".join(map(str.encode, texts))).hexdigest()  # UTF-8 does not use this byte.
     if deduplication_id and not topic.is_fifo:
         raise invalid(
             "MessageDeduplicationId Reason: The request includes MessageDeduplicationId parameter that is not valid "

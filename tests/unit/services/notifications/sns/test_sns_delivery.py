@@ -8,6 +8,7 @@ import pytest
 
 from cluster.delivery import DeliveryFailed
 from services.notifications.sns import signing
+from services.notifications.sns.delivery_policy import POLICY_CHARACTERS_MAX
 from services.notifications.sns.state import DEDUPLICATION, MESSAGE_BYTES, RECORD_BYTES_MIN, SnsState
 from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
 
@@ -309,5 +310,38 @@ def test_a_backlog_keeps_the_delivery_policy_of_its_deleted_topic(unsubscribes):
         times_s, headers, _ = zip(*sns.requests["/200"][:10], strict=True)
         assert [each["Content-Type"] for each in headers] == ["application/json"] * 10
         assert times_s[-1] - times_s[0] > 8
+
+    simulate(test)
+
+
+def test_the_longest_delivery_policies_work_although_their_stored_form_is_longer():
+    def longest(policy):
+        text = json.dumps(policy, separators=",:")
+        return text.replace("=", "=" + "a" * (POLICY_CHARACTERS_MAX - len(text)))
+
+    async def test(sns):
+        request = {"headerContentType": "text/plain; charset="}
+        topic = await sns.create_topic("t", DeliveryPolicy=longest({"http": {"defaultRequestPolicy": request}}))
+        arn = await sns.subscribe(topic, "http", "http://a/200", DeliveryPolicy=longest({"requestPolicy": request}))
+        await sns.call("GetTopicAttributes", TopicArn=topic)
+        await sns.call("GetSubscriptionAttributes", SubscriptionArn=arn)
+        await sns.publish(topic, "a")
+        await sns.call("Unsubscribe", SubscriptionArn=arn)
+        await sns.drain()
+        types = [headers["x-amz-sns-message-type"] for _, headers, _ in sns.requests["/200"]]
+        assert types == ["Notification"]
+
+    simulate(test)
+
+
+def test_content_based_deduplication_covers_the_texts_of_protocols():
+    async def test(sns):
+        topic = await sns.create_topic("t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
+        await sns.subscribe_queue(topic, "q.fifo")
+        for text in "aba":
+            message = json.dumps({"default": "same", "sqs": text})
+            await sns.publish(topic, message, MessageStructure="json", MessageGroupId="g")
+        await sns.drain()
+        assert sns.bodies("q.fifo") == ["a", "b"]
 
     simulate(test)

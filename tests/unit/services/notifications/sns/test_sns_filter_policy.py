@@ -1,6 +1,7 @@
 """The validation and evaluation of filter policies."""
 
 import json
+import tracemalloc
 from fnmatch import fnmatchcase
 from random import Random
 
@@ -134,3 +135,14 @@ def test_prefixes_and_suffixes_are_counted_among_the_strings(text):
     values = Values([*strings, 1, None])
     assert values.count_affix(text, is_suffix=False) == sum(each.startswith(text) for each in strings)
     assert values.count_affix(text, is_suffix=True) == sum(each.endswith(text) for each in strings)
+
+
+def test_a_long_key_is_not_stored_for_each_of_its_children():
+    key = "😀" + "k" * 1000
+    body = json.dumps({key: [{str(number): number} for number in range(2000)]})
+    tracemalloc.start()
+    try:
+        assert FilterPolicy(json.dumps({key: {"7": [7]}}), "MessageBody").matches(body_document(body))
+        assert tracemalloc.get_traced_memory()[1] < 60 * len(body)
+    finally:
+        tracemalloc.stop()
