@@ -151,10 +151,10 @@ class Header:
         mailboxes = [*filter(str.strip, _MAILBOX.findall(whole, 0, FIELD_CHARS_MAX))]
         if len(whole) > FIELD_CHARS_MAX:
             mailboxes = mailboxes[:-1] or mailboxes  # The last address may be incomplete.
-        for mailbox in mailboxes[:ADDRESSES_MAX]:
+        for mailbox in (_decode_whole(each.strip(), "@") for each in mailboxes[:ADDRESSES_MAX]):
             display_name, bracket, rest = mailbox.rpartition("<")
             address, _, rest = rest.partition(">")
-            if _ENCODED_WORDS.fullmatch(mailbox.strip()):
+            if _ENCODED_WORDS.fullmatch(mailbox):
                 display_name, address = mailbox, ""
             elif not bracket or rest.strip()[:1] == ")":
                 display_name, address = " ".join(_COMMENT.findall(mailbox)), _COMMENT.sub("", mailbox)

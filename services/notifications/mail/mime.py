@@ -19,7 +19,8 @@ from services.notifications.mail.search import ADDRESS_FIELDS, normalize
 from services.notifications.mail.state import Address, Summary
 
 DEPTH_MAX = 20
-PARTS_MAX = 500
+PARTS_MAX = 512
+"""Includes multiparts, and leaves room for the body of an SES message with 500 attachments."""
 BOUNDARY_MATCHES_MAX = 20_000
 """The number of lines that start like a boundary, after which the rest of a message is not split."""
 SLICE_BYTES = 32 << 10
@@ -100,8 +101,10 @@ class Mail:
             boundary = header.parameter("boundary").rstrip().encode()
             spans = await self._split(boundary, header.end, end) if boundary and len(path) < DEPTH_MAX else []
             for number, span in enumerate(spans, 1):
-                await self._add_parts(Header(self.raw, *span), *span, (*path, number))
-            if spans:
+                if self._parts_left:
+                    self._parts_left -= 1
+                    await self._add_parts(Header(self.raw, *span), *span, (*path, number))
+            if spans or not self._parts_left:
                 return
             kind = "text/plain"
         name = decode_words(header.parameter("filename", "content-disposition") or header.parameter("name"))
@@ -116,7 +119,7 @@ class Mail:
         """Returns the spans of the children of a multipart body. The closing delimiter may be missing."""
         raw, delimiter, position = self.raw, b"\n--" + boundary, start - 1
         spans, child = list[tuple[int, int]](), None
-        while position < end and self._parts_left and self._matches_left:
+        while position < end and len(spans) < self._parts_left and self._matches_left:
             found = raw.find(delimiter, position, min(end, position + SLICE_BYTES + len(delimiter)))
             await self._pace(100)
             position = position + SLICE_BYTES if found < 0 else found + 1
@@ -128,7 +131,6 @@ class Mail:
             if line_end[1]:
                 return spans
             child = line_end.end()
-            self._parts_left -= 1
         return spans if child is None else [*spans, (child, end)]
 
     async def slices(self, part: Part) -> AsyncIterator[bytes]:

@@ -20,6 +20,7 @@ _SLICE_BYTES = 32 << 10
 _NAME_BYTES_MAX = 200
 _is_ignored = re.compile(
     rb"Action|Version|(?:Source|From|ReturnPath)Arn|ConfigurationSetName|Tags\..*|X-Amz-.*"
+    rb"|AWSAccessKeyId|Timestamp|Expires|Signature(?:Method|Version)?|SecurityToken"
 ).fullmatch
 """Matches the form parameters that have no effect on a message."""
 

@@ -8,7 +8,7 @@ from cluster.aws.query import numbered_children, parameter_tree
 from net.s3.xml_documents import Content
 from services.broker.api.sqs.errors import invalid_parameter
 
-_ENVELOPE = frozenset(("Action", "Version", "Expires", "Timestamp"))
+_ENVELOPE = frozenset(("Action", "Version", "Expires", "Timestamp", "AWSAccessKeyId"))
 _LISTS = {
     "AttributeName": "AttributeNames",
     "MessageAttributeName": "MessageAttributeNames",

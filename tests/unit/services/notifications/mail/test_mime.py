@@ -272,3 +272,9 @@ async def test_an_encoded_name_without_an_address_and_a_content_id_in_text():
     mail = await Mail.parse(b"From: =?utf-8?q?B=C3=BCro=2C_Nord?=\r\n" + MULTIPART + html + image)
     assert mail.header.addresses("from") == [Address("Büro, Nord", "")]
     assert (await content.html_response(mail)).body == b'Use "cid:a" <img src = "data:image/gif;base64,R0lG">'
+
+
+async def test_too_many_attachments_do_not_displace_a_nested_body():
+    body = b"--b\r\nContent-Type: multipart/alternative; boundary=c\r\n\r\n--c\r\n\r\ntext\r\n--c--\r\n"
+    shown = await display(MULTIPART + body + b"--b\r\nContent-Disposition: attachment\r\n\r\na\r\n" * 600)
+    assert (shown["Text"], [each["Size"] for each in shown["Attachments"]]) == ("text", [1] * (mime.PARTS_MAX - 2))

@@ -223,3 +223,13 @@ def test_an_address_is_not_taken_for_the_name_of_the_next_one():
             parse_address(f"{first} B <b@x>")
     for name in ('"a@x, A"', "b@x", "B, Inc."):
         assert parse_address(f"{name} <b@x>") == (name.strip('"'), "b@x")
+
+
+def test_the_envelope_includes_a_recipient_that_is_encoded_whole():
+    raw = b"From: a@b\r\nTo: =?utf-8?q?Zo=C3=AB_=3Cz=40x=3E?=, b@x\r\n\r\n"
+    assert raw_mail(raw, "", [], "id").recipients == ["z@x", "b@x"]
+
+
+async def test_the_parameters_of_older_signatures_are_ignored():
+    form = FORM | {"AWSAccessKeyId": "key", "Timestamp": "2026-01-01T00:00:00Z"}
+    assert (await Client().post("/", urlencode(form).encode())).status == 200
