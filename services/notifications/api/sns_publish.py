@@ -56,6 +56,8 @@ def _render_receipt(topic: str, receipt: Receipt) -> list[tuple[str, Content]]:
 
 async def _publish(call: Call) -> Result:
     message, parameters = _parse_message(call, call.input), call.input.values
+    if len({*filter(None, map(call.input.text, ("TopicArn", "TargetArn", "PhoneNumber")))}) > 1:
+        raise invalid("TopicArn Reason: only one of TopicArn, TargetArn and PhoneNumber can be set")
     if "PhoneNumber" in parameters:
         call.request.require("write", None, INBOX)
         if not (number := phone_number(text := call.input.text("PhoneNumber"))):

@@ -133,8 +133,10 @@ async def _subscribe(call: Call) -> Result:
     existing = state.by_topic[topic.name].values()
     old = next((each for each in existing if each.destination == new.destination), new)
     changed = _with_changes(call, old, call.input.mapping("Attributes"), is_creation=True)
-    if old is not new and changed.attributes != old.attributes:
-        raise invalid("Attributes Reason: Subscription already exists with different attributes")
+    if old is not new:
+        if settings.normalized_attributes(changed) != settings.normalized_attributes(old):
+            raise invalid("Attributes Reason: Subscription already exists with different attributes")
+        changed = replace(changed, attributes=old.attributes)
     new = _add_caller(call, changed, is_dead_letter=False)
     if _is_caller(call, new.owner):
         new = replace(new, base_url=base_url)

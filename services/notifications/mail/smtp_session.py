@@ -92,6 +92,7 @@ class SmtpSession(SMTP):
         self._close_reason = ""
         self._finishes_transaction = False
         self._held_bytes = 0
+        self._has_eof = False
         self._smtp_methods = {name: self._as_request(name, method) for name, method in self._smtp_methods.items()}
 
     # The connection
@@ -104,6 +105,7 @@ class SmtpSession(SMTP):
         """Keeps executing the commands that a client has sent before a half-close."""
         if self._original_transport is not None:
             return super().eof_received()
+        self._has_eof = True
         return asyncio.StreamReaderProtocol.eof_received(self)
 
     def close_when_idle(self, reason: str, *, finishes_transaction: bool) -> None:
@@ -140,6 +142,9 @@ class SmtpSession(SMTP):
         await super().push(self._reply)
         if reply.startswith("421"):
             self._close()
+        elif self._has_eof and reply.startswith("220 Ready"):  # The handshake would wait until its timeout.
+            self._close()
+            raise asyncio.CancelledError
 
     async def handle_exception(self, error: Exception) -> str:
         if isinstance(error, asyncio.IncompleteReadError | TLSSetupException | OSError):

@@ -40,6 +40,7 @@ ENDPOINT_REQUESTS_MAX, SHARED_REQUESTS = 16, 1024
 """A subscription starts at most its share of the requests, and at least one. The sender limits their total."""
 LOADED_BYTES_MAX = 32 << 20
 """The total size of the batches, which the subscriptions share. Each may always have one message."""
+INBOX_WRITES_MAX = 8
 HTTP_TIMEOUT_S, QUEUE_TIMEOUT_S = 15.0, 5.0
 USERS_RETRY_S = 5.0
 WAIT_S_MAX = 1.0
@@ -74,6 +75,7 @@ class Dispatcher:
         self._state = store.shard.state
         self._wakeups: dict[str, asyncio.Event] = {}
         """An event for each subscription that has a task."""
+        self._inbox_slots = asyncio.Semaphore(INBOX_WRITES_MAX)
         self._rendering, self._yielder = asyncio.Lock(), CooperativeYielder()
         """Together they limit the work in one iteration of the event loop, however many tasks are ready."""
 
@@ -309,9 +311,13 @@ class Dispatcher:
     async def _store_mail(self, subscription: Subscription, item: _Item) -> DeliveryFailed | None:
         message, is_notification = item.message, item.message.type == "Notification"
         subject = "AWS Notification Message" if is_notification else "AWS Notification - Subscription Confirmation"
-        if (denial := await self._denial(subscription)) is None:
-            mail_id = f"{message.id}.{subscription.id}"
-            await self._store.store_mail(mail_id, subscription.endpoint, message.subject or subject, item.body)
+        access, mail_id = self._store.access, f"{message.id}.{subscription.id}"
+        while (denial := await self._denial(subscription)) is None:  # It can wait for kv, so it holds no slot.
+            directory = access and access.directory
+            async with self._inbox_slots:
+                if access is None or access.directory is directory:
+                    await self._store.store_mail(mail_id, subscription.endpoint, message.subject or subject, item.body)
+                    break
         return denial
 
     async def _send_to_queue(

@@ -128,6 +128,14 @@ def subscription_attributes(
     return attributes
 
 
+def normalized_attributes(subscription: Subscription) -> dict[str, str | bytes]:
+    """Returns the attributes in a form that does not depend on a policy's white space or the order of its keys."""
+    return {
+        name: msgspec.json.encode(parse_object(name, value), order="sorted") if name.endswith("Policy") else value
+        for name, value in subscription.attributes.items()
+    }
+
+
 def _check_subscription_attribute(subscription: Subscription, name: str, value: str) -> bool:
     """Returns whether a valid value differs from the default."""
     if len(value) > ATTRIBUTE_CHARACTERS_MAX:

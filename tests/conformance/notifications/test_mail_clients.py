@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import smtplib
+import socket
 import ssl
 import subprocess
 from contextlib import closing
@@ -73,6 +74,14 @@ def test_starttls_with_a_configured_certificate(session, mail_cluster_with_certi
     recipient = new_address()
     assert run_session(session, recipient, variables=mail.variables | variables) == {"send": "ok"}
     assert len(mail.search(f"to:{recipient}")) == 1
+
+
+def test_starttls_before_a_half_close_ends_the_session(mail_cluster_with_certificate):
+    with closing(mail_cluster_with_certificate[0].smtp()) as smtp:
+        smtp.sock.settimeout(30)  # The handshake's own timeout is 60 seconds.
+        smtp.send(b"NOOP\r\n" * 100 + b"STARTTLS\r\n")
+        smtp.sock.shutdown(socket.SHUT_WR)
+        assert b"220 Ready to start TLS" in smtp.file.read()
 
 
 @pytest.fixture(scope="module")

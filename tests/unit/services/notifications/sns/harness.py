@@ -39,6 +39,7 @@ class Sns:
         self.queues, self.requests, self.mail = defaultdict(list), defaultdict(list), []
         self.is_broker_down, self.full_disk, self.user = False, "", FixedUser()
         self.are_users_current = True
+        self.mail_delay_s = 0
         machine = in_memory_state_machine(SnsState)
         self.state, shard = machine.state, StateReplica(LocalReplica(machine), machine)
         self.store = TopicStore(
@@ -61,6 +62,7 @@ class Sns:
 
     async def _store_mail(self, _message_id, *mail):
         self.mail.append(mail)
+        await asyncio.sleep(self.mail_delay_s)
 
     async def send_to_sqs(self, queue, messages, _timeout_s):
         if self.is_broker_down:

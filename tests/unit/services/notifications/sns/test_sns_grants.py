@@ -13,6 +13,7 @@ from cluster.users.directory import Directory
 from cluster.users.records import Grant, User
 from runtime.real import SystemClock
 from services.notifications.permissions import PERMISSIONS
+from services.notifications.sns.dispatcher import INBOX_WRITES_MAX
 from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
 
 READ = Grant("notifications", ("read",), kind="sns").for_name(b"t")
@@ -278,5 +279,24 @@ def test_an_unsigned_confirmation_needs_the_token(access):
         assert pending.state == "pending"
         await sns.follow(link + pending.token)
         assert sns.state.subscriptions[pending.id].state == "confirmed"
+
+    simulate(test, access)
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_deliveries_wait_for_the_inbox_and_then_use_the_current_grants(access, is_revoked):
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        install(access, user := replace(ANN, grants=(READ, Grant("notifications", ("write",), kind="inbox"))))
+        sns.user.principal = access.principal(user)
+        for number in range(20):
+            await sns.subscribe(topic, "sms", f"+120255501{number:02}")
+        sns.user.principal, sns.mail_delay_s = None, 10
+        await sns.publish(topic, "a")
+        await asyncio.sleep(5)
+        assert len(sns.mail) == INBOX_WRITES_MAX
+        install(access, ANN if is_revoked else user)
+        await sns.drain()
+        assert len(sns.mail) == (INBOX_WRITES_MAX if is_revoked else 20)
 
     simulate(test, access)

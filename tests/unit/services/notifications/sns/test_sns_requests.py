@@ -133,3 +133,24 @@ def test_default_attributes_match_an_existing_topic_and_a_url_is_not_a_fifo_queu
         await sns.subscribe(topic, "http", "http://a/b.fifo", RedrivePolicy={"deadLetterTargetArn": queue_arn("d")})
 
     simulate(test)
+
+
+def test_a_repeated_subscription_can_format_its_policy_differently():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        arn = await sns.subscribe_queue(topic, "q", FilterPolicy={"a": [1], "b": [2]})
+        assert await sns.subscribe_queue(topic, "q", FilterPolicy='{"b":[2],"a":[1]}') == arn
+        with pytest.raises(Rejected, match="different attributes"):
+            await sns.subscribe_queue(topic, "q", FilterPolicy={"a": [True], "b": [2]})
+
+    simulate(test)
+
+
+def test_a_message_has_one_destination():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        for other in ({"PhoneNumber": "+12025550100"}, {"TargetArn": await sns.create_topic("u")}):
+            with pytest.raises(Rejected, match="only one of"):
+                await sns.publish(topic, "a", **other)
+
+    simulate(test)
