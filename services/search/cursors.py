@@ -152,7 +152,7 @@ def compile_cursors(
             # OpenSearch would search an index that needs a missing feature, so a partial result would mislead.
             if scope.is_strict or failure.reason.endswith("is not supported"):
                 raise
-            error = failure.with_traceback(None)
+            error = failure.detached()
             plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error
         else:
             merged = (

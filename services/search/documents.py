@@ -58,7 +58,7 @@ class _ReplicationFailed(SearchError):
 def to_search_error(error: Exception, *, is_write: bool = False) -> SearchError:
     """Returns the client's error. A write gets 429 if it was certainly not applied, and 503 if that is unknown."""
     if isinstance(error, SearchError):
-        return error
+        return error.detached()
     if isinstance(error, AccessDenied):
         return to_security_exception(error)
     if isinstance(error, QueryFailed):
@@ -84,7 +84,7 @@ def _validate(
                 require_compatible(extended.settings, extended.definition)
             mapping = extended
         except SearchError as error:
-            rejected.append((each, error))
+            rejected.append((each, error.detached()))
     return mapping, rejected
 
 
@@ -242,7 +242,7 @@ class DocumentStore:
                     _fail(consecutive, error)
                     return _fail(run, IndexBusy(f"the creation of the index [{name}] failed: {error}"))
                 except FAILURES as error:
-                    resolved[name] = error
+                    resolved[name] = to_search_error(error, is_write=True)
             if isinstance(index := resolved[name], Exception):
                 _fail(consecutive, index)
                 continue
@@ -336,7 +336,7 @@ class DocumentStore:
             try:
                 returned.add(len(operation.source))
             except SearchError as error:
-                operation.error, operation.outcome, operation.source = error.with_traceback(None), None, b""
+                operation.error, operation.outcome, operation.source = error.detached(), None, b""
         return len(operation.source)
 
     async def _validate_documents(

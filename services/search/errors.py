@@ -1,6 +1,6 @@
 """Errors in the format of OpenSearch."""
 
-from typing import Any
+from typing import Any, Self
 
 PARSING = "parsing_exception"
 ILLEGAL_ARGUMENT = "illegal_argument_exception"
@@ -19,6 +19,11 @@ class SearchError(Exception):
         self.status = status
         self.details = details or {}
         """Further fields of the error object."""
+
+    def detached(self) -> Self:
+        """Drops the traceback and the chained exceptions, whose frames would live as long as a stored error."""
+        self.__traceback__ = self.__context__ = self.__cause__ = None
+        return self
 
     def cause(self) -> dict[str, Any]:
         """Returns the error object of a bulk item or a shard failure."""

@@ -1,6 +1,8 @@
 """A request that repeats a large value in its buckets, fields, shards or updates uses limited memory."""
 
+import gc
 import json
+import tracemalloc
 
 import pytest
 
@@ -8,6 +10,9 @@ from services.search import documents, result_size
 from services.search.aggregations import reduction
 from services.search.documents import DocumentStore
 from services.search.execution import hits
+from services.search.mapping.mapping import Mapping
+from services.search.records import Write
+from services.search.writes import Operation
 from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_requests import run_client
 
@@ -193,3 +198,18 @@ def test_the_later_parts_of_a_bulk_update_fail_if_its_index_is_deleted(monkeypat
 
     monkeypatch.setattr(documents, "MERGED_BYTES_MAX", 1)
     run_client(steps)
+
+
+@pytest.mark.parametrize("ending", [b'"n": "bad"}', b'"n": {"a": 1}}', b'"n": '])
+def test_rejected_documents_do_not_keep_their_parsed_values(ending):
+    mapping, source = Mapping({}, MAPPINGS), b'{"long": "%b", %b' % (b"x" * 30_000, ending)
+    operations = [Operation("index", "a", Write("1", source), source=source)] * 30
+    gc.collect()
+    tracemalloc.start()
+    try:
+        _, rejected = documents._validate(mapping, operations)
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert len(rejected) == len(operations)
+    assert kept_bytes < 10 * len(source)
