@@ -45,8 +45,8 @@ def resolve(snapshot: Snapshot, query: q.Query, scores: bool) -> q.Query:
     except InvalidScore:
         if is_part:
             raise
-        # Narrowing repeats the enclosing clauses for each function, so only a query that needs it pays for it.
-        return _Resolver(snapshot).visit(narrowed(query, q.All()), scores, 1)
+        # Narrowing evaluates the enclosing clauses again, so only a query that needs it pays for it.
+        return _Resolver(snapshot).visit(narrowed(query, q.All(), _Resolver(snapshot).select), scores, 1)
     finally:
         _is_resolving.reset(token)
 
@@ -60,6 +60,14 @@ class _Resolver:
 
     def _each(self, clauses: tuple[q.Query, ...], scores: bool, boost: float) -> tuple[q.Query, ...]:
         return tuple(self.visit(clause, scores, boost) for clause in clauses)
+
+    def select(self, query: q.Query) -> q.Query:
+        """Returns the matches of a filter, or the filter itself after the limit on resolved matches is reached."""
+        if self._rows_left <= 0:
+            return query
+        found = self._snapshot.matches(query)
+        self._rows_left -= len(found.rows)
+        return q.Resolved(q.NOTHING, *found)
 
     def visit(self, query: q.Query, scores: bool, boost: float) -> q.Query:
         check_deadline()

@@ -1,5 +1,7 @@
 """Restricts score functions to the documents that the enclosing clauses select, which are those that Lucene scores."""
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from services.search.engine import query as q
@@ -18,17 +20,20 @@ def _conditions(query: q.Bool) -> list[q.Query]:
     return [each for each in conditions if not _contains(each, q.MinScore)]
 
 
-def narrowed(query: q.Query, context: q.Query) -> q.Query:
-    """Returns a query that has the same matches and scores among the matches of `context`."""
+def narrowed(query: q.Query, context: q.Query, select: Callable[[q.Query], q.Query]) -> q.Query:
+    """Returns a query that has the same matches and scores among the matches of `context`.
+
+    `select` returns an equivalent of a filter that is cheap to repeat for each function.
+    """
 
     def each_of(clauses: tuple[q.Query, ...], own: q.Query) -> tuple[q.Query, ...]:
-        return tuple(narrowed(each, own) for each in clauses)
+        return tuple(narrowed(each, own, select) for each in clauses)
 
     if not _contains(query, q.FunctionScore):
         return query
     match query:
         case q.Bool():
-            own = q.filtered(context, *_conditions(query))
+            own = select(q.filtered(context, *_conditions(query)))
             must, filters, should, must_not = (
                 each_of(clauses, own) for clauses in (query.must, query.filter, query.should, query.must_not)
             )
@@ -37,9 +42,9 @@ def narrowed(query: q.Query, context: q.Query) -> q.Query:
         case q.DisMax():
             return replace(query, queries=each_of(query.queries, context))
         case q.Boost() | q.MinScore():
-            return replace(query, query=narrowed(query.query, context))
+            return replace(query, query=narrowed(query.query, context, select))
         case q.Join():
-            return replace(query, query=narrowed(query.query, q.Join(context, query.target, query.source)))
+            return replace(query, query=narrowed(query.query, q.Join(context, query.target, query.source), select))
         case q.FunctionScore():
-            return replace(query, query=q.filtered(narrowed(query.query, context), context))
+            return replace(query, query=q.filtered(narrowed(query.query, context, select), context))
     return query

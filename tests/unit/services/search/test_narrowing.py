@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from services.search.engine.real.index import TantivyIndexes
+from services.search.engine.real.snapshot import TantivySnapshot
 from services.search.errors import SearchError
 from tests.unit.services.search.local_index import LocalIndex
 
@@ -50,3 +51,11 @@ async def test_only_root_documents_need_a_value(tmp_path):
     assert await scores(tmp_path / "all", {"query": factor()}, DOCUMENTS[:2]) == [100, 10]
     with pytest.raises(SearchError, match="Missing value"):
         await scores(tmp_path / "some", {"query": factor()})
+
+
+@pytest.mark.parametrize("copies", [1, 300])
+async def test_the_cost_is_linear_in_the_number_of_functions(tmp_path, monkeypatch, copies):
+    searches, matches = [], TantivySnapshot.matches
+    monkeypatch.setattr(TantivySnapshot, "matches", lambda *arguments: searches.append(1) or matches(*arguments))
+    assert await scores(tmp_path, within([factor()] * 40) | {"size": 1}, DOCUMENTS * copies) == [4000]
+    assert len(searches) < 1000
