@@ -69,11 +69,15 @@ def _following(keys: list[SortKey], after: list[Any]) -> q.Query:
     """Returns the query for the documents that sort after the given values."""
     query: q.Query = q.NOTHING
     for key, value in reversed(list(zip(keys, after, strict=True))):
-        later = [q.filtered(query, _absent(key))] if value == key.missing else []
+        equal: list[q.Query] = [] if value is None else [q.Terms(key.key, [value])]
+        if value == key.missing:
+            equal.append(_absent(key))
+        # A second use of `query` would double its size with each key.
+        later = [q.filtered(query, q.any_of(equal))] if equal else []
         if value is not None:
             lower, upper = (None, value) if key.descending else (value, None)
             beyond = q.Range(key.key, lower, upper, False, False)
-            later += [q.filtered(query, q.Terms(key.key, [value])), beyond]
+            later.append(beyond)
             if not key.missing_first if key.missing is None else beyond.contains(key.missing):
                 later.append(_absent(key))
         elif key.missing_first:

@@ -7,6 +7,9 @@ import pytest
 from services.search.engine.real import index as search_index
 from services.search.engine.real.index import TantivyIndexes
 from services.search.engine.real.snapshot import TantivySnapshot
+from services.search.execution import field_ranking
+from services.search.mapping.mapping import Mapping
+from services.search.query.request import compile_search
 from tests.unit.services.search.generator import Generator
 from tests.unit.services.search.local_index import LocalIndex
 
@@ -57,3 +60,10 @@ async def test_the_second_edit_runs_only_if_it_can_change_the_response(index, mo
     monkeypatch.setattr(TantivySnapshot, "_unscored", record)
     await index.search({"query": FUZZY[1], "track_total_hits": total_max})
     assert seen == distances
+
+
+def test_the_filter_of_search_after_grows_linearly_with_the_sort_keys():
+    names = [f"f{number}" for number in range(12)]
+    mapping = Mapping({}, {"properties": {name: {"type": "long"} for name in names}})
+    page = compile_search("a", mapping, {"sort": [{name: {"missing": 0}} for name in names]}, 0).page
+    assert repr(field_ranking._following(page.sort, [0] * len(names))).count("Terms(") <= 2 * len(names)
