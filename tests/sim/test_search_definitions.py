@@ -65,3 +65,25 @@ def test_a_prefix_of_search_as_you_type_can_span_words():
             assert (await succeed(call, "POST", "/a/_delete_by_query", body))["deleted"] == 0
 
     run_client(steps)
+
+
+def test_the_subfields_of_search_as_you_type_share_its_prefixes():
+    async def steps(call):
+        field = {"type": "search_as_you_type"}
+        await succeed(call, "PUT", "/a", {"mappings": {"properties": {"s": field, "e": field | {"analyzer": "stop"}}}})
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {"s": "quick fox", "e": "fox of"})
+        for prefix in ({"s._3gram": "quick f"}, {"s._2gram": "fox"}, {"s._3gram": ""}, {"e": "fo"}):
+            body = {"query": {"bool": {"must_not": {"prefix": prefix}}}}
+            assert (await succeed(call, "POST", "/a/_delete_by_query", body))["deleted"] == 0
+        for query in (
+            {"match_phrase": {"s._index_prefix": "fox"}},
+            {"match": {"e._2gram": "fox of"}},
+            {"prefix": {"e": "fox o"}},
+            {"multi_match": {"query": "fox of", "fields": ["e.*gram"]}},
+            {"multi_match": {"query": "fox of", "type": "phrase_prefix"}},
+        ):
+            await succeed(call, "POST", "/a/_count", {"query": query})
+            await assert_rejected(call, "a deletion or update by", "POST", "/a/_delete_by_query", {"query": query})
+        assert (await succeed(call, "POST", "/a/_delete_by_query?q=fox"))["deleted"] == 1
+
+    run_client(steps)

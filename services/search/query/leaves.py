@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from services.search.engine import query as q
 from services.search.errors import ILLEGAL_ARGUMENT, PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
-from services.search.mapping.field_definitions import PREFIX_LENGTH_MAX
 from services.search.mapping.fields import (
     INTEGER_BITS,
     MARKS,
@@ -26,6 +25,7 @@ from services.search.mapping.fields import (
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, as_text
+from services.search.query import shingles
 from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phrase_bytes, regexp_bytes, wildcard_bytes
 from services.search.query.metadata import METADATA
 from services.search.query.ranges import date_bound, or_zero, range_relation, value_range
@@ -134,10 +134,17 @@ class Leaves:
                 raise unsupported(f"a deletion or update by the parent ID [{name}]")
         if name == "_source":
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
+        if self.is_strict:
+            shingles.check_selection(self.mapping, as_list(self.mapping.field(name)))
         return self.mapping.field(name)
 
     def _matching(self, pattern: str) -> list[Field]:
-        return self.mapping.matching(pattern) if "*" in pattern else as_list(self.field(pattern))
+        if "*" not in pattern:
+            return as_list(self.field(pattern))
+        fields = self.mapping.matching(pattern)
+        if self.is_strict:
+            shingles.check_selection(self.mapping, fields)
+        return fields
 
     def suffixed(self, field: Field, suffix: str) -> Field:
         """Returns the field whose name has the suffix, or `field` if there is none."""
@@ -294,9 +301,10 @@ class Leaves:
             self.check_expensive(
                 "[prefix] queries", " For optimised prefix queries on text fields please enable [index_prefixes]."
             )
-            has_prefixes = field.declared_type == "search_as_you_type" and len(parts[0]) <= PREFIX_LENGTH_MAX
-            if spans_words and has_prefixes and " " in parts[0]:
-                field, parts = self.mapping.fields[f"{field.name}._index_prefix"], parts[:1]
+            if spans_words:
+                field, parts = shingles.prefix_pattern(self.mapping, field, parts[0])
+                if self.is_strict:
+                    shingles.require_standard_analyzer(self.mapping, field)
         else:
             self.check_expensive("[wildcard] queries")
         query = q.Wildcard(_textual(field, "prefix and wildcard").key, parts, ignore_case)
@@ -335,6 +343,8 @@ class Leaves:
                 if options.lenient and error.error_type == QUERY_SHARD:
                     return q.NOTHING
                 raise
+        if self.is_strict and kind.endswith("prefix"):
+            shingles.require_standard_analyzer(self.mapping, field)
         paths = self.paths(field, text, options, is_phrase=kind.startswith("phrase"))
         queries = [self._match_path(field, positions, options, kind) for positions in paths if positions]
         return best_of(queries, 0.0) if queries else None
