@@ -87,3 +87,16 @@ def test_the_subfields_of_search_as_you_type_share_its_prefixes():
         assert (await succeed(call, "POST", "/a/_delete_by_query?q=fox"))["deleted"] == 1
 
     run_client(steps)
+
+
+def test_a_field_can_name_a_similarity_of_its_index():
+    async def steps(call):
+        body = {"mappings": {"properties": {"text": {"type": "text", "similarity": "Own"}}}}
+        await assert_rejected(call, "similarity", "PUT", "/a", body)
+        await succeed(call, "PUT", "/a", body | {"settings": {"similarity": {"Own": {"type": "BM25"}}}})
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {"text": "fox", "new": 1})
+        assert (await succeed(call, "GET", "/a/_count?q=text:fox"))["count"] == 1
+        await succeed(call, "POST", "/a/_close")
+        await assert_rejected(call, "similarity", "PUT", "/a/_settings", {"similarity.Own.type": None})
+
+    run_client(steps)

@@ -21,7 +21,7 @@ from services.search.mapping.fields import (
     Field,
 )
 from services.search.mapping.gram_filters import fixed_shingles, grams
-from services.search.mapping.settings import flatten_settings, setting_flag
+from services.search.mapping.settings import defines_similarity, flatten_settings, setting_flag
 from services.search.mapping.vectors import vector_space
 from services.search.options import Options, as_text
 
@@ -115,6 +115,8 @@ def build_field(
         is_first_format=is_first_format(settings),
     )
     field = _with_type_parameters(field, options, analysis, settings)
+    if isinstance(similarity := options.unread.get("similarity"), str) and defines_similarity(settings, similarity):
+        options.get("similarity")
     for parameter in _ONLY_DEFAULTS.keys() & options.unread.keys():
         options.choice(parameter, _ONLY_DEFAULTS[parameter], _ONLY_DEFAULTS[parameter][0])
     options.finish(*_HINTS)

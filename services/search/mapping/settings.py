@@ -98,6 +98,11 @@ def setting_flag(settings: dict[str, Any], name: str) -> bool:
     return FLAGS[name] if (value := _lookup(settings, name)) is None else bool(value.lower() == "true")
 
 
+def defines_similarity(settings: dict[str, Any], name: str) -> bool:
+    """Returns whether the settings define a similarity, which can only be BM25 with its defaults."""
+    return bool(_lookup(settings, f"similarity.{name}.type") == _BM25["type"])
+
+
 def _matches(patterns: tuple[str, ...], name: str) -> bool:
     return any(glob_matches(pattern, name) for pattern in patterns)
 
