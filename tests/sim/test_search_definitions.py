@@ -1,7 +1,7 @@
 """Changes of settings, and definitions that consist of several layers."""
 
 from tests.sim.test_search_api import assert_rejected, succeed
-from tests.sim.test_search_requests import run_client
+from tests.sim.test_search_requests import run_client, run_with_disk
 
 
 def test_settings_that_decide_which_values_are_indexed_cannot_change():
@@ -100,3 +100,16 @@ def test_a_field_can_name_a_similarity_of_its_index():
         await assert_rejected(call, "similarity", "PUT", "/a/_settings", {"similarity.Own.type": None})
 
     run_client(steps)
+
+
+def test_elasticsearch_clients_can_put_a_mapping_with_a_type():
+    async def steps(call, _):
+        await succeed(call, "PUT", "/a")
+        first, second = ({"properties": {name: {"type": "long"}}} for name in "xy")
+        await succeed(call, "PUT", "/a/_doc/_mapping?include_type_name=true", first)
+        await succeed(call, "PUT", "/a/_mapping/_doc?include_type_name=true", {"_doc": second})
+        await assert_rejected(call, "_doc", "PUT", "/a/_mapping/_doc?include_type_name=true", {"_doc": 1})
+        assert [*(await succeed(call, "GET", "/a/_mapping"))["a"]["mappings"]["properties"]] == ["x", "y"]
+        assert (await succeed(call, "PUT", "/a/_doc/_mapping", {"x": 1}))["result"] == "created"
+
+    run_with_disk(steps, {"search": {"search.elasticsearch_clients": "true"}})

@@ -118,9 +118,8 @@ class IndexApi:
         rest.add_operation("indices.delete", "DELETE", "/{index}", self.delete_index, EXPANSION_PARAMETERS)
         rest.add_operation("indices.close", "POST", "/{index}/_close", self.close_index, EXPANSION_PARAMETERS)
         rest.add_operation("indices.open", "POST", "/{index}/_open", self.open_index, EXPANSION_PARAMETERS)
-        rest.add_operation(
-            "indices.put_mapping", "PUT POST", "/{index}/_mapping", self.put_mapping, EXPANSION_PARAMETERS
-        )
+        parameters = f"{EXPANSION_PARAMETERS} include_type_name"
+        rest.add_operation("indices.put_mapping", "PUT POST", "/{index}/_mapping", self.put_mapping, parameters)
         rest.add_operation(
             "indices.put_settings", "PUT", "/_settings /{index}/_settings", self.put_settings, EXPANSION_PARAMETERS
         )
@@ -220,8 +219,12 @@ class IndexApi:
     async def put_mapping(self, call: Call, index: str) -> Any:
         def edit(each: Index, body: dict[str, Any]) -> Index:
             mapping = self._catalog.cached_mapping(each) or Mapping(each.settings, each.mappings)
-            return replace(each, mappings=mapping.merged(body).definition)
+            definition = Options("_doc", body["_doc"]).unread if is_typed and body.keys() == {"_doc"} else body
+            return replace(each, mappings=mapping.merged(definition).definition)
 
+        is_typed = call.flag("include_type_name")
+        if is_typed and not call.elasticsearch_version:
+            raise unsupported("the parameter [include_type_name]")
         return await self._redefine(call, index, edit)
 
     async def get_settings(self, call: Call, index: str = "", name: str = "_all") -> Any:

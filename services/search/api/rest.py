@@ -66,6 +66,7 @@ _HEAD_OPERATIONS = {
     "indices.get_index_template": "indices.exists_index_template",
 }
 """The operations whose HEAD requests have a name of their own in the API specification."""
+_TYPED_MAPPING_PATHS = ("/_doc/_mapping", "/_mapping/_doc")
 _CHALLENGE = (("www-authenticate", 'Basic realm="orrery"'),)
 
 
@@ -181,7 +182,12 @@ class RestApi(RestDispatcher):
         return SearchRequest(self.unknown, http)
 
     def path_of(self, http: Request) -> str:
-        return http.target.partition("?")[0].rstrip("/") or "/"
+        path = http.target.partition("?")[0].rstrip("/") or "/"
+        # Without the parameter, `/INDEX/_doc/_mapping` is the path of a document.
+        if self._elasticsearch_clients and path.endswith(_TYPED_MAPPING_PATHS) and path.count("/") == 3:
+            is_typed = http.method in ("PUT", "POST") and _query_of(http).get("include_type_name") == "true"
+            return path.rsplit("/", 2)[0] + "/_mapping" if is_typed else path
+        return path
 
     def match_uncached(self, path: str) -> tuple[Mapping[str, Route], Parameters]:
         routes, parameters = super().match_uncached(path)
