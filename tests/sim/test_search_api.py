@@ -398,6 +398,8 @@ def test_segments_lists_every_shard():
         copies = [copy for (copy,) in (await succeed(call, "GET", "/a/_segments"))["indices"]["a"]["shards"].values()]
         assert sorted(each["num_search_segments"] for each in copies) == [0, 1]
         assert [segment["num_docs"] for each in copies for segment in each["segments"].values()] == [1]
+        required = {"attributes", "compound", "generation", "memory_in_bytes", "size_in_bytes", "version"}
+        assert all(required <= segment.keys() for each in copies for segment in each["segments"].values())
 
     run_client(steps)
 

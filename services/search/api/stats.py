@@ -22,6 +22,11 @@ _NODE_METRICS = frozenset((
     "adaptive_selection", "breaker", "discovery", "fs", "http", "indexing_pressure", "indices", "ingest", "jvm", "os",
     "process", "script", "script_cache", "thread_pool", "transport",
 ))  # fmt: skip
+_SEGMENT_CONSTANTS: dict[str, Any] = {
+    "committed": True, "search": True, "compound": False, "generation": 0, "size_in_bytes": 0, "memory_in_bytes": 0,
+    "version": "0.0.0", "attributes": {},
+}  # fmt: skip
+"""The API specification requires these fields, including those that the service does not measure."""
 _NODE_KEYS = ("name", "transport_address", "host", "ip", "roles", "attributes")
 
 
@@ -109,7 +114,7 @@ class StatsApi:
             if (snapshot := await self._feeder.wait_for(key, header.refreshed, LOCAL_WAIT_S)) is None:
                 return None
             for name, live, deleted in snapshot.segments():
-                segments[name] = {"num_docs": live, "deleted_docs": deleted, "committed": True, "search": True}
+                segments[name] = {"num_docs": live, "deleted_docs": deleted, **_SEGMENT_CONSTANTS}
         member_id = self._nodes.identity.member.id
         return {
             "routing": {
