@@ -113,3 +113,13 @@ def test_elasticsearch_clients_can_put_a_mapping_with_a_type():
         assert (await succeed(call, "PUT", "/a/_doc/_mapping", {"x": 1}))["result"] == "created"
 
     run_with_disk(steps, {"search": {"search.elasticsearch_clients": "true"}})
+
+
+def test_the_prometheus_exporter_can_read_mappings_and_disk_space():
+    async def steps(call):
+        await succeed(call, "PUT", "/a")
+        assert await succeed(call, "GET", "/_all/_mappings") == {"a": {"mappings": {}}}
+        [node] = (await succeed(call, "GET", "/_nodes/stats"))["nodes"].values()
+        assert node["fs"]["data"] == [node["fs"]["total"]]
+
+    run_client(steps)

@@ -99,11 +99,12 @@ class IndexApi:
         self._catalog = catalog
         alias = "/{index}/_alias/{name} /{index}/_aliases/{name}"
         aliases = "/_alias /_aliases /_alias/{name} /{index}/_alias /{index}/_alias/{name}"
+        mappings = "/_mapping /_mappings /{index}/_mapping /{index}/_mappings /{index}/_mapping/_all"
         fields = "/_mapping/field/{name} /{index}/_mapping/field/{name}"
         for name, methods, templates, handler in (
             ("indices.create", "PUT", "/{index}", self.create_index),
             ("indices.analyze", "GET POST", "/_analyze /{index}/_analyze", self.analyze),
-            ("indices.get_mapping", "GET", "/_mapping /{index}/_mapping /{index}/_mapping/_all", self.get_mapping),
+            ("indices.get_mapping", "GET", mappings, self.get_mapping),
             ("indices.get_field_mapping", "GET", fields, self.get_field_mapping),
             ("indices.get_alias", "GET", aliases, self.get_alias),
             ("indices.put_alias", "PUT POST", alias, self.put_alias),

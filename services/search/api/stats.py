@@ -144,5 +144,5 @@ class StatsApi:
                 if disk is not None:
                     space = {"total_in_bytes": disk.total_bytes}
                     space["free_in_bytes"] = space["available_in_bytes"] = disk.free_bytes
-                    node["fs"] = {"timestamp": shared["timestamp"], "total": space}
+                    node["fs"] = {"timestamp": shared["timestamp"], "total": space, "data": [space]}
         return listing | {"nodes": nodes}
