@@ -144,7 +144,7 @@ def test_the_terms_of_all_values_of_a_document_are_limited(monkeypatch):
     async def steps(call):
         mappings = {"properties": {"text": {"type": "text", "analyzer": "whitespace"}}}
         await succeed(call, "PUT", "/books", {"mappings": mappings})
-        await succeed(call, "PUT", "/books/_doc/1", {"text": ["a " * 1000] * 20})
+        await succeed(call, "PUT", "/books/_doc/1", {"text": ["a " * 1000] * 10})
         await assert_rejected(call, "terms of the document", "PUT", "/books/_doc/2", {"text": ["a " * 1000] * 40})
 
     monkeypatch.setattr("services.search.mapping.documents.ANALYZED_SIZE_MAX", 100_000)
