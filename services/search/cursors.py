@@ -127,12 +127,25 @@ class SearchScope(Struct):
 
 
 def compile_cursors(
-    targets: list[Target], mappings: list[Mapping], body: dict[str, Any], scope: SearchScope, now_ms: int
+    targets: list[Target],
+    mappings: list[Mapping],
+    body: dict[str, Any],
+    scope: SearchScope,
+    now_ms: int,
+    *,
+    now_s: Callable[[], float],
+    timeout_s: float,
 ) -> Scroll:
-    """Compiles a search. Raises SearchError if it is invalid for all indexes; otherwise only their shards fail."""
+    """Compiles a search. Raises SearchError if it is invalid for all indexes; otherwise only their shards fail.
+
+    The time limit is checked between indexes.
+    """
+    deadline_s = now_s() + timeout_s if len(targets) > 1 else inf
     cursors, merged, first_error = [], None, None
     size = new_shard_results_size()
     for at, (index, alias_filter) in enumerate(targets):
+        if at and now_s() > deadline_s:
+            raise _timed_out()
         error = None
         if scope.is_scroll:
             check_scroll(body, mappings[at])
@@ -155,6 +168,8 @@ def compile_cursors(
             error = failure.detached()
             plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error
         else:
+            if cursors and plan == (shared := replace(cursors[-1].plan, index=index.name)):
+                plan = shared  # Similar indexes keep one copy of a large query.
             merged = (
                 replace(merged, aggregations=prefer_mapped(merged.aggregations, plan.aggregations)) if merged else plan
             )

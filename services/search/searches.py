@@ -126,7 +126,9 @@ class Searches:
         budget = self._catalog.budget()
         mappings = [await self._catalog.mapping(target.entry, budget) for target in targets]
         is_large = is_large or (len(mappings) > 1 and sum(len(each.fields) for each in mappings) > INLINE_FIELDS_MAX)
-        step = partial(compile_cursors, targets, mappings, body, scope, self.now_ms())
+        step = partial(
+            compile_cursors, targets, mappings, body, scope, self.now_ms(), now_s=self._now_s, timeout_s=self.timeout_s
+        )
         try:
             if not is_large:
                 return budget.run_inline(step)
