@@ -57,7 +57,7 @@ def test_every_search_route_applies_a_denial(name: str) -> None:
         for method, template in routes:
             endpoint = next(iter(re.findall(r"/(_\w+)", template)), "")
             body = "" if method == "DELETE" else SEARCH_BODIES.get(endpoint, "").replace("NAME", name)
-            path = template.format(index=name, name=PATH_NAMES.get(endpoint, "1"), metrics="http")
+            path = template.format(index=name, name=PATH_NAMES.get(endpoint, "1"), metrics="http", index_metrics="docs")
             path += "?keep_alive=1m" * template.endswith(("}/_pit", "}/_search/point_in_time"))
             text = (await session.http("ann", method, path, body))[1]
             if "{index}" in template or endpoint in REJECTED_WITHOUT_INDEX:
