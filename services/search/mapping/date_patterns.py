@@ -22,7 +22,10 @@ _ISO_TEXT = (
 )
 _ISO = re.compile(_ISO_TEXT.replace("ZONE", _ZONE))
 _UNPADDED_ISO = re.compile(_ISO_TEXT.replace(r"\d\d", r"\d\d?").replace("ZONE", _ZONE))
-_ISO_NAMES = ("date_optional_time", "date_optional_time_nanos", "date_time", "iso8601", "rfc3339_lenient")
+_ISO_NAMES = (
+    "date_optional_time", "date_optional_time_nanos", "date_time", "iso8601", "rfc3339_lenient",
+    "dateOptionalTime", "strictDateOptionalTime", "dateTime", "strictDateTime",  # These are from Elasticsearch 7.
+)  # fmt: skip
 _DATES = {
     "date": "yyyy-MM-dd",
     "ordinal_date": "yyyy-DDD",
@@ -82,7 +85,7 @@ def _pieces(name: str) -> list[str]:
 def date_pattern(name: str) -> re.Pattern[str]:
     """Returns the regular expression of one format. Raises SearchError if the format is not supported."""
     if name.removeprefix("strict_") in _ISO_NAMES:
-        return _UNPADDED_ISO if name.startswith("date_") else _ISO
+        return _UNPADDED_ISO if name.startswith("date") else _ISO
     is_named, is_unpadded = name.removeprefix("strict_") in _NAMED, name in _NAMED and not name.startswith("basic")
     parts = []
     for piece in _pieces(name):

@@ -295,3 +295,9 @@ def test_completion_inputs_count_while_they_are_parsed(value):
 def test_a_week_applies_without_a_week_based_year(pattern, text, day):
     found = date_pattern(pattern).fullmatch(text).groupdict()
     assert matched_time(found, UTC, False).timetuple()[:3] == (2024, 3, day)
+
+
+@pytest.mark.parametrize("name", ["dateOptionalTime", "strictDateOptionalTime", "dateTime", "strictDateTime"])
+def test_iso_formats_have_the_camel_case_names_of_elasticsearch_7(name):
+    text = "2024-03-06T01:02:03.004Z"
+    assert format_date(parse_date(text, name), name) == text
