@@ -1,7 +1,7 @@
 """The delivery policies of topics and HTTP subscriptions: retries, rate limit and content type."""
 
 from collections.abc import Callable
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
@@ -32,12 +32,15 @@ class _Retries(_Section, frozen=True):
     min_delay_target: _Delay = 20
     max_delay_target: _Delay = 20
     num_retries: _Count = 3
-    num_max_delay_retries: _Count = 0
-    num_no_delay_retries: _Count = 0
-    num_min_delay_retries: _Count = 0
-    backoff_function: Literal["linear", "arithmetic", "geometric", "exponential"] = "linear"
+    num_max_delay_retries: _Count | None = None
+    num_no_delay_retries: _Count | None = None
+    num_min_delay_retries: _Count | None = None
+    backoff_function: str | None = None
+    """AWS reports the last four fields as null if they are not set, and Terraform compares them."""
 
     def __post_init__(self) -> None:
+        if (self.backoff_function or "linear").lower() not in _BACKOFF:
+            raise ValueError(f"backoffFunction must be one of {', '.join(_BACKOFF)}")
         if self.min_delay_target > self.max_delay_target:
             raise ValueError("minDelayTarget must not be greater than maxDelayTarget")
         if len(delays := self.delays_s()) > self.num_retries:
@@ -47,11 +50,21 @@ class _Retries(_Section, frozen=True):
 
     def delays_s(self) -> list[float]:
         """Returns the delay before each retry: none, then the minimum, the backoff phase and the maximum."""
-        low, high, function = self.min_delay_target, self.max_delay_target, _BACKOFF[self.backoff_function]
-        before = [0.0] * self.num_no_delay_retries + [low] * self.num_min_delay_retries
-        steps = self.num_retries - len(before) - self.num_max_delay_retries
+        low, high = self.min_delay_target, self.max_delay_target
+        function = _BACKOFF[(self.backoff_function or "linear").lower()]
+        before = [0.0] * (self.num_no_delay_retries or 0) + [low] * (self.num_min_delay_retries or 0)
+        after = [float(high)] * (self.num_max_delay_retries or 0)
+        steps = self.num_retries - len(before) - len(after)
         backoff = [function(low, high, step, max(steps - 1, 1)) for step in range(steps)]
-        return before + backoff + [high] * self.num_max_delay_retries
+        return before + backoff + after
+
+
+_DEFAULT_RETRIES = _Retries(20, 20, 3, 0, 0, 0, "linear")
+
+
+def _with_defaults(retries: _Retries | None) -> _Retries:
+    fields = msgspec.structs.asdict(retries or _DEFAULT_RETRIES)
+    return msgspec.structs.replace(_DEFAULT_RETRIES, **{name: own for name, own in fields.items() if own is not None})
 
 
 class _Throttle(_Section, frozen=True):
@@ -95,7 +108,7 @@ class DeliveryPolicy(_Section, frozen=True):
 
     def delay_s(self, retry: int) -> float | None:
         """Returns the delay before a retry, counted from 1, or None if the retries are exhausted."""
-        delays = (self.healthy_retry_policy or _Retries()).delays_s()
+        delays = (self.healthy_retry_policy or _DEFAULT_RETRIES).delays_s()
         return delays[retry - 1] if retry <= len(delays) else None
 
     def to_json(self) -> str:
@@ -126,7 +139,7 @@ def effective_policy(topic_text: str, subscription_text: str) -> DeliveryPolicy:
     topic = _topic_defaults(topic_text)
     own = _decode("" if topic.disable_subscription_overrides else subscription_text, DeliveryPolicy)
     return DeliveryPolicy(
-        own.healthy_retry_policy or topic.default_healthy_retry_policy,
+        _with_defaults(own.healthy_retry_policy or topic.default_healthy_retry_policy),
         own.sickly_retry_policy or topic.default_sickly_retry_policy,
         own.throttle_policy or topic.default_throttle_policy,
         own.request_policy or topic.default_request_policy,
@@ -138,7 +151,7 @@ def _topic_defaults(text: str) -> _TopicDefaults:
     given = _decode(text, _TopicPolicy).http or _TopicDefaults()
     return msgspec.structs.replace(
         given,
-        default_healthy_retry_policy=given.default_healthy_retry_policy or _Retries(),
+        default_healthy_retry_policy=_with_defaults(given.default_healthy_retry_policy),
         disable_subscription_overrides=bool(given.disable_subscription_overrides),
         default_request_policy=given.default_request_policy or _Request(),
     )

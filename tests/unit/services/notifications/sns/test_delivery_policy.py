@@ -69,3 +69,14 @@ def test_mutated_policies_are_rejected_or_usable():
         else:
             outcomes.add(0 <= (effective_policy(text, "").delay_s(1) or 0) <= 20)
     assert outcomes == {True, "Invalid parameter"}
+
+
+def test_unset_fields_stay_null_and_a_function_can_be_in_upper_case():
+    stored = check_subscription_policy('{"healthyRetryPolicy": {"minDelayTarget": 5}}')
+    retries = json.loads(stored)["healthyRetryPolicy"]
+    assert (retries["backoffFunction"], retries["numNoDelayRetries"]) == (None, None)
+    assert check_subscription_policy(stored) == stored
+    assert '"numMinDelayRetries":0,"backoffFunction":"linear"' in effective_policy("", stored).to_json()
+    assert delays(**retries | {"backoffFunction": "GEOMETRIC"}) == [5, 10, 20, None]
+    with pytest.raises(ValueError, match="backoffFunction"):
+        delays(backoffFunction="other")
