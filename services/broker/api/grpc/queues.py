@@ -11,7 +11,7 @@ from cluster.pb.orrery.broker.v1.broker_pb2_grpc import QueuesServicer
 from cluster.pipeline.grpc_request import caller_of_call
 from cluster.replica.commands import CommandRefused
 from services.broker.api.grpc import sqs_rules
-from services.broker.api.grpc.errors import CallContext, invalid_argument, map_errors_to_status
+from services.broker.api.grpc.errors import CallContext, GrpcStatusError, invalid_argument, map_errors_to_status
 from services.broker.api.grpc.grants import require_queue_grant, require_source_grants
 from services.broker.api.sqs.attributes import allows_redrive_from
 from services.broker.node import BrokerNode
@@ -135,7 +135,11 @@ class QueueServicer(QueuesServicer):
         records, options = _parse_outgoing_messages(request.messages, self._node.now_ms())
         attributes = (await self._queues.get_cached_queue(request.queue)).record.attributes
         if request.sqs_rules:
-            records, options = sqs_rules.convert_records(attributes, context, records, options)
+            try:
+                records, options = sqs_rules.convert_records(attributes, context, records, options)
+            except GrpcStatusError:  # The sender discards a rejected message, so stale settings must not decide.
+                attributes = (await self._queues.get_queue(request.queue)).record.attributes
+                records, options = sqs_rules.convert_records(attributes, context, records, options)
         if attributes:
             pairs = zip(options or [_DEFAULT_OPTIONS] * len(records), records, strict=True)
             options = [apply_queue_defaults(attributes, each, record.value or b"") for each, record in pairs]
@@ -218,7 +222,11 @@ class QueueServicer(QueuesServicer):
         if len(request.sqs_messages) > MESSAGES_MAX or request.ByteSize() > SEND_BYTES_MAX:
             raise invalid_argument(f"sqs_messages has at most {MESSAGES_MAX} messages and {SEND_BYTES_MAX} bytes")
         queue = (await self._queues.get_cached_queue(request.queue)).record
-        records, options = await sqs_rules.parse_messages(queue, context, request.sqs_messages, self._node.now_ms())
+        try:
+            records, options = await sqs_rules.parse_messages(queue, context, request.sqs_messages, self._node.now_ms())
+        except GrpcStatusError:  # As in `Send`.
+            queue = (await self._queues.get_queue(request.queue)).record
+            records, options = await sqs_rules.parse_messages(queue, context, request.sqs_messages, self._node.now_ms())
         return pb.SendResponse(ids=await self._queues.send(request.queue, records, options))
 
     async def _authorize_dead_letter_queue(self, context: CallContext, source: str, target: str) -> None:

@@ -5,12 +5,13 @@ from base64 import b64encode
 
 import pytest
 
-from cluster.delivery import DeliveryFailed, SqsMessage, TargetSender
+from cluster.delivery import DeliveryFailed, QueueTarget, SqsMessage, TargetSender
 from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from runtime import Runtime
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from runtime.sim import SimDisk
 from services.broker.api.grpc.queues import QueueServicer
+from services.broker.queues.service import QueueService
 from tests.unit.services.broker.api.sqs.test_handler import Client
 from tests.unit.services.broker.queue_server import serving_queues
 
@@ -154,3 +155,13 @@ async def test_a_message_id_replaces_the_deduplication_id_except_for_receivers(d
         (each["Body"], each["Attributes"]["MessageDeduplicationId"]) for each in await deliveries.receive("q.fifo")
     ]
     assert received == [("a", "same"), ("b", "same")]
+
+
+async def test_stale_settings_reject_no_delivery(deliveries, monkeypatch):
+    await deliveries.create("stale", MaximumMessageSize="1024")
+    await deliveries.create("q")
+    with monkeypatch.context() as patch:
+        patch.setattr(QueueService, "get_cached_queue", lambda service, _: service.get_queue("stale"))
+        await deliveries.send("q", SqsMessage("a" * 2000, {}))
+        await deliveries.sender.send(QueueTarget("q"), "1", b"b" * 2000, 10, sqs_rules=True)
+    assert [each["Body"] for each in await deliveries.receive("q")] == ["a" * 2000, "b" * 2000]
