@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from services.search.engine import query as q
+from services.search.engine.deadline import until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.documents import field_values, values_at
 from services.search.mapping.fields import Field
@@ -18,7 +19,7 @@ from services.search.result_size import ResultSize
 
 def _matches(query: q.Query, tokens: list[Token], key: str | None) -> Iterator[Token]:
     """Yields the tokens that the query matches in the field `key`, or in any field if `key` is None."""
-    for leaf in highlighted_leaves(query):
+    for leaf in until_deadline(highlighted_leaves(query)):
         if key not in (None, leaf.field):
             continue
         match leaf:
@@ -28,24 +29,25 @@ def _matches(query: q.Query, tokens: list[Token], key: str | None) -> Iterator[T
                 values = set(leaf.values)
                 yield from (token for token in tokens if token.term in values)
             case q.Wildcard() | q.Fuzzy() | q.Regexp():
-                yield from (token for token in tokens if leaf.matches(token.term))
+                yield from (token for token in until_deadline(tokens) if leaf.matches(token.term))
             case q.Phrase():
                 yield from _phrase_matches(leaf, tokens)
 
 
 def _phrase_matches(query: q.Phrase, tokens: list[Token]) -> Iterator[Token]:
-    last = len(query.terms) - 1
-    starts = [
-        {
-            t.position - offset: t
-            for t in tokens
-            if t.term == term or (query.prefix and at == last and t.term.startswith(term))
-        }
-        for at, (offset, term) in enumerate(query.terms)
-    ]
+    by_term: dict[str, dict[int, Token]] = {term: {} for _, term in query.terms}  # Repeated words share their entry.
+    for token in tokens:
+        if token.term in by_term:
+            by_term[token.term][token.position] = token
+    words = [(offset, by_term[term]) for offset, term in query.terms]
+    if query.prefix:
+        offset, prefix = query.terms[-1]
+        words[-1] = offset, {token.position: token for token in tokens if token.term.startswith(prefix)}
     shifts = sorted(range(-min(query.slop, 50), min(query.slop, 50) + 1), key=abs)
-    for start in starts[0]:
-        found = [next((own[start + shift] for shift in shifts if start + shift in own), None) for own in starts]
+    first_offset, firsts = words[0]
+    for position in until_deadline(firsts):
+        places = ((position - first_offset + offset, own) for offset, own in words)
+        found = [next((own[at + shift] for shift in shifts if at + shift in own), None) for at, own in places]
         if None not in found:
             yield from filter(None, found)
 
@@ -99,7 +101,7 @@ def highlight(
         raise SearchError(ILLEGAL_ARGUMENT, reason)
     fragments: list[tuple[int, str]] = []
     tag_bytes = 0
-    for text in texts:
+    for text in until_deadline(texts):
         tokens = field.analyzer.tokens(text[: options.length_max]) if field.analyzer else [Token(text, 0, 0, len(text))]
         matches = _matches(options.query, tokens, None if options.any_field else field.key)
         spans = sorted({(token.start, token.end) for token in matches})

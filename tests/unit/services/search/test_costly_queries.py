@@ -1,5 +1,6 @@
 """Short queries that cause much work end early."""
 
+import tracemalloc
 from contextlib import closing
 from itertools import count
 from unittest.mock import Mock
@@ -73,3 +74,18 @@ async def test_only_a_median_holds_all_distances(tmp_path, monkeypatch):
         assert [await degrees(mode) for mode in ("min", "max", "avg")] == [1, 12, 5.5]
         with pytest.raises(SearchError, match="5 distances"):
             await degrees("median")
+
+
+async def test_highlighting_a_repeated_word_has_limited_memory_and_time(tmp_path):
+    body = {"query": {"match_phrase": {"text": "a " * 100}}, "highlight": {"fields": {"text": {}}}}
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", {}).load([{"text": "a " * 2000}])
+        snapshot = TimedSnapshot(index.shards[0].snapshot, count().__next__, 50)
+        search = ShardSearch(snapshot, index.mapping, compile_search("a", index.mapping, body, 0))
+        tracemalloc.start()
+        try:
+            with pytest.raises(SearchError, match="time limit"):
+                run_with_deadline(snapshot.check, search.execute)
+            assert tracemalloc.get_traced_memory()[1] < 5 << 20
+        finally:
+            tracemalloc.stop()
