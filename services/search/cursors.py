@@ -141,7 +141,7 @@ def compile_cursors(
     The time limit is checked between indexes.
     """
     deadline_s = now_s() + timeout_s if len(targets) > 1 else inf
-    cursors, merged, first_error = [], None, None
+    cursors, merged, first_error = list[Cursor](), None, None
     size = new_shard_results_size()
     for at, (index, alias_filter) in enumerate(targets):
         if at and now_s() > deadline_s:
@@ -174,7 +174,7 @@ def compile_cursors(
                 replace(merged, aggregations=prefer_mapped(merged.aggregations, plan.aggregations)) if merged else plan
             )
         for key in scope.keys(index):  # A comprehension is slower for the usual single shard.
-            cursors.append(Cursor(key, plan, mappings[at], size, scope.terminate_after, error))  # noqa: PERF401
+            cursors.append(Cursor(key, plan, mappings[at], size, scope.terminate_after, error))
     if merged is None and first_error is not None:
         raise first_error
     return Scroll(merged or _plan_without_indexes(body, now_ms), cursors)
