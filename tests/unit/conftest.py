@@ -3,6 +3,7 @@
 import gc
 import inspect
 import os
+from asyncio.selector_events import BaseSelectorEventLoop
 from collections.abc import AsyncIterator, Generator
 
 import pytest
@@ -12,7 +13,6 @@ from hypothesis.internal import entropy
 from hypothesis.internal.conjecture import providers
 
 from runtime.process import gc_paused
-from tests.late_accept import close_late_connections
 from tests.unit.pause_free_clock import pause_free_time
 
 # Otherwise grpcio restarts its threads in a forked child, and aborts the child when their descriptors are closed.
@@ -76,7 +76,21 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         providers._get_local_constants = lambda: constants
 
 
-close_late_connections()
+_create_accepted_transport = BaseSelectorEventLoop._accept_connection2
+
+
+async def _accept_unless_closed(loop, protocol_factory, connection, extra, tls=None, server=None, *options):
+    """Closes a connection that asyncio accepted just before its server closed.
+
+    asyncio abandons such a connection, and the ResourceWarning then fails whichever test collects the garbage.
+    """
+    if server is not None and not server.sockets:
+        connection.close()
+    else:
+        await _create_accepted_transport(loop, protocol_factory, connection, extra, tls, server, *options)
+
+
+BaseSelectorEventLoop._accept_connection2 = _accept_unless_closed
 
 
 @pytest.fixture

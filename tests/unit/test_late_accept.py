@@ -1,4 +1,4 @@
-"""Tests the workaround for connections that asyncio accepts while their server closes."""
+"""Tests the `conftest.py` workaround for connections that asyncio accepts while their server closes."""
 
 import asyncio
 import socket

@@ -4,13 +4,10 @@ import os
 
 import pytest
 
-from tests.late_accept import close_late_connections
 from tests.upgrade.release import DEFAULT_RELEASES, Release, make_release, release_skip_reason
 
 SELECTED = os.environ.get("UPGRADE_FROM")
 """The number or commit in `make upgrade FROM=...`, which replaces the default releases."""
-
-close_late_connections()
 
 
 @pytest.fixture(scope="module", params=[SELECTED] if SELECTED else DEFAULT_RELEASES)
