@@ -213,3 +213,11 @@ def test_rejected_documents_do_not_keep_their_parsed_values(ending):
         tracemalloc.stop()
     assert len(rejected) == len(operations)
     assert kept_bytes < 10 * len(source)
+
+
+def test_a_bulk_response_does_not_repeat_a_long_index_name():
+    async def steps(call):
+        (item,) = (await succeed(call, "POST", f"/{'a' * 4000}/_bulk", {"index": {}}, {}))["items"]
+        assert (item["index"]["status"], len(item["index"]["_index"])) == (400, 256)
+
+    run_client(steps)

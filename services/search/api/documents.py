@@ -17,6 +17,7 @@ from services.search.api.source_option import (
     source_filter,
     source_patterns,
 )
+from services.search.catalog_store import NAME_BYTES_MAX
 from services.search.documents import DocumentStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.faults import rejected_execution
@@ -210,6 +211,7 @@ class DocumentApi:
         return result
 
     async def bulk(self, call: Call, index: str = "") -> Any:
+        index = index[: NAME_BYTES_MAX + 1]  # It stays invalid, and each item of the response repeats it.
         refresh, is_forced, defaults = call.flag("refresh"), _forces_refresh(call), _returned_source(call)
         if routing := call.options.text("routing", ""):
             defaults["routing"] = routing

@@ -106,6 +106,15 @@ class Analyzer:
             return [(term, position) for position, term in enumerate(native_standard().analyze(lowercase(text)))]
         return [(token.term, token.position) for token in self.tokens(text)]
 
+    def count_positions(self, text: str) -> int:
+        """Returns the number of positions, including those of removed words at the end."""
+        if self.is_standard:
+            return len(self.terms(text))
+        tokens = self.tokens(text)
+        end = max((token.end for token in tokens), default=0)
+        removed = sum(token.end > token.start >= end for token in _limited(self.tokenizer(text)))
+        return max((token.position + 1 for token in tokens), default=0) + removed
+
     def paths(self, text: str) -> Iterator[list[tuple[str, int]]]:
         """Yields the terms for each choice among the synonyms of several words and the readings of split words."""
         streams = [self.tokenizer(text)]

@@ -159,7 +159,10 @@ class Parser(msgspec.Struct, gc=False):
             if field.completion is not None and isinstance(own, dict):
                 self._add(each, own.get("input"), node, True)
                 continue
-            if own is None or (own == "" and each.key[0] in "if" and each.type != "boolean" and not each.counted):
+            if own == "" and each.key[0] in "if" and each.type != "boolean" and not each.counted:
+                is_skipped = each.is_first_format or each.type.startswith("date") or each.null_value == ""
+                own = None if is_skipped else each.null_value
+            if own is None:
                 continue
             if each.key[0] == "-":
                 if each.type == "binary" and each.searchable:
@@ -174,7 +177,10 @@ class Parser(msgspec.Struct, gc=False):
                 self._reject_size()
                 return
             try:
-                converted = own if each.type == "text" and type(own) is str else each.convert_document_value(own)
+                if each.type == "text" and type(own) is str:
+                    converted: Any = own
+                else:  # The `null_value` of a `token_count` is the count itself.
+                    converted = (each.convert if value is None and each.counted else each.convert_document_value)(own)
             except SearchError as error:  # A normalizer exceeded its limit.
                 self._reject(error.reason, error.error_type)
                 continue

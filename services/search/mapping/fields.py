@@ -135,7 +135,7 @@ class Field:
         if self.is_first_format and self.type == "date" and isinstance(value, str):
             return parse_date(value, self.format, is_first_format=True)
         if self.counted is not None and not isinstance(value, dict):
-            return max((position + 1 for _, position in self.counted.terms(as_text(value))), default=0)
+            return self.counted.count_positions(as_text(value))
         if (
             self.declared_type == "unsigned_long"
             and not isinstance(value, dict)

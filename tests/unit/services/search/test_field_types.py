@@ -100,6 +100,10 @@ def test_completion_takes_contexts_from_another_field():
     ("definition", "value", "key", "expected"),
     [
         ({"type": "token_count", "analyzer": "standard"}, "a b c", "i:f", [3]),
+        ({"type": "token_count", "analyzer": "english"}, ["", "Let it be", "To be or not to be"], "i:f", [0, 3, 6]),
+        ({"type": "token_count", "analyzer": "standard", "null_value": 3}, None, "i:f", [3]),
+        ({"type": "long", "null_value": 5}, "", "i:f", [5]),
+        ({"type": "long"}, "", "i:f", None),
         ({"type": "constant_keyword", "value": "x"}, None, "k:f", ["x"]),
         ({"type": "flat_object"}, {"a": {"b": [1, "x"]}}, "k:f", ["1", "x"]),
         ({"type": "rank_feature"}, 3.3, "f:f", [3.296875]),
