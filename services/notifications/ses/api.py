@@ -1,5 +1,6 @@
 """SES's send operations in version 1 (Query) and version 2 (REST-JSON), and the calls that clients make around them."""
 
+import asyncio
 from base64 import b64encode
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
@@ -22,6 +23,8 @@ from services.notifications.ses.faults import SesFaultSupport
 from services.notifications.ses.message import NO_STORED_TEMPLATES, Mail, Origin, compose, raw_mail, render
 
 _V2 = Envelope(AwsProtocol.REST_JSON)
+BULK_REQUESTS_MAX = 4
+"""The concurrent bulk requests of a node. A small one can hold 25 MiB of messages."""
 _QUOTA = {"Max24HourSend": 1e9, "MaxSendRate": 1e4, "SentLast24Hours": 0.0}
 """Neither limit is enforced. django-ses throttles itself to a fraction of the rate."""
 _ACCOUNT = {"EnforcementStatus": "HEALTHY", "ProductionAccessEnabled": True, "SendingEnabled": True}
@@ -70,6 +73,7 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         self._inbox = inbox
         self._random = random
         self._clock = clock
+        self._bulk_slots = asyncio.Semaphore(BULK_REQUESTS_MAX)
         self.protocol.fault_support = SesFaultSupport()
         senders: dict[str, tuple[str, type[shapes.Shape], Callable[[Any], Awaitable[_Messages]]]] = {
             "SendEmail": ("", shapes.SendEmailV1, self._simple_v1),
@@ -88,6 +92,12 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
             return find_query_action(http)
         request.envelope = _V2
         return f"{http.method} {http.path.removeprefix(shapes.V2_PREFIX)}"
+
+    async def serve(self, request: AwsRequest) -> Response:
+        if request.operation.name != "SendBulkEmail":
+            return await super().serve(request)
+        async with self._bulk_slots:
+            return await super().serve(request)
 
     async def decode(self, request: AwsRequest) -> tuple[_Messages, Any]:
         """Returns the messages of a send operation, or the output of another operation."""

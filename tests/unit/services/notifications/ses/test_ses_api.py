@@ -12,7 +12,7 @@ import pytest
 
 from cluster.replica import Overloaded
 from net.http import Headers, Request
-from services.notifications.ses.api import SesApi
+from services.notifications.ses.api import BULK_REQUESTS_MAX, SesApi
 from services.notifications.ses.message import parse_address, raw_mail
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import new_pipeline
@@ -233,3 +233,22 @@ def test_the_envelope_includes_a_recipient_that_is_encoded_whole():
 async def test_the_parameters_of_older_signatures_are_ignored():
     form = FORM | {"AWSAccessKeyId": "key", "Timestamp": "2026-01-01T00:00:00Z"}
     assert (await Client().post("/", urlencode(form).encode())).status == 200
+
+
+async def test_concurrent_bulk_requests_are_limited():
+    async def add(*_, user, message_id):
+        active.append(active[-1] + 1)
+        for _ in range(100):
+            await asyncio.sleep(0)
+        active.append(active[-1] - 1)
+        return message_id
+
+    client, active = Client(), [0]
+    client.add = add
+    fields = {
+        "FromEmailAddress": ENVELOPE["FromEmailAddress"],
+        "DefaultContent": template({}, Subject="a", Text="b"),
+        "BulkEmailEntries": [{"Destination": ENVELOPE["Destination"]}],
+    }
+    results = await asyncio.gather(*(client.send("outbound-bulk-emails", **fields) for _ in range(10)))
+    assert ([status for status, _ in results], max(active)) == ([200] * 10, BULK_REQUESTS_MAX)
