@@ -158,7 +158,7 @@ def _topic_defaults(text: str) -> _TopicDefaults:
 
 
 def _decode_input(text: str, kind: type[_T]) -> _T:
-    """Also checks the length. A stored policy can be longer, because it includes defaults."""
+    """Decodes a policy of limited length. A stored policy can be longer, because it includes defaults."""
     if len(text) > POLICY_CHARACTERS_MAX:
         raise ValueError(f"Invalid parameter: DeliveryPolicy: longer than {POLICY_CHARACTERS_MAX} characters")
     return _decode(text, kind)
