@@ -23,8 +23,8 @@ from services.notifications.ses.faults import SesFaultSupport
 from services.notifications.ses.message import NO_STORED_TEMPLATES, Mail, Origin, compose, raw_mail, render
 
 _V2 = Envelope(AwsProtocol.REST_JSON)
-BULK_REQUESTS_MAX = 4
-"""The concurrent bulk requests of a node. A small one can hold 25 MiB of messages."""
+TEMPLATE_REQUESTS_MAX = 4
+"""The concurrent requests with templates on a node. A small one can hold 25 MiB of messages."""
 _QUOTA = {"Max24HourSend": 1e9, "MaxSendRate": 1e4, "SentLast24Hours": 0.0}
 """Neither limit is enforced. django-ses throttles itself to a fraction of the rate."""
 _ACCOUNT = {"EnforcementStatus": "HEALTHY", "ProductionAccessEnabled": True, "SendingEnabled": True}
@@ -73,7 +73,7 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         self._inbox = inbox
         self._random = random
         self._clock = clock
-        self._bulk_slots = asyncio.Semaphore(BULK_REQUESTS_MAX)
+        self._template_slots = asyncio.Semaphore(TEMPLATE_REQUESTS_MAX)
         self.protocol.fault_support = SesFaultSupport()
         senders: dict[str, tuple[str, type[shapes.Shape], Callable[[Any], Awaitable[_Messages]]]] = {
             "SendEmail": ("", shapes.SendEmailV1, self._simple_v1),
@@ -94,9 +94,9 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         return f"{http.method} {http.path.removeprefix(shapes.V2_PREFIX)}"
 
     async def serve(self, request: AwsRequest) -> Response:
-        if request.operation.name != "SendBulkEmail":
+        if request.operation.name != "SendBulkEmail" and b'"TemplateContent"' not in request.http.body:
             return await super().serve(request)
-        async with self._bulk_slots:
+        async with self._template_slots:
             return await super().serve(request)
 
     async def decode(self, request: AwsRequest) -> tuple[_Messages, Any]:

@@ -12,7 +12,7 @@ import pytest
 
 from cluster.replica import Overloaded
 from net.http import Headers, Request
-from services.notifications.ses.api import BULK_REQUESTS_MAX, SesApi
+from services.notifications.ses.api import TEMPLATE_REQUESTS_MAX, SesApi
 from services.notifications.ses.message import parse_address, raw_mail
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import new_pipeline
@@ -235,7 +235,8 @@ async def test_the_parameters_of_older_signatures_are_ignored():
     assert (await Client().post("/", urlencode(form).encode())).status == 200
 
 
-async def test_concurrent_bulk_requests_are_limited():
+@pytest.mark.parametrize("operation", ["outbound-bulk-emails", "outbound-emails"])
+async def test_concurrent_requests_with_templates_are_limited(operation):
     async def add(*_, user, message_id):
         active.append(active[-1] + 1)
         for _ in range(100):
@@ -250,5 +251,7 @@ async def test_concurrent_bulk_requests_are_limited():
         "DefaultContent": template({}, Subject="a", Text="b"),
         "BulkEmailEntries": [{"Destination": ENVELOPE["Destination"]}],
     }
-    results = await asyncio.gather(*(client.send("outbound-bulk-emails", **fields) for _ in range(10)))
-    assert ([status for status, _ in results], max(active)) == ([200] * 10, BULK_REQUESTS_MAX)
+    if operation == "outbound-emails":
+        fields = ENVELOPE | {"Content": fields["DefaultContent"]}
+    results = await asyncio.gather(*(client.send(operation, **fields) for _ in range(10)))
+    assert ([status for status, _ in results], max(active)) == ([200] * 10, TEMPLATE_REQUESTS_MAX)

@@ -93,7 +93,7 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
         backlog_bytes, sns.dispatcher = sns.state.live_bytes(), sns.start_dispatcher()
         await sns.drain()
         assert sns.bodies("q") == sns.bodies("small") == sns.bodies("dead") == [*map(str, range(100))]
-        assert len(sns.requests["/hang"]) == 16
+        assert len(sns.requests["/hang"]) == 2 * 16  # Each timeout is confirmed once.
         assert stored_kinds(sns) - {MESSAGE_BYTES} == {b"t", b"q", b"k"}
         assert sns.state.live_bytes() == RECORD_BYTES_MIN < backlog_bytes - 100 * 50
 
@@ -343,5 +343,26 @@ def test_content_based_deduplication_covers_the_texts_of_protocols():
             await sns.publish(topic, message, MessageStructure="json", MessageGroupId="g")
         await sns.drain()
         assert sns.bodies("q.fifo") == ["a", "b"]
+
+    simulate(test)
+
+
+def test_one_round_of_timeouts_does_not_fail_a_deleted_backlog():
+    async def test(sns):
+        async def send(_target, _message_id, body, _timeout_s, admit):
+            await asyncio.sleep(1)
+            if 3 < asyncio.get_running_loop().time() - started_s < 10:
+                await asyncio.sleep(16)
+                raise DeliveryFailed("no response within 15 s", retryable=True)
+            received.append(int(json.loads(body)["Message"]))
+
+        topic, received = await sns.create_topic("t"), []
+        arn = await sns.subscribe(topic, "http", "http://a/200")
+        sns.send, started_s = send, asyncio.get_running_loop().time()
+        for number in range(100):
+            await sns.publish(topic, str(number))
+        await sns.call("Unsubscribe", SubscriptionArn=arn)
+        await sns.drain()
+        assert sorted(received) == list(range(100))
 
     simulate(test)
