@@ -54,6 +54,11 @@ def reject_duplicate_keys(data: bytes, value: Any) -> None:
     raise SearchError(PARSING, f"duplicate key [{keys[0]}] in an object" if keys else "duplicate key in an object")
 
 
+def split_list(text: str) -> list[str]:
+    """Returns the entries of a list setting that is written with commas."""
+    return [*filter(None, map(str.strip, text.split(",")))]
+
+
 def as_list(value: Any) -> list[Any]:
     """Returns a list unchanged, None as an empty list, and any other value as a list of one element."""
     return value if isinstance(value, list) else [] if value is None else [value]

@@ -123,3 +123,26 @@ def test_the_prometheus_exporter_can_read_mappings_and_disk_space():
         assert node["fs"]["data"] == [node["fs"]["total"]]
 
     run_client(steps)
+
+
+def test_default_search_overrides_the_analyzer_of_a_field():
+    async def steps(call):
+        analyzers = {"grams": {"tokenizer": "edge_ngram"}, "default_search": {"type": "standard"}}
+        mappings = {"properties": {"t": {"type": "text", "analyzer": "grams"}}}
+        await succeed(call, "PUT", "/a", {"settings": {"analysis": {"analyzer": analyzers}}, "mappings": mappings})
+        for word in ("fox", "fig"):
+            await succeed(call, "PUT", f"/a/_doc/{word}?refresh", {"t": word})
+        assert (await succeed(call, "POST", "/a/_delete_by_query", {"query": {"match": {"t": "fo"}}}))["deleted"] == 1
+
+    run_client(steps)
+
+
+def test_a_list_setting_can_be_one_string_with_commas():
+    async def steps(call):
+        analysis = {"analyzer": {"default": {"type": "standard", "stopwords": "a, the"}}}
+        await succeed(call, "PUT", "/a", {"settings": {"query.default_field": "t, u", "analysis": analysis}})
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {"u": "the dog"})
+        for query in ({"query_string": {"query": "NOT dog"}}, {"match": {"u": "the fox"}}):
+            assert (await succeed(call, "POST", "/a/_delete_by_query", {"query": query}))["deleted"] == 0
+
+    run_client(steps)

@@ -23,7 +23,7 @@ from services.search.mapping.tokenizers import (
     standard_words,
 )
 from services.search.mapping.word_delimiter import WordDelimiter
-from services.search.options import Options, as_list
+from services.search.options import Options, as_list, split_list
 from services.search.work_budget import charge_inline
 
 FILTERS_MAX = 32
@@ -34,6 +34,16 @@ TERM_CHARACTERS_MAX = 16_000_000
 """The limit on the total length of the terms that one stage of an analyzer produces from one value."""
 _CHARGED_CHARACTERS = 1024
 """The work that a stage reports at once, which saves a call for each token."""
+_WORD_LISTS = (
+    "stopwords",
+    "keep_words",
+    "keywords",
+    "articles",
+    "protected_words",
+    "stem_exclusion",
+    "filter",
+    "char_filter",
+)
 _NORMALIZERS = (
     "lowercase",
     "uppercase",
@@ -151,8 +161,11 @@ class Analysis:
             self._analyzers[name] = self.build({"type": "standard" if name == "default" else name})
         return self._analyzers[name]
 
-    def default_search_analyzer(self) -> Analyzer:
-        return self.analyzer("default_search" if "default_search" in self._analyzers else "default")
+    def default_search_analyzer(self, index_analyzer: str = "") -> Analyzer:
+        """Returns the search analyzer of a field that names none. The first format prefers the field's analyzer."""
+        if "default_search" in self._analyzers and not (index_analyzer and self._is_first_format):
+            return self.analyzer("default_search")
+        return self.analyzer(index_analyzer or "default")
 
     def normalizer(self, name: str) -> Analyzer:
         if name not in self._normalizers:
@@ -161,7 +174,7 @@ class Analysis:
 
     def build(self, definition: Any) -> Analyzer:
         """Returns the analyzer for a definition, whose components are names or inline definitions."""
-        options = Options("analyzer", definition, ILLEGAL_ARGUMENT)
+        options = self._options("analyzer", definition)
         if (kind := options.text("type", "custom")) == "custom":
             tokenizer, filters = options.required("tokenizer"), as_list(options.get("filter"))
         else:
@@ -202,10 +215,18 @@ class Analysis:
             prod(starmap(component_growth, definitions), start=float(CHARACTER_SIZE * synonyms_growth)),
         )
 
+    def _options(self, section: str, definition: Any) -> Options:
+        """Returns the options of a definition, in which a list of words can be one string with commas."""
+        options = Options(section, definition, ILLEGAL_ARGUMENT)
+        for key in () if self._is_first_format else _WORD_LISTS:
+            if isinstance(text := options.unread.get(key), str) and "," in text:
+                options.unread[key] = split_list(text)
+        return options
+
     def _component(self, section: str, reference: Any) -> tuple[str, Options]:
         if isinstance(reference, str):
             reference = self._defined[section].get(reference, {"type": reference})
-        options = Options(section, reference, ILLEGAL_ARGUMENT)
+        options = self._options(section, reference)
         kind = options.text("type")
         # A tokenizer's pattern such as `,` or `\W+` is not counted: it is cheap, and stored indexes can have many.
         pattern = str(options.unread.get("pattern", ""))

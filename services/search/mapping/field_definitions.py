@@ -74,10 +74,10 @@ def build_field(
     analyzer = search_analyzer = None
     if kind in ("text", "completion"):
         own = options.text("analyzer", "simple" if kind == "completion" else "")
-        search = options.text("search_analyzer", own)
+        search = options.text("search_analyzer", own if kind == "completion" else "")
         analyzer = analysis.analyzer(own or "default")
-        search_analyzer = analysis.analyzer(search or own) if search or own else analysis.default_search_analyzer()
-        if options.text("search_quote_analyzer", search) != search:
+        search_analyzer = analysis.analyzer(search) if search else analysis.default_search_analyzer(own)
+        if options.text("search_quote_analyzer", search or own) != (search or own):
             raise unsupported(f"a [search_quote_analyzer] that is not the search analyzer of [{name}]", MAPPER_PARSING)
     elif kind == "keyword" and (normalizer := options.text("normalizer", "")):
         analyzer = analysis.normalizer(normalizer)

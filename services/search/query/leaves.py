@@ -24,7 +24,7 @@ from services.search.mapping.fields import (
 )
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
-from services.search.options import Options, as_list, as_text
+from services.search.options import Options, as_list, as_text, split_list
 from services.search.query import shingles
 from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phrase_bytes, regexp_bytes, wildcard_bytes
 from services.search.query.metadata import METADATA
@@ -190,7 +190,7 @@ class Leaves:
     def weighted_fields(self, patterns: list[str]) -> tuple[list[tuple[Field, float]], bool]:
         """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields."""
         default = self.mapping.settings.get("query", {}).get("default_field", "*")
-        patterns = patterns or ([default] if isinstance(default, str) else default)
+        patterns = patterns or (split_list(default) or ["*"] if isinstance(default, str) else default)
         self.count_clauses(len(patterns) // 8)
         found: dict[str, tuple[Field, float]] = {}
         for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
