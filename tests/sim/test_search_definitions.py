@@ -130,6 +130,8 @@ def test_default_search_overrides_the_analyzer_of_a_field():
         analyzers = {"grams": {"tokenizer": "edge_ngram"}, "default_search": {"type": "standard"}}
         mappings = {"properties": {"t": {"type": "text", "analyzer": "grams"}}}
         await succeed(call, "PUT", "/a", {"settings": {"analysis": {"analyzer": analyzers}}, "mappings": mappings})
+        quoted = {"properties": {"u": mappings["properties"]["t"] | {"search_quote_analyzer": "grams"}}}
+        await assert_rejected(call, "search_quote_analyzer", "PUT", "/a/_mapping", quoted)
         for word in ("fox", "fig"):
             await succeed(call, "PUT", f"/a/_doc/{word}?refresh", {"t": word})
         assert (await succeed(call, "POST", "/a/_delete_by_query", {"query": {"match": {"t": "fo"}}}))["deleted"] == 1

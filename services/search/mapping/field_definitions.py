@@ -77,7 +77,7 @@ def build_field(
         search = options.text("search_analyzer", own if kind == "completion" else "")
         analyzer = analysis.analyzer(own or "default")
         search_analyzer = analysis.analyzer(search) if search else analysis.default_search_analyzer(own)
-        if options.text("search_quote_analyzer", search or own) != (search or own):
+        if (quote := options.text("search_quote_analyzer", "")) and analysis.analyzer(quote) is not search_analyzer:
             raise unsupported(f"a [search_quote_analyzer] that is not the search analyzer of [{name}]", MAPPER_PARSING)
     elif kind == "keyword" and (normalizer := options.text("normalizer", "")):
         analyzer = analysis.normalizer(normalizer)
