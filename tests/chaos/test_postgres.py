@@ -1,6 +1,7 @@
 """Three postgres members lose no acknowledged commit when the primary or kv fails. Prints the failover times."""
 
 import json
+import os
 import time
 from contextlib import closing
 
@@ -10,7 +11,11 @@ from tests.chaos.postgres_cluster import PostgresCluster, Writer
 from tests.conformance.clusters import NODES
 from tests.conformance.postgres.test_isolation_example import EXPECTED, run_example
 
-FAILOVER_S_MAX = 30.0
+FAILOVER_S_MAX = 30.0 if os.environ.get("STRICT") else 50.0
+"""The longest time without commits. STRICT=1 needs an otherwise idle machine.
+
+On busy cores, the fault command alone takes seconds to start, and an election in kv restarts the 20-second lease.
+"""
 OUTAGE_S = 13.0
 """Longer than Patroni's `retry_timeout`, after which a primary without failsafe mode would step down."""
 
@@ -34,7 +39,7 @@ def test_commits_survive_failures_of_the_primary_and_of_kv(tmp_path):
             cluster.command(fault, primary)
             failover_s = writer.seconds_to_commit(started_s, except_on=primary)
             print(f"{fault}: writes resumed after {failover_s:.1f} s")
-            assert failover_s < FAILOVER_S_MAX
+            assert failover_s < FAILOVER_S_MAX, fault
             former, primary = primary, writer.primary
             if repair:
                 cluster.command(repair, *([former] if fault == "pause" else []))
