@@ -4,6 +4,9 @@ A search needs a barrier on the catalog and on the Raft group of each shard, and
 short search. A round runs these barriers concurrently, so that their messages travel together. The searches that arrive
 meanwhile share the next round. A search never joins a round that has started, because that round could miss a write
 that was acknowledged before the search began.
+
+The searches of a large round also advance together: all are compiled, then executed, then answered. The code of one
+stage fits in the processor's caches, whereas that of a whole search does not.
 """
 
 import asyncio
@@ -22,6 +25,8 @@ ROUND_INTERVAL_S_MAX = 0.05
 """The longest time for which a round or a backlog delays the next round."""
 BACKLOG_SEARCHES = 4
 """The number of searches that run on threads or wait for one, from which a new search would have to wait too."""
+STAGED_SEARCHES_MIN = 4
+"""The size from which a round runs in stages. Each of the two stage boundaries takes an iteration of the event loop."""
 
 
 class _SharedRead(Generic[ResultT]):
@@ -58,6 +63,12 @@ class ReadRound:
         """The barrier of each document group that the searches of this round are expected to read."""
         self.sequences: dict[bytes, int | None] = {}
         """The sequence number that the searches of this round must cover, by shard, once one of them has read it."""
+        self.searches = 0
+
+    @property
+    def is_staged(self) -> bool:
+        """Whether each search yields to the others before and after it searches the shards."""
+        return self.searches >= STAGED_SEARCHES_MIN
 
 
 class ReadRounds:
@@ -83,6 +94,7 @@ class ReadRounds:
         The round includes the groups that an earlier catalog lists for the index or alias `name`.
         """
         joined = self._next
+        joined.searches += 1
         if name not in self._names:
             self._names.add(name)
             self._is_wanted.set()
@@ -130,8 +142,8 @@ class ReadRounds:
             async with asyncio.timeout(ROUND_INTERVAL_S_MAX):
                 for done in (started.catalog.done, *(each.done for each in started.barriers.values())):
                     await done.wait()
-                # The searches of the round have now run. The loop takes two iterations to read the requests that
+                # After the searches of the round have run, the loop takes two iterations to read the requests that
                 # arrived meanwhile and to start their handlers.
-                await asyncio.sleep(0)
-                await asyncio.sleep(0)
+                for _ in range(4 if started.is_staged else 2):
+                    await asyncio.sleep(0)
                 await self._has_no_backlog.wait()

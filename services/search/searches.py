@@ -148,6 +148,8 @@ class Searches:
         faults: CallFaults | None = None,
     ) -> dict[str, Any]:
         """Searches all shards and returns the response, which lists the shards that failed."""
+        if is_staged := joined.is_staged:
+            await asyncio.sleep(0)
         if self._running >= SEARCHES_MAX:
             raise SearchError("rejected_execution_exception", f"{SEARCHES_MAX} searches are already running", 429)
         self._running += 1
@@ -164,6 +166,8 @@ class Searches:
                 await self._expand_groups(search, joined, timeout_s)
         finally:
             self._running -= 1
+        if is_staged:
+            await asyncio.sleep(0)
         has_timed_out = faults is not None and _drop_shard_result(search.cursors, faults, partial_results)
         merge = partial(
             self._merge,
