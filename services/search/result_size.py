@@ -28,7 +28,8 @@ class ResultSize:
 
     def add(self, size: int) -> None:
         """Counts `size` bytes. Raises SearchError if they exceed a limit."""
-        self.require_room(size)
+        if self.used_bytes + size > self._bytes_max:
+            self.require_room(size)
         if self._parent is not None:
             self._parent.add(size)
         self.used_bytes += size

@@ -24,6 +24,8 @@ from services.search.result_size import ITEM_BYTES, ResultSize
 
 HITS_BYTES_MAX = 100 << 20
 """The maximum size of the hits of one shard, including those in aggregations."""
+UNCOUNTED_BYTES_MAX = 64 << 10
+"""The size of the plain hits that are counted together."""
 
 
 class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
@@ -160,30 +162,36 @@ def fetch_hits(
     if not matches:
         return Hits(total, None, [])
     hits: list[Hit] = []
-    has_options = page != Page(page.start, page.size) or mapping.filters_source
+    has_options, uncounted_bytes = page != Page(page.start, page.size) or mapping.filters_source, 0
     selection = SourceFilter(page.includes, page.excludes) if page.includes or page.excludes else None
     nodes = snapshot.numbers(NODE, [*map(_address, matches)]) if page.named or page.inner_hits else []
     matched = _matched_queries(snapshot, page, nodes) if nodes else {}
     for match, stored in zip(matches, map(decode_stored, snapshot.stored(map(_address, matches))), strict=True):
-        document, counted_bytes = stored.document, size.used_bytes
+        document = stored.document
         hit = _HitJson(index, document.id, match.score, document.routing, msgspec.Raw(document.source))
-        hit._ignored = stored.values.get(IGNORED)
+        if IGNORED in stored.values:
+            hit._ignored = stored.values[IGNORED]
         if has_options or stored.nested:
             _apply_options(hit, mapping, page, match, stored, selection, size=size)
         if nodes:
             if names := matched.get(node := nodes[len(hits)]):
                 hit.matched_queries = names if page.named_scores else [*names]
+            uncounted_bytes += size.used_bytes  # The inner hits count themselves.
             for each in page.inner_hits:
                 query = q.filtered(each.query or q.NOTHING, q.Terms(each.link, [node]))
                 inner = search_inner_hits(snapshot, index, mapping, each.page, query, size)
                 hit.inner_hits = (hit.inner_hits or {}) | {
                     each.name: {"hits": merge_hits(each.page, [inner], COUNT_ALL)}
                 }
-        encoded = _encode(hit)
-        size.add(max(0, len(encoded) - (size.used_bytes - counted_bytes)))  # The inner hits are already counted.
+            uncounted_bytes -= size.used_bytes
+        uncounted_bytes += len(encoded := _encode(hit))
+        if has_options or uncounted_bytes > UNCOUNTED_BYTES_MAX:
+            size.add(max(0, uncounted_bytes))
+            uncounted_bytes = 0
         hits.append(Hit(match.values, encoded, page.collapse and stored.values.get(page.collapse.key, [None])[0]))
         if (source_bytes_max := source_bytes_max - len(document.source)) <= 0:
             break
+    size.add(uncounted_bytes)
     return Hits(total, max([match.score for match in matches if match.score is not None], default=None), hits)
 
 

@@ -21,6 +21,8 @@ from services.search.query.page import compile_page
 from services.search.query.scoring import compile_rescore
 from services.search.suggest.compiler import compile_suggesters
 
+_COMMON_OPTIONS = frozenset(("aggregations", "aggs", "timeout"))
+
 
 def check_scroll(body: Any, mapping: Mapping) -> None:
     """Raises SearchError if a scroll cannot page through the hits of a search."""
@@ -116,12 +118,16 @@ def compile_search(
     skips_scope = mapping.has_nested and _matches_only_roots(mapping, own)
     plan = Plan(index, q.filtered(own, *filters[skips_scope:]), page, post_filter, [], _total_max(options))
     if options.unread:
-        plan = _with_rare_options(plan, compiler, options, filters)
+        if not _COMMON_OPTIONS.issuperset(options.unread):
+            plan = _with_rare_options(plan, compiler, options)
+        aggregations = AggregationCompiler(compiler, q.filtered(q.All(), *filters)).children(options, "", 0)
+        options.finish("timeout", "stats", "include_named_queries_score")
+        plan = replace(plan, aggregations=aggregations)
     return replace(plan, query=q.Marker(plan.query)) if compiler.needs_marker else plan
 
 
-def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options, filters: list[q.Query]) -> Plan:
-    """Reads the aggregations and the options that most searches lack, and rejects all others."""
+def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options) -> Plan:
+    """Reads the options that most searches lack."""
     query, page = plan.query, plan.page
     if (collapse := options.get("collapse")) is not None:
         if options.unread.get("rescore"):
@@ -138,11 +144,9 @@ def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options, fi
         query = q.MinScore(query, options.number("min_score", 0, -3.4e38, 3.4e38))
     suggesters = compile_suggesters(compiler.mapping, options.object("suggest"))
     compiler.needs_marker |= bool(page.collapse or page.rescore or suggesters)
-    aggregations = AggregationCompiler(compiler, q.filtered(q.All(), *filters)).children(options, "", 0)
     options.choice("profile", ("false",), "false")
     options.choice("terminate_after", ("0",), "0")
     for key in ("ext", "indices_boost", "min_score", "runtime_mappings"):
         if not options.unread.get(key):
             options.get(key)
-    options.finish("timeout", "stats", "include_named_queries_score")
-    return replace(plan, query=query, page=page, aggregations=aggregations, suggesters=suggesters)
+    return replace(plan, query=query, page=page, suggesters=suggesters)
