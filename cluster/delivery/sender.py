@@ -38,6 +38,7 @@ from net.resilience.balancers import RoundRobin
 from net.security.egress_filter import EgressFilterNet, Network
 from runtime import Net, Runtime
 from runtime.open_files import connection_limit
+from runtime.pauses import PauseDetector
 
 if TYPE_CHECKING:
     from cluster.delivery.sns_client import SnsClient
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 
 TIMEOUT_S_MAX = 900
 REDIRECTS_MAX = 5
+PAUSE_REPEATS_MAX = 3
+"""Limits the repetitions within one attempt, because an overloaded process can appear to be paused all the time."""
 RESPONSE_BYTES_MAX = 64 * 1024
 """The number of response bytes that are read and discarded, so that the connection can be reused."""
 RESPONSE_BODY_S_MAX = 1.0
@@ -124,6 +127,7 @@ class TargetSender:
         self._slots, self._limits = RequestSlots(requests_max), replace(_LIMITS, total_idle_max=requests_max // 4)
         self._channel: BalancedChannel | None = None
         self._presence = presence
+        self._pauses = PauseDetector()
         self._sns: SnsClient | None = None
 
     async def send(
@@ -145,9 +149,13 @@ class TargetSender:
         An SNS message has only `headers` as its attributes, and no `Idempotency-Key`.
 
         A webhook first waits for its address and a slot, outside the timeout. `admit` is called after that wait.
+
+        A pause of this process can cause a retryable failure, which must not use up one of the caller's attempts, so
+        the request is then repeated. A longer timeout would not suffice, because the target may have disconnected.
         """
         fields, deduplication_id = [(ID_HEADER, message_id), *headers], deduplication_id or message_id
-        async with _attempt(timeout_s) as timeout:
+
+        async def request(timeout: asyncio.Timeout) -> None:
             if isinstance(target, HttpTarget):
                 timeout.reschedule(None)
                 await self._webhook_net.resolver.prepare((url := parse_url(target.url)).host)
@@ -160,6 +168,16 @@ class TargetSender:
                 await self._sns_client().publish(target, body.decode(), _shorten_id(deduplication_id), headers)
             else:
                 await self._send_to_broker(target, deduplication_id, body, fields, sqs_rules)
+
+        for repeats in range(PAUSE_REPEATS_MAX + 1):
+            with self._pauses.watch() as was_paused:
+                try:
+                    async with _attempt(timeout_s) as timeout:
+                        await request(timeout)
+                    return
+                except DeliveryFailed as error:
+                    if repeats == PAUSE_REPEATS_MAX or not (error.retryable and was_paused()):
+                        raise
 
     async def has_sns_topic(self, name: str, timeout_s: float) -> bool:
         """Returns whether an SNS topic exists. Raises DeliveryFailed if that cannot be determined."""

@@ -42,8 +42,6 @@ LOADED_BYTES_MAX = 32 << 20
 """The total size of the batches, which the subscriptions share. Each may always have one message."""
 INBOX_WRITES_MAX = 8
 HTTP_TIMEOUT_S, QUEUE_TIMEOUT_S = 15.0, 5.0
-SLOW_FAILURE_S = 5.0
-"""A slower failure can come from a pause of this process, so it is confirmed before it ends a deleted backlog."""
 USERS_RETRY_S = 5.0
 WAIT_S_MAX = 1.0
 """The longest sleep before the clock is read again, because the clock can be stepped."""
@@ -245,16 +243,7 @@ class Dispatcher:
         if abandonment:
             failures = [DeliveryFailed(abandonment, retryable=False)] * len(items)
         else:
-            started_s = asyncio.get_running_loop().time()
             failures = await self._send(rendering, policy, items)
-            is_slow = asyncio.get_running_loop().time() - started_s >= SLOW_FAILURE_S
-            if (
-                is_slow
-                and subscription.state == "deleted"
-                and any(each and each.retryable for each in failures)
-                and subscription.is_http
-            ):
-                failures = await self._send(rendering, policy, items)
             if subscription.topic.endswith(".fifo") and self._current(subscription).dead_letter_queue and any(failures):
                 del failures[1:]
         attempts, undeliverable, error, is_deleted = [], [], "", subscription.state == "deleted"

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections import defaultdict
+from functools import partial
 from urllib.parse import urlencode, urlsplit
 from xml.etree import ElementTree as ET
 
@@ -131,8 +132,9 @@ class Sns:
 def simulate(test, access=None):
     """Runs `test(sns)` with a dispatcher, which it can cancel as `sns.dispatcher`."""
 
-    async def client(runtime):
+    async def client(world, runtime):
         sns = Sns(runtime, access)
+        sns.world, sns.runtime = world, runtime
         sns.dispatcher = sns.start_dispatcher()
         try:
             async with asyncio.timeout(3600):
@@ -141,6 +143,6 @@ def simulate(test, access=None):
             sns.dispatcher.cancel()
 
     async def main(world):
-        await world.host("client").boot(client)
+        await world.host("client").boot(partial(client, world))
 
     run(1, main, options=SwarmOptions())

@@ -6,7 +6,8 @@ from itertools import pairwise
 
 import pytest
 
-from cluster.delivery import DeliveryFailed
+from cluster.delivery import DeliveryFailed, TargetSender
+from net.http import HttpServer, Response
 from services.notifications.sns import signing
 from services.notifications.sns.delivery_policy import POLICY_CHARACTERS_MAX
 from services.notifications.sns.state import DEDUPLICATION, MESSAGE_BYTES, RECORD_BYTES_MIN, SnsState
@@ -93,7 +94,7 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
         backlog_bytes, sns.dispatcher = sns.state.live_bytes(), sns.start_dispatcher()
         await sns.drain()
         assert sns.bodies("q") == sns.bodies("small") == sns.bodies("dead") == [*map(str, range(100))]
-        assert len(sns.requests["/hang"]) == 2 * 16  # Each timeout is confirmed once.
+        assert len(sns.requests["/hang"]) == 16
         assert stored_kinds(sns) - {MESSAGE_BYTES} == {b"t", b"q", b"k"}
         assert sns.state.live_bytes() == RECORD_BYTES_MIN < backlog_bytes - 100 * 50
 
@@ -347,22 +348,38 @@ def test_content_based_deduplication_covers_the_texts_of_protocols():
     simulate(test)
 
 
-def test_one_round_of_timeouts_does_not_fail_a_deleted_backlog():
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_pause_of_the_process_uses_up_no_attempt(is_deleted):
     async def test(sns):
-        async def send(_target, _message_id, body, _timeout_s, admit):
+        async def handle(request):
+            if pauses_s:
+                sns.world.host("client").pause()
+                asyncio.get_running_loop().call_later(pauses_s.pop(), sns.world.host("client").resume)
             await asyncio.sleep(1)
-            if 3 < asyncio.get_running_loop().time() - started_s < 10:
-                await asyncio.sleep(16)
-                raise DeliveryFailed("no response within 15 s", retryable=True)
-            received.append(int(json.loads(body)["Message"]))
+            return Response(200)
 
-        topic, received = await sns.create_topic("t"), []
-        arn = await sns.subscribe(topic, "http", "http://a/200")
-        sns.send, started_s = send, asyncio.get_running_loop().time()
-        for number in range(100):
-            await sns.publish(topic, str(number))
-        await sns.call("Unsubscribe", SubscriptionArn=arn)
+        async def serve(runtime):
+            await HttpServer(runtime.net, runtime.clock, "hook:80", handle).start()
+            await asyncio.Event().wait()
+
+        async def send(target, message_id, body, timeout_s, admit):
+            await sender.send(target, message_id, body, timeout_s, admit=admit)
+            acknowledged.append(int(json.loads(body)["Message"]))
+
+        topic, pauses_s, acknowledged = await sns.create_topic("t"), [20], []
+        sns.world.host("hook").boot(serve)
+        policy = {"healthyRetryPolicy": {"numRetries": 0}}
+        arn = await sns.subscribe(topic, "http", "http://hook/200", DeliveryPolicy=policy)
         await sns.drain()
-        assert sorted(received) == list(range(100))
+        sns.dispatcher.cancel()
+        for number in range(20):
+            await sns.publish(topic, str(number))
+        if is_deleted:
+            await sns.call("Unsubscribe", SubscriptionArn=arn)
+        sns.send, sender = send, TargetSender(sns.runtime, (), (), sns.runtime.net)
+        sns.dispatcher = sns.start_dispatcher()
+        await sns.drain()
+        await sender.close()
+        assert sorted(acknowledged) == list(range(20))
 
     simulate(test)
