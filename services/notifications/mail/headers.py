@@ -31,6 +31,9 @@ _MAILBOX = re.compile(
 )
 """An item of an address list, without the name of its group."""
 _COMMENT = re.compile(r"\(((?>[^()]+|\([^()]*\)?)*+)\)?")
+_QUOTED_OR_COMMENT = re.compile(r'"(?>[^"\\]+|\\.)*+(")?|\((?>[^()]+|\([^()]*+\)?)*+(\))?')
+"""A quoted string or a comment. No group matches if it is not closed."""
+_ADDRESS_DELIMITER = re.compile(r"[\s<>]")
 _QUOTING = re.compile(r'\\(.)|"')
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _LABEL_NOISE = re.compile(r"\A(?:x-)+|[^a-z0-9]")
@@ -112,6 +115,12 @@ def _decode_whole(value: str, required: str = "") -> str:
     return " ".join(text.splitlines()) if is_encoded and required in (text := decode_words(value)) else value
 
 
+def _has_only(mailbox: str, address: str) -> bool:
+    """Returns whether `address` is the only address of a mailbox, apart from closed quoted strings and comments."""
+    words = _ADDRESS_DELIMITER.split(_QUOTED_OR_COMMENT.sub(lambda each: " " if each.lastindex else " @ ", mailbox))
+    return {each for each in words if "@" in each} == {address}
+
+
 class Header:
     """The header at `raw[start:end]`. Lines beyond the limits count as the body."""
 
@@ -121,6 +130,8 @@ class Header:
             match = _STRICT_HEADER.match(raw, start, match.end())
         assert match is not None, "the pattern matches an empty header"
         self.end = match.end()
+        self.is_complete = bool(match["empty_line"]) or self.end == len(raw)
+        """Whether it ends with an empty line or the message, rather than at a limit or a malformed line."""
         self.fields: dict[str, list[str]] = {}
         """The unfolded values by lowercase name."""
         pieces = _FIELD.split(decode_text(match[1].replace(b"\r", b"")))
@@ -145,8 +156,11 @@ class Header:
         value: Any = min(values, key=lambda each: isinstance(each, str), default="")  # `name*` overrides `name`.
         return value if isinstance(value, str) else decode_text(value[2].encode("latin-1", "replace"), value[0] or "")
 
-    def addresses(self, name: str) -> list[Address]:
-        """Returns the addresses of a field. `getaddresses` returns none if any of them is malformed."""
+    def addresses(self, name: str, *, is_strict: bool = False) -> list[Address]:
+        """Returns the addresses of a field. `getaddresses` returns none if any of them is malformed.
+
+        With `is_strict`, it raises ValueError for an item that has no address, or that may have more than one.
+        """
         whole, found = ", ".join(_decode_whole(each, "@") for each in self.fields.get(name, ())), list[Address]()
         mailboxes = [*filter(str.strip, _MAILBOX.findall(whole, 0, FIELD_CHARS_MAX))]
         if len(whole) > FIELD_CHARS_MAX:
@@ -158,5 +172,7 @@ class Header:
                 display_name, address = mailbox, ""
             elif not bracket or rest.strip()[:1] == ")":
                 display_name, address = " ".join(_COMMENT.findall(mailbox)), _COMMENT.sub("", mailbox)
+            if is_strict and not _has_only(mailbox, address.strip()):
+                raise ValueError(f"Illegal address {mailbox[:100]!a} in the header {name.title()!a}.")
             found.append(Address(decode_words(_QUOTING.sub(r"\1", display_name.strip())), address.strip()))
         return found

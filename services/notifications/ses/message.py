@@ -72,14 +72,16 @@ def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) 
 
     header = Header(raw, 0, min(len(raw), RAW_HEADER_BYTES_MAX))
 
-    def addresses(*names: str) -> list[str]:
+    def addresses(*names: str, is_strict: bool = False) -> list[str]:
         if sum(len(value) for name in names for value in header.fields.get(name, ())) > RAW_ADDRESS_CHARACTERS_MAX:
             raise ValueError(f"The addresses in the headers exceed {RAW_ADDRESS_CHARACTERS_MAX} characters.")
-        return [each.address for name in names for each in header.addresses(name) if each.address]
+        return [each.address for name in names for each in header.addresses(name, is_strict=is_strict) if each.address]
 
     if not (senders := [source] if source else addresses("from")):
         raise ValueError("Missing required header 'From'.")
-    recipients = _recipients(destinations or addresses("to", "cc", "bcc"))
+    if not (destinations or header.is_complete):
+        raise ValueError(f"Illegal header at byte {header.end}: the line is malformed, or the header is too long.")
+    recipients = _recipients(destinations or addresses("to", "cc", "bcc", is_strict=True))
     return Mail(raw, parse_address(senders[0])[1], recipients, message_id)
 
 

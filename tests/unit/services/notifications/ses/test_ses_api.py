@@ -217,6 +217,38 @@ def test_the_envelope_of_a_raw_message_accepts_irregular_addresses():
     assert (mail.sender, mail.recipients) == ("a@b", ["c@d", "e@f"])
 
 
+@pytest.mark.parametrize(
+    "field",
+    [
+        "To: a@x B <b@x>",
+        "To: <a@x> <b@x>",
+        "Cc: <a@x> b@x",
+        "Bcc: a@x (note, b@x",
+        'To: "A <a@x>, "B" <b@x>',
+        "To: A <>, b@x",
+        "To: =?utf-8?q?Zo=C3=AB?=, b@x",
+        "To: =?utf-8?q?a=40x_B_=3Cb=40x=3E?=",
+        "To: a@x,\r\nb@x",
+        pytest.param("X: y\r\n" * 2000 + "Bcc: a@x", id="too-many-lines"),
+        pytest.param(f"X: {'y' * 70_000}\r\nBcc: a@x", id="too-long"),
+    ],
+)
+def test_a_raw_message_is_rejected_if_a_recipient_could_be_lost(field):
+    raw = f"From: s@x\r\nCc: c@x\r\n{field}\r\n\r\ntext".encode()
+    with pytest.raises(ValueError, match="Illegal"):
+        raw_mail(raw, "", [], "id")
+    assert raw_mail(raw, "", ["d@x"], "id").recipients == ["d@x"]
+
+
+@pytest.mark.parametrize(
+    "field",
+    ['"b@x, \\"B\\" <c@x>" <a@x>', "a@x <a@x>", "a@x (b@x (B))", "A (:-o) <a@x> (b@x)", "Team: a@x;, none:;", "a@x,"],
+)
+@pytest.mark.parametrize("end", ["", "\r\n", "\r\n\r\ntext"])
+def test_names_comments_and_groups_are_not_recipients(field, end):
+    assert raw_mail(f"From: s@x\r\nTo: {field}{end}".encode(), "", [], "id").recipients == ["a@x"]
+
+
 def test_an_address_is_not_taken_for_the_name_of_the_next_one():
     for first in ("A <a@x>,", '"A" <a@x>', "a@x;"):
         with pytest.raises(ValueError, match="Illegal address"):
