@@ -13,7 +13,6 @@ from urllib.parse import urljoin
 import grpc
 import grpc.aio
 
-from cluster.delivery.request_slots import RequestSlots
 from cluster.delivery.targets import (
     ID_HEADER,
     NOTIFICATIONS,
@@ -35,6 +34,7 @@ from net.http.body import IncompleteBody
 from net.http.client_connection import KERNEL_BUFFER_BYTES_MIN
 from net.http.url import Url, parse_url
 from net.resilience.balancers import RoundRobin
+from net.resilience.request_slots import RequestSlots
 from net.security.egress_filter import EgressFilterNet, Network
 from runtime import Net, Runtime
 from runtime.open_files import connection_limit
@@ -159,7 +159,7 @@ class TargetSender:
             if isinstance(target, HttpTarget):
                 timeout.reschedule(None)
                 await self._webhook_net.resolver.prepare((url := parse_url(target.url)).host)
-                async with self._slots.hold(url):
+                async with self._slots.hold(url, url[:3]):
                     if admit is not None:
                         await admit()
                     timeout.reschedule(asyncio.get_running_loop().time() + timeout_s)

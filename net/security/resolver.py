@@ -3,14 +3,15 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from ipaddress import ip_address
 from typing import NamedTuple, TypeAlias
 from weakref import WeakKeyDictionary
 
+from net.resilience.request_slots import RequestSlots
 from runtime.real.lookups import TemporaryLookupFailure, system_lookup
 
-LOOKUPS_MAX = 16
+LOOKUPS_MAX = 32
 ADDRESSES_MAX = 4
 """The maximum number of resolved addresses that are tried for one host name."""
 NAMES_MAX = 4096
@@ -44,16 +45,23 @@ def _spawn(
     tasks[host].add_done_callback(forget)
 
 
+def _domains(host: str) -> tuple[str, str]:
+    """Returns two guesses at a name's zone: its parent domain, unless that is top-level, and its last two labels."""
+    labels = host.rstrip(".").split(".")
+    return ".".join(labels if len(labels) == 2 else labels[1:]), ".".join(labels[-2:])
+
+
 class BoundedResolver:
     """Limits concurrent lookups to `lookups_max` for each combination of known or unknown and slow or prompt names.
 
+    Half of each limit is reserved for names in different domains, so that one zone cannot occupy all slots.
     An abandoned lookup counts against the limit until its thread is free. If a lookup is slow, the name's last
     addresses are used, as in RFC 8767.
     """
 
     def __init__(self, lookup: Lookup = system_lookup, lookups_max: int = LOOKUPS_MAX) -> None:
         self._lookup = lookup
-        self._slots = defaultdict[tuple[bool, bool], asyncio.Semaphore](lambda: asyncio.Semaphore(lookups_max))
+        self._slots = defaultdict[tuple[bool, bool], RequestSlots](lambda: RequestSlots(lookups_max))
         self._refreshes: dict[str, asyncio.Task[Sequence[str]]] = {}
         self._refresh_deadlines_s = WeakKeyDictionary[asyncio.Task[Sequence[str]], float]()
         """The time until which callers wait for each refresh. Later callers get the last addresses at once."""
@@ -90,19 +98,18 @@ class BoundedResolver:
         history = self._history(host)
         return history.addresses if asyncio.get_running_loop().time() < history.expires_s else ()
 
-    def _slots_of(self, host: str) -> asyncio.Semaphore:
+    def _slots_of(self, host: str) -> RequestSlots:
         return self._slots[bool(self._last_addresses(host)), self._history(host).is_slow]
 
     async def _look_up(self, host: str) -> Sequence[str]:
         while host not in self._under_way:
-            await (slots := self._slots_of(host)).acquire()
-            if host in self._under_way or slots is not self._slots_of(host):
-                slots.release()
-            else:
-                _spawn(self._under_way, host, self._run(host, slots))
+            async with AsyncExitStack() as slot:
+                await slot.enter_async_context((slots := self._slots_of(host)).hold(*_domains(host)))
+                if host not in self._under_way and slots is self._slots_of(host):
+                    _spawn(self._under_way, host, self._run(host, slot.pop_all()))
         return await asyncio.shield(self._under_way[host])
 
-    async def _run(self, host: str, slots: asyncio.Semaphore) -> Sequence[str]:
+    async def _run(self, host: str, slot: AsyncExitStack) -> Sequence[str]:
         loop, addresses = asyncio.get_running_loop(), tuple[str, ...]()
         started_s = loop.time()
         is_definite = True
@@ -118,4 +125,4 @@ class BoundedResolver:
             self._histories[host] = last._replace(is_slow=is_slow)
             if len(self._histories) > NAMES_MAX:
                 del self._histories[next(iter(self._histories))]
-            slots.release()
+            await slot.aclose()

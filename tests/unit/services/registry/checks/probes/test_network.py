@@ -14,6 +14,7 @@ from net.security.egress_filter import EgressFilterNet
 from net.security.resolver import ADDRESSES_MAX, BoundedResolver
 from runtime.real import EventLoopNet
 from runtime.real.lookups import system_lookup
+from runtime.sim import SwarmOptions, run
 from services.registry.checks.probes.network import ProbeTarget, parse_target
 from tests.unit.net.http.scripted_servers import serving
 from tests.unit.services.registry.checks.no_net import NoNet
@@ -147,15 +148,15 @@ async def test_expired_addresses_do_not_replace_a_slow_lookup(monkeypatch) -> No
 async def test_a_refresh_that_waits_for_a_slot_outlives_its_caller(monkeypatch) -> None:
     monkeypatch.setattr(resolution, "SLOW_S", 0.0)
     (dns := FakeDns()).go_on.set()
-    resolver = BoundedResolver(dns, lookups_max=1)
-    for host in "ab":
+    resolver = BoundedResolver(dns, lookups_max=2)
+    for host in "abc":
         await resolver.prepare(host)
     dns.go_on.clear()
-    for host in "ab":
+    for host in "abc":
         await resolver.resolve(host)
-    assert dns.lookups == ["a", "b", "a"]
+    assert dns.lookups == [*"abcab"]
     dns.go_on.set()
-    await until(lambda: dns.lookups == ["a", "b", "a", "b"])
+    await until(lambda: dns.lookups == [*"abcabc"])
 
 
 async def test_a_deleted_name_does_not_use_its_last_addresses(monkeypatch) -> None:
@@ -250,3 +251,22 @@ async def test_attempts_rotate_through_the_permitted_addresses_that_do_not_respo
         assert await tried.get() == expected
         attempt.cancel()
         await asyncio.wait([attempt])
+
+
+@pytest.mark.parametrize(
+    ("pattern", "moved"), [("{}.a.example.test", "www.b.example.test"), ("www.{}.a.test", "b.test")]
+)
+def test_a_moved_name_is_refreshed_while_many_names_of_another_zone_hang(pattern: str, moved: str) -> None:
+    async def main(_world) -> None:
+        async def lookup(host: str) -> list[str]:
+            await asyncio.sleep(0 if host == moved else delay_s)
+            return [address]
+
+        resolver, hosts = BoundedResolver(lookup), [pattern.format(number) for number in range(100)]
+        delay_s, address = 0, "10.0.0.1"
+        await asyncio.gather(*map(resolver.prepare, [*hosts, moved]))
+        delay_s, address = 30, "10.0.0.2"
+        await asyncio.gather(*map(resolver.resolve, hosts))
+        assert await resolver.resolve(moved) == ("10.0.0.2",)
+
+    run(1, main, options=SwarmOptions())

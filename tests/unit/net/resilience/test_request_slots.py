@@ -2,15 +2,15 @@
 
 import asyncio
 
-from cluster.delivery.request_slots import RequestSlots
 from net.http.url import parse_url
+from net.resilience.request_slots import RequestSlots
 
 
 async def test_hanging_endpoints_stay_within_the_total_and_leave_slots_for_others():
     slots, active, peak, release = RequestSlots(16), [], [], asyncio.Event()
 
     async def request(url, *, hangs=True):
-        async with slots.hold(parse_url(url)):
+        async with slots.hold(url, parse_url(url).host):
             active.append(url)
             peak.append(len(active))
             await (release.wait() if hangs else asyncio.sleep(0))
