@@ -48,10 +48,10 @@ async def _create_topic(call: Call) -> Result:
         changes["DataProtectionPolicy"] = policy
     new = Topic(name, signing_region(call.request.http), new_id(call.store.random), tags=_tags(call, {}))
     topic = (await call.store.shard.read()).topics.get(name, new)
-    attributes = settings.topic_attributes(topic, changes, is_creation=True)
+    changed = replace(topic, attributes=settings.topic_attributes(topic, changes, is_creation=True))
     if topic is new:
-        await _save(call, replace(new, attributes=attributes))
-    elif settings.TOPIC_DEFAULTS | attributes != settings.TOPIC_DEFAULTS | topic.attributes:
+        await _save(call, changed)
+    elif settings.normalized_attributes(changed) != settings.normalized_attributes(topic):
         raise invalid("Attributes Reason: Topic already exists with different attributes")
     elif not new.tags.items() <= topic.tags.items():
         raise invalid("Tags Reason: Topic already exists with different tags")

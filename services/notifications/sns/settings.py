@@ -28,12 +28,14 @@ _TOPIC_CHOICES = {
     "ContentBasedDeduplication": _BOOLEAN,
     "FifoThroughputScope": ("Topic", "MessageGroup"),
 }
-TOPIC_DEFAULTS = {
+_TOPIC_DEFAULTS = {
     "DisplayName": "",
     "SignatureVersion": "1",
     "TracingConfig": "PassThrough",
     "FifoThroughputScope": "Topic",
 }
+_UNSUPPORTED_POLICIES = ("ArchivePolicy", "DataProtectionPolicy")
+"""They are accepted only if they are empty."""
 _FIFO_ATTRIBUTES = ("ContentBasedDeduplication", "FifoThroughputScope")
 _is_topic_text = re.compile(
     r"DisplayName|Policy|DeliveryPolicy|KmsMasterKeyId|MaximumMessageSize"
@@ -83,7 +85,7 @@ def topic_attributes(topic: Topic, changes: Mapping[str, str], *, is_creation: b
 
 
 def _check_topic_attribute(topic: Topic, name: str, value: str, *, is_creation: bool) -> None:
-    if name in ("ArchivePolicy", "DataProtectionPolicy"):
+    if name in _UNSUPPORTED_POLICIES:
         if value and parse_object(name, value):
             raise ValueError(f"{name} is not supported")
     elif not (name in _TOPIC_CHOICES or _is_topic_text(name)) or (name == "FifoTopic" and not is_creation):
@@ -128,11 +130,13 @@ def subscription_attributes(
     return attributes
 
 
-def normalized_attributes(subscription: Subscription) -> dict[str, str | bytes]:
-    """Returns the attributes in a form that does not depend on a policy's white space or the order of its keys."""
+def normalized_attributes(owner: Topic | Subscription) -> dict[str, str | bytes]:
+    """Returns the attributes in a form that does not depend on defaults, or on a policy's white space and key order."""
+    defaults = _TOPIC_DEFAULTS | {"Policy": access_policy(owner)} if isinstance(owner, Topic) else {}
     return {
         name: msgspec.json.encode(parse_object(name, value), order="sorted") if name.endswith("Policy") else value
-        for name, value in subscription.attributes.items()
+        for name, value in (defaults | owner.attributes).items()
+        if name not in _UNSUPPORTED_POLICIES
     }
 
 

@@ -1,6 +1,7 @@
 """Concurrent changes, listings, limits and random input of the SNS API."""
 
 import asyncio
+import json
 import random
 
 import pytest
@@ -131,6 +132,22 @@ def test_default_attributes_match_an_existing_topic_and_a_url_is_not_a_fifo_queu
         with pytest.raises(Rejected, match="different attributes"):
             await sns.create_topic("t", SignatureVersion="2")
         await sns.subscribe(topic, "http", "http://a/b.fifo", RedrivePolicy={"deadLetterTargetArn": queue_arn("d")})
+
+    simulate(test)
+
+
+def test_a_repeated_topic_can_format_its_policies_differently():
+    async def test(sns):
+        retries = {"http": {"defaultHealthyRetryPolicy": {"numRetries": 1, "minDelayTarget": 2}}}
+        topic = await sns.create_topic("t", Policy={"Version": "1", "Id": "a"}, DeliveryPolicy=retries)
+        same = {"Policy": '{"Id":"a","Version":"1"}', "DeliveryPolicy": json.dumps(retries, sort_keys=True, indent=1)}
+        assert await sns.create_topic("t", **same, ArchivePolicy="{ }") == topic
+        with pytest.raises(Rejected, match="different attributes"):
+            await sns.create_topic("t", Policy={"Version": "1", "Id": "b"})
+        topic = await sns.create_topic("default")
+        entries = (await sns.call("GetTopicAttributes", TopicArn=topic)).iterfind(".//{*}entry")
+        policy = {key.text: value.text for key, value in entries}["Policy"]
+        assert await sns.create_topic("default", Policy=json.loads(policy)) == topic
 
     simulate(test)
 
