@@ -49,6 +49,10 @@ RepeatDelivery: TypeAlias = Callable[[Schedule, Callable[[], Awaitable[None]]], 
 _log = logging.getLogger(__name__)
 
 
+class _ScheduleChanged(DeliveryFailed):
+    """A schedule was changed while its run waited for a connection."""
+
+
 class _AttemptResult(NamedTuple):
     """The states of a run before and after an attempt."""
 
@@ -145,17 +149,18 @@ class Dispatcher:
         return (run, schedule) if run and schedule else None
 
     async def _run_worker(self, target: str, run_id: str) -> None:
-        # The schedule may have been changed or deleted while the run waited for a worker.
-        if found := self._load(run_id):
-            result = await self._attempt(*found)
-            self._metrics.attempts[result.state].inc()
-            self._results.append(_AttemptResult(found[0], result))
-            self._has_results.set()
+        # The schedule may have been changed or deleted while the run waited for a worker or a connection.
+        while found := self._load(run_id):
+            if result := await self._attempt(*found):
+                self._metrics.attempts[result.state].inc()
+                self._results.append(_AttemptResult(found[0], result))
+                self._has_results.set()
+                break
         self._slots.release(target)
         self._deliver_wakeup.set()
 
-    async def _attempt(self, run: Run, schedule: Schedule) -> Run:
-        """Makes one attempt, and returns the new state of the run."""
+    async def _attempt(self, run: Run, schedule: Schedule) -> Run | None:
+        """Makes one attempt, and returns the new state of the run, or None if the schedule was changed before it."""
         pending, headers = run, [("Orrery-Due-Time", format_time(run.due_ms))]
         if run.exhausted:
             target, run = schedule.dead_letter, replace(run, dead_letter_attempts=run.dead_letter_attempts + 1)
@@ -174,18 +179,23 @@ class Dispatcher:
             if target.is_fifo and not target.message_group:
                 target = replace(target, message_group=schedule.name[-FIELD_CHARACTERS_MAX:])
         # A schedule that was deleted and created again can repeat a run ID, which a queue must not drop.
-        deduplication_id = f"{run.id}/{self._state.cursors[schedule.name].created_ms}"
+        cursor = self._state.cursors[schedule.name]
+        deduplication_id = f"{run.id}/{cursor.created_ms}"
         failure: DeliveryFailed | None = DeliveryFailed("internal error; see the scheduler's log", retryable=True)
         with job_item("dispatcher", f"run {run.id}"):
             try:
                 body = schedule.render_body(run)
                 sqs_rules = bool(schedule.eventbridge)
                 send = partial(self._sender.send, target, run.id, body, schedule.timeout_s, headers)
-                send = partial(send, sqs_rules=sqs_rules, admit=partial(self._require_pending, pending))
+                send = partial(
+                    send, sqs_rules=sqs_rules, admit=partial(self._require_unchanged, pending, cursor.revision)
+                )
                 await send(deduplication_id)
                 failure = None
                 if self._repeat_delivery is not None and not run.exhausted:
                     await self._repeat_delivery(schedule, partial(send, duplicate_id(deduplication_id)))
+            except _ScheduleChanged:
+                return None
             except DeliveryFailed as error:
                 failure = error
         if failure is not None:
@@ -195,9 +205,11 @@ class Dispatcher:
             return result
         return replace(run, state="dead-lettered" if run.exhausted else "succeeded", time_ms=self._now_ms())
 
-    async def _require_pending(self, run: Run) -> None:
+    async def _require_unchanged(self, run: Run, revision: int) -> None:
         if self._state.pending_run(run.id) is not run:
             raise DeliveryFailed("the schedule was deleted while the run waited for a connection", retryable=False)
+        if self._state.cursors[run.schedule].revision != revision:
+            raise _ScheduleChanged("the schedule was changed while the run waited for a connection", retryable=False)
 
     async def _record_results(self) -> None:
         while True:

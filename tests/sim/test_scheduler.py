@@ -108,6 +108,22 @@ def test_the_first_lookup_of_a_target_or_a_redirect_does_not_count_toward_the_ti
     simulate(test)
 
 
+def test_a_run_that_waits_for_a_connection_uses_the_target_of_a_replaced_schedule(monkeypatch):
+    async def slow_lookup(host):
+        await asyncio.sleep(10)
+        return await system_lookup(host)
+
+    async def test(scenario):
+        await scenario.put("job", "/old", attempts_max=1)
+        await asyncio.sleep(3)
+        await scenario.put("job", "/new", attempts_max=1)
+        assert await scenario.result("job") == ("succeeded", 1, "")
+        assert [request.path for _, request in scenario.requests] == ["/new"]
+
+    monkeypatch.setattr(egress_filter, "BoundedResolver", partial(egress_filter.BoundedResolver, slow_lookup))
+    simulate(test)
+
+
 def test_retries_dead_letters_redirects_and_secrets(caplog):
     async def test(scenario):
         secrets = {"headers": {"Authorization": "SECRET-1"}, "secret": "SECRET-2"}

@@ -119,9 +119,9 @@ async def run_scenario(
 _attempt = dispatcher.Dispatcher._attempt
 
 
-async def _attempt_with_new_id(self: dispatcher.Dispatcher, run: Run, schedule: Schedule) -> Run:
+async def _attempt_with_new_id(self: dispatcher.Dispatcher, run: Run, schedule: Schedule) -> Run | None:
     result = await _attempt(self, replace(run, id=run_id(run.schedule, run.time_ms or run.due_ms)), schedule)
-    return replace(result, id=run.id)
+    return result and replace(result, id=run.id)
 
 
 def _local_time_ms(service: SchedulerService) -> int:
