@@ -15,17 +15,18 @@ class TargetDenied(Exception):
     """A client may not write to a target that it configures."""
 
 
-def may_send(access: "AccessControl", principal: "Principal | None", target: Target) -> bool:
+def may_send(access: "AccessControl", principal: "Principal | None", target: Target, *, audits: bool = True) -> bool:
     """Returns whether a client may write to a queue, topic or SNS topic. Webhooks need no grant.
 
     A `principal` of None stands for a client outside the user store, which has the grants of the anonymous role.
     """
     if isinstance(target, HttpTarget) or (principal is access.anonymous and not access.is_required):
         return True
+    principal = principal or access.anonymous
     if isinstance(target, SnsTarget):
-        return access.allows_in_service(NOTIFICATIONS, principal or access.anonymous, "write", target.name, "sns")
+        return access.allows_in_service(NOTIFICATIONS, principal, "write", target.name, "sns", audits=audits)
     kind = "queue" if isinstance(target, QueueTarget) else "topic"
-    return access.allows_in_service(BROKER, principal or access.anonymous, "write", target.name, kind)
+    return access.allows_in_service(BROKER, principal, "write", target.name, kind, audits=audits)
 
 
 def require_send(access: "AccessControl | None", principal: "Principal | None", targets: Iterable[Target]) -> None:

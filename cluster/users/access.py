@@ -259,8 +259,10 @@ class AccessControl:
         found = self.directory.tokens.get(digest) if self.directory is not None else None
         return self.principal(found[0], found[1].expires_s) if found else self._cluster_tokens.get(digest)
 
-    def allows_in_service(self, service: str, principal: Principal, action: str, name: str, kind: str) -> bool:
-        """Returns whether a client may perform an action on a resource of another service, and audits a denial."""
+    def allows_in_service(
+        self, service: str, principal: Principal, action: str, name: str, kind: str, *, audits: bool = True
+    ) -> bool:
+        """Returns whether a client may perform an action on a resource of another service. It can audit a denial."""
         if principal.holds_cluster_key or (self.directory and not self.directory.requirements.get(service, True)):
             return True
         user = self.find_user(principal.name) if principal.user_id else _ANONYMOUS_USER
@@ -273,7 +275,8 @@ class AccessControl:
             )
             if policy is not None and policy.allows(action, name, kind):
                 return True
-        self.audit.record(DENIED, principal.name, "", f"{action} {kind} {name!r} of {service}")
+        if audits:
+            self.audit.record(DENIED, principal.name, "", f"{action} {kind} {name!r} of {service}")
         return False
 
     def find_certificate(self, common_name: str) -> Principal | None:

@@ -189,6 +189,7 @@ class Dispatcher:
             if not await self._store.are_users_current():
                 await asyncio.sleep(USERS_RETRY_S)
             elif access.directory is directory and self._current(subscription) is checked:
+                delivery_denial(access, checked, is_dead_letter=is_dead_letter, audits=True)  # The denial is final.
                 return DeliveryFailed(reason, retryable=False)
         return None
 

@@ -300,3 +300,26 @@ def test_deliveries_wait_for_the_inbox_and_then_use_the_current_grants(access, i
         assert len(sns.mail) == (INBOX_WRITES_MAX if is_revoked else 20)
 
     simulate(test, access)
+
+
+@pytest.mark.parametrize("remaining", [READ, SEND])
+def test_only_a_denied_delivery_is_audited(access, caplog, remaining):
+    async def test(sns):
+        async def audited_users(*users):
+            install(access, *users)
+            caplog.clear()
+            await sns.publish(topic, "a")
+            await sns.drain()
+            return [record.user for record in caplog.records if hasattr(record, "audit")]
+
+        topic = await sns.create_topic("t")
+        for user in (ANN, BOB):
+            sns.user.principal = access.principal(user)
+            await sns.subscribe_queue(topic, "q")
+        sns.user.principal = None
+        assert await audited_users(replace(ANN, grants=(remaining,)), BOB) == []
+        assert await audited_users(ANN, replace(BOB, grants=(remaining,))) == []
+        assert await audited_users(replace(BOB, grants=(remaining,))) == ["bob"]
+        assert sns.bodies("q") == ["a", "a"]
+
+    simulate(test, access)
