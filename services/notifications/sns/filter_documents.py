@@ -31,6 +31,11 @@ class Values:
         return sorted(each for each in self.scalars if isinstance(each, str))
 
     @cached_property
+    def joined(self) -> str:
+        """The concatenated strings, in which one search shows that none of them contains a text."""
+        return "\0".join(self.strings)
+
+    @cached_property
     def _reversed_strings(self) -> list[str]:
         return sorted(each[::-1] for each in self.strings)
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from services.notifications.sns.signing import Signer
 
 INLINE_FILTER_BYTES_MAX = 32 << 10
-"""The product of the size and the number of filter policies above which a thread evaluates them."""
+"""The estimated work above which a thread compiles and evaluates the filter policies, in bytes that they read."""
 _is_subject = re.compile(r"[^\x00-\x1f\x7f]{0,100}").fullmatch
 _is_identifier = re.compile(r"[!-~]{0,128}").fullmatch
 _compile_filter = lru_cache(maxsize=1024)(FilterPolicy)
@@ -98,8 +98,8 @@ class TopicStore:
         if (size := sum(map(message_size, messages))) > topic.message_bytes_max:
             raise MessagesTooLong("Invalid parameter: Message too long")
         prepare = partial(_prepare, topic, subscriptions, messages)
-        policies = sum("FilterPolicy" in each.attributes for each in subscriptions)
-        is_slow = policies * (size + 256 * len(messages)) > INLINE_FILTER_BYTES_MAX
+        policies = filter(None, (each.attributes.get("FilterPolicy") for each in subscriptions))
+        is_slow = sum(size + (256 + 2 * len(each)) * len(messages) for each in policies) > INLINE_FILTER_BYTES_MAX
         publications = await asyncio.get_running_loop().run_in_executor(None, prepare) if is_slow else prepare()
         self.require_free_space()
         return await self.shard.propose(Publish(name, topic.id, publications))

@@ -84,6 +84,15 @@ def test_only_the_empty_policy_matches_a_body_that_is_no_json_object(body):
     assert not FilterPolicy('{"b": [{"exists": false}]}', "MessageBody").matches(body_document(body))
 
 
+@pytest.mark.parametrize("pattern", ["z*", "*z", "1*z", "*1*z*"])
+def test_a_wildcard_with_text_that_no_value_has_does_not_visit_the_values(pattern):
+    policy = FilterPolicy(json.dumps({"k": [{"wildcard": pattern}]}), "MessageBody")
+    document = body_document(json.dumps({"k": [*map(str, range(100))]}))
+    assert not policy.matches(document)
+    document.values("k").strings = None
+    assert not policy.matches(document)
+
+
 def test_long_wildcard_patterns_do_not_backtrack():
     assert not matches({"k": [{"wildcard": f"*a*{'a' * 100_000}b*"}]}, {"k": "a" * 250_000})
 

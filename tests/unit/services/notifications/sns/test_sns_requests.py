@@ -3,6 +3,7 @@
 import asyncio
 import json
 import random
+from unittest.mock import patch
 
 import pytest
 
@@ -159,6 +160,19 @@ def test_a_repeated_subscription_can_format_its_policy_differently():
         assert await sns.subscribe_queue(topic, "q", FilterPolicy='{"b":[2],"a":[1]}') == arn
         with pytest.raises(Rejected, match="different attributes"):
             await sns.subscribe_queue(topic, "q", FilterPolicy={"a": [True], "b": [2]})
+
+    simulate(test)
+
+
+@pytest.mark.parametrize(("conditions", "threads"), [(1, 0), (150, 1)])
+def test_long_filter_policies_are_evaluated_in_a_thread_even_for_a_short_message(conditions, threads):
+    async def test(sns):
+        topic, loop = await sns.create_topic("t"), asyncio.get_running_loop()
+        for number in range(10):
+            await sns.subscribe_queue(topic, f"q{number}", FilterPolicy={"a": [{"cidr": "10.0.0.0/24"}] * conditions})
+        with patch.object(type(loop), "run_in_executor", wraps=loop.run_in_executor) as run_in_executor:
+            await sns.publish(topic, "a")
+        assert run_in_executor.call_count == threads
 
     simulate(test)
 
