@@ -122,6 +122,8 @@ def up(
                 started = _start_nodes(supervisor, state, known, changes)
                 if changes:
                     directory.save(state)
+                if known is not None and state.services != known.services:
+                    supervisor.stop_console(state)  # A console of an earlier release fails on an unknown service.
                 console = _start_console(supervisor, state)
             restarted = _apply_settings(supervisor, state, changes, previous, timeout)
             state = directory.require_state()

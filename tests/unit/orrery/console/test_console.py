@@ -69,6 +69,14 @@ def test_console_runs_from_up_until_down(cluster: Cluster, capsys: pytest.Captur
     assert not is_alive(state.console_pid, state.console_start)
 
 
+def test_adding_a_service_restarts_the_console(cluster: Cluster) -> None:
+    assert cluster.up("--profile", "small") == 0
+    before = cluster.directory.require_state()
+    assert cluster.up("--services", "lock") == 0
+    after = cluster.directory.require_state()
+    assert [is_alive(each.console_pid, each.console_start) for each in (before, after)] == [False, True]
+
+
 def test_only_valid_authenticated_actions_change_cluster(cluster: Cluster) -> None:
     assert cluster.up() == 0
     action = {"command": "kill", "nodes": ["kv-2"]}
