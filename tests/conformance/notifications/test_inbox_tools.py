@@ -201,3 +201,20 @@ async def test_the_console_shows_mail_without_scripts_or_requests(aws, handle, t
             assert not await session.evaluate("window.hasRun")
         assert select.select([listener], [], [], 0)[0] == [], "the browser has connected to the message's server"
     assert handle.wait_for_mail(to=to, timeout=0)["ID"] == sent
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
+async def test_the_table_of_subscriptions_fits_the_console(aws, tmp_path):
+    sns, queue = aws.client("sns"), "arn:aws:sqs:us-east-1:000000000000:missing_billing_queue"
+    topic = sns.create_topic(Name="orders_for_the_console")["TopicArn"]
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue)
+    sns.publish(TopicArn=topic, Message="paid")
+    async with browser(tmp_path / "profile") as session:
+        await session.open("about:blank")
+        tab = Tab(aws, session)
+        await tab.visit(aws.env["ORRERY_CONSOLE_URL"])
+        await tab.click("button.service", "notifications")
+        await tab.click("button.name", "orders_for_the_console")
+        await tab.expect_text(".detail td td", "NOT_FOUND")
+        listing = "document.querySelector('.listing')"
+        assert await session.evaluate(f"{listing}.scrollWidth - {listing}.clientWidth") == 0
