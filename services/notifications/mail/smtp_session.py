@@ -272,9 +272,10 @@ class SmtpSession(SMTP):
 
     def _getaddr(self, arg: str) -> tuple[str | None, str | None]:
         try:
-            return super()._getaddr(arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode())
+            address, rest = super()._getaddr(arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode())
         except Exception:  # noqa: BLE001 - the standard library's parser fails in many ways on malformed addresses
             return None, None
+        return (None, None) if rest and rest[0] == ":" else (address, rest)  # The library takes a port for a parameter.
 
     def _getparams(self, params: Sequence[str]) -> dict[str, str | bool] | None:
         params = [each for each in params if not each.startswith(_IGNORED_PARAMETERS)]

@@ -83,6 +83,7 @@ def test_international_addresses_the_null_sender_and_an_empty_message(mail):
     [
         (b"DATA\r\nRCPT TO:<a@b>\r\nBDAT 1\r\nSTARTTLS\r\n", [503, 503, 500, 454]),
         (b"MAIL FROM:<a@\r\nMAIL FROM:" + b"(" * 900 + b"\r\nMAIL FROM:<a@b> X=1\r\n", [553, 553, 555]),
+        (b"MAIL FROM:<a@localhost:3000>\r\nMAIL FROM:<a@localhost>\r\n", [553, 250]),
         (b"NOOP " + b"x" * 2000 + b"\r\nNOOP " + b"x" * 100_000 + b"\r\nNOOP\r\n", [500, 500, 250]),
         (b"HELO a\r\nNOOP " + b"x" * 995 + b"\r\nNOOP " + b"x" * 996 + b"\r\n", [250, 250, 500]),
         (b"AUTH PLAIN\r\n*\r\nAUTH PLAIN !\r\nauth login\r\nYQ==\r\nYg==\r\n", [334, 501, 501, 334, 334, 235]),
@@ -90,7 +91,17 @@ def test_international_addresses_the_null_sender_and_an_empty_message(mail):
         (b"MAIL FROM:<a@b>\r\nRCPT TO:<a@b>\r\nDATA\r\nunfinished\r\n", [250, 250, 354]),
         (b"GET / HTTP/1.1\r\n" * 9, [500, 500, 500, 500, 502]),
     ],
-    ids=["sequence", "addresses", "long-lines", "long-lines-after-helo", "auth", "recipients", "disconnect", "http"],
+    ids=[
+        "sequence",
+        "addresses",
+        "port",
+        "long-lines",
+        "long-lines-after-helo",
+        "auth",
+        "recipients",
+        "disconnect",
+        "http",
+    ],
 )
 def test_invalid_commands(mail, script, codes):
     assert converse(mail, b"EHLO a\r\n" + script) == [250, *codes]
