@@ -1,9 +1,12 @@
-"""Backups of the notifications service in the simulator. `orrery sim` has the scenarios with faults."""
+"""Backups and idle memory of the notifications service in the simulator. `orrery sim` has the scenarios with faults."""
 
 import asyncio
+from functools import partial
 
 from plugin.backup.source import PeerClient
+from runtime.sim import SwarmOptions, run
 from services.notifications.operations.restore_check import NotificationsRestoreCheck
+from services.notifications.simulation.scenarios import NotificationsCluster
 from services.notifications.sns.dispatcher import Dispatcher
 from tests.sim.test_backup_in_transit import assert_detects, assert_passes, check_backup
 
@@ -41,3 +44,26 @@ def test_reading_the_inbox_first_loses_deliveries(monkeypatch):
 
     monkeypatch.setattr(PeerClient, "list_groups", list_in_reverse)
     assert_detects(check_backup(monkeypatch, "notifications", ORDER), "messages to the inbox")
+
+
+def test_an_idle_node_frees_the_logs_of_both_groups():
+    async def publish(client):
+        await client.create_queue("q")
+        await client.call("CreateTopic", Name="t")
+        topic, queue = (f"arn:aws:{name}:us-east-1:000000000000:" for name in ("sns", "sqs"))
+        await client.call("Subscribe", TopicArn=f"{topic}t", Protocol="sqs", Endpoint=f"{queue}q")
+        for _ in range(3):
+            await client.call("Publish", TopicArn=f"{topic}t", Message="x" * 100_000)
+            await client.call("Publish", PhoneNumber="+15550100", Message="x" * 100_000)
+
+    async def main(world):
+        cluster = NotificationsCluster(world, {"notifications": 1, "broker": 1}, ("client",), {})
+        cluster.boot_all()
+        await world.host("client").boot(partial(cluster.run_client, publish))
+        service = cluster.services["notifications-1"]
+        logs = [shard.replica.group.log for shard in (service.store.shard, service.mail.inbox.shard)]
+        assert all(log.size_bytes > 300_000 for log in logs)
+        await asyncio.sleep(20)
+        assert [log.size_bytes for log in logs] == [0, 0]
+
+    run(1, main, options=SwarmOptions())

@@ -1,6 +1,5 @@
 """Assembles the mail side of the notifications process: the inbox, its ports, its metrics and its background jobs."""
 
-import asyncio
 import ssl
 from collections.abc import Iterator
 from typing import Any
@@ -12,16 +11,13 @@ from cluster.jobs import spawn_job
 from cluster.service.sharded import ShardedService
 from net.http import Handler, with_origin_check
 from net.http.server import with_local_host_check
-from runtime.memory import release_free_memory
 from runtime.tasks import TaskScope
-from runtime.timers import aligned_delay_s
+from services.notifications.idle_memory import release_when_idle
 from services.notifications.mail.api import LIMITS, MailpitApi
 from services.notifications.mail.config import MailSection
 from services.notifications.mail.inbox import Inbox
 from services.notifications.mail.smtp_port import Session, SmtpPort
 from services.notifications.mail.state import EVICTED, InboxState
-
-IDLE_CHECK_INTERVAL_S = 5.0
 
 
 class MailService(Collector):
@@ -82,20 +78,10 @@ class MailService(Collector):
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self._shards.run_on_leaders(lambda _: self.inbox.clean_up(), "inbox cleanup"), name="inbox cleanup")
         scope.spawn(self._owner.space_reclaimer.run(self._shards, lambda shard: shard.state.size), name="inbox space")
-        spawn_job(scope, "inbox memory release", self._release_idle_memory)
+        spawn_job(scope, "inbox memory release", lambda: release_when_idle(self._shards, self._activity))
 
-    async def _release_idle_memory(self) -> None:
-        def activity() -> tuple[int, ...]:
-            return self.inbox.shard.state.index, self.inbox.reads, self._smtp.counts.total()
-
-        released = activity()
-        while True:
-            before = activity()
-            await asyncio.sleep(aligned_delay_s(IDLE_CHECK_INTERVAL_S))
-            if released != before == activity():
-                released = before
-                await self._shards.release_idle_memory()
-                release_free_memory()
+    def _activity(self) -> tuple[int, ...]:
+        return self.inbox.shard.state.index, self.inbox.reads, self._smtp.counts.total()
 
     def collect(self) -> Iterator[Metric]:
         state = self.inbox.shard.state

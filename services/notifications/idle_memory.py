@@ -1,0 +1,25 @@
+"""Frees the memory that a burst of messages leaves in a Raft group's log and memtable."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from cluster.replica.shards import ShardSet
+from runtime.memory import release_free_memory
+from runtime.timers import aligned_delay_s
+
+IDLE_CHECK_INTERVAL_S = 5.0
+IDLE_LOG_BYTES_MAX = 256 << 10
+"""A message takes about four times its size in the log and the memtable together."""
+
+
+async def release_when_idle(shards: ShardSet[Any], activity: Callable[[], object]) -> None:
+    """Releases memory once whenever the result of `activity` has changed, and then stays the same for an interval."""
+    released = activity()
+    while True:
+        before = activity()
+        await asyncio.sleep(aligned_delay_s(IDLE_CHECK_INTERVAL_S))
+        if released != before == activity():
+            released = before
+            await shards.release_idle_memory(IDLE_LOG_BYTES_MAX)
+            release_free_memory()
