@@ -1,4 +1,4 @@
-"""The leader's work: one task per subscription with a backlog delivers a batch, records the results, and repeats.
+"""The leader's work: one task per subscription with due messages delivers a batch, records the results, and repeats.
 
 A delivery stays pending until `RecordAttempts` has committed its result, and a new leader starts with the oldest
 pending one. Delivery is therefore at least once. A queue receives a batch only after it has accepted the previous one,
@@ -22,13 +22,14 @@ from cluster.replica.batching import BATCH_BYTES_MAX
 from net.http.url import split_credentials
 from net.resilience.retries import Backoff
 from runtime.pacing import CooperativeYielder
-from runtime.tasks import TaskScope, wait_for_event
+from runtime.tasks import TaskScope
 from services.notifications.sns.commands import Attempt, RecordAttempts
 from services.notifications.sns.delivery_policy import DeliveryPolicy
 from services.notifications.sns.grants import delivery_denial
 from services.notifications.sns.records import Delivery, Message, Subscription, arn_resource
 from services.notifications.sns.rendering import Rendering
 from services.notifications.sns.store import TopicStore, message_size
+from services.notifications.sns.wakeups import Wakeups
 
 T = TypeVar("T")
 Failures: TypeAlias = list[DeliveryFailed | None]
@@ -43,9 +44,10 @@ LOADED_BYTES_MAX = 32 << 20
 INBOX_WRITES_MAX = 8
 HTTP_TIMEOUT_S, QUEUE_TIMEOUT_S = 15.0, 5.0
 USERS_RETRY_S = 5.0
-WAIT_S_MAX = 1.0
-"""The longest sleep before the clock is read again, because the clock can be stepped."""
+PREDECESSOR_POLL_MS = 1000
 BACKOFF = Backoff(base_delay_s=0.1, delay_s_max=2.0)
+RETRYING_TASKS_MAX = 250
+"""Beyond this number of tasks that wait to retry, their delays grow, which limits the total rate of retries."""
 REPORT_AFTER, REPORT_INTERVAL = 5, 100
 """The number of consecutive failures before the first report, and between reports."""
 
@@ -73,8 +75,10 @@ class Dispatcher:
         self._store, self._sender = store, sender
         self._public_url, self._results, self._repeat_delivery = public_url, results, repeat_delivery
         self._state = store.shard.state
-        self._wakeups: dict[str, asyncio.Event] = {}
+        self._wakeups = Wakeups(store.now_ms)
+        self._active: dict[str, asyncio.Event] = {}
         """An event for each subscription that has a task."""
+        self._retrying_tasks = 0
         self._inbox_slots = asyncio.Semaphore(INBOX_WRITES_MAX)
         self._rendering, self._yielder = asyncio.Lock(), CooperativeYielder()
         """Together they limit the work in one iteration of the event loop, however many tasks are ready."""
@@ -82,25 +86,19 @@ class Dispatcher:
     async def run(self) -> None:
         """Runs until it is cancelled, which also cancels the attempts in progress."""
         state = self._state = await self._persist(self._store.shard.read)
-        changed, has_changes = dict.fromkeys(state.backlogs), asyncio.Event()
 
-        def on_change(subscription_id: str) -> None:
-            changed[subscription_id] = None
-            has_changes.set()
+        def resume(subscription_id: str) -> None:
+            if subscription_id in self._active:
+                self._active[subscription_id].set()
+            elif subscription_id in state.backlogs and state.backlogs[subscription_id].pending:
+                self._active[subscription_id] = asyncio.Event()
+                drain = partial(self._drain, subscription_id)
+                scope.spawn(run_job("delivery", drain, subscription_id), name="delivery")
 
-        state.on_change = on_change
+        state.on_change = self._wakeups.wake
         try:
             async with TaskScope("dispatcher") as scope:
-                while True:
-                    for each in changed:
-                        if each in self._wakeups:
-                            self._wakeups[each].set()
-                        elif each in state.backlogs and state.backlogs[each].pending:
-                            self._wakeups[each] = asyncio.Event()
-                            scope.spawn(run_job("delivery", partial(self._drain, each), each), name="delivery")
-                    changed.clear()
-                    has_changes.clear()
-                    await has_changes.wait()
+                await self._wakeups.run((name for name, each in state.backlogs.items() if each.pending), resume)
         finally:
             state.on_change = lambda _: None
 
@@ -116,11 +114,21 @@ class Dispatcher:
         raise AssertionError("unreachable")
 
     async def _back_off(self, failures: int) -> None:
-        await asyncio.sleep(BACKOFF.delay_s(min(failures, 10), self._store.random))
+        await self._wait_to_retry(BACKOFF.delay_s(min(failures, 10), self._store.random))
+
+    async def _wait_to_retry(self, delay_s: float) -> None:
+        self._retrying_tasks += 1
+        try:
+            await asyncio.sleep(delay_s * max(1, self._retrying_tasks / RETRYING_TASKS_MAX))
+        finally:
+            self._retrying_tasks -= 1
 
     async def _drain(self, subscription_id: str) -> None:
-        """Sends one batch at a time, except to an HTTP endpoint, where a slow request must not delay the others."""
-        state, wakeup, busy, abandonment = self._state, self._wakeups[subscription_id], dict[int, int](), ""
+        """Sends one batch at a time, except to an HTTP endpoint, where a slow request must not delay the others.
+
+        Returns when no message is due or in progress.
+        """
+        state, wakeup, busy, abandonment = self._state, self._active[subscription_id], dict[int, int](), ""
 
         async def attempt(rendering: Rendering, policy: DeliveryPolicy, items: list[_Item]) -> None:
             nonlocal abandonment
@@ -144,10 +152,11 @@ class Dispatcher:
                     continue
                 subscription = state.subscriptions[subscription_id]
                 policy = state.delivery_policy(subscription)
-                bytes_max = min(BATCH_BYTES_MAX, LOADED_BYTES_MAX // len(self._wakeups)) - sum(busy.values())
-                due, wait_s = self._select(subscription, policy, busy)
-                if not due or bytes_max <= 0 or any(each in state.subscriptions for each in subscription.predecessors):
-                    await wait_for_event(wakeup, wait_s)
+                bytes_max = min(BATCH_BYTES_MAX, LOADED_BYTES_MAX // len(self._active)) - sum(busy.values())
+                if not (due := self._select(subscription, policy, busy)) or bytes_max <= 0:
+                    if not busy:
+                        break
+                    await wakeup.wait()
                     continue
                 rendering, items = await self._render(subscription, due, bytes_max)
                 if not subscription.is_http:
@@ -158,7 +167,7 @@ class Dispatcher:
                     scope.spawn(attempt(rendering, policy, [item]), name="request")
                 if policy.receives_per_s_max and not abandonment:
                     await asyncio.sleep(len(items) / policy.receives_per_s_max)
-            del self._wakeups[subscription_id]
+            del self._active[subscription_id]
 
     async def _record(self, subscription: Subscription, attempts: list[Attempt], error: str) -> None:
         await self._persist(partial(self._store.shard.propose, RecordAttempts(subscription.id, attempts, error)))
@@ -187,27 +196,29 @@ class Dispatcher:
             ):
                 break
             if not await self._store.are_users_current():
-                await asyncio.sleep(USERS_RETRY_S)
+                await self._wait_to_retry(USERS_RETRY_S)
             elif access.directory is directory and self._current(subscription) is checked:
                 delivery_denial(access, checked, is_dead_letter=is_dead_letter, audits=True)  # The denial is final.
                 return DeliveryFailed(reason, retryable=False)
         return None
 
-    def _select(
-        self, subscription: Subscription, policy: DeliveryPolicy, busy: Collection[int]
-    ) -> tuple[list[Delivery], float]:
-        """Returns the deliveries that are due and whose sequences are not `busy`, and the time to wait for more."""
+    def _select(self, subscription: Subscription, policy: DeliveryPolicy, busy: Collection[int]) -> list[Delivery]:
+        """Returns the deliveries that are due and whose sequences are not `busy`. Requests a wakeup for later ones."""
+        now_ms = self._store.now_ms()
+        if any(each in self._state.subscriptions for each in subscription.predecessors):
+            self._wakeups.wake_at(subscription.id, now_ms + PREDECESSOR_POLL_MS)
+            return []
         fresh = (each for each in self._state.first_attempts(subscription.id) if each.sequence not in busy)
         if not subscription.is_http:
-            return [*islice(fresh, BATCH_MESSAGES_MAX)], WAIT_S_MAX
-        share = max(1, SHARED_REQUESTS // len(self._wakeups))
+            return [*islice(fresh, BATCH_MESSAGES_MAX)]
+        share = max(1, SHARED_REQUESTS // len(self._active))
         limit = max(0, min(min(ENDPOINT_REQUESTS_MAX, share) - len(busy), policy.receives_per_s_max or share))
         retries = [*islice((each for each in self._state.retries(subscription.id) if each.sequence not in busy), limit)]
-        now_ms = self._store.now_ms()
         due = takewhile(lambda each: each.due_ms <= now_ms or subscription.state == "deleted", retries)
         alternating = filter(None, chain.from_iterable(zip_longest(due, fresh)))
-        wait_s = (retries[0].due_ms - now_ms) / 1000 if retries and retries[0].due_ms > now_ms else WAIT_S_MAX
-        return [*islice(alternating, limit)], min(WAIT_S_MAX, wait_s)
+        if retries and retries[0].due_ms > now_ms:
+            self._wakeups.wake_at(subscription.id, retries[0].due_ms)
+        return [*islice(alternating, limit)]
 
     async def _render(
         self, subscription: Subscription, due: list[Delivery], bytes_left: int

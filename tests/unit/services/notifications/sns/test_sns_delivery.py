@@ -3,12 +3,13 @@
 import asyncio
 import json
 from itertools import pairwise
+from unittest.mock import patch
 
 import pytest
 
 from cluster.delivery import DeliveryFailed, TargetSender
 from net.http import HttpServer, Response
-from services.notifications.sns import signing
+from services.notifications.sns import dispatcher, signing
 from services.notifications.sns.delivery_policy import POLICY_CHARACTERS_MAX
 from services.notifications.sns.state import DEDUPLICATION, MESSAGE_BYTES, RECORD_BYTES_MIN, SnsState
 from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, simulate
@@ -382,4 +383,59 @@ def test_a_pause_of_the_process_uses_up_no_attempt(is_deleted):
         await sender.close()
         assert sorted(acknowledged) == list(range(20))
 
+    simulate(test)
+
+
+@pytest.mark.parametrize("path", ["503", "hang"])
+def test_a_subscription_that_waits_for_a_retry_or_a_response_is_not_polled(path):
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        await sns.subscribe(topic, "http", f"http://a/{path}")
+        await sns.publish(topic, "a")
+        await asyncio.sleep(1)
+        with patch.object(sns.state, "scan", wraps=sns.state.scan) as scan:
+            await asyncio.sleep(10)
+        assert not scan.called
+        await sns.drain()
+        assert len(sns.requests[f"/{path}"]) == 4
+
+    simulate(test)
+
+
+def test_a_retry_follows_a_step_of_the_clock():
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        policy = {"healthyRetryPolicy": {"numRetries": 1, "minDelayTarget": 3000, "maxDelayTarget": 3000}}
+        await sns.subscribe(topic, "http", "http://a/503", DeliveryPolicy=policy)
+        await sns.publish(topic, "a")
+        await asyncio.sleep(5)
+        sns.store.wall_s = lambda: sns.runtime.clock.wall_s() + 3000
+        await asyncio.sleep(2)
+        assert len(sns.requests["/503"]) == 2
+
+    simulate(test)
+
+
+def test_many_subscriptions_resume_gradually_and_share_the_rate_of_retries(monkeypatch):
+    async def test(sns):
+        sns.dispatcher.cancel()
+        topic, sns.is_broker_down = await sns.create_topic("t"), True
+        for number in range(100):
+            await sns.subscribe_queue(topic, f"q{number}")
+        await sns.publish(topic, "a")
+        with patch.object(sns.state, "first_attempts", wraps=sns.state.first_attempts) as select:
+            sns.dispatcher, counts = sns.start_dispatcher(), [0]
+            while counts[-1] < 100:
+                await asyncio.sleep(0)
+                counts.append(select.call_count)
+        assert max(after - before for before, after in pairwise(counts)) <= 10
+        await asyncio.sleep(100)
+        with patch.object(sns, "send_to_sqs", wraps=sns.send_to_sqs) as send:
+            await asyncio.sleep(20)
+        assert 0 < send.call_count < 20 * 10
+        sns.is_broker_down = False
+        await sns.drain()
+        assert all(sns.bodies(f"q{number}") == ["a"] for number in range(100))
+
+    monkeypatch.setattr(dispatcher, "RETRYING_TASKS_MAX", 5)
     simulate(test)
