@@ -34,6 +34,12 @@ class SearchError(Exception):
         return {"error": {"root_cause": [self.cause()], **self.cause()}, "status": self.status}
 
 
+def approximate(cause: str) -> SearchError:
+    """Returns the error for a query that would change other documents than in OpenSearch."""
+    reason = f"a deletion or update by {cause} can select other documents than in OpenSearch"
+    return SearchError(ILLEGAL_ARGUMENT, f"{reason}; search with the query, and select its hits with an [ids] query")
+
+
 def unsupported(feature: str, error_type: str = ILLEGAL_ARGUMENT) -> SearchError:
     """Returns the error for a feature that is unknown or not implemented."""
     return SearchError(error_type, f"{feature} is not supported")

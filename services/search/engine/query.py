@@ -86,6 +86,7 @@ class Wildcard(_Node, frozen=True, tag="wildcard"):
     field: str
     parts: list[list[str | None]]
     ignore_case: bool = False
+    """Whether an ASCII letter also matches its other case."""
 
     def matches(self, term: str) -> bool:
         return matches_wildcard(self.parts, term, self.ignore_case)

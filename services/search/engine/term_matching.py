@@ -12,7 +12,7 @@ def matches_wildcard(parts: list[list[str | None]], term: str, ignore_case: bool
     def found(part: list[str | None], at: int) -> bool:
         pairs = zip(part, term[at : at + len(part)], strict=False)
         return 0 <= at <= len(term) - len(part) and all(
-            a is None or a == b or (ignore_case and a.lower() == b.lower()) for a, b in pairs
+            a is None or a == b or (ignore_case and (a + b).isascii() and a.lower() == b.lower()) for a, b in pairs
         )
 
     first, *rest = parts

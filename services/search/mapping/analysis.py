@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from functools import partial
-from itertools import islice, starmap
+from functools import cached_property, partial
+from itertools import islice
 from math import inf, prod
-from typing import Any
+from typing import Any, NamedTuple
 
 from services.search.engine.interface import lowercase
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -24,7 +24,7 @@ from services.search.mapping.tokenizers import (
 )
 from services.search.mapping.word_delimiter import WordDelimiter
 from services.search.options import Options, as_list, split_list
-from services.search.work_budget import charge_inline
+from services.search.work_budget import charge_inline, require_thread
 
 FILTERS_MAX = 32
 PATHS_MAX = 128
@@ -58,6 +58,8 @@ _SIZE_SETTINGS = {
     "shingle": ("max_shingle_diff", "min_shingle_size", "max_shingle_size"),
 }
 """The setting that limits the difference of a component's two sizes, if the index sets it."""
+_PRECONFIGURED = {("filter", name): {"max_gram": 1} for name in ("edge_ngram", "edgeNGram")}
+"""The options in which a built-in component that is used by name differs from the defaults of its type."""
 FORMAT_SETTING, FORMAT = "format_version", "2"
 """The setting that every new index receives. An index without it keeps the terms of the first format.
 
@@ -85,6 +87,14 @@ def _limited(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]:
     charge_inline(size)
 
 
+class Component(NamedTuple):
+    """The definition of a character filter, a tokenizer or a token filter."""
+
+    section: str
+    kind: str
+    options: dict[str, Any]
+
+
 @dataclass(frozen=True)
 class Analyzer:
     """A tokenizer and its filters. The index applies the standard analyzer itself, which is much faster."""
@@ -96,6 +106,17 @@ class Analyzer:
     char_normalizers: tuple[CharFilter, ...] = ()
     growth: float = CHARACTER_SIZE
     """A high estimate of the size of the terms for each character of a text."""
+    definition: Any = None
+    components: tuple[Component, ...] = ()
+    """The definitions of `char_filters`, the tokenizer and `filters`, in that order."""
+    char_filters: tuple[CharFilter, ...] = ()
+    plain_tokenizer: Tokenizer | None = None
+    """The tokenizer without `char_filters`."""
+
+    @property
+    def filter_count(self) -> int:
+        """The number of `filters` that the definition has. A subfield of `search_as_you_type` adds further ones."""
+        return len(self.components) - len(self.char_filters) - 1
 
     def normalize(self, text: str) -> str:
         """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""
@@ -142,7 +163,9 @@ class Analysis:
     """The analyzers of an index, built from the `analysis` section of its settings. The constructor validates them."""
 
     def __init__(self, section: Any, settings: dict[str, Any] | None = None) -> None:
+        self._section = section
         self._settings = settings or {}
+        self._current: dict[str, Analyzer] = {}
         self._is_first_format = settings is None or is_first_format(settings)
         options = Options("analysis", section, ILLEGAL_ARGUMENT)
         sections = ("analyzer", "normalizer", "tokenizer", "filter", "char_filter")
@@ -167,6 +190,23 @@ class Analysis:
             return self.analyzer("default_search")
         return self.analyzer(index_analyzer or "default")
 
+    def defines(self, name: str) -> bool:
+        """Returns whether the index defines an analyzer."""
+        return name in self._defined["analyzer"]
+
+    @cached_property
+    def _current_analysis(self) -> "Analysis":
+        require_thread()
+        return Analysis(self._section, {FORMAT_SETTING: FORMAT})
+
+    def in_current_format(self, analyzer: Analyzer) -> Analyzer:
+        """Returns the analyzer that a new index has for the same definition. Raises SearchError if it has none."""
+        if not self._is_first_format or analyzer.is_standard or len(analyzer.filters) > analyzer.filter_count:
+            return analyzer
+        if (key := repr(analyzer.definition)) not in self._current:
+            self._current[key] = self._current_analysis.build(analyzer.definition)
+        return self._current[key]
+
     def normalizer(self, name: str) -> Analyzer:
         if name not in self._normalizers:
             raise SearchError(ILLEGAL_ARGUMENT, f"normalizer [{name}] is not defined")
@@ -185,7 +225,7 @@ class Analysis:
         if len(filters) > FILTERS_MAX or (len(references) > FILTERS_MAX and not self._is_first_format):
             raise unsupported(f"an analyzer with more than {FILTERS_MAX} filters")
         components = [self._component("char_filter", each) for each in references]
-        definitions = [(kind, dict(own.unread)) for kind, own in components]
+        definitions = [Component("char_filter", kind, dict(own.unread)) for kind, own in components]
         # The first format applies `html_strip` once, without options, and not to synonym rules.
         is_first_html = self._is_first_format and {kind for kind, _ in components} == {"html_strip"}
         char_filters: list[tuple[str, CharFilter]] = []
@@ -193,7 +233,7 @@ class Analysis:
             char_filters.append((kind, build_char_filter(kind, own)))
             own.finish()
         kind, own = self._component("tokenizer", tokenizer)
-        definitions.append((kind, dict(own.unread)))
+        definitions.append(Component("tokenizer", kind, dict(own.unread)))
         split = plain = build_tokenizer(kind, own, self._is_first_format)
         own.finish()
         if char_filters:
@@ -201,7 +241,7 @@ class Analysis:
         kinds, chain = [], list[TokenFilter]()
         for each in filters:
             kind, own = self._component("filter", each)
-            definitions.append((kind, dict(own.unread)))
+            definitions.append(Component("filter", kind, dict(own.unread)))
             chain.append(build_filter(kind, own, plain if is_first_html else split, chain, self._is_first_format))
             own.finish()
             kinds.append(kind)
@@ -212,7 +252,11 @@ class Analysis:
             split is standard_words and kinds == ["lowercase"],
             tuple(each for kind, each in zip(kinds, chain, strict=True) if kind in _NORMALIZERS),
             tuple(each for kind, each in char_filters if kind != "html_strip"),
-            prod(starmap(component_growth, definitions), start=float(CHARACTER_SIZE * synonyms_growth)),
+            prod((component_growth(*each[1:]) for each in definitions), start=float(CHARACTER_SIZE * synonyms_growth)),
+            definition,
+            tuple(definitions),
+            tuple(each for _, each in char_filters),
+            plain,
         )
 
     def _options(self, section: str, definition: Any) -> Options:
@@ -225,7 +269,8 @@ class Analysis:
 
     def _component(self, section: str, reference: Any) -> tuple[str, Options]:
         if isinstance(reference, str):
-            reference = self._defined[section].get(reference, {"type": reference})
+            defaults = {} if self._is_first_format else _PRECONFIGURED.get((section, reference), {})
+            reference = self._defined[section].get(reference, {"type": reference, **defaults})
         options = self._options(section, reference)
         kind = options.text("type")
         # A tokenizer's pattern such as `,` or `\W+` is not counted: it is cheap, and stored indexes can have many.

@@ -38,6 +38,10 @@ class Synonyms:
         )
         return map(self._replace, product(*choices))
 
+    def has_phrase(self, tokens: list[Token]) -> bool:
+        """Returns whether a matching rule has several words on either side."""
+        return any(first is not last or max(map(len, own)) > 1 for first, last, own in self._find(tokens))
+
     def _find(self, tokens: list[Token]) -> Iterator[_Replacement]:
         at, rules = 0, self._rules
         while at < len(tokens):

@@ -197,7 +197,7 @@ def _char_group(options: Options) -> Tokenizer:
     return partial(_runs, lambda c: c not in characters and not any(accepts(c) for accepts in classes))
 
 
-def _chunked(tokenizer: Tokenizer, length: int, text: str) -> Iterator[Token]:
+def chunked(tokenizer: Tokenizer, length: int, text: str) -> Iterator[Token]:
     """Splits the tokens that are longer than `length`."""
     chunks = ((token, at) for token in tokenizer(text) for at in range(0, len(token.term), length))
     for position, (token, at) in enumerate(chunks):
@@ -233,4 +233,4 @@ def build_tokenizer(kind: str, options: Options, is_first_format: bool) -> Token
         case _:
             raise unsupported(f"the tokenizer [{kind}]")
     length = options.integer("max_token_length", TOKEN_LENGTH_DEFAULT, 1)
-    return tokenizer if length == TOKEN_LENGTH_DEFAULT else partial(_chunked, tokenizer, length)
+    return tokenizer if length == TOKEN_LENGTH_DEFAULT else partial(chunked, tokenizer, length)

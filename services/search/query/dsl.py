@@ -14,6 +14,7 @@ from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, decode_json, reject_duplicate_keys
 from services.search.query import leaves as build
+from services.search.query.exactness import check_numbers, check_values
 from services.search.query.geo import GEO_QUERIES, compile_geo
 from services.search.query.intervals import SPAN_QUERIES, compile_intervals, compile_span
 from services.search.query.metadata import replace_metadata
@@ -143,6 +144,8 @@ class QueryCompiler:
 
     def _on_field(self, kind: str, field: Field, options: Options) -> q.Query:
         leaves = self.leaves
+        if leaves.is_strict:
+            check_numbers(field, map(options.unread.get, ("query", "value", "wildcard")))
         if kind in _MATCH_KINDS:
             match = leaves.match_options(options)
             query = leaves.match(field, options.text("query"), match, _MATCH_KINDS[kind])
@@ -161,11 +164,13 @@ class QueryCompiler:
             flags = options.integer("flags_value", parse_flags(options.text("flags", "")))
             options.integer("max_determinized_states", 0)
             text = options.text("value")
-            text = build.normalized(field, text) if field.type == "keyword" else text
+            text = leaves.normalized(field, text) if field.type == "keyword" else text
             return leaves.regexp(field, text, flags, ignore_case=ignore_case)
         if kind == "term" and not ignore_case:
             return leaves.term(field, options.required("value"))
         text = options.text("wildcard" if "wildcard" in options.unread else "value")
+        if leaves.is_strict:
+            check_values(self.mapping, field, [text])
         text = str(field.convert(text)) if field.type == "keyword" else text
         literal: list[list[str | None]] = [list(text), []] if kind == "prefix" else [list(text)]
         parts = build.wildcard_parts(text) if kind == "wildcard" else literal
@@ -273,7 +278,7 @@ class QueryCompiler:
         mode: Any = options.choice("score_mode", ("avg", "sum", "min", "max", "none"), "avg")
         inner_hits = options.get("inner_hits")
         if path not in self.mapping.objects or not self.mapping.objects[path].is_nested:
-            if ignore_unmapped:
+            if ignore_unmapped and not (self.leaves.is_strict and path in self.mapping.objects):
                 if self.leaves.is_strict:
                     self._validate_unmapped(body, scope, depth)
                 return q.NOTHING

@@ -104,7 +104,9 @@ class _Compiler:
         options = self._options(body, depth)
         rule: q.Rule
         if options.name in _PATTERN_KEYS:
-            rule = self._pattern(field, build.normalized(field, options.text(_PATTERN_KEYS[options.name])), options)
+            rule = self._pattern(
+                field, self._leaves.normalized(field, options.text(_PATTERN_KEYS[options.name])), options
+            )
         elif options.name == "match":
             rule = self._match(field, options)
         elif options.name in ("any_of", "all_of"):

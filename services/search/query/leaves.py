@@ -3,6 +3,7 @@
 import ipaddress
 import re
 from collections.abc import Collection, Iterator
+from dataclasses import replace as replace_field
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -11,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.search.engine import query as q
-from services.search.errors import ILLEGAL_ARGUMENT, PARSING, QUERY_SHARD, SearchError, unsupported
+from services.search.errors import ILLEGAL_ARGUMENT, PARSING, QUERY_SHARD, SearchError, approximate, unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.fields import (
     INTEGER_BITS,
@@ -25,7 +26,7 @@ from services.search.mapping.fields import (
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, as_text, split_list
-from services.search.query import shingles
+from services.search.query import exactness, shingles
 from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phrase_bytes, regexp_bytes, wildcard_bytes
 from services.search.query.metadata import METADATA
 from services.search.query.ranges import date_bound, or_zero, range_relation, value_range
@@ -59,15 +60,18 @@ class MatchOptions(Struct, frozen=True):
     empty_matches_all: bool = False
     synonym_phrases: bool = True
     expansions: int = q.DEFAULT_EXPANSIONS
+    has_fuzziness: bool = False
+    """Whether the query sets `fuzziness`, even to 0."""
 
 
 def minimum_should_match(specification: str, clauses: int) -> int:
     """Returns the number of optional clauses that must match, for values such as `2`, `-25%` or `3<90%`."""
     result = clauses
-    for part in specification.split():
-        if not (match := re.fullmatch(r"(?:(\d{1,9})<)?(-?)(\d{1,9})(%?)", part)):
+    parts, applies = specification.split(), True
+    for part in parts:
+        if not (match := re.fullmatch(r"(?:(\d{1,9})<)?(-?)(\d{1,9})(%?)", part)) or (len(parts) > 1 and not match[1]):
             raise SearchError(PARSING, f"invalid minimum_should_match [{specification}]")
-        if match[1] is None or clauses > int(match[1]):
+        if applies := applies and (match[1] is None or clauses > int(match[1])):
             amount = clauses * int(match[3]) // 100 if match[4] else int(match[3])
             result = clauses - amount if match[2] else amount
     return max(result, 0)
@@ -81,12 +85,6 @@ def boosted(query: q.Query, factor: float) -> q.Query:
 def parse_boost(text: str) -> float:
     """Returns the number that follows `^`."""
     return Options("query", {"boost": text}).number("boost", 1, 0, BOOST_MAX)
-
-
-def normalized(field: Field, text: str) -> str:
-    """Returns a pattern or a bound with the case and the accents of the field's terms."""
-    analyzer = field.search_analyzer or field.analyzer
-    return analyzer.normalize(text) if analyzer else text
 
 
 def edit_distance(term: str, fuzziness: str) -> int:
@@ -132,6 +130,10 @@ class Leaves:
             join = self.mapping.fields.get(name.partition("#")[0])
             if join is not None and join.type == "join":  # Its negation would match everything.
                 raise unsupported(f"a deletion or update by the parent ID [{name}]")
+        if self.is_strict and "," in name and self.mapping.field(name) is None:
+            raise SearchError(ILLEGAL_ARGUMENT, f"[{name}] is not a field; list several fields in an array")
+        if self.is_strict and name == "_doc_count":
+            raise unsupported("a deletion or update by the metadata field [_doc_count]")
         if name == "_source":
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
         if self.is_strict:
@@ -144,7 +146,15 @@ class Leaves:
         fields = self.mapping.matching(pattern)
         if self.is_strict:
             shingles.check_selection(self.mapping, fields)
+            exactness.check_field_pattern(pattern, fields)
         return fields
+
+    def normalized(self, field: Field, text: str) -> str:
+        """Returns a pattern or a bound with the case and the accents of the field's terms."""
+        if self.is_strict:
+            exactness.check_normalization(self.mapping, field, text)
+        analyzer = field.search_analyzer or field.analyzer
+        return analyzer.normalize(text) if analyzer else text
 
     def suffixed(self, field: Field, suffix: str) -> Field:
         """Returns the field whose name has the suffix, or `field` if there is none."""
@@ -167,7 +177,7 @@ class Leaves:
             raise SearchError("too_many_clauses", f"{reason}; use fewer or shorter ones")
 
     def match_options(self, options: Options, operator_key: str = "operator") -> MatchOptions:
-        name = options.text("analyzer", "")
+        name, has_fuzziness = options.text("analyzer", ""), options.unread.get("fuzziness") is not None
         options.get("fuzzy_rewrite")
         return MatchOptions(
             options.choice(operator_key, ("or", "and"), "or"),
@@ -181,6 +191,7 @@ class Leaves:
             options.choice("zero_terms_query", ("none", "all"), "none") == "all",
             str(options.get("auto_generate_synonyms_phrase_query")).lower() != "false",
             options.integer("max_expansions", q.DEFAULT_EXPANSIONS, -LONG_MAX, LONG_MAX),
+            has_fuzziness,
         )
 
     def forbids_leniency(self, options: Options) -> bool:
@@ -201,6 +212,8 @@ class Leaves:
 
     def exists(self, name: str) -> q.Query:
         """Returns the query for documents with an indexed value in a field, or in any field of an object."""
+        if self.is_strict:
+            exactness.check_exists(self.mapping, name)
         fields = self._matching(f"{name}.*" if name in self.mapping.objects else name)
         self.count_clauses(len(fields))
         fields = [field for field in fields if field.searchable]
@@ -221,6 +234,8 @@ class Leaves:
         if field.type.startswith("date") or field.bound is not None:
             return self.range(field, {"gte": value, "lte": value})
         if field.type == "ip" and "/" in as_text(value):
+            if self.is_strict:
+                exactness.check_values(self.mapping, field, [value])
             try:
                 network = ipaddress.ip_network(value, strict=False)
             except ValueError as error:
@@ -235,13 +250,17 @@ class Leaves:
             raise _over_limit(
                 f"The number of terms [{len(values)}] used in the Terms Query request", limit, "max_terms_count"
             )
-        if self.is_strict and any("*" in str(each) for each in values):
-            self._reject_constant_pattern(field)
+        if self.is_strict:
+            exactness.check_values(self.mapping, field, values)
+            if any("*" in str(each) for each in values):
+                self._reject_constant_pattern(field)
         try:
             if _searchable(field).type in INTEGER_BITS:
                 values = [value for value in values if (number := parse_number(value)) == int(number)]
             if field.type == "boolean" and "" in values:  # It means false only in a document.
                 raise ValueError("expected [true] or [false]")
+            if not field.coerce:  # It applies only to documents.
+                field = replace_field(field, coerce=True)
             terms = [field.convert(value) for value in values]
         except ValueError as error:
             raise _bad_value(field, error) from None
@@ -264,11 +283,17 @@ class Leaves:
             return self.exists(field.name)
         if _searchable(field).type in ("text", "keyword"):
             self.check_expensive("[range] queries on [text] or [keyword] fields")
+        if self.is_strict:
+            exactness.check_bounds(self.mapping, field, bounds, date_format, zone)
         try:
             dates = partial(date_bound, date_format, zone, self.now_ms)
+            for bound in bounds.items() if self.is_strict and field.type == "date_nanos" else ():
+                if not 0 <= dates(field, *bound) <= LONG_MAX:
+                    raise approximate(f"a date outside the range of the [date_nanos] field [{field.name}]")
             if field.bound is not None:
                 self.count_clauses(RANGES_MAX // 2)
                 return range_relation(field, bounds, dates, relation)
+            field = field if field.coerce else replace_field(field, coerce=True)
             return value_range(field, bounds, dates) or self.exists(field.name)
         except ValueError as error:
             raise _bad_value(field, error) from None
@@ -281,6 +306,8 @@ class Leaves:
                 f"The length of regex [{len(text)}] used in the Regexp Query request", limit, "max_regex_length"
             )
         key = _textual(field, "regexp").key
+        if self.is_strict:
+            exactness.check_operation(field, "regexp", "x" * bool(text), ignore_case=ignore_case)
         if self.is_strict and ignore_case and "[" in text:  # A class lacks cases such as the Kelvin sign for `k`.
             raise unsupported("a deletion or update by a [case_insensitive] regular expression with a class")
         if not ignore_case and _REGEXP_OPERATORS.isdisjoint(text):
@@ -297,6 +324,9 @@ class Leaves:
         if len(parts) + sum(map(len, parts)) > PATTERN_LENGTH_MAX:
             raise unsupported(f"a pattern of more than {PATTERN_LENGTH_MAX} characters")
         self._reject_constant_pattern(field)
+        if self.is_strict:
+            literal = "".join(each or "x" for part in parts for each in part) or "x" * (len(parts) - 1)
+            exactness.check_operation(field, "wildcard", literal, ignore_case=ignore_case)
         if parts[1:] == [[]] and None not in parts[0]:
             self.check_expensive(
                 "[prefix] queries", " For optimised prefix queries on text fields please enable [index_prefixes]."
@@ -315,6 +345,10 @@ class Leaves:
         """Returns a query in which an exact match ranks above one edit, and one edit ranks above two."""
         edits = edit_distance(term, options.fuzziness)
         exact = self.term(field, term)
+        if self.is_strict and (edits or options.has_fuzziness):
+            exactness.check_operation(field, "fuzzy", term)
+            if not edits and field.type not in ("text", "keyword"):
+                raise approximate(f"[fuzziness] on the field [{field.name}] of type [{field.type}]")
         if edits and len(term) > FUZZY_LENGTH_MAX and self.is_strict:  # Its negation would select too much.
             raise unsupported(f"a deletion or update by a fuzzy term of more than {FUZZY_LENGTH_MAX} characters")
         if edits == 0 or len(term) > FUZZY_LENGTH_MAX:
@@ -334,10 +368,16 @@ class Leaves:
 
         `kind` is `match`, `bool_prefix`, `phrase` or `phrase_prefix`.
         """
+        if self.is_strict and kind.endswith("prefix"):
+            exactness.check_operation(field, kind)
+            if kind == "bool_prefix" and field.search_analyzer is not None:
+                exactness.check_last_prefix(field, options.analyzer or field.search_analyzer, text)
+        if self.is_strict and options.analyzer and field.type not in ("text", "keyword"):
+            raise approximate(f"an [analyzer] on the field [{field.name}] of type [{field.type}]")
         if _searchable(field).type != "text" and not (field.type == "keyword" and options.analyzer and kind == "match"):
             try:
                 if kind.endswith("prefix"):
-                    return self.wildcard(field, [list(normalized(field, text)), []])
+                    return self.wildcard(field, [list(self.normalized(field, text)), []])
                 return self.fuzzy(field, text, options)
             except SearchError as error:
                 if options.lenient and error.error_type == QUERY_SHARD:
@@ -365,6 +405,8 @@ class Leaves:
         clauses = []
         for number, terms in enumerate(positions.values(), 1):
             is_prefix = last_prefix and number == len(positions)
+            if self.is_strict and len(terms) > 1 and (is_prefix or options.has_fuzziness):
+                raise approximate(f"a prefix or a fuzzy term for which the analyzer of [{field.name}] has alternatives")
             own = [self.wildcard(field, [list(t), []]) if is_prefix else self.fuzzy(field, t, options) for t in terms]
             clauses.append(own[0] if len(own) == 1 else q.DisMax(tuple(own)))
         return combine(clauses, options)
@@ -377,6 +419,8 @@ class Leaves:
             raise unsupported(f"a query text of more than {QUERY_TEXT_LENGTH_MAX} characters")
         analyzer = options.analyzer or field.search_analyzer
         assert analyzer is not None
+        if self.is_strict:
+            exactness.check_text(self.mapping, field, options.analyzer, text, is_phrase=is_phrase)
         if self.is_strict and not (is_phrase or analyzer.is_standard):
             is_exact = options.operator == "and" and not options.synonym_phrases
             if not is_exact and [*islice(analyzer.paths(text), 1, 2)]:  # Its words would match in any order, or alone.
@@ -395,6 +439,8 @@ class Leaves:
         if self.is_strict and options.slop:
             # tantivy approximates these matches: they can span two values, use a word twice, or depend on scoring.
             raise unsupported("a deletion or update by a phrase with [slop]")
+        if self.is_strict:
+            exactness.check_phrase(field, [*positions])
         phrases: list[list[tuple[int, str]]] = [[]]
         for position, terms in positions.items():
             self.count_clauses(len(phrases) * len(terms))

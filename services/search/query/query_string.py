@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from services.search.engine import query as q
-from services.search.errors import QUERY_SHARD, SearchError, unsupported
+from services.search.errors import QUERY_SHARD, SearchError, approximate, unsupported
 from services.search.mapping.fields import Field
 from services.search.mapping.settings import setting_flag
 from services.search.options import Options
@@ -29,6 +29,8 @@ _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
 _SPECIAL = r'[-\\+!():^\[\]"{}~*?|&/]'
 _SPACE = re.compile(r"\s+")
+_OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r\u3000]")
+"""A Unicode escape, which only Lucene decodes, or a space at which it does not split."""
 _KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
 
@@ -48,6 +50,7 @@ class _Parser:
         if options.flag("escape"):
             self._text = re.sub(_SPECIAL, r"\\\g<0>", self._text)
         self._at = 0
+        self._has_one_field = "*" not in str(options.unread.get("default_field") or "*")
         self.fields, self._all_fields = self._resolve(options.texts("default_field"), options.texts("fields"))
         self._fuzziness = options.text("fuzziness", "AUTO")
         self._slop = options.integer("phrase_slop", 0, 0, 10_000)
@@ -67,6 +70,12 @@ class _Parser:
         )
         if len(self._text) > build.QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
+        if leaves.is_strict and (found := _OTHER_MEANING.search(self._text.replace("\\\\", ""))):
+            raise approximate(f"a query string with {found[0]!a}")
+
+    def _require_exact(self, is_exact: bool, syntax: str) -> None:
+        if self._leaves.is_strict and not is_exact:
+            raise approximate(f"a query string with {syntax}")
 
     def _resolve(self, names: list[str], patterns: list[str]) -> tuple[_Fields, bool]:
         """Returns the selected fields, and whether they are all fields. Only `names` can select objects."""
@@ -138,6 +147,7 @@ class _Parser:
         start = self._at
         if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
             self._take(_SPACE)
+            self._require_exact(word[0] == "*" or not _is_pattern(word[0]), "an unescaped pattern of field names")
             fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([_unescape(word[0])], [])
             if is_all and fields == self.fields:  # A group recognizes the default fields by identity.
                 fields = self.fields
@@ -159,8 +169,8 @@ class _Parser:
                 if (query := make(field)) is not None:
                     queries.append(build.boosted(query, boost))
             except SearchError as error:
-                is_lenient = (is_all or self._options.lenient or len(fields) > 1) and not self._forbids_leniency
-                if error.error_type != QUERY_SHARD or not is_lenient:
+                is_lenient = is_all or self._options.lenient or (len(fields) > 1 and not self._leaves.is_strict)
+                if error.error_type != QUERY_SHARD or not is_lenient or self._forbids_leniency:
                     raise
                 has_failed = True
         # A clause without terms is omitted, but an invalid one matches nothing.
@@ -178,18 +188,21 @@ class _Parser:
 
         return self._on_fields(fields, is_all, make)
 
-    def _bounds(self) -> dict[str, str] | None:
+    def _bounds(self, fields: _Fields) -> dict[str, str] | None:
         if span := self._take(_RANGE):
             ends = {"gte" if span[1] == "[" else "gt": span[2], "lte" if span[4] == "]" else "lt": span[3]}
             return {key: _unescape(end).strip('"') for key, end in ends.items() if end != "*"}
-        comparison = self._take(_COMPARISON)
+        if comparison := self._take(_COMPARISON):
+            is_escaped = not re.search(r'["\[\]{}:/~!*?]', re.sub(r"\\.", "", comparison[2]))
+            self._require_exact(is_escaped, f"unescaped characters in [{comparison[0]}]")
+            self._require_exact(fields is not self.fields or self._has_one_field, "a comparison without a field")
         return {_OPERATORS[comparison[1]]: _unescape(comparison[2]).strip('"')} if comparison else None
 
     def _range(self, bounds: dict[str, str], field: Field) -> q.Query:
         if not bounds and field.type == "text" and field.searchable:  # Unlike `*`, `[* TO *]` requires a term.
             return self._leaves.wildcard(field, [[], []])
         return self._leaves.range(
-            field, {key: build.normalized(field, end) for key, end in bounds.items()}, "", self._zone
+            field, {key: self._leaves.normalized(field, end) for key, end in bounds.items()}, "", self._zone
         )
 
     def _value(self, fields: _Fields, is_all: bool) -> q.Query | None:
@@ -199,14 +212,16 @@ class _Parser:
             if self._quote_suffix and fields:
                 fields = [(leaves.suffixed(field, self._quote_suffix), boost) for field, boost in fields]
             return self._match(fields, is_all, quoted[1], "phrase", slop=slop)
-        if (bounds := self._bounds()) is not None:
+        if (bounds := self._bounds(fields)) is not None:
             return on_fields(partial(self._range, bounds))
         if regexp := self._take(_REGEXP):
             if leaves.is_strict:  # The negation of an invalid pattern must not match everything.
                 leaves.regexp(Field("", "keyword", "k:"), regexp[1])
-            return on_fields(lambda field: leaves.regexp(field, build.normalized(field, regexp[1])))
+            return on_fields(lambda field: leaves.regexp(field, leaves.normalized(field, regexp[1])))
         if not (word := self._take(_WORD)) or (text := word[0]) in _KEYWORDS:
             raise self._error("expected a term")
+        self._require_exact(text[0] not in "+-", f"an unescaped sign in [{text}]")
+        self._require_exact(fields is not _EXISTS or not _is_pattern(text), "a pattern after [_exists_]")
         if text == "*":
             if is_all:
                 return q.All()
@@ -214,8 +229,9 @@ class _Parser:
                 [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
             )
         if (edits := self._tilde()) is not None:
+            self._require_exact(not _is_pattern(text), "a fuzzy pattern")
             fuzzy = replace(self._options, fuzziness=edits or self._fuzziness)
-            query = on_fields(lambda field: leaves.fuzzy(field, build.normalized(field, _unescape(text)), fuzzy))
+            query = on_fields(lambda field: leaves.fuzzy(field, leaves.normalized(field, _unescape(text)), fuzzy))
             return query and q.Boost(query, 1.0)  # `minimum_should_match` must not apply to its inner clauses.
         if fields is _EXISTS or not _is_pattern(text):
             return self._match(fields, is_all, text)
@@ -223,7 +239,7 @@ class _Parser:
             raise self._error("'*' or '?' not allowed as first character in WildcardQuery")
         if self._analyzes_prefixes and text[-1] == "*" and not _is_pattern(text[:-1]):
             return self._match(fields, is_all, text[:-1], "bool_prefix")
-        return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(build.normalized(field, text))))
+        return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(leaves.normalized(field, text))))
 
 
 def with_minimum(query: q.Query, minimum: str) -> q.Query:

@@ -60,6 +60,10 @@ def check_options(kind: str, body: Options) -> None:
         problem = "a [top_terms] rewrite"
     elif "default_field" in given and given.get("fields"):
         problem = "both [default_field] and [fields]"
+    elif "^" in str(given.get("default_field")):
+        problem = "a boost in [default_field]"
+    elif kind.endswith("query_string") and isinstance(given.get("fields"), str):
+        problem = "[fields] that are not an array"
     elif kind != "match" and "minimum_should_match" in given and options.text("operator", "").lower() == "and":
         problem = "both [minimum_should_match] and the operator [and]"
     elif kind == "multi_match":
@@ -74,7 +78,7 @@ def check_options(kind: str, body: Options) -> None:
         problem = "an empty pattern"
     elif kind == "regexp" and "flags" in given and "flags_value" in given:
         problem = "both [flags] and [flags_value]"
-    elif kind == "dis_max":
-        options.required("queries")
+    elif kind == "dis_max" and not options.required("queries"):
+        problem = "no [queries]"
     if problem:
         raise unsupported(f"a deletion or update by a [{kind}] query with {problem}", PARSING)

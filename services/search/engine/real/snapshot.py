@@ -50,6 +50,11 @@ def _regex(characters: Iterable[str | None]) -> str:
     return "".join("." if each is None else f"\\x{{{ord(each):x}}}" for each in characters)
 
 
+def _caseless_regex(characters: Iterable[str | None]) -> str:
+    """Returns the same, with both cases of each ASCII letter. The flag `i` would also fold other letters."""
+    return "".join(f"[{c}{c.swapcase()}]" if c and c.isascii() and c.isalpha() else _regex([c]) for c in characters)
+
+
 class _ExpansionBudget:
     """Limits the memory for the terms of a query, which tantivy holds for all clauses at once."""
 
@@ -378,8 +383,8 @@ class TantivySnapshot:
                 matching: list[q.Value] = [*filter(query.matches, until_deadline(self._dictionary(slot)))]
                 return self._unscored(q.Terms(query.field, matching), slot, budget)
             case q.Wildcard():
-                parts = map(_regex, query.parts)
-                return Native.regex_query(schema, slot, ("(?si)" if query.ignore_case else "(?s)") + ".*".join(parts))
+                parts = map(_caseless_regex if query.ignore_case else _regex, query.parts)
+                return Native.regex_query(schema, slot, "(?s)" + ".*".join(parts))
             case q.Range(lower=None, upper=None) if slot[0] != "t":
                 return Native.exists_query(slot)
         if slot[0] in "tk":

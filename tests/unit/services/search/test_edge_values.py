@@ -34,6 +34,34 @@ async def aggregate(index, **body):
     return (await index.search({"aggs": {"a": body}}))["aggregations"]["a"]
 
 
+async def test_case_insensitive_applies_only_to_ascii_letters(load):
+    index = await load({"type": "keyword"}, ["café", "CAFÉ", "Café", "k", "\N{KELVIN SIGN}"])
+    for kind in ("term", "prefix", "wildcard"):
+        for value, expected in (("CAFé", [0, 2]), ("K", [3])):
+            assert await matches(index, **{kind: {"v": {"value": value, "case_insensitive": True}}}) == expected
+
+
+async def test_a_query_coerces_a_string_even_if_documents_may_not(load):
+    index = await load({"type": "float", "coerce": False}, [1, 2])
+    assert await matches(index, match={"v": "1"}) == await matches(index, range={"v": {"lt": "2"}}) == [0]
+
+
+async def test_minimum_should_match_ends_at_the_first_condition_that_fails(load):
+    index = await load({"type": "text"}, ["a b", "a b c"])
+    assert await matches(index, match={"v": {"query": "a b c", "minimum_should_match": "3<1 1<2"}}) == [1]
+    with pytest.raises(SearchError, match="invalid minimum_should_match"):
+        await matches(index, match={"v": {"query": "a b c", "minimum_should_match": "2 1"}})
+
+
+def test_the_built_in_edge_ngram_filter_keeps_one_character():
+    def tokens(settings, token_filter):
+        body = {"text": "fox", "filter": [token_filter]}
+        return [each["token"] for each in analyze(Mapping(settings, {}), body)["tokens"]]
+
+    assert tokens({}, "edge_ngram") == ["f"]
+    assert tokens({}, {"type": "edge_ngram"}) == tokens({"number_of_shards": "1"}, "edge_ngram") == ["f", "fo"]
+
+
 async def test_dates_in_the_first_and_last_year(load):
     index = await load({"type": "date"}, ["0001-01-01T00:00:00+01:00", "2024-03-31T10:00:00Z", "9999-12-31T23:59:59Z"])
     for zone, years in (("Z", ["0000", "2024", "9999"]), ("+02:00", ["0001", "2024", "+10000"])):

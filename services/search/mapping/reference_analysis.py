@@ -1,0 +1,229 @@
+"""Determines the terms that OpenSearch produces from a text, or that they are unknown.
+
+A deletion compares these terms with the analyzer's own. A component that this module does not list is approximate, so
+a new one cannot select documents for a deletion before `matching_suite.py` has compared it.
+"""
+
+import re
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+from services.search.mapping.analysis import Analyzer, Component
+from services.search.mapping.char_filters import filter_text
+from services.search.mapping.segmentation import contains, segment
+from services.search.mapping.synonyms import Synonyms
+from services.search.mapping.tokenizers import TOKEN_LENGTH_DEFAULT, Token, TokenFilter, chunked
+from services.search.mapping.word_delimiter import WordDelimiter
+from services.search.options import as_list
+
+_RARE_IN_WORDS = (
+    r"[\P{Age=12.1}--\p{Extended_Pictographic}]"
+    r"|[\x{2e5}-\x{2eb}\x{55a}\x{55f}\x{58a}\x{600}-\x{605}\x{6dd}\x{70f}\x{8e2}\x{109e}\x{109f}\x{19da}-\x{19df}"
+    r"\x{1a7f}\x{1aa0}-\x{1aad}\x{a708}-\x{a716}\x{aa77}-\x{aa79}\x{aade}\x{aadf}\x{fe10}\x{fe14}\x{110bd}\x{110cd}"
+    r"\x{1173a}-\x{1173f}\x{16fe2}]"
+    r"|(?:^|\P{Extended_Pictographic})\p{Emoji_Modifier}"
+)
+"""The characters whose word break property differs in Unicode 12.1, which OpenSearch uses, and a lone skin tone."""
+_SPACES = "[\x85\xa0\u2007\u202f]"
+"""The characters that are whitespace in Python, but not in Java."""
+_WIDE = "[\U00010000-\U0010ffff]"
+"""The characters that Java counts twice."""
+_CONTEXTUAL_CASE = "[İΣ]"
+_LINE_ENDS = r"[\r\v\x85\u2028\u2029]|\n\Z"
+_REVISED_STEMS = r"^'?(?:emerg|inter|later|organ|past|univers|evening|skis|[aeo](.)\1(?:ed|ing)|.ying)|ogist"
+"""The words whose English stems differ between the releases of Snowball in tantivy and in OpenSearch."""
+_COMMON_MARKUP = re.compile(
+    r'</?(?:a|b|br|code|div|em|h[1-6]|i|li|ol|p|span|strong|ul)(?: [a-z-]{1,32}="[^"<>]{0,2000}"){0,8} ?/?>'
+    r"|&(?:amp|lt|gt|quot);|[<&] "
+)
+_SIMPLE_PATTERN = re.compile(r"(?:[\w ,;:/-]|\[[\w ,;:/-]{1,64}\])(?:\+|\{\d\})?")
+"""The patterns that have the same matches in Lucene's syntax and in Java's."""
+_LISTS = ("synonyms", "rules", "mappings", "patterns", "type_table", "tokenize_on_chars")
+_EXACT_STEMMERS = ("english", "porter", "minimal_english", "possessive_english")
+_ONE_TO_ONE = {
+    **dict.fromkeys(
+        (
+            "apostrophe", "asciifolding", "cjk_width", "decimal_digit", "german_normalization", "lowercase",
+            "porter_stem", "reverse", "uppercase", "pattern_replace",
+        ),
+        "",
+    ),
+    "elision": _CONTEXTUAL_CASE + "|’.*['’]|'.*’",
+    "snowball": _REVISED_STEMS,
+    "stemmer": "\uff07",
+    "trim": _SPACES,
+    "truncate": _WIDE,
+}  # fmt: skip
+"""The filters that keep every token in OpenSearch, even an empty one, with a pattern for their approximate inputs."""
+_FILTERS = {
+    **_ONE_TO_ONE,
+    **dict.fromkeys(
+        (
+            "edgeNGram", "edge_ngram", "flatten_graph", "keyword_repeat", "limit", "nGram", "ngram", "pattern_capture",
+            "remove_duplicates", "shingle", "stemmer_override", "synonym", "synonym_graph", "unique",
+        ),
+        "",
+    ),
+    **dict.fromkeys(("keep", "keyword_marker", "stop"), _CONTEXTUAL_CASE),
+    "cjk_bigram": _WIDE + r"|[\u1100-\u11ff\u2e80-\ud7ff\uf900-\uffdc]\W",
+    **dict.fromkeys(("fingerprint", "length"), _WIDE),
+    **dict.fromkeys(("word_delimiter", "word_delimiter_graph"), "[²³¹¼½¾]|" + _WIDE),
+}  # fmt: skip
+_TOKENIZERS = {
+    **dict.fromkeys(
+        (
+            "PathHierarchy", "char_group", "edgeNGram", "edge_ngram", "keyword", "letter", "lowercase", "nGram",
+            "ngram", "path_hierarchy", "pattern", "simple_pattern", "simple_pattern_split", "standard",
+        ),
+        "",
+    ),
+    "whitespace": _SPACES,
+    "uax_url_email": r"[@/]|[.:]\S",
+}  # fmt: skip
+_KNOWN = {
+    "char_filter": dict.fromkeys(("html_strip", "mapping", "pattern_replace"), ""),
+    "tokenizer": _TOKENIZERS,
+    "filter": _FILTERS,
+}
+_IGNORED_OPTIONS = {"simple": "stopwords", "whitespace": "max_token_length"}
+"""The options of built-in analyzers that OpenSearch ignores, in addition to `char_filter`."""
+_LENGTH_LIMITED = ("standard", "uax_url_email", "whitespace", "letter", "lowercase", "char_group")
+_CLASS_TESTS: dict[str, Callable[[str], bool]] = {
+    "digit": lambda text: any(each.isdigit() and not each.isdecimal() for each in text),
+    "whitespace": lambda text: re.search(_SPACES, text) is not None,
+    "punctuation": partial(contains, r"[\p{P}--\p{ASCII}]"),
+    "symbol": partial(contains, r"[\p{S}--\p{ASCII}]"),
+}
+"""Tests for the characters that a class of `token_chars` or `tokenize_on_chars` has only in one implementation."""
+
+
+class Approximate(Exception):
+    """OpenSearch's terms are unknown. The message names the responsible component."""
+
+
+def _label(component: Component) -> str:
+    section = {"filter": "token filter", "char_filter": "character filter"}.get(component.section, component.section)
+    return f"the {section} [{component.kind}]"
+
+
+def _is_approximate(component: Component) -> bool:
+    section, kind, options = component
+    if kind not in _KNOWN[section] or any(isinstance(options.get(key), str) and "," in options[key] for key in _LISTS):
+        return True
+    match kind:
+        case "stemmer" | "snowball":
+            language = str(options.get("language") or options.get("name") or "english").lower()
+            return language not in (_EXACT_STEMMERS if kind == "stemmer" else ("english",))
+        case "stop":
+            names = (word for word in map(str, as_list(options.get("stopwords"))) if word[:1] == word[-1:] == "_")
+            return any(name not in ("_english_", "_none_", "_") for name in names)
+        case "synonym" | "synonym_graph":
+            return any("\\" in rule or "#" in rule for rule in map(str, as_list(options.get("synonyms"))))
+        case "word_delimiter" | "word_delimiter_graph":
+            return any(str(options.get(f"generate_{each}_parts")).lower() == "false" for each in ("word", "number"))
+        case "simple_pattern" | "simple_pattern_split":
+            return not _SIMPLE_PATTERN.fullmatch(str(options.get("pattern", "")))
+    return r"\v" in _patterns(options)
+
+
+def require_exact_components(analyzer: Analyzer) -> None:
+    """Raises Approximate if a component can differ from OpenSearch's on ordinary text."""
+    given = {key for key, value in analyzer.definition.items() if value is not None}
+    if (kind := analyzer.definition.get("type") or "custom") != "custom" and (
+        ignored := given & {"char_filter", _IGNORED_OPTIONS.get(kind)}
+    ):
+        raise Approximate(f"the option [{min(ignored)}] of the analyzer [{kind}]")
+    for component in analyzer.components:
+        if _is_approximate(component):
+            raise Approximate(_label(component))
+
+
+def _patterns(options: dict[str, Any]) -> str:
+    keys = ("pattern", "patterns", "keywords_pattern", "flags")
+    return " ".join(str(each) for key in keys for each in as_list(options.get(key)))
+
+
+def _is_approximate_input(component: Component, text: str) -> bool:
+    section, kind, options = component
+    if (pattern := _KNOWN[section][kind]) and re.search(pattern, text):
+        return True
+    if (source := _patterns(options)) or options.get("pattern") == "":
+        if re.search(r"[*?]|\{0|\\[bB]|\|\)|^$", source) and re.search(_WIDE, text):  # An empty match splits it.
+            return True
+        if re.search(r"[.$^]|\\[sSZ]", source) and re.search(_LINE_ENDS, text):
+            return True
+        if re.search(r"(?i)\(\?[a-z]{0,8}i|CASE_INS|\\b|\\p\{Is", source) and not text.isascii():
+            return True
+    match kind:
+        case "html_strip":
+            return re.search("[<&]", _COMMON_MARKUP.sub("", text)) is not None
+        case "stop":  # OpenSearch applies `ignore_case` only to listed words.
+            is_named = "_english_" in as_list(options.get("stopwords", "_english_"))
+            return not text or (is_named and str(options.get("ignore_case")).lower() == "true" and text != text.lower())
+        case "uppercase":
+            return len(text.upper()) != len(text) or "ƛ" in text or "ɤ" in text
+        case "standard" | "uax_url_email":
+            return not text.isascii() and contains(_RARE_IN_WORDS, text)
+    classes = as_list(options.get("token_chars") or options.get("tokenize_on_chars"))
+    return not text.isascii() and any(test(text) for name, test in _CLASS_TESTS.items() if name in classes)
+
+
+def _check(component: Component, texts: Iterable[str]) -> None:
+    if any(_is_approximate_input(component, text) for text in texts):
+        raise Approximate(_label(component))
+
+
+def _tokenize(component: Component, tokenizer: Callable[[str], Iterable[Token]], text: str) -> list[Token]:
+    _check(component, [text])
+    if component.kind not in _LENGTH_LIMITED:
+        return list(tokenizer(text))
+    length_max = int(float(component.options.get("max_token_length") or TOKEN_LENGTH_DEFAULT))
+    is_segmented = component.kind in ("standard", "uax_url_email")
+    tokens = list(segment(text) if is_segmented else tokenizer(text))
+    for token in tokens:
+        # After the limit, segmentation starts again, which only a word of letters and digits does not notice.
+        if len(token.term.encode("utf-16-le")) // 2 > len(token.term) >= length_max // 2 or (
+            is_segmented and len(token.term) > length_max and not (token.term.isascii() and token.term.isalnum())
+        ):
+            raise Approximate(_label(component))
+    return list(chunked(lambda _: tokens, length_max, text))
+
+
+def _has_other_positions(component: Component, token_filter: TokenFilter, tokens: list[Token]) -> bool:
+    """Returns whether a filter that assigns new positions can assign other ones than in OpenSearch."""
+    is_sequence = all(token.position == at for at, token in enumerate(tokens))
+    if isinstance(token_filter, Synonyms):
+        return token_filter.has_phrase(tokens) and not (component.kind == "synonym_graph" and is_sequence)
+    if component.kind == "cjk_bigram":
+        return len({token.position for token in tokens}) < len(tokens)
+    return isinstance(token_filter, WordDelimiter) and not is_sequence and list(token_filter(tokens)) != tokens
+
+
+def reference_terms(analyzer: Analyzer, text: str) -> list[tuple[str, int]]:
+    """Returns OpenSearch's terms and positions for an analyzer of the current format. Raises Approximate."""
+    if analyzer.is_standard and text.isascii() and "_" not in text and len(text) <= TOKEN_LENGTH_DEFAULT:
+        return analyzer.terms(text)
+    require_exact_components(analyzer)
+    components = iter(analyzer.components)
+    for char_filter in analyzer.char_filters:
+        _check(next(components), [text])
+        text = filter_text([char_filter], text)[0]
+    tokens = _tokenize(next(components), analyzer.plain_tokenizer or analyzer.tokenizer, text)
+    has_lost_end = False
+    for token_filter in analyzer.filters:
+        if (component := next(components, None)) is None:  # A filter of a `search_as_you_type` subfield.
+            tokens = list(token_filter(tokens))
+            continue
+        _check(component, {token.term for token in tokens})
+        if component.kind == "shingle" and has_lost_end:  # OpenSearch adds fillers for the removed words.
+            raise Approximate(_label(component))
+        if _has_other_positions(component, token_filter, tokens):
+            raise Approximate(_label(component))
+        if component.kind in _ONE_TO_ONE:
+            tokens = [new for token in tokens for new in [*token_filter([token])] or [token._replace(term="")]]
+        else:
+            last_position = tokens[-1].position if tokens else 0
+            tokens = list(token_filter(tokens))
+            has_lost_end |= bool(tokens) and tokens[-1].position < last_position
+    return [(token.term, token.position) for token in tokens]

@@ -1,0 +1,157 @@
+"""Finds the values other than analyzed text that OpenSearch can index or search differently."""
+
+import re
+import struct
+from functools import lru_cache
+from typing import Any
+
+from services.search.errors import SearchError
+from services.search.mapping.date_patterns import date_letters
+from services.search.mapping.dates import parse_date
+from services.search.mapping.fields import INTEGER_BITS, Field, is_negative, parse_number
+from services.search.mapping.reference_analysis import Approximate
+from services.search.options import as_text
+
+_PLAIN_NUMBER = re.compile(r"[+-]?(?:[0-9]{1,40}(?:\.[0-9]{0,40})?|\.[0-9]{1,40})(?:[eE][+-]?[0-9]{1,3})?")
+_JAVA_NUMBER = re.compile(r"[+-]?(?:NaN|Infinity|[0-9.][0-9.eE+-]{0,80}[fFdD]|0[xX][0-9a-fA-F.]{1,40}[pP].{1,8})")
+"""The numbers that Java parses and Python does not."""
+_CALENDAR_DATE = re.compile(r"[+-]?\d{4,9}-\d\d-\d\d")
+_ZONE = re.compile(r"|Z|UTC|GMT|[+-]\d(?:\d(?::?\d\d)?)?|[A-Z][a-z]{1,20}/.{1,64}|CET|EET|WET")
+_ISO_FORMS = {
+    **dict.fromkeys(("strict_date_optional_time", "strictDateOptionalTime"), ""),
+    **dict.fromkeys(("date_optional_time", "dateOptionalTime"), r"^[^T]*$|T\d\d?(?:$|:)"),
+    **dict.fromkeys(("date_optional_time_nanos", "iso8601", "rfc3339_lenient"), r"^[^T]*$|T\d\d:\d\d:\d\d"),
+    **dict.fromkeys(("date_time", "dateTime", "strictDateTime"), r":\d\d\.\d{1,9}(?:Z|[+-]\d\d:\d\d)$"),
+}
+_ZONE_FORMS = {
+    **dict.fromkeys(("Z", "ZZ", "ZZZ", "xx"), r"[+-]\d{4}$"),
+    **dict.fromkeys(("XXX", "XXXXX", "ZZZZZ", "z"), r"(?:Z|[+-]\d\d:\d\d)$"),
+    **dict.fromkeys(("X", "XX", "XXXX"), r"(?:Z|[+-]\d{4})$"),
+    "xxx": r"[+-]\d\d:\d\d$",
+}
+_EPOCH_DIGITS_MIN = 10
+_COMPLETE_LETTERS = re.compile(r"(?:y(?:Md?|D)?|Yw?)?(?:H(?:m(?:sS?)?)?)?")
+"""The fields of the date formats that omit only their last components, in the order of `_LETTERS`."""
+_LETTERS = "yYMdEDweHhamsS"
+_FLOAT_MIN = 1.2e-38
+_NUMBERS = (*INTEGER_BITS, "double", "float", "half_float", "scaled_float")
+
+
+class Decimals(float):
+    """A JSON number with a fraction or an exponent, which keeps its spelling."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+@lru_cache(256)
+def is_approximate_format(formats: str) -> bool:
+    """Returns whether a date format has fields that Java does not combine, such as a week-based year and a month."""
+    patterns = (date_letters(name) for name in formats.split("||") if not name.startswith("epoch_"))
+    return not all(_COMPLETE_LETTERS.fullmatch("".join(filter(own.__contains__, _LETTERS))) for own in patterns)
+
+
+@lru_cache(256)
+def _usual_form(name: str) -> re.Pattern[str]:
+    """Returns a pattern that a date must contain, because its format is stricter in OpenSearch than here."""
+    if name in _ISO_FORMS or name.removeprefix("strict_") in _ISO_FORMS:
+        return re.compile(_ISO_FORMS.get(name, _ISO_FORMS.get(name.removeprefix("strict_"), "")))
+    zone = re.search(r"[XZxz]+", re.sub(r"'[^']*'", "", name)) if "_" not in name else None
+    return re.compile(_ZONE_FORMS.get(zone[0], "(?!)") if zone else "")
+
+
+def _is_date(text: str, formats: str) -> bool:
+    try:
+        parse_date(text, formats)
+    except ValueError:
+        return False
+    return True
+
+
+def is_approximate_date(text: str, formats: str, zone: str = "") -> bool:
+    """Returns whether OpenSearch can parse a date or the start of date math differently, or reject it."""
+    text = text.partition("||")[0]
+    if not _ZONE.fullmatch(zone):
+        return True
+    if text.startswith("now"):
+        return False
+    names = formats.split("||")
+    if (name := next((each for each in names if _is_date(text, each)), None)) is None:
+        return _CALENDAR_DATE.match(text) is not None
+    if not name.startswith("epoch_"):
+        return not text.isascii() or is_approximate_format(name) or not _usual_form(name).search(text)
+    if len(text) < _EPOCH_DIGITS_MIN and any(each.startswith("basic_") for each in names):
+        return True  # Java also accepts these formats without padding.
+    return zone not in ("", "Z", "UTC", "+00:00") or not re.fullmatch(r"[0-9]{1,19}(?:\.[0-9]{1,3})?", text)
+
+
+def is_approximate_number(field: Field, value: Any) -> bool:
+    """Returns whether OpenSearch can read a value of a numeric field differently, or reject it."""
+    if field.type not in _NUMBERS:
+        return False
+    try:
+        number = parse_number(value)
+    except (ValueError, SearchError):
+        return isinstance(value, str) and _JAVA_NUMBER.fullmatch(value.strip()) is not None
+    if isinstance(value, str) and not _PLAIN_NUMBER.fullmatch(value):
+        return True
+    match field.declared_type:
+        case "float_range" | "double_range":
+            return number == 0 and is_negative(value)
+        case "unsigned_long":
+            return not 0 <= number < 2**63
+        case "scaled_float":
+            return abs(float(number) * field.scaling_factor) >= 2**53
+        case "half_float" if 0 < abs(number) < 2**16:  # OpenSearch first rounds it to 32 bits.
+            rounded = struct.unpack("<f", struct.pack("<f", number))[0]
+            return abs(number) < _FLOAT_MIN or (rounded != float(number) and struct.pack("<f", rounded)[0] == 0)
+    return False
+
+
+def has_approximate_values(field: Field) -> bool:
+    """Returns whether a valid document can have a value in a field that OpenSearch indexes differently."""
+    if field.ignore_malformed or field.null_value is not None or field.counted is not None:
+        return True
+    if field.type in (*_NUMBERS, "boolean", "ip"):
+        return field.type == "scaled_float" or (field.is_first_format and field.has_signed_zero)
+    return True
+
+
+def _text_difference(field: Field, value: Any) -> str:
+    if isinstance(value, Decimals) and value.text != as_text(value):
+        return f"the spelling of the number {value.text}"
+    text = as_text(value)
+    is_skipped = isinstance(value, str) and len(text) > field.ignore_above
+    return "[ignore_above]" * (is_skipped != (len(text.encode("utf-16-le")) // 2 > field.ignore_above))
+
+
+def _difference(field: Field, value: Any) -> str:
+    if isinstance(value, dict | list):
+        bounds = value.values() if field.bound and isinstance(value, dict) else ()
+        return next(filter(None, (_difference(field.bound or field, each) for each in bounds if each is not None)), "")
+    if field.type in ("text", "keyword"):
+        return _text_difference(field, value)
+    if field.type.startswith("date"):
+        text = as_text(value)
+        try:
+            field.convert_document_value(text.partition("||")[0])
+        except ValueError:
+            return "a date that was ignored as malformed" * any(map(str.isdigit, text))
+        return "the form of the date" * is_approximate_date(text, field.format)
+    if field.type not in _NUMBERS or field.counted is not None:
+        return ""
+    if value == "":
+        return "an empty number without its [null_value]" * (field.is_first_format and field.null_value is not None)
+    if isinstance(value, float) and field.type in INTEGER_BITS and not field.coerce:
+        return "a fraction with [coerce: false]"
+    if field.is_first_format and field.has_signed_zero and value in (0, "-0", "-0.0") and is_negative(value):
+        return "a negative zero"
+    return "the form of the number" * is_approximate_number(field, value)
+
+
+def check_value(field: Field, value: Any, *, is_copy: bool) -> None:
+    """Raises Approximate if OpenSearch can index a value of a document differently."""
+    if value is None and is_copy and field.null_value is not None:
+        raise Approximate("a null that [copy_to] does not copy")
+    if (own := field.null_value if value is None else value) is not None and (cause := _difference(field, own)):
+        raise Approximate(cause)

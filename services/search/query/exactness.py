@@ -1,0 +1,205 @@
+"""Rejects a deletion or update whose query can have other matches than in OpenSearch, whatever the documents are.
+
+`services.search.deletion_checks` has the checks that depend on the documents.
+"""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from services.search.engine import query as q
+from services.search.errors import SearchError, approximate
+from services.search.mapping.analysis import Analyzer
+from services.search.mapping.fields import IGNORED, Field, parse_number
+from services.search.mapping.mapping import Mapping
+from services.search.mapping.reference_analysis import Approximate, reference_terms, require_exact_components
+from services.search.mapping.reference_values import is_approximate_date, is_approximate_format, is_approximate_number
+from services.search.options import as_text
+
+Leaf = q.Term | q.Phrase | q.Terms | q.Range | q.Wildcard | q.Fuzzy | q.Regexp
+_APPROXIMATE_OPERATIONS = {
+    "wildcard": ("range", "fuzzy", "bool_prefix"),
+    "flat_object": ("bool_prefix",),
+    "constant_keyword": ("fuzzy",),
+    "join": ("fuzzy",),
+    "_index": ("fuzzy", "regexp"),
+    "_id": ("range", "fuzzy", "wildcard", "regexp"),
+}
+"""The queries that OpenSearch rejects or evaluates differently on a type that is searched like `keyword` here."""
+_BOUND_LIMITS = {"long": 2**63, "half_float": 65_520, **dict.fromkeys(("integer", "short", "byte"), 2**31)}
+_TYPES = {"phrase_prefix": ("text",), "bool_prefix": ("text", "keyword")}
+"""The queries that are exact only on some types."""
+_PLAIN_FLOAT_MIN, _PLAIN_FLOAT_MAX = 1e-3, 1e7
+"""The range in which Java writes a number without an exponent."""
+
+
+def leaves_of(query: q.Query) -> Iterator[Leaf]:
+    """Yields the leaves that decide which documents match."""
+    if isinstance(query, Leaf):
+        yield query
+    elif isinstance(query, q.Within):
+        yield q.Range(query.field)
+    for clause in (query.query,) if isinstance(query, q.Computed) else q.clauses(query):
+        yield from leaves_of(clause)
+
+
+def current_analyzer(mapping: Mapping, analyzer: Analyzer) -> Analyzer:
+    """Returns an analyzer as a new index defines it. Raises Approximate if its terms are unknown for any text."""
+    try:
+        current = mapping.analysis.in_current_format(analyzer)
+    except SearchError:
+        raise Approximate("an analyzer that only the first index format accepts") from None
+    require_exact_components(current)
+    return current
+
+
+@contextmanager
+def _rejecting(field: Field) -> Iterator[None]:
+    try:
+        yield
+    except Approximate as cause:
+        raise approximate(f"the field [{field.name}] with {cause}") from None
+
+
+def _search_analyzers(mapping: Mapping, field: Field, *, is_phrase: bool) -> list[Analyzer]:
+    """Returns the field's search analyzer, and those that OpenSearch can use instead."""
+    names = ("default_search", "default_search_quoted") if is_phrase else ("default_search",)
+    if field.names_search_analyzer or "._" in field.name:
+        names = names[1:]
+    others = [mapping.analysis.analyzer(name) for name in names if mapping.analysis.defines(name)]
+    return [field.search_analyzer, *others] if field.search_analyzer else []
+
+
+def check_text(mapping: Mapping, field: Field, analyzer: Analyzer | None, text: str, *, is_phrase: bool) -> None:
+    """Checks the text of a query. `analyzer` is the query's own."""
+    analyzers = [analyzer] if analyzer else _search_analyzers(mapping, field, is_phrase=is_phrase)
+    terms = analyzers[0].terms(text)
+    with _rejecting(field):
+        if any(set(reference_terms(current_analyzer(mapping, each), text)) != set(terms) for each in analyzers):
+            raise Approximate(f"the text [{text[:100]}], whose terms differ,")
+
+
+def check_last_prefix(field: Field, analyzer: Analyzer, text: str) -> None:
+    """Checks the text of `match_bool_prefix`. In OpenSearch, only a token at its very end is a prefix."""
+    if (tokens := analyzer.tokens(text)) and tokens[-1].end < len(text):
+        raise approximate(f"a prefix that does not end the text [{text[:100]}] in the field [{field.name}]")
+
+
+def check_normalization(mapping: Mapping, field: Field, text: str) -> None:
+    """Checks a pattern, a fuzzy term or a bound, to which only some filters of an analyzer apply."""
+    analyzers = _search_analyzers(mapping, field, is_phrase=False)
+    check_values(mapping, field, [text])
+    with _rejecting(field):
+        if len({current_analyzer(mapping, each).normalize(text) for each in analyzers}) > 1:
+            raise Approximate("the analyzer [default_search]")
+        if any(each.definition.get("type") == "fingerprint" and each.normalize(text) != text for each in analyzers):
+            raise Approximate("the analyzer [fingerprint], which OpenSearch does not apply to a pattern,")
+
+
+def check_numbers(field: Field, values: Iterable[Any]) -> None:
+    """Checks the JSON numbers of a query that are compared as text."""
+    is_textual = field.type in ("text", "keyword") or field.type.startswith("date")
+    for value in values if is_textual else ():
+        if isinstance(value, float) and value and not _PLAIN_FLOAT_MIN <= abs(value) < _PLAIN_FLOAT_MAX:
+            raise approximate(f"the number {value} instead of a string in the field [{field.name}]")
+
+
+def _is_approximate_value(field: Field, value: Any) -> bool:
+    if field.type == "ip":
+        address, slash, length = as_text(value).partition("/")
+        return bool(slash) and ("." in length or (":" in address and "." in address) or "::ffff:" in address.lower())
+    return field.type == "rank_feature" or is_approximate_number(field, value)
+
+
+def check_operation(field: Field, operation: str, text: str = "x", *, ignore_case: bool = False) -> None:
+    """Checks a query other than one for an exact value. `text` has the literal characters of its pattern or term."""
+    kind = field.declared_type or field.name  # A metadata field has no declared type.
+    if operation in _APPROXIMATE_OPERATIONS.get(kind, ()) or field.type not in _TYPES.get(operation, (field.type,)):
+        cause = f"the type [{kind}]"
+    elif not text and (ignore_case or operation == "fuzzy"):
+        cause = "an empty value"
+    elif kind == "wildcard" and (ignore_case or not {*"*?\\"}.isdisjoint(text)):
+        cause = "the type [wildcard], and [case_insensitive] or an escaped character,"
+    elif ignore_case and "index" in field.hints:
+        cause = "[index: false] and [case_insensitive]"
+    elif operation == "phrase" and "index_options" in field.hints:
+        cause = "[index_options] that omit positions"
+    else:
+        return
+    raise approximate(f"a [{operation}] query on the field [{field.name}] with {cause}")
+
+
+def check_phrase(field: Field, positions: list[int]) -> None:
+    """Checks a phrase of several terms."""
+    check_operation(field, "phrase")
+    if field.analyzer and field.analyzer.is_standard and max(positions) - min(positions) >= len(positions):
+        # The index leaves only one position between the values of an array.
+        raise approximate(f"a phrase with stop words on the field [{field.name}], which indexes them,")
+
+
+def check_exists(mapping: Mapping, name: str) -> None:
+    """Checks a test for existence. OpenSearch fails if a pattern selects a hidden field."""
+    if (field := mapping.fields.get(name)) is not None and field.type == "completion":
+        raise approximate(f"an [exists] query on the [completion] field [{name}]")
+    if "*" in name or name in mapping.objects:
+        fields = mapping.matching(name if "*" in name else f"{name}.*")
+        if name.startswith(("*", "_")) or any(each.declared_type == "search_as_you_type" for each in fields):
+            raise approximate(f"an [exists] query on [{name}]")
+
+
+def check_field_pattern(pattern: str, fields: list[Field]) -> None:
+    """Checks the fields that a pattern selects. In OpenSearch, it also selects their hidden subfields."""
+    for field in fields:
+        if hints := (field.hints | {field.type}) & {"index_prefixes", "index_phrases", "completion"}:
+            raise approximate(f"the pattern [{pattern}], which selects the field [{field.name}] with [{min(hints)}],")
+
+
+def check_values(mapping: Mapping, field: Field, values: list[Any]) -> None:
+    """Checks the exact values of a query."""
+    check_numbers(field, values)
+    for value in values:
+        if _is_approximate_value(field.bound or field, value):
+            raise approximate(f"the value [{value}] in the field [{field.name}] of type [{field.declared_type}]")
+    if field.declared_type == "wildcard" and (field.analyzer or "" in values or "\\" in str(values)):
+        raise approximate(f"the [wildcard] field [{field.name}] with a normalizer, an empty value or a backslash")
+    if field.type == "keyword" and field.analyzer is not None:
+        with _rejecting(field):
+            for text in map(as_text, values):
+                terms = reference_terms(current_analyzer(mapping, field.analyzer), text)
+                if [term for term, _ in terms] != [field.convert(text)]:
+                    raise Approximate(f"the value [{text[:100]}], whose normalized form differs,")
+
+
+def _is_invalid_bound(field: Field, value: Any) -> bool:
+    with suppress(ValueError):
+        if limit := _BOUND_LIMITS.get(field.type):
+            return not -limit <= parse_number(value) < limit
+    return field.type == "boolean" and value == ""
+
+
+def check_bounds(mapping: Mapping, field: Field, bounds: dict[str, Any], date_format: str, zone: str) -> None:
+    """Checks the bounds of a range, or the value that a date must have."""
+    check_operation(field, "range")
+    check_values(mapping, field, [*bounds.values()])
+    for value in bounds.values():
+        if _is_invalid_bound(field.bound or field, value):
+            raise approximate(f"the bound [{value}], which the type of the field [{field.name}] cannot hold,")
+    if (own := field.bound or field).type.startswith("date"):
+        for value in bounds.values():
+            if is_approximate_date(as_text(value), date_format or own.format, zone):
+                raise approximate(f"the date [{value}] in the field [{field.name}]")
+
+
+def check_leaves(mapping: Mapping, query: q.Query) -> None:
+    """Checks how the fields of a compiled query are indexed."""
+    for leaf in leaves_of(query):
+        if leaf.field == IGNORED and "_ignored" not in mapping.fields:
+            raise approximate("the field [_ignored]")
+        if (field := mapping.fields.get(leaf.field[2:].partition("..")[0])) is not None:
+            if (parent := mapping.fields.get(field.name.rpartition(".")[0])) and parent.type == "geo_point":
+                raise approximate(f"the multi-field [{field.name}] of a [geo_point]")
+            if is_approximate_format(field.format):
+                raise approximate(f"the field [{field.name}] with the date format [{field.format}]")
+            with _rejecting(field):
+                for analyzer in filter(None, (field.analyzer, field.counted)):
+                    current_analyzer(mapping, analyzer)

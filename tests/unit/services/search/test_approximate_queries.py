@@ -1,0 +1,135 @@
+"""A deletion rejects the queries for which OpenSearch 3.5 has other matches, or fails. A search accepts them."""
+
+import pytest
+
+from services.search.deletion_checks import MatchCheck
+from services.search.errors import SearchError
+from services.search.mapping.analysis import FORMAT_SETTING
+from services.search.mapping.mapping import Mapping
+from services.search.query.request import compile_search
+
+TEXT, KEYWORD, LONG, DATE = ({"type": each} for each in ("text", "keyword", "long", "date"))
+WILDCARD = {"type": "wildcard"}
+
+
+def analyzed(*filters, **definition):
+    """Returns a text field, with the definition of its analyzer in place of a name."""
+    return TEXT | {"analyzer": definition or {"tokenizer": "standard", "filter": [*filters]}}
+
+
+def plan(field, query, *, is_strict=True, is_first_format=False, **analyzers):
+    if isinstance(field.get("analyzer"), dict):
+        field, analyzers["own"] = field | {"analyzer": "own"}, field["analyzer"]
+    settings = {"analysis": {"analyzer": analyzers}} | ({} if is_first_format else {FORMAT_SETTING: "2"})
+    mapping = Mapping(settings, {"properties": {"v": field, "t": TEXT}})
+    query = {"query_string": {"query": query}} if isinstance(query, str) else query
+    return compile_search("a", mapping, {"query": query}, 0, is_strict=is_strict).query
+
+
+def assert_rejected(field, query, **options):
+    plan(field, query, is_strict=False, **options)
+    with pytest.raises(SearchError) as raised:
+        plan(field, query, **options)
+    assert raised.value.status == 400
+
+
+REJECTED = [
+    (analyzed(type="french"), {"term": {"v": "a"}}),
+    (analyzed("kstem"), "v:running"),
+    (analyzed({"type": "stop", "stopwords": "_german_"}), "v:der"),
+    (analyzed(type="simple", stopwords=["a"]), "v:b"),
+    (analyzed(type="standard", char_filter="html_strip"), "v:a"),
+    (analyzed(type="fingerprint"), "v:Fo*"),
+    (analyzed({"type": "synonym", "synonyms": "a, b"}), "v:a"),
+    (analyzed({"type": "synonym", "synonyms": ["ny, new york"]}), 'v:"ny city"'),
+    (analyzed({"type": "word_delimiter", "generate_word_parts": False}), "v:a"),
+    (analyzed(type="snowball"), "v:internal"),
+    (analyzed("uppercase"), "v:straße"),
+    (analyzed("keyword_repeat", "porter_stem"), {"match": {"v": {"query": "foxes", "fuzziness": 1}}}),
+    (TEXT, "v:😀"),
+    (TEXT, {"match": {"v": "soft\xadhyphen"}}),
+    (TEXT, {"match_bool_prefix": {"v": "quick "}}),
+    (TEXT, {"fuzzy": {"v": {"value": "", "fuzziness": 1}}}),
+    (TEXT | {"search_analyzer": "stop"}, 'v:"quick the fox"'),
+    (TEXT | {"index_options": "freqs"}, 'v:"a b"'),
+    (TEXT | {"index_prefixes": {}}, "fox"),
+    (KEYWORD, {"term": {"v": 1e8}}),
+    (KEYWORD, {"term": {"v": {"value": "", "case_insensitive": True}}}),
+    (KEYWORD, {"match_phrase_prefix": {"v": "a"}}),
+    (KEYWORD | {"index": False}, {"wildcard": {"v": {"value": "a*", "case_insensitive": True}}}),
+    (WILDCARD, {"range": {"v": {"gt": "a"}}}),
+    (WILDCARD, {"fuzzy": {"v": "fox"}}),
+    (WILDCARD, {"term": {"v": ""}}),
+    (WILDCARD, {"prefix": {"v": "a*"}}),
+    (WILDCARD, {"wildcard": {"v": "a\\b"}}),
+    (WILDCARD | {"normalizer": "lowercase"}, {"terms": {"v": ["A"]}}),
+    ({"type": "completion"}, {"exists": {"field": "v"}}),
+    ({"type": "rank_feature"}, {"term": {"v": 1}}),
+    ({"type": "geo_point", "fields": {"k": KEYWORD}}, {"term": {"v.k": "1,2"}}),
+    ({"type": "ip"}, {"term": {"v": "10.0.0.0/255.0.0.0"}}),
+    ({"type": "boolean"}, {"range": {"v": {"gte": ""}}}),
+    ({"type": "integer"}, {"range": {"v": {"lt": 2**31}}}),
+    ({"type": "unsigned_long"}, {"range": {"v": {"gt": -1}}}),
+    ({"type": "date_nanos"}, {"range": {"v": {"gt": "1960-01-01"}}}),
+    (LONG, {"term": {"v": "1_0"}}),
+    (LONG, {"fuzzy": {"v": "1"}}),
+    (LONG, {"match": {"v": {"query": "1", "analyzer": "standard"}}}),
+    (LONG, {"query_string": {"query": "a", "fields": ["t", "v"]}}),
+    (LONG, "v:-1"),
+    (DATE, {"range": {"v": {"lt": 1705314615000, "time_zone": "+01:00"}}}),
+    (DATE, {"range": {"v": {"lt": "2024-01-15", "format": "YYYY-MM-dd"}}}),
+    (DATE, 'v:>="2024-01-15T10:00:00Z"'),
+    (DATE | {"format": "YYYY-MM-dd"}, {"range": {"v": {"lt": "now"}}}),
+    (DATE | {"format": "date_time"}, {"range": {"v": {"lt": "2024-01-15"}}}),
+    ({"properties": {}}, {"nested": {"path": "v", "query": {"match_all": {}}, "ignore_unmapped": True}}),
+    (TEXT, {"multi_match": {"query": "a", "fields": "t,v"}}),
+    (TEXT, {"simple_query_string": {"query": "a", "fields": "t"}}),
+    (TEXT, {"query_string": {"query": "a", "default_field": "t^2"}}),
+    (TEXT, {"query_string": {"query": ">dog", "fields": ["t"]}}),
+    (TEXT, {"dis_max": {"queries": []}}),
+    *((TEXT, {"exists": {"field": each}}) for each in ("*", "_ignored", "_doc_count")),
+    *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
+]
+ACCEPTED = [
+    (analyzed(type="french"), {"exists": {"field": "v"}}),
+    (analyzed(type="french"), "t:a"),
+    (analyzed(type="english"), 'v:"the running foxes" OR v:CAFÉ* OR v:東京'),
+    (analyzed("lowercase", "asciifolding", "edge_ngram"), "v:Müller"),
+    (KEYWORD | {"normalizer": "lowercase"}, {"terms": {"v": ["", "É", 1.5]}}),
+    (WILDCARD, {"wildcard": {"v": "a*b?"}}),
+    (LONG, "fox OR v:>=5 OR v:\\-1 OR v:[-5 TO 5]"),
+    (DATE, {"range": {"v": {"gte": "2024-01-15T10:30||-1d/d", "lt": "now/d", "time_zone": "Europe/Oslo"}}}),
+    (DATE, {"range": {"v": {"gte": 0, "lt": 1705314615000, "format": "epoch_millis"}}}),
+]
+
+
+@pytest.mark.parametrize(("field", "query"), REJECTED, ids=ascii)
+def test_a_deletion_rejects_an_approximate_query(field, query):
+    assert_rejected(field, query)
+
+
+@pytest.mark.parametrize(("field", "query"), ACCEPTED, ids=ascii)
+def test_a_deletion_accepts_an_exact_query(field, query):
+    assert plan(field, query) == plan(field, query, is_strict=False)
+
+
+def test_an_analyzer_that_only_opensearch_applies_must_produce_the_same_terms():
+    keyword = {"type": "keyword"}
+    assert_rejected(TEXT, 'v:"a b"', default_search_quoted=keyword)
+    assert_rejected(TEXT | {"analyzer": "simple"}, "v:A", default_search=keyword, is_first_format=True)
+    plan(TEXT | {"analyzer": "simple"}, "v:a", default_search=keyword, is_first_format=True)
+
+
+def test_the_first_format_must_produce_the_stems_of_opensearch():
+    assert_rejected(analyzed(type="english"), "v:generously", is_first_format=True)
+    plan(analyzed(type="english"), "v:running", is_first_format=True)
+
+
+def test_a_number_in_a_keyword_field_must_have_the_spelling_that_is_indexed():
+    check = MatchCheck(Mapping({}, {"properties": {"v": KEYWORD}}), plan(KEYWORD, "v:1.1"))
+    assert [bool(check.error(b'{"v": %s}' % each)) for each in (b"1.1", b'"1.10"', b"[1.10]")] == [False, False, True]
+
+
+def test_the_error_names_the_cause_and_the_next_step():
+    with pytest.raises(SearchError, match=r"\[v\] with the token filter \[kstem\] .* an \[ids\] query"):
+        plan(analyzed("kstem"), "a")
