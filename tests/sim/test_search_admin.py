@@ -317,7 +317,8 @@ def test_the_operations_check_grants():
             ("POST", "/_aliases", '{"actions": [{"remove_index": {"index": "secret-1"}}]}'),
         ):
             assert (await session.http("ann", method, path, body))[0] == 403, path
-        for path in ("/_cat/aliases", "/_cluster/state", "/_search_shards", "/_cluster/health?level=indices"):
+        listings = ("/_cat/aliases", "/_cat/shards", "/_cluster/state", "/_search_shards")
+        for path in (*listings, "/_cluster/health?level=indices"):
             listing = (await session.http("ann", "GET", path))[1]
             assert ("open-1" in listing, "secret" in listing) == (True, False), path
         await session.http("ann", "POST", "/_aliases", '{"actions": [{"remove_index": {"index": "*-1"}}]}')
@@ -329,3 +330,15 @@ def test_the_operations_check_grants():
             assert json.loads(response[1])["count"] == count
 
     simulate("search", script)
+
+
+def test_cat_shards_lists_each_shard_with_its_documents():
+    async def steps(call):
+        await succeed(call, "PUT", "/a", {"settings": {"number_of_shards": 2}})
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {})
+        rows = await succeed(call, "GET", "/_cat/shards/a?format=json")
+        assert [*rows[0]] == ["index", "shard", "prirep", "state", "docs", "store", "ip", "node"]
+        assert [[*each.values()][:4] for each in rows] == [["a", number, "p", "STARTED"] for number in "01"]
+        assert sorted(each["docs"] for each in rows) == ["0", "1"]
+
+    run_client(steps)

@@ -72,7 +72,7 @@ def _time(call: Call) -> tuple[int, str]:
 
 
 class CatApi:
-    """Lists indexes, aliases, templates and nodes."""
+    """Lists indexes, shards, aliases, templates and nodes."""
 
     def __init__(
         self, rest: RestApi, catalog: CatalogStore, documents: DocumentStore, feeder: Feeder, nodes: Nodes
@@ -88,6 +88,7 @@ class CatApi:
             ("indices", "index", self.cat_indices, "health"),
             ("nodes", "", self.cat_nodes, "full_id"),
             ("plugins", "", self.cat_plugins, ""),
+            ("shards", "index", self.cat_shards, ""),
             ("templates", "name", self.cat_templates, ""),
         ):
             paths = f"/_cat/{name} /_cat/{name}/{{{parameter}}}" if parameter else f"/_cat/{name}"
@@ -110,6 +111,18 @@ class CatApi:
                 rows.append((*names, len(each.shard_keys), replicas, count, 0, size, size, *times))
         columns = "health status index uuid pri rep docs.count docs.deleted store.size pri.store.size"
         return _table(call, f"{columns} | creation.date creation.date.string", rows)
+
+    async def cat_shards(self, call: Call, index: str = "") -> Any:
+        """Lists a copy of each shard for each live member, with the sizes of this node's copy."""
+        found, live, rows = await find_indexes(self._catalog, call, index), await self._nodes.live(), []
+        for each in found:
+            for number, key in enumerate(each.shard_keys):
+                header, leader = self._feeder.records(key).header(key), self._nodes.leader(key)
+                for node in sorted(live, key=lambda node: node.member.id != leader):
+                    copy = each.name, number, "p" if node.member.id == leader else "r", "STARTED"
+                    host = node.member.peer_address.rpartition(":")[0]
+                    rows.append((*copy, header.documents, _Bytes(header.size_bytes), host, node.member.name, node.id))
+        return _table(call, "index shard prirep state docs store ip node | id", rows)
 
     async def cat_count(self, call: Call, index: str = "") -> Any:
         targets = (await self._catalog.read()).resolve(index, call.caller, "read", call.expansion())
