@@ -102,9 +102,9 @@ def is_approximate_number(field: Field, value: Any) -> bool:
             return not 0 <= number < 2**63
         case "scaled_float":
             return abs(float(number) * field.scaling_factor) >= 2**53
-        case "half_float" if 0 < abs(number) < 2**16:  # OpenSearch first rounds it to 32 bits.
+        case "half_float" if 0 < (size := abs(float(number))) < 2**16:  # OpenSearch first rounds it to 32 bits.
             rounded = struct.unpack("<f", struct.pack("<f", number))[0]
-            return abs(number) < _FLOAT_MIN or (rounded != float(number) and struct.pack("<f", rounded)[0] == 0)
+            return size < _FLOAT_MIN or (rounded != float(number) and struct.pack("<f", rounded)[0] == 0)
     return False
 
 

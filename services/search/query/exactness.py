@@ -3,6 +3,7 @@
 `services.search.deletion_checks` has the checks that depend on the documents.
 """
 
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -27,6 +28,11 @@ _APPROXIMATE_OPERATIONS = {
 }
 """The queries that OpenSearch rejects or evaluates differently on a type that is searched like `keyword` here."""
 _BOUND_LIMITS = {"long": 2**63, "half_float": 65_520, **dict.fromkeys(("integer", "short", "byte"), 2**31)}
+_OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r\u3000]")
+"""A Unicode escape, which only Lucene decodes, or a space at which it does not split."""
+_LITERAL = re.compile(r'\\.|"(?>\\.|[^"\\])*+"?', re.DOTALL)
+_LOOSE_OPERATOR = re.compile(r"\^(?!\d)|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])")
+"""An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
 _TYPES = {"phrase_prefix": ("text",), "bool_prefix": ("text", "keyword")}
 """The queries that are exact only on some types."""
 _PLAIN_FLOAT_MIN, _PLAIN_FLOAT_MAX = 1e-3, 1e7
@@ -94,6 +100,13 @@ def check_normalization(mapping: Mapping, field: Field, text: str) -> None:
             raise Approximate("the analyzer [default_search]")
         if any(each.definition.get("type") == "fingerprint" and each.normalize(text) != text for each in analyzers):
             raise Approximate("the analyzer [fingerprint], which OpenSearch does not apply to a pattern,")
+
+
+def check_query_string(text: str) -> None:
+    """Checks the syntax of a `query_string` query."""
+    found = _OTHER_MEANING.search(text.replace("\\\\", "")) or _LOOSE_OPERATOR.search(_LITERAL.sub("x", text))
+    if found:
+        raise approximate(f"a query string with {found[0][:100]!a}")
 
 
 def check_numbers(field: Field, values: Iterable[Any]) -> None:

@@ -13,6 +13,7 @@ from services.search.mapping.fields import Field
 from services.search.mapping.settings import setting_flag
 from services.search.options import Options
 from services.search.query import leaves as build
+from services.search.query.exactness import check_query_string
 
 _Fields: TypeAlias = list[tuple[Field, float]]
 _EXISTS: _Fields = []
@@ -29,8 +30,6 @@ _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
 _SPECIAL = r'[-\\+!():^\[\]"{}~*?|&/]'
 _SPACE = re.compile(r"\s+")
-_OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r\u3000]")
-"""A Unicode escape, which only Lucene decodes, or a space at which it does not split."""
 _KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
 
@@ -70,8 +69,8 @@ class _Parser:
         )
         if len(self._text) > build.QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
-        if leaves.is_strict and (found := _OTHER_MEANING.search(self._text.replace("\\\\", ""))):
-            raise approximate(f"a query string with {found[0]!a}")
+        if leaves.is_strict:
+            check_query_string(self._text)
 
     def _require_exact(self, is_exact: bool, syntax: str) -> None:
         if self._leaves.is_strict and not is_exact:

@@ -87,6 +87,7 @@ REJECTED = [
     (TEXT, {"query_string": {"query": "a", "default_field": "t^2"}}),
     (TEXT, {"query_string": {"query": ">dog", "fields": ["t"]}}),
     (TEXT, {"dis_max": {"queries": []}}),
+    *((TEXT, each) for each in ("a +|^", "a~b", '"a b"&&c', "a >")),
     *((TEXT, {"exists": {"field": each}}) for each in ("*", "_ignored", "_doc_count")),
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
@@ -97,7 +98,7 @@ ACCEPTED = [
     (analyzed("lowercase", "asciifolding", "edge_ngram"), "v:Müller"),
     (KEYWORD | {"normalizer": "lowercase"}, {"terms": {"v": ["", "É", 1.5]}}),
     (WILDCARD, {"wildcard": {"v": "a*b?"}}),
-    (LONG, "fox OR v:>=5 OR v:\\-1 OR v:[-5 TO 5]"),
+    (LONG, "fox^2 && a~1 OR v:>=5 OR v:\\-1 OR v:[-5 TO 5]"),
     (DATE, {"range": {"v": {"gte": "2024-01-15T10:30||-1d/d", "lt": "now/d", "time_zone": "Europe/Oslo"}}}),
     (DATE, {"range": {"v": {"gte": 0, "lt": 1705314615000, "format": "epoch_millis"}}}),
 ]
