@@ -69,7 +69,7 @@ def _rejecting(field: Field) -> Iterator[None]:
 
 def _search_analyzers(mapping: Mapping, field: Field, *, is_phrase: bool) -> list[Analyzer]:
     """Returns the field's search analyzer, and those that OpenSearch can use instead."""
-    names = ("default_search", "default_search_quoted") if is_phrase else ("default_search",)
+    names = ["default_search", "default_search_quoted"] if is_phrase else ["default_search"]
     if field.names_search_analyzer or "._" in field.name:
         names = names[1:]
     others = [mapping.analysis.analyzer(name) for name in names if mapping.analysis.defines(name)]
