@@ -2,6 +2,9 @@
 
 A deletion compares these terms with the analyzer's own. A component that this module does not list is approximate, so
 a new one cannot select documents for a deletion before `matching_suite.py` has compared it.
+
+Stemmers and named stop word lists count as exact, although some differ: rejecting them would prevent every deletion by
+text in most languages.
 """
 
 import re
@@ -31,8 +34,6 @@ _WIDE = "[\U00010000-\U0010ffff]"
 """The characters that Java counts twice."""
 _CONTEXTUAL_CASE = "[İΣ]"
 _LINE_ENDS = r"[\r\v\x85\u2028\u2029]|\n\Z"
-_REVISED_STEMS = r"^'?(?:emerg|inter|later|organ|past|univers|evening|skis|[aeo](.)\1(?:ed|ing)|.ying)|ogist"
-"""The words whose English stems differ between the releases of Snowball in tantivy and in OpenSearch."""
 _COMMON_MARKUP = re.compile(
     r'</?(?:a|b|br|code|div|em|h[1-6]|i|li|ol|p|span|strong|ul)(?: [a-z-]{1,32}="[^"<>]{0,2000}"){0,8} ?/?>'
     r"|&(?:amp|lt|gt|quot);|[<&] "
@@ -40,17 +41,15 @@ _COMMON_MARKUP = re.compile(
 _SIMPLE_PATTERN = re.compile(r"(?:[\w ,;:/-]|\[[\w ,;:/-]{1,64}\])(?:\+|\{\d\})?")
 """The patterns that have the same matches in Lucene's syntax and in Java's."""
 _LISTS = ("synonyms", "rules", "mappings", "patterns", "type_table", "tokenize_on_chars")
-_EXACT_STEMMERS = ("english", "porter", "minimal_english", "possessive_english")
 _ONE_TO_ONE = {
     **dict.fromkeys(
         (
             "apostrophe", "asciifolding", "cjk_width", "decimal_digit", "german_normalization", "lowercase",
-            "porter_stem", "reverse", "uppercase", "pattern_replace",
+            "kstem", "porter_stem", "reverse", "snowball", "uppercase", "pattern_replace",
         ),
         "",
     ),
     "elision": _CONTEXTUAL_CASE + "|’.*['’]|'.*’",
-    "snowball": _REVISED_STEMS,
     "stemmer": "\uff07",
     "trim": _SPACES,
     "truncate": _WIDE,
@@ -112,12 +111,6 @@ def _is_approximate(component: Component) -> bool:
     if kind not in _KNOWN[section] or any(isinstance(options.get(key), str) and "," in options[key] for key in _LISTS):
         return True
     match kind:
-        case "stemmer" | "snowball":
-            language = str(options.get("language") or options.get("name") or "english").lower()
-            return language not in (_EXACT_STEMMERS if kind == "stemmer" else ("english",))
-        case "stop":
-            names = (word for word in map(str, as_list(options.get("stopwords"))) if word[:1] == word[-1:] == "_")
-            return any(name not in ("_english_", "_none_", "_") for name in names)
         case "synonym" | "synonym_graph":
             return any("\\" in rule or "#" in rule for rule in map(str, as_list(options.get("synonyms"))))
         case "word_delimiter" | "word_delimiter_graph":

@@ -22,6 +22,7 @@ from services.search.mapping.fields import NODE
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.reference_analysis import Approximate, reference_terms
 from services.search.mapping.settings import merge_settings
+from services.search.options import as_list
 from services.search.query.request import compile_search
 from tests.conformance.search.matching.analyzers import ANALYZERS, RANDOM_TEXTS, TEXTS, analysis_settings
 from tests.conformance.search.matching.cases import CASES, encode
@@ -76,12 +77,27 @@ def peer_terms(peer, analyzers):
     return found
 
 
+def has_own_language_rules(component):
+    """Returns whether a stemmer or a stop word list differs from OpenSearch's, which a deletion accepts."""
+    _, kind, options = component
+    language = str(options.get("language") or options.get("name") or "english")
+    names = {each for each in map(str, as_list(options.get("stopwords"))) if each[:1] == each[-1:] == "_"}
+    return (
+        kind in ("kstem", "snowball")
+        or (kind == "stemmer" and language not in ("english", "porter", "minimal_english", "possessive_english"))
+        or not names <= {"_english_", "_none_", "_"}
+    )
+
+
 @pytest.mark.parametrize("start", range(0, len(ANALYZERS), ANALYZERS_PER_INDEX))
 def test_the_reference_terms_are_those_of_opensearch(peer, counts, start):
     definitions, differences = ANALYZERS[start : start + ANALYZERS_PER_INDEX], []
     expected = peer_terms(peer, definitions)
     for at, definition in enumerate(definitions):
         analyzer = Mapping(merge_settings({}, analysis_settings(definition)), {}).analysis.analyzer("own")
+        if any(map(has_own_language_rules, analyzer.components)):
+            counts["analyzers with other stems or stop words"] += 1
+            continue
         counts["analyzers"] += 1
         for text, theirs in zip(TEXTS + RANDOM_TEXTS, expected, strict=True):
             with suppress(Approximate):

@@ -11,6 +11,8 @@ from services.search.query.request import compile_search
 TEXT, KEYWORD, LONG, DATE = ({"type": each} for each in ("text", "keyword", "long", "date"))
 WILDCARD = {"type": "wildcard"}
 
+OMITS_WORDS = {"type": "word_delimiter", "generate_word_parts": False}
+
 
 def analyzed(*filters, **definition):
     """Returns a text field, with the definition of its analyzer in place of a name."""
@@ -34,16 +36,12 @@ def assert_rejected(field, query, **options):
 
 
 REJECTED = [
-    (analyzed(type="french"), {"term": {"v": "a"}}),
-    (analyzed("kstem"), "v:running"),
-    (analyzed({"type": "stop", "stopwords": "_german_"}), "v:der"),
     (analyzed(type="simple", stopwords=["a"]), "v:b"),
     (analyzed(type="standard", char_filter="html_strip"), "v:a"),
     (analyzed(type="fingerprint"), "v:Fo*"),
     (analyzed({"type": "synonym", "synonyms": "a, b"}), "v:a"),
     (analyzed({"type": "synonym", "synonyms": ["ny, new york"]}), 'v:"ny city"'),
     (analyzed({"type": "word_delimiter", "generate_word_parts": False}), "v:a"),
-    (analyzed(type="snowball"), "v:internal"),
     (analyzed("uppercase"), "v:straße"),
     (analyzed("keyword_repeat", "porter_stem"), {"match": {"v": {"query": "foxes", "fuzziness": 1}}}),
     (TEXT, "v:😀"),
@@ -92,8 +90,12 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
-    (analyzed(type="french"), {"exists": {"field": "v"}}),
-    (analyzed(type="french"), "t:a"),
+    (analyzed(OMITS_WORDS), {"exists": {"field": "v"}}),
+    (analyzed(OMITS_WORDS), "t:a"),
+    (analyzed(type="french"), "v:maisons"),
+    (analyzed("kstem"), "running"),
+    (analyzed({"type": "stop", "stopwords": "_german_"}), "v:der"),
+    (analyzed(type="snowball"), "v:internal"),
     (analyzed(type="english"), 'v:"the running foxes" OR v:CAFÉ* OR v:東京'),
     (analyzed("lowercase", "asciifolding", "edge_ngram"), "v:Müller"),
     (KEYWORD | {"normalizer": "lowercase"}, {"terms": {"v": ["", "É", 1.5]}}),
@@ -132,5 +134,5 @@ def test_a_number_in_a_keyword_field_must_have_the_spelling_that_is_indexed():
 
 
 def test_the_error_names_the_cause_and_the_next_step():
-    with pytest.raises(SearchError, match=r"\[v\] with the token filter \[kstem\] .* an \[ids\] query"):
-        plan(analyzed("kstem"), "a")
+    with pytest.raises(SearchError, match=r"\[v\] with the token filter \[word_delimiter\] .* an \[ids\] query"):
+        plan(analyzed(OMITS_WORDS), "a")
