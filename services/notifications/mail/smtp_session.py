@@ -293,6 +293,8 @@ class SmtpSession(SMTP):
             envelope.rcpt_tos.append(address)
             return "250 2.1.5 OK"
 
+        if address == "<>":
+            return "501 5.1.3 A recipient cannot be empty"
         if len(envelope.rcpt_tos) >= RECIPIENTS_MAX:
             return f"452 4.5.3 A message can have at most {RECIPIENTS_MAX} recipients"
         return await self._serve([address], execute)
@@ -358,4 +360,4 @@ class SmtpSession(SMTP):
                 return f"451 4.3.0 The message was not stored: {error}"
             return f"421 4.3.0 The message may or may not have been stored: {error}"
         self._port.counts.update(SMTPAccepted=1, SMTPAcceptedSize=len(raw))
-        return f"250 2.0.0 OK: queued as {mail_id}"
+        return f"250 2.0.0 Ok: queued as {mail_id}"  # PHPMailer finds the ID only in this spelling.

@@ -56,6 +56,16 @@ def test_a_single_period_after_a_bare_line_feed_is_content(mail):
     assert mail.get("message/latest/raw", query=f"bcc:{recipient}") == raw
 
 
+def test_the_reply_has_the_id_in_the_words_of_mailpit(mail):
+    with mail.smtp() as smtp:
+        smtp.ehlo()
+        smtp.mail("a@example.test")
+        smtp.rcpt(new_address())
+        words, _, mail_id = smtp.data(MESSAGE)[1].decode().rpartition(" ")
+    assert words == "2.0.0 Ok: queued as"
+    assert mail.get(f"message/{mail_id}/raw") == MESSAGE
+
+
 def test_the_size_limit(mail):
     raw = (b"x" * 1022 + b"\r\n") * (MESSAGE_BYTES_MAX // 1024)
     mail_id = mail.send(raw)
@@ -83,7 +93,7 @@ def test_international_addresses_the_null_sender_and_an_empty_message(mail):
     [
         (b"DATA\r\nRCPT TO:<a@b>\r\nBDAT 1\r\nSTARTTLS\r\n", [503, 503, 500, 454]),
         (b"MAIL FROM:<a@\r\nMAIL FROM:" + b"(" * 900 + b"\r\nMAIL FROM:<a@b> X=1\r\n", [553, 553, 555]),
-        (b"MAIL FROM:<a@localhost:3000>\r\nMAIL FROM:<a@localhost>\r\n", [553, 250]),
+        (b"MAIL FROM:<a@localhost:3000>\r\nMAIL FROM:<a@localhost>\r\nRCPT TO:<>\r\n", [553, 250, 501]),
         (b"NOOP " + b"x" * 2000 + b"\r\nNOOP " + b"x" * 100_000 + b"\r\nNOOP\r\n", [500, 500, 250]),
         (b"HELO a\r\nNOOP " + b"x" * 995 + b"\r\nNOOP " + b"x" * 996 + b"\r\n", [250, 250, 500]),
         (b"AUTH PLAIN\r\n*\r\nAUTH PLAIN !\r\nauth login\r\nYQ==\r\nYg==\r\n", [334, 501, 501, 334, 334, 235]),
