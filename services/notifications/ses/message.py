@@ -27,6 +27,7 @@ _SLICE_BYTES = 57 * 8192
 _RESERVED_HEADERS = re.compile(r"from|to|cc|bcc|reply-to|return-path|subject|date|message-id|mime-version|content-.*")
 _HEADER_NAME = re.compile(r"[!-9;-~]{1,126}")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_LAST_COMMENT = re.compile(r'\([^()<>@"\\]{0,200}\)\Z')
 _ADDRESS = re.compile(r"[\w.!#$%&'*+/=?^`{|}~-]+@[\w.-]+", re.ASCII)
 _PLACEHOLDER = re.compile(r"\{\{(\{[^{}]{1,200}\}|[^{}]{1,200})\}\}")
 
@@ -51,7 +52,7 @@ class Origin(NamedTuple):
 def parse_address(text: str) -> tuple[str, str]:
     """Returns the display name and the address of `ADDRESS` or `NAME <ADDRESS>`."""
     if len(text) <= ADDRESS_BYTES_MAX and len(text.encode()) <= ADDRESS_BYTES_MAX and not _CONTROL.search(text):
-        text = text.strip()
+        text = _LAST_COMMENT.sub("", text.strip()).rstrip()
         name, _, address = text[:-1].rpartition("<") if text.endswith(">") and "<" in text else ("", "", text)
         unquoted = "".join(name.replace('\\"', "").split('"')[::2])
         is_list = not {",", ";", ">"}.isdisjoint(unquoted.partition("@")[2])

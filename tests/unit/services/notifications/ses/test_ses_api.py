@@ -249,6 +249,10 @@ def test_names_comments_and_groups_are_not_recipients(field, end):
     assert raw_mail(f"From: s@x\r\nTo: {field}{end}".encode(), "", [], "id").recipients == ["a@x"]
 
 
+def test_an_address_can_end_with_a_comment():
+    assert [parse_address(each) for each in ("a@x (Shop)", "A <a@x>(Shop)")] == [("", "a@x"), ("A", "a@x")]
+
+
 def test_an_address_is_not_taken_for_the_name_of_the_next_one():
     for first in ("A <a@x>,", '"A" <a@x>', "a@x;"):
         with pytest.raises(ValueError, match="Illegal address"):
