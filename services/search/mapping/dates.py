@@ -22,6 +22,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
 _CYCLE_YEARS, _CYCLE_MS = 400, 146_097 * 86_400_000
 """The period after which the Gregorian calendar repeats."""
+_LEAP_YEAR_MS = 366 * UNIT_MS["d"]
 _LENGTH_MAX = 200
 _EPOCH_SCALE = {"epoch_millis": 1, "epoch_second": 1000}
 _COMMON = re.compile(r"\d{4}-\d\d-\d\dT(?!24)\d\d:\d\d:\d\d(?:\.\d{3,6})?(?:Z|[+-]\d\d:[03]0)")
@@ -73,7 +74,7 @@ def parse_date(
             if name in _EPOCH_SCALE:
                 scale = _EPOCH_SCALE[name]
                 ms = int(round(float(text) * scale, 3)) if "." in text else int(text) * scale + round_up * (scale - 1)
-                ms = _to_ms(_to_datetime(ms, UTC))
+                _to_datetime(ms + _LEAP_YEAR_MS * (ms < 0 and not is_first_format), UTC)  # Checks the range.
                 if nanos and "." in text:
                     return int(Decimal(text) * scale * NANOS_PER_MS)
                 return ms * NANOS_PER_MS + round_up * (NANOS_PER_MS - 1) if nanos else ms
@@ -81,7 +82,9 @@ def parse_date(
                 found = match.groupdict()
                 own_zone = time_zone(found["zone"]) if found.get("zone") else zone
                 fraction = int((found.get("S") or ("999999999" if round_up else "0")).ljust(9, "0"))
-                ms = _to_ms(matched_time(found, own_zone, round_up))
+                if is_year_zero := found.get("y") == "0000" and not is_first_format:  # `datetime` starts at year 1.
+                    found["y"] = _CYCLE_YEARS
+                ms = _to_ms(matched_time(found, own_zone, round_up)) - is_year_zero * _CYCLE_MS
                 return ms * NANOS_PER_MS + fraction if nanos else ms + fraction // NANOS_PER_MS
         except (ValueError, ArithmeticError, SearchError):
             continue
@@ -109,7 +112,7 @@ def parse_date_math(text: str, formats: str, zone: tzinfo, round_up: bool, now_m
 
 
 def _out_of_range() -> SearchError:
-    return SearchError(ILLEGAL_ARGUMENT, "a date must be between the years 1 and 9999")
+    return SearchError(ILLEGAL_ARGUMENT, "a date must be between the years 0 and 9999")
 
 
 def _to_datetime(ms: int, zone: tzinfo) -> datetime:

@@ -73,6 +73,13 @@ async def test_dates_in_the_first_and_last_year(load):
     assert len(await hits(index, query={"terms": {"v": ["2024-03-31", "9999-12-31"]}})) == 2
 
 
+async def test_a_date_can_be_in_the_year_zero(load):
+    index = await load({"type": "date", "format": "uuuu-MM-dd||epoch_millis"}, ["0000-02-29", "0001-01-01"])
+    first = (await hits(index, fields=["v"], sort="v"))[0]
+    assert (first["fields"], first["sort"]) == ({"v": ["0000-02-29"]}, [-62_162_121_600_000])
+    assert await matches(index, term={"v": "0000-02-29"}) == await matches(index, term={"v": first["sort"][0]}) == [0]
+
+
 async def test_extended_bounds_follow_the_offset_and_extend_only_their_own_side(load):
     index = await load({"type": "date"}, ["2020-01-02T12:00:00Z"])
     for query, bounds, days in (
