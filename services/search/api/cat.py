@@ -21,8 +21,9 @@ from services.search.options import glob_matches
 COLUMNS_MAX = 100
 _UNITS = ("b", "kb", "mb", "gb", "tb", "pb")
 _SHORT_NAMES = {
-    "a": "alias", "cd": "creation.date", "cds": "creation.date.string", "dc": "docs.count", "h": "health", "i": "index",
-    "idx": "index", "n": "name", "p": "pri", "r": "rep", "s": "status", "ss": "store.size", "st": "status",
+    "alias": "a", "creation.date": "cd", "creation.date.string": "cds", "docs": "d dc", "docs.count": "dc",
+    "health": "h", "index": "i idx", "name": "n", "node": "n", "pri": "p", "prirep": "p pr", "rep": "r",
+    "shard": "s sh", "state": "st", "status": "s st", "store": "sto", "store.size": "ss", "unassigned.reason": "ur",
 }  # fmt: skip
 
 
@@ -44,7 +45,7 @@ def _table(call: Call, columns: str, rows: Sequence[Sequence[Any]]) -> Any:
     names = columns.replace("|", "").split()
 
     def position(name: str) -> int:
-        if (full := name if name in names else _SHORT_NAMES.get(name)) not in names:
+        if (full := next((each for each in names if name in (each, *_SHORT_NAMES.get(each, "").split())), "")) == "":
             raise unsupported(f"the column [{name}], which is not one of [{', '.join(names)}],")
         return names.index(full)
 
@@ -121,8 +122,10 @@ class CatApi:
                 for node in sorted(live, key=lambda node: node.member.id != leader):
                     copy = each.name, number, "p" if node.member.id == leader else "r", "STARTED"
                     host = node.member.peer_address.rpartition(":")[0]
-                    rows.append((*copy, header.documents, _Bytes(header.size_bytes), host, node.member.name, node.id))
-        return _table(call, "index shard prirep state docs store ip node | id", rows)
+                    rows.append(
+                        (*copy, header.documents, _Bytes(header.size_bytes), host, node.member.name, node.id, "")
+                    )
+        return _table(call, "index shard prirep state docs store ip node | id unassigned.reason", rows)
 
     async def cat_count(self, call: Call, index: str = "") -> Any:
         targets = (await self._catalog.read()).resolve(index, call.caller, "read", call.expansion())
