@@ -25,9 +25,11 @@ from services.search.cursors import TIMEOUT, Cursor, Scroll, SearchScope, TimedS
 from services.search.documents import FAILURES, DocumentStore, to_search_error
 from services.search.engine.deadline import run_with_deadline
 from services.search.engine.interface import QueryFailed, SearchIndexes, Snapshot
+from services.search.engine.query import Query
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.groups import groups_to_expand
 from services.search.execution.search import ShardSearch, advance_scroll, merge_results
+from services.search.expansion_limits import check_expansions, limited_leaves
 from services.search.faults import CallFaults, rejected_execution
 from services.search.feeder import Feeder
 from services.search.metrics import SearchMetrics
@@ -204,6 +206,18 @@ class Searches:
         answered = [(each, each.result) for each in search.cursors if each.result]
         if groups := groups_to_expand(search.plan, [result for _, result in answered]):
             await asyncio.gather(*starmap(expand, answered))
+
+    async def check_expansions(self, scroll: Scroll) -> None:
+        """Raises SearchError if a scroll matches more terms than in OpenSearch, or if finding out takes too long."""
+        by_index: dict[str, tuple[Query, list[Snapshot]]] = {}
+        for cursor in scroll.cursors:
+            if cursor.opened is not None:
+                timed = TimedSnapshot(cursor.opened[0].snapshot, self._now_s, self._now_s() + self.timeout_s)
+                by_index.setdefault(cursor.plan.index, (cursor.plan.query, []))[1].append(cast("Snapshot", timed))
+        for query, snapshots in by_index.values():
+            if any(limited_leaves(query)):
+                await self._indexes.run(partial(check_expansions, query, snapshots))
+            await asyncio.sleep(0)
 
     async def next_page(self, scroll: Scroll) -> dict[str, Any]:
         """Returns the next page. If a shard fails, the page fails and can be requested again."""

@@ -3,7 +3,6 @@
 Each reads a snapshot in pages, and writes every page as one bulk request. None of them is atomic.
 """
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -17,10 +16,9 @@ from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
 from services.search.api.search_options import QUERY_PARAMETERS, search_body
 from services.search.api.search_runner import SearchRunner
 from services.search.api.source_option import INVALID
-from services.search.catalog import Expansion, Index
+from services.search.catalog import Expansion
 from services.search.catalog_store import CatalogStore
-from services.search.cursors import Cursor, Scroll
-from services.search.deletion_checks import MatchCheck, check_expansions, limited_leaves
+from services.search.cursors import Scroll
 from services.search.documents import DocumentStore, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options
@@ -31,8 +29,6 @@ from services.search.writes import CONFLICT, Operation
 
 BATCH_DOCUMENTS, BATCH_BYTES = 1000, 16 << 20
 """The limits of one batch."""
-CHECKED_BYTES, CHECK_OVERHEAD_BYTES = 1 << 20, 4096
-"""The sources that a deletion checks in one step, and the size that is added for reading each."""
 DESCRIPTION_LENGTH_MAX = 4096
 _STRICT = Expansion(states=("open",), is_strict=True)
 _COMMON_PARAMETERS = "max_docs refresh requests_per_second scroll slices wait_for_completion"
@@ -75,12 +71,12 @@ class _Change(msgspec.Struct):
     hits: list[msgspec.Raw]
     operation: Callable[[_Match], Operation]
     proceeds: bool
-    checks: dict[str, tuple[Index, MatchCheck]] = {}
-    """For a deletion, the indexes whose matches must be checked."""
     routing: dict[str, set[str]] = {}
     """For a deletion, the requested routing values in each index that has several shards."""
-    kept: list[dict[str, Any]] = []
-    """The failures of `checks`. They end the operation only at `BATCH_DOCUMENTS`."""
+
+
+def _has_routing(operation: Operation, values: set[str] | None) -> bool:
+    return values is None or (operation.write.routing or operation.write.id) in values
 
 
 class _Destination:
@@ -175,56 +171,10 @@ class ByQueryApi:
         operation = partial(_in_place, "delete" if verb == "delete" else "index", scroll.index_ids)
         change = _Change(call, reader, task, scroll, page["hits"]["hits"], operation, proceeds)
         if verb == "delete":
-            await self._prepare_checks(change, routing)
+            await self._runner.searches.check_expansions(scroll)
+            sharded = (each for each in scroll.cursors if int(each.mapping.settings["number_of_shards"]) > 1)
+            change.routing = {each.plan.index: routing for each in sharded if routing}
         return await self._respond(change)
-
-    async def _prepare_checks(self, change: _Change, routing: set[str]) -> None:
-        """Sets the checks of a deletion. Raises SearchError if its query has too many terms in an index."""
-        by_index: dict[str, list[Cursor]] = {}
-        for cursor in change.scroll.cursors:
-            by_index.setdefault(cursor.plan.index, []).append(cursor)
-        indexes = (await self._catalog.read()).indexes
-        for name, cursors in by_index.items():
-            mapping, query = cursors[0].mapping, cursors[0].plan.query
-            if (check := MatchCheck(mapping, query)).reads_sources and name in indexes:
-                change.checks[name] = indexes[name], check
-            if routing and int(mapping.settings["number_of_shards"]) > 1:
-                change.routing[name] = routing
-            if any(limited_leaves(query)):
-                snapshots = [each.opened[0].snapshot for each in cursors if each.opened]
-                await self._catalog.budget().run_in_thread(partial(check_expansions, query, snapshots))
-            await asyncio.sleep(0)
-
-    async def _checked(self, change: _Change, operations: list[Operation]) -> list[Operation]:
-        """Returns the deletions without those of documents that OpenSearch might keep."""
-        passed, pending, size = list[Operation](), list[tuple[Operation, MatchCheck, bytes]](), 0
-
-        def find_errors() -> list[SearchError | None]:
-            return [check.error(source) for _, check, source in pending]
-
-        for each in operations:
-            routing = each.write.routing or each.write.id
-            index, check = change.checks.get(each.index, (None, None))
-            if routing not in change.routing.get(each.index, (routing,)):
-                change.task.status["noops"] += 1
-            # The snapshot is local, so the record is not older. If it is newer or missing, the write has a conflict.
-            elif index and check and (document := self._documents.local_document(index.route(routing), each.write.id)):
-                pending.append((each, check, document.source))
-                size += len(document.source) + CHECK_OVERHEAD_BYTES
-            else:
-                passed.append(each)
-            if pending and (size > CHECKED_BYTES or each is operations[-1]):
-                errors = await self._catalog.budget().run(find_errors, (msgspec.Raw(own[2]) for own in pending))
-                for (own, _, _), error in zip(pending, errors, strict=True):
-                    if error is None:
-                        passed.append(own)
-                    else:
-                        change.kept.append(
-                            {"index": own.index, "id": own.write.id, "cause": error.cause(), "status": 400}
-                        )
-                pending, size = [], 0
-                await asyncio.sleep(0)
-        return passed
 
     async def reindex(self, call: Call) -> Any:
         body = Options("reindex", call.json(), ILLEGAL_ARGUMENT)
@@ -276,13 +226,8 @@ class ByQueryApi:
             del pending[:remaining]
             failures = await self._write_page(change, operations)
             remaining -= sum(each.error is None for each in operations)
-            if len(change.kept) >= BATCH_DOCUMENTS:
-                break
             if remaining and not (pending or failures):
                 pending += (await self._runner.searches.next_page(change.scroll))["hits"]["hits"]
-        if change.kept and not failures:
-            change.call.failure, change.call.status = change.kept[0]["cause"], 400
-        failures += change.kept
         if pending and remaining and not failures:
             task.status["canceled"] = "by user request"
         return {"took": change.call.elapsed_ms(), "timed_out": False, **task.status, "failures": failures}
@@ -290,7 +235,7 @@ class ByQueryApi:
     async def _write_page(self, change: _Change, operations: list[Operation]) -> list[dict[str, Any]]:
         """Writes one batch, counts its results, and returns the failures that end the operation.
 
-        It removes the deletions that fail a check from `operations`.
+        It removes the deletions of documents with other routing values from `operations`.
         """
         call, counts, failures = change.call, change.task.status, []
         if any(each.action != "delete" and not each.write.source for each in operations):  # It would be a deletion.
@@ -301,8 +246,10 @@ class ByQueryApi:
             error = to_search_error(denial)
             call.failure, call.status = error.cause(), error.status
             return [{"cause": call.failure, "status": call.status}]
-        if change.checks or change.routing:
-            operations[:] = await self._checked(change, operations)
+        if change.routing:  # OpenSearch's hash function can assign the other documents to other shards.
+            counts["noops"] += len(operations)
+            operations[:] = [each for each in operations if _has_routing(each, change.routing.get(each.index))]
+            counts["noops"] -= len(operations)
         await self._documents.execute(operations, call.caller, refresh=call.flag("refresh"))
         counts["batches"] += 1
         for each in operations:

@@ -1,4 +1,4 @@
-"""Finds the values other than analyzed text that OpenSearch can index or search differently."""
+"""Finds the numbers and dates that OpenSearch can read differently."""
 
 import re
 import struct
@@ -9,8 +9,6 @@ from services.search.errors import SearchError
 from services.search.mapping.date_patterns import date_letters
 from services.search.mapping.dates import parse_date
 from services.search.mapping.fields import INTEGER_BITS, Field, is_negative, parse_number
-from services.search.mapping.reference_analysis import Approximate
-from services.search.options import as_text
 
 _PLAIN_NUMBER = re.compile(r"[+-]?(?:[0-9]{1,40}(?:\.[0-9]{0,40})?|\.[0-9]{1,40})(?:[eE][+-]?[0-9]{1,3})?")
 _JAVA_NUMBER = re.compile(r"[+-]?(?:NaN|Infinity|[0-9.][0-9.eE+-]{0,80}[fFdD]|0[xX][0-9a-fA-F.]{1,40}[pP].{1,8})")
@@ -34,14 +32,7 @@ _COMPLETE_LETTERS = re.compile(r"(?:y(?:Md?|D)?|Yw?)?(?:H(?:m(?:sS?)?)?)?")
 """The fields of the date formats that omit only their last components, in the order of `_LETTERS`."""
 _LETTERS = "yYMdEDweHhamsS"
 _FLOAT_MIN = 1.2e-38
-_NUMBERS = (*INTEGER_BITS, "double", "float", "half_float", "scaled_float")
-
-
-class Decimals(float):
-    """A JSON number with a fraction or an exponent, which keeps its spelling."""
-
-    def __init__(self, text: str) -> None:
-        self.text = text
+NUMBER_TYPES = (*INTEGER_BITS, "double", "float", "half_float", "scaled_float")
 
 
 @lru_cache(256)
@@ -87,7 +78,7 @@ def is_approximate_date(text: str, formats: str, zone: str = "") -> bool:
 
 def is_approximate_number(field: Field, value: Any) -> bool:
     """Returns whether OpenSearch can read a value of a numeric field differently, or reject it."""
-    if field.type not in _NUMBERS:
+    if field.type not in NUMBER_TYPES:
         return False
     try:
         number = parse_number(value)
@@ -106,52 +97,3 @@ def is_approximate_number(field: Field, value: Any) -> bool:
             rounded = struct.unpack("<f", struct.pack("<f", number))[0]
             return size < _FLOAT_MIN or (rounded != float(number) and struct.pack("<f", rounded)[0] == 0)
     return False
-
-
-def has_approximate_values(field: Field) -> bool:
-    """Returns whether a valid document can have a value in a field that OpenSearch indexes differently."""
-    if field.ignore_malformed or field.null_value is not None or field.counted is not None:
-        return True
-    if field.type in (*_NUMBERS, "boolean", "ip"):
-        return field.type == "scaled_float" or (field.is_first_format and field.has_signed_zero)
-    return True
-
-
-def _text_difference(field: Field, value: Any) -> str:
-    if isinstance(value, Decimals) and value.text != as_text(value):
-        return f"the spelling of the number {value.text}"
-    text = as_text(value)
-    is_skipped = isinstance(value, str) and len(text) > field.ignore_above
-    return "[ignore_above]" * (is_skipped != (len(text.encode("utf-16-le")) // 2 > field.ignore_above))
-
-
-def _difference(field: Field, value: Any) -> str:
-    if isinstance(value, dict | list):
-        bounds = value.values() if field.bound and isinstance(value, dict) else ()
-        return next(filter(None, (_difference(field.bound or field, each) for each in bounds if each is not None)), "")
-    if field.type in ("text", "keyword"):
-        return _text_difference(field, value)
-    if field.type.startswith("date"):
-        text = as_text(value)
-        try:
-            field.convert_document_value(text.partition("||")[0])
-        except ValueError:
-            return "a date that was ignored as malformed" * any(map(str.isdigit, text))
-        return "the form of the date" * is_approximate_date(text, field.format)
-    if field.type not in _NUMBERS or field.counted is not None:
-        return ""
-    if value == "":
-        return "an empty number without its [null_value]" * (field.is_first_format and field.null_value is not None)
-    if isinstance(value, float) and field.type in INTEGER_BITS and not field.coerce:
-        return "a fraction with [coerce: false]"
-    if field.is_first_format and field.has_signed_zero and value in (0, "-0", "-0.0") and is_negative(value):
-        return "a negative zero"
-    return "the form of the number" * is_approximate_number(field, value)
-
-
-def check_value(field: Field, value: Any, *, is_copy: bool) -> None:
-    """Raises Approximate if OpenSearch can index a value of a document differently."""
-    if value is None and is_copy and field.null_value is not None:
-        raise Approximate("a null that [copy_to] does not copy")
-    if (own := field.null_value if value is None else value) is not None and (cause := _difference(field, own)):
-        raise Approximate(cause)

@@ -5,6 +5,7 @@ Indexes use the faster `WORD_PATTERN`. A deletion uses this module to find the t
 
 from collections.abc import Iterator
 from functools import cache
+from itertools import chain
 
 import tantivy
 
@@ -51,8 +52,8 @@ def contains(pattern: str, text: str) -> bool:
 
 
 def segment(text: str) -> Iterator[Token]:
-    """Yields the words of a text, without a limit on their length."""
+    """Yields the words of a text. The time can be quadratic in the length of its longest part without a space."""
     end = 0
-    for position, term in enumerate(_tokenizer(_PATTERN).analyze(text)):
+    for position, term in enumerate(chain.from_iterable(map(_tokenizer(_PATTERN).analyze, text.split(" ")))):
         start = text.find(term, end)
         yield Token(term, position, start, end := start + len(term), WORD)

@@ -1,6 +1,6 @@
 """Rejects a deletion or update whose query can have other matches than in OpenSearch, whatever the documents are.
 
-`services.search.deletion_checks` has the checks that depend on the documents.
+`services.search.expansion_limits` has the check that depends on the index's terms.
 """
 
 import re

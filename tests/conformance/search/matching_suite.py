@@ -1,7 +1,7 @@
-"""Checks that a deletion by query never removes a document that OpenSearch keeps.
+"""Checks that a deletion by query removes a document that OpenSearch keeps only for a documented reason.
 
-Both implementations get the definitions, documents and queries of `matching/`. The engine may reject a query or keep a
-document. The suite starts OpenSearch, unless `OPENSEARCH_PEER_URL` names a disposable server.
+Both implementations get the definitions, documents and queries of `matching/`. The engine may reject a query. The
+suite starts OpenSearch, unless `OPENSEARCH_PEER_URL` names a disposable server.
 """
 
 import json
@@ -12,10 +12,10 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 
 from bench.search.servers import opensearch
-from services.search.deletion_checks import MatchCheck, check_expansions
 from services.search.engine.interface import COUNT_NONE, RebuildRequired
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
+from services.search.expansion_limits import check_expansions
 from services.search.mapping.analysis import FORMAT_SETTING
 from services.search.mapping.documents import NODE_BITS, Document, index_entries, validate_document
 from services.search.mapping.fields import NODE
@@ -26,6 +26,7 @@ from services.search.options import as_list
 from services.search.query.request import compile_search
 from tests.conformance.search.matching.analyzers import ANALYZERS, RANDOM_TEXTS, TEXTS, analysis_settings
 from tests.conformance.search.matching.cases import CASES, encode
+from tests.conformance.search.matching.differences import MatchCheck
 from tests.conformance.search.rest_spec.steps import send
 
 INDEX = "orrery-matching"

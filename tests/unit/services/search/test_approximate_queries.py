@@ -2,7 +2,6 @@
 
 import pytest
 
-from services.search.deletion_checks import MatchCheck
 from services.search.errors import SearchError
 from services.search.mapping.analysis import FORMAT_SETTING
 from services.search.mapping.mapping import Mapping
@@ -128,9 +127,10 @@ def test_the_first_format_must_produce_the_stems_of_opensearch():
     plan(analyzed(type="english"), "v:running", is_first_format=True)
 
 
-def test_a_number_in_a_keyword_field_must_have_the_spelling_that_is_indexed():
-    check = MatchCheck(Mapping({}, {"properties": {"v": KEYWORD}}), plan(KEYWORD, "v:1.1"))
-    assert [bool(check.error(b'{"v": %s}' % each)) for each in (b"1.1", b'"1.10"', b"[1.10]")] == [False, False, True]
+def test_a_long_text_without_a_space_is_not_segmented():
+    with pytest.raises(SearchError, match="without a space"):
+        plan(TEXT, {"match": {"v": "_\u0e31" * 300}})
+    plan(TEXT, {"match": {"v": "é " * 300}})
 
 
 def test_the_error_names_the_cause_and_the_next_step():

@@ -1,28 +1,79 @@
-"""The checks of a deletion by query that depend on the documents.
+"""Recognizes the values that docs/search-deletions.md lists as indexed differently than in OpenSearch."""
 
-The invariant: a deletion never removes a document that OpenSearch would keep. `services.search.query.exactness`
-rejects the queries that are approximate for any document. The remaining differences concern rare values, such as a
-word with a soft hyphen. Checking each match before it is deleted adds no cost to indexing or to searches.
-"""
-
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 
 from services.search.engine import query as q
-from services.search.engine.interface import Snapshot
 from services.search.errors import SearchError, approximate
-from services.search.mapping.fields import FLAT_TYPES, MARKS, Field
+from services.search.mapping.fields import FLAT_TYPES, INTEGER_BITS, MARKS, Field, is_negative
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.reference_analysis import Approximate, reference_terms
-from services.search.mapping.reference_values import Decimals, check_value, has_approximate_values
+from services.search.mapping.reference_values import NUMBER_TYPES, is_approximate_date, is_approximate_number
 from services.search.mapping.structured import is_one_value
 from services.search.options import as_text
 from services.search.query.exactness import Leaf, current_analyzer, leaves_of
 
+
+class Decimals(float):
+    """A JSON number with a fraction or an exponent, which keeps its spelling."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
 _decode = msgspec.json.Decoder(float_hook=Decimals).decode
 _Terms = list[tuple[str, int]]
+
+
+def has_approximate_values(field: Field) -> bool:
+    """Returns whether a valid document can have a value in a field that OpenSearch indexes differently."""
+    if field.ignore_malformed or field.null_value is not None or field.counted is not None:
+        return True
+    if field.type in (*NUMBER_TYPES, "boolean", "ip"):
+        return field.type == "scaled_float" or (field.is_first_format and field.has_signed_zero)
+    return True
+
+
+def _text_difference(field: Field, value: Any) -> str:
+    if isinstance(value, Decimals) and value.text != as_text(value):
+        return f"the spelling of the number {value.text}"
+    text = as_text(value)
+    is_skipped = isinstance(value, str) and len(text) > field.ignore_above
+    return "[ignore_above]" * (is_skipped != (len(text.encode("utf-16-le")) // 2 > field.ignore_above))
+
+
+def _difference(field: Field, value: Any) -> str:
+    if isinstance(value, dict | list):
+        bounds = value.values() if field.bound and isinstance(value, dict) else ()
+        return next(filter(None, (_difference(field.bound or field, each) for each in bounds if each is not None)), "")
+    if field.type in ("text", "keyword"):
+        return _text_difference(field, value)
+    if field.type.startswith("date"):
+        text = as_text(value)
+        try:
+            field.convert_document_value(text.partition("||")[0])
+        except ValueError:
+            return "a date that was ignored as malformed" * any(map(str.isdigit, text))
+        return "the form of the date" * is_approximate_date(text, field.format)
+    if field.type not in NUMBER_TYPES or field.counted is not None:
+        return ""
+    if value == "":
+        return "an empty number without its [null_value]" * (field.is_first_format and field.null_value is not None)
+    if isinstance(value, float) and field.type in INTEGER_BITS and not field.coerce:
+        return "a fraction with [coerce: false]"
+    if field.is_first_format and field.has_signed_zero and value in (0, "-0", "-0.0") and is_negative(value):
+        return "a negative zero"
+    return "the form of the number" * is_approximate_number(field, value)
+
+
+def check_value(field: Field, value: Any, *, is_copy: bool) -> None:
+    """Raises Approximate if OpenSearch can index a value of a document differently."""
+    if value is None and is_copy and field.null_value is not None:
+        raise Approximate("a null that [copy_to] does not copy")
+    if (own := field.null_value if value is None else value) is not None and (cause := _difference(field, own)):
+        raise Approximate(cause)
 
 
 def _matches(leaf: Leaf, terms: _Terms) -> bool:
@@ -72,12 +123,8 @@ class MatchCheck:
                 if has_approximate_values(field):
                     self._leaves.setdefault(field.name, []).extend([leaf] * (leaf.field == field.key))
 
-    @property
-    def reads_sources(self) -> bool:
-        return bool(self._leaves)
-
     def error(self, source: bytes) -> SearchError | None:
-        """Returns the reason to keep a document, if any."""
+        """Returns why OpenSearch might not match a document, if any."""
         for field, value, is_copy in _values(self._mapping, "", _decode(source)):
             if field.name in self._leaves:
                 try:
@@ -100,31 +147,3 @@ class MatchCheck:
             field.counted or any(_matches(each, own) != _matches(each, expected) for each in leaves)
         ):
             raise Approximate("its terms")
-
-
-def _expanded_terms(leaf: q.Fuzzy | q.Phrase | q.Completions, snapshot: Snapshot) -> Iterable[str]:
-    if isinstance(leaf, q.Fuzzy):
-        return snapshot.matching_terms(leaf)
-    prefix = leaf.terms[-1][1] if isinstance(leaf, q.Phrase) else leaf.prefix
-    return (term for term, _ in snapshot.terms(leaf.field, prefix))
-
-
-def limited_leaves(query: q.Query) -> Iterator[q.Fuzzy | q.Phrase | q.Completions]:
-    """Yields the leaves of which OpenSearch searches only the best or the first terms."""
-    if isinstance(query, q.Fuzzy | q.Completions) or (isinstance(query, q.Phrase) and query.prefix):
-        yield query
-    else:
-        for clause in (query.query,) if isinstance(query, q.Computed) else q.clauses(query):
-            yield from limited_leaves(clause)
-
-
-def check_expansions(query: q.Query, snapshots: list[Snapshot]) -> None:
-    """Raises SearchError if a leaf has more terms in the shards of an index than OpenSearch would search. It blocks."""
-    for leaf in limited_leaves(query):
-        limit = leaf.expansions if isinstance(leaf, q.Phrase) else q.DEFAULT_EXPANSIONS
-        terms: set[str] = set()
-        for snapshot in snapshots:
-            terms.update(_expanded_terms(leaf, snapshot))
-            if len(terms) > limit:
-                kind = "fuzzy term" if isinstance(leaf, q.Fuzzy) else "phrase prefix"
-                raise approximate(f"a {kind} that matches more than {limit} terms of [{leaf.field[2:]}]")
