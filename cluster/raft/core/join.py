@@ -72,5 +72,5 @@ class JoinRound:
     def is_quorum_impossible(self) -> bool:
         """Whether too few peers remain that could confirm that this member never had a log."""
         count = Counter(reply.statement for reply in self.replies.values())
-        can_vouch = self.quorum.others - count[JoinReplyKind.BLANK] - count[JoinReplyKind.LOST]
+        can_vouch = self.quorum.others - count[JoinReplyKind.LOST]
         return can_vouch <= self.quorum.max_false_confirmations(count[JoinReplyKind.LOST])

@@ -8,7 +8,8 @@ of simpler approaches. In short:
 **JOINING: detecting an earlier log.** Each log has an ID. Before a member first participates, `registrars` peers must
 have persisted that ID. Any two sets of that size share more members than may lose their disks at one time, so a member
 that queries its peers with a new log learns of the old one. If enough peers vouch for it in two consecutive rounds, so
-that all responses held at one instant, the member is new and becomes SETTLED.
+that all responses held at one instant, the member is new and becomes SETTLED. A peer that was rebuilt or added lacks
+the old IDs, so a member that hears from one assumes that it had an earlier log.
 
 **RECOVERING: the log was lost.** The member's earlier votes cannot be reconstructed, because a candidate that it voted
 for may be partitioned, or the vote may still be in flight. Instead, the leader appends an entry that is newer than the
@@ -110,7 +111,9 @@ def handle_join_reply(core: RaftState, message: RaftMessage) -> None:
         return
     if message.context != _encode_number(core.recovery_state.log_id) + _encode_number(join_round.round):
         return
-    if reply_kind is JoinReplyKind.OTHER:
+    if reply_kind in (JoinReplyKind.OTHER, JoinReplyKind.BLANK):
+        # A BLANK peer was rebuilt or added, so the group is not new. Otherwise, two empty members of three could vouch
+        # for each other and outvote it.
         _become_recovering(core, message.reject_hint)
         return
     join_round.replies[message.source] = JoinReply(reply_kind, message.log_id)

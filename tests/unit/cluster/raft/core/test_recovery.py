@@ -141,12 +141,20 @@ def test_reply_with_other_log_id_starts_recovery() -> None:
     assert {message.kind for message in drain_messages(raft)} == {MessageKind.RECOVER}
 
 
-def test_only_blank_replies_start_recovery() -> None:
+def test_two_empty_members_do_not_outvote_a_rebuilt_survivor() -> None:
     raft = joining_raft()
     context = join_context(raft)
-    raft.step(join_reply(2, context, JoinReplyKind.BLANK))
-    assert stage_of(raft) is RecoveryStage.JOINING
+    raft.step(join_reply(2, context, JoinReplyKind.VOUCHED))
     raft.step(join_reply(3, context, JoinReplyKind.BLANK))
+    assert stage_of(raft) is RecoveryStage.RECOVERING
+
+
+def test_only_lost_replies_start_recovery() -> None:
+    raft = joining_raft()
+    context = join_context(raft)
+    raft.step(join_reply(2, context, JoinReplyKind.LOST))
+    assert stage_of(raft) is RecoveryStage.JOINING
+    raft.step(join_reply(3, context, JoinReplyKind.LOST))
     assert stage_of(raft) is RecoveryStage.RECOVERING
 
 
