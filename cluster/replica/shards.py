@@ -178,10 +178,10 @@ class ShardSet(Generic[RecordStateT]):
     async def query_shard(self, shard: Shard[RecordStateT], query: Query[RecordStateT, ResultT]) -> ResultT:
         return await shard.query(query)  # The form in earlier releases.
 
-    async def release_idle_memory(self, log_bytes_max: int = IDLE_LOG_BYTES_MAX) -> None:
+    async def release_idle_memory(self, log_bytes_max: int | None = None) -> None:
         """Frees the memtables and the log entries that a burst of writes has left. Call it when the node is idle."""
         for group in [shard.replica.group for shard in self.shards]:
-            if group.log.size_bytes > log_bytes_max:
+            if group.log.size_bytes > (log_bytes_max or IDLE_LOG_BYTES_MAX):
                 await self._store.host.raft.snapshots.compact_idle_log(group)
 
     def _limit_log_memory(self) -> None:
