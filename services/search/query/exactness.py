@@ -35,6 +35,7 @@ _LOOSE_OPERATOR = re.compile(r"\^(?!\d)|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^
 """An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
 _TYPES = {"phrase_prefix": ("text",), "bool_prefix": ("text", "keyword")}
 """The queries that are exact only on some types."""
+_WITH_HIDDEN_FIELDS = frozenset(("completion", "index_phrases", "index_prefixes", "search_as_you_type"))
 _PLAIN_FLOAT_MIN, _PLAIN_FLOAT_MAX = 1e-3, 1e7
 """The range in which Java writes a number without an exponent."""
 
@@ -163,7 +164,7 @@ def check_exists(mapping: Mapping, name: str) -> None:
 def check_field_pattern(pattern: str, fields: list[Field]) -> None:
     """Checks the fields that a pattern selects. In OpenSearch, it also selects their hidden subfields."""
     for field in fields:
-        if hints := (field.hints | {field.type}) & {"index_prefixes", "index_phrases", "completion"}:
+        if hints := (field.hints | {field.declared_type}) & _WITH_HIDDEN_FIELDS:
             raise approximate(f"the pattern [{pattern}], which selects the field [{field.name}] with [{min(hints)}],")
 
 

@@ -132,8 +132,8 @@ class Leaves:
                 raise unsupported(f"a deletion or update by the parent ID [{name}]")
         if self.is_strict and "," in name and self.mapping.field(name) is None:
             raise SearchError(ILLEGAL_ARGUMENT, f"[{name}] is not a field; list several fields in an array")
-        if self.is_strict and name == "_doc_count":
-            raise unsupported("a deletion or update by the metadata field [_doc_count]")
+        if self.is_strict and (name == "_doc_count" or name.endswith(("._index_prefix", "._index_phrase"))):
+            raise unsupported(f"a deletion or update by the internal field [{name}]")
         if name == "_source":
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
         if self.is_strict:

@@ -183,6 +183,8 @@ class _Parser:
         def make(field: Field) -> q.Query | None:
             if self._zone and field.type.startswith("date"):
                 return self._range({"gte": text, "lte": text}, field)
+            if kind == "bool_prefix" and self._leaves.is_strict and field.type not in ("text", "keyword"):
+                return self._leaves.wildcard(field, [list(text), []])  # It fails, as it does in OpenSearch.
             return self._leaves.match(field, text, options, kind)
 
         return self._on_fields(fields, is_all, make)

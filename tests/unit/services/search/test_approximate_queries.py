@@ -35,6 +35,10 @@ def assert_rejected(field, query, **options):
 
 
 REJECTED = [
+    ({"type": "search_as_you_type"}, 'NOT "qui"'),
+    ({"type": "search_as_you_type"}, {"multi_match": {"query": "qui", "type": "cross_fields"}}),
+    (TEXT | {"index_prefixes": {}}, {"term": {"v._index_prefix": "qu"}}),
+    (TEXT | {"index_phrases": True}, {"term": {"v._index_phrase": "a b"}}),
     (analyzed(type="simple", stopwords=["a"]), "v:b"),
     (analyzed(type="standard", char_filter="html_strip"), "v:a"),
     (analyzed(type="fingerprint"), "v:Fo*"),
@@ -89,6 +93,8 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
+    (DATE, {"query_string": {"query": "err*", "analyze_wildcard": True}}),
+    *((DATE, {"range": {"v": {"gte": "2024-01-15", "time_zone": each}}}) for each in ("US/Eastern", "EST5EDT")),
     (analyzed(OMITS_WORDS), {"exists": {"field": "v"}}),
     (analyzed(OMITS_WORDS), "t:a"),
     (analyzed(type="french"), "v:maisons"),
