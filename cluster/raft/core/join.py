@@ -69,8 +69,18 @@ class JoinRound:
         return {member: reply for member, reply in self.replies.items() if self.earlier_replies.get(member) == reply}
 
     @property
+    def must_recover(self) -> bool:
+        """Whether the log's ID is registered, and a peer was rebuilt or added, which shows that the group is not new.
+
+        Without this rule, two empty members of three could vouch for each other and outvote that peer. Without the
+        registration, a later loss of this log could go undetected.
+        """
+        has_blank = any(reply.statement is JoinReplyKind.BLANK for reply in self.replies.values())
+        return has_blank and len(self.replies) >= self.quorum.registrars
+
+    @property
     def is_quorum_impossible(self) -> bool:
         """Whether too few peers remain that could confirm that this member never had a log."""
         count = Counter(reply.statement for reply in self.replies.values())
-        can_vouch = self.quorum.others - count[JoinReplyKind.LOST]
+        can_vouch = self.quorum.others - count[JoinReplyKind.BLANK] - count[JoinReplyKind.LOST]
         return can_vouch <= self.quorum.max_false_confirmations(count[JoinReplyKind.LOST])

@@ -9,7 +9,7 @@ of simpler approaches. In short:
 have persisted that ID. Any two sets of that size share more members than may lose their disks at one time, so a member
 that queries its peers with a new log learns of the old one. If enough peers vouch for it in two consecutive rounds, so
 that all responses held at one instant, the member is new and becomes SETTLED. A peer that was rebuilt or added lacks
-the old IDs, so a member that hears from one assumes that it had an earlier log.
+the old IDs, so a member that hears from one assumes that it had an earlier log, once its new ID is registered.
 
 **RECOVERING: the log was lost.** The member's earlier votes cannot be reconstructed, because a candidate that it voted
 for may be partitioned, or the vote may still be in flight. Instead, the leader appends an entry that is newer than the
@@ -111,13 +111,11 @@ def handle_join_reply(core: RaftState, message: RaftMessage) -> None:
         return
     if message.context != _encode_number(core.recovery_state.log_id) + _encode_number(join_round.round):
         return
-    if reply_kind in (JoinReplyKind.OTHER, JoinReplyKind.BLANK):
-        # A BLANK peer was rebuilt or added, so the group is not new. Otherwise, two empty members of three could vouch
-        # for each other and outvote it.
+    if reply_kind is JoinReplyKind.OTHER:
         _become_recovering(core, message.reject_hint)
         return
     join_round.replies[message.source] = JoinReply(reply_kind, message.log_id)
-    if join_round.is_quorum_impossible:
+    if join_round.is_quorum_impossible or join_round.must_recover:
         _become_recovering(core, 0)
     elif join_round.proves_new_member(join_round.stable_replies):
         finish_recovery(core)

@@ -149,12 +149,22 @@ def test_two_empty_members_do_not_outvote_a_rebuilt_survivor() -> None:
     assert stage_of(raft) is RecoveryStage.RECOVERING
 
 
-def test_only_lost_replies_start_recovery() -> None:
+@pytest.mark.parametrize("voters", range(3, 8))
+def test_a_blank_reply_starts_recovery_only_after_the_log_is_registered(voters: int) -> None:
+    inquiry = JoinRound(list(range(voters - 1)))
+    for other in range(inquiry.quorum.registrars):
+        assert not inquiry.must_recover
+        inquiry.replies[other] = JoinReply(JoinReplyKind.VOUCHED if other else JoinReplyKind.BLANK, 1)
+    assert inquiry.must_recover
+
+
+@pytest.mark.parametrize("statement", [JoinReplyKind.BLANK, JoinReplyKind.LOST])
+def test_replies_without_a_voucher_start_recovery(statement: JoinReplyKind) -> None:
     raft = joining_raft()
     context = join_context(raft)
-    raft.step(join_reply(2, context, JoinReplyKind.LOST))
+    raft.step(join_reply(2, context, statement))
     assert stage_of(raft) is RecoveryStage.JOINING
-    raft.step(join_reply(3, context, JoinReplyKind.LOST))
+    raft.step(join_reply(3, context, statement))
     assert stage_of(raft) is RecoveryStage.RECOVERING
 
 
