@@ -82,7 +82,8 @@ def parse_date(
                 found = match.groupdict()
                 own_zone = time_zone(found["zone"]) if found.get("zone") else zone
                 fraction = int((found.get("S") or ("999999999" if round_up else "0")).ljust(9, "0"))
-                if is_year_zero := found.get("y") == "0000" and not is_first_format:  # `datetime` starts at year 1.
+                # `datetime` starts at year 1, and so does `yyyy`, which is the year of the era.
+                if is_year_zero := found.get("y") == "0000" and not is_first_format and "yyy" not in name:
                     found["y"] = _CYCLE_YEARS
                 ms = _to_ms(matched_time(found, own_zone, round_up)) - is_year_zero * _CYCLE_MS
                 return ms * NANOS_PER_MS + fraction if nanos else ms + fraction // NANOS_PER_MS

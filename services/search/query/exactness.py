@@ -9,13 +9,14 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from services.search.engine import query as q
-from services.search.errors import SearchError, approximate
+from services.search.errors import SearchError, approximate, unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.fields import IGNORED, Field, parse_number
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.reference_analysis import Approximate, reference_terms, require_exact_components
 from services.search.mapping.reference_values import is_approximate_date, is_approximate_format, is_approximate_number
-from services.search.options import as_text
+from services.search.options import as_text, glob_matches
+from services.search.work_budget import charge_inline
 
 Leaf = q.Term | q.Phrase | q.Terms | q.Range | q.Wildcard | q.Fuzzy | q.Regexp
 _APPROXIMATE_OPERATIONS = {
@@ -35,7 +36,11 @@ _LOOSE_OPERATOR = re.compile(r"\^(?!\d)|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^
 """An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
 _TYPES = {"phrase_prefix": ("text",), "bool_prefix": ("text", "keyword")}
 """The queries that are exact only on some types."""
+HIDDEN_SUFFIXES = ("._index_prefix", "._index_phrase")
+CHECKED_CHARACTERS_MAX = 20_000
+"""The total length of the texts that one query may analyze. A text counts once for each analyzer."""
 _WITH_HIDDEN_FIELDS = frozenset(("completion", "index_phrases", "index_prefixes", "search_as_you_type"))
+_CHECK_COST_FACTOR = 20
 _PLAIN_FLOAT_MIN, _PLAIN_FLOAT_MAX = 1e-3, 1e7
 """The range in which Java writes a number without an exponent."""
 
@@ -77,13 +82,30 @@ def _search_analyzers(mapping: Mapping, field: Field, *, is_phrase: bool) -> lis
     return [field.search_analyzer, *others] if field.search_analyzer else []
 
 
-def check_text(mapping: Mapping, field: Field, analyzer: Analyzer | None, text: str, *, is_phrase: bool) -> None:
-    """Checks the text of a query. `analyzer` is the query's own."""
-    analyzers = [analyzer] if analyzer else _search_analyzers(mapping, field, is_phrase=is_phrase)
-    terms = analyzers[0].terms(text)
-    with _rejecting(field):
-        if any(set(reference_terms(current_analyzer(mapping, each), text)) != set(terms) for each in analyzers):
-            raise Approximate(f"the text [{text[:100]}], whose terms differ,")
+class TextCheck:
+    """Checks the texts of one query, which is far more costly than analyzing them."""
+
+    def __init__(self, mapping: Mapping) -> None:
+        self._mapping = mapping
+        self._checked: dict[tuple[object, ...], list[Analyzer]] = {}
+        """The analyzers by the text and their object IDs. The references keep the IDs unique."""
+        self._characters = 0
+
+    def check(self, field: Field, analyzer: Analyzer | None, text: str, *, is_phrase: bool) -> None:
+        """Checks the text for one field. `analyzer` is the query's own."""
+        mapping = self._mapping
+        analyzers = [analyzer] if analyzer else _search_analyzers(mapping, field, is_phrase=is_phrase)
+        if (key := (text, *map(id, analyzers))) in self._checked:
+            return
+        self._checked[key] = analyzers
+        self._characters += len(text)
+        if self._characters > CHECKED_CHARACTERS_MAX:
+            raise unsupported(f"a deletion or update by more than {CHECKED_CHARACTERS_MAX} characters of text")
+        charge_inline(_CHECK_COST_FACTOR * len(text))
+        terms = set(analyzers[0].terms(text))
+        with _rejecting(field):
+            if any(set(reference_terms(current_analyzer(mapping, each), text)) != terms for each in analyzers):
+                raise Approximate(f"the text [{text[:100]}], whose terms differ,")
 
 
 def check_last_prefix(field: Field, analyzer: Analyzer, text: str) -> None:
@@ -161,10 +183,13 @@ def check_exists(mapping: Mapping, name: str) -> None:
             raise approximate(f"an [exists] query on [{name}]")
 
 
-def check_field_pattern(pattern: str, fields: list[Field]) -> None:
-    """Checks the fields that a pattern selects. In OpenSearch, it also selects their hidden subfields."""
-    for field in fields:
-        if hints := (field.hints | {field.declared_type}) & _WITH_HIDDEN_FIELDS:
+def check_field_pattern(mapping: Mapping, pattern: str) -> None:
+    """Checks the fields that a pattern selects. In OpenSearch, it can also select their hidden subfields."""
+    selected = {field.name for field in mapping.matching(pattern)}
+    for field in mapping.fields.values():
+        if (hints := (field.hints | {field.declared_type}) & _WITH_HIDDEN_FIELDS) and (
+            field.name in selected or any(glob_matches(pattern, field.name + each) for each in HIDDEN_SUFFIXES)
+        ):
             raise approximate(f"the pattern [{pattern}], which selects the field [{field.name}] with [{min(hints)}],")
 
 

@@ -112,6 +112,7 @@ class Leaves:
     def __init__(self, mapping: Mapping, now_ms: int, *, is_strict: bool = False) -> None:
         self.mapping = mapping
         self.is_strict = is_strict
+        self._text_check = exactness.TextCheck(mapping) if is_strict else None
         self.now_ms = now_ms
         self.index = ""
         self.aliases: Collection[str] = ()
@@ -132,7 +133,7 @@ class Leaves:
                 raise unsupported(f"a deletion or update by the parent ID [{name}]")
         if self.is_strict and "," in name and self.mapping.field(name) is None:
             raise SearchError(ILLEGAL_ARGUMENT, f"[{name}] is not a field; list several fields in an array")
-        if self.is_strict and (name == "_doc_count" or name.endswith(("._index_prefix", "._index_phrase"))):
+        if self.is_strict and (name == "_doc_count" or name.endswith(exactness.HIDDEN_SUFFIXES)):
             raise unsupported(f"a deletion or update by the internal field [{name}]")
         if name == "_source":
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
@@ -140,13 +141,13 @@ class Leaves:
             shingles.check_selection(self.mapping, as_list(self.mapping.field(name)))
         return self.mapping.field(name)
 
-    def _matching(self, pattern: str) -> list[Field]:
+    def _matching(self, pattern: str, *, is_used: bool = True) -> list[Field]:
         if "*" not in pattern:
             return as_list(self.field(pattern))
         fields = self.mapping.matching(pattern)
-        if self.is_strict:
+        if self.is_strict and is_used:
             shingles.check_selection(self.mapping, fields)
-            exactness.check_field_pattern(pattern, fields)
+            exactness.check_field_pattern(self.mapping, pattern)
         return fields
 
     def normalized(self, field: Field, text: str) -> str:
@@ -198,14 +199,17 @@ class Leaves:
         """Returns whether a value that one of several fields cannot parse must fail the query."""
         return self.is_strict and str(options.unread.get("lenient")).lower() == "false"
 
-    def weighted_fields(self, patterns: list[str]) -> tuple[list[tuple[Field, float]], bool]:
-        """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields."""
+    def weighted_fields(self, patterns: list[str], *, is_used: bool = True) -> tuple[list[tuple[Field, float]], bool]:
+        """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields.
+
+        Without `is_used`, the caller must call it again before it searches the fields.
+        """
         default = self.mapping.settings.get("query", {}).get("default_field", "*")
         patterns = patterns or (split_list(default) or ["*"] if isinstance(default, str) else default)
         self.count_clauses(len(patterns) // 8)
         found: dict[str, tuple[Field, float]] = {}
         for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
-            for field in self._matching(pattern):
+            for field in self._matching(pattern, is_used=is_used):
                 if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
         return list(found.values()), "*" in patterns
@@ -389,6 +393,12 @@ class Leaves:
         queries = [self._match_path(field, positions, options, kind) for positions in paths if positions]
         return best_of(queries, 0.0) if queries else None
 
+    def analyzed_prefix(self, field: Field, text: str, options: MatchOptions) -> q.Query | None:
+        """Returns the query for `TEXT*` with `analyze_wildcard`. A field without terms fails, as in OpenSearch."""
+        if self.is_strict and field.type not in ("text", "keyword"):
+            return self.wildcard(field, [list(text), []])
+        return self.match(field, text, options, "bool_prefix")
+
     def has_no_terms(self, field: Field, text: str, options: MatchOptions) -> bool:
         """Returns whether the analyzer that `match` would use removes all of a text."""
         is_analyzed = field.type == "text" or (field.type == "keyword" and options.analyzer is not None)
@@ -419,8 +429,8 @@ class Leaves:
             raise unsupported(f"a query text of more than {QUERY_TEXT_LENGTH_MAX} characters")
         analyzer = options.analyzer or field.search_analyzer
         assert analyzer is not None
-        if self.is_strict:
-            exactness.check_text(self.mapping, field, options.analyzer, text, is_phrase=is_phrase)
+        if self._text_check is not None:
+            self._text_check.check(field, options.analyzer, text, is_phrase=is_phrase)
         if self.is_strict and not (is_phrase or analyzer.is_standard):
             is_exact = options.operator == "and" and not options.synonym_phrases
             if not is_exact and [*islice(analyzer.paths(text), 1, 2)]:  # Its words would match in any order, or alone.

@@ -50,7 +50,8 @@ class _Parser:
             self._text = re.sub(_SPECIAL, r"\\\g<0>", self._text)
         self._at = 0
         self._has_one_field = "*" not in str(options.unread.get("default_field") or "*")
-        self.fields, self._all_fields = self._resolve(options.texts("default_field"), options.texts("fields"))
+        self._defaults = options.texts("default_field"), options.texts("fields")
+        self.fields, self._all_fields = self._resolve(*self._defaults, is_used=False)
         self._fuzziness = options.text("fuzziness", "AUTO")
         self._slop = options.integer("phrase_slop", 0, 0, 10_000)
         adds_scores = options.choice("type", ("best_fields", "most_fields"), "best_fields") == "most_fields"
@@ -76,9 +77,9 @@ class _Parser:
         if self._leaves.is_strict and not is_exact:
             raise approximate(f"a query string with {syntax}")
 
-    def _resolve(self, names: list[str], patterns: list[str]) -> tuple[_Fields, bool]:
+    def _resolve(self, names: list[str], patterns: list[str], *, is_used: bool) -> tuple[_Fields, bool]:
         """Returns the selected fields, and whether they are all fields. Only `names` can select objects."""
-        fields, is_all = self._leaves.weighted_fields(patterns + names)
+        fields, is_all = self._leaves.weighted_fields(patterns + names, is_used=is_used)
         objects = [(Field(name, _OBJECT, ""), 1.0) for name in names if name and name in self._leaves.mapping.objects]
         return fields + objects, is_all
 
@@ -147,7 +148,10 @@ class _Parser:
         if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
             self._take(_SPACE)
             self._require_exact(word[0] == "*" or not _is_pattern(word[0]), "an unescaped pattern of field names")
-            fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([_unescape(word[0])], [])
+            name = _unescape(word[0])
+            fields, is_all = (
+                (_EXISTS, False) if word[0] == "_exists_" else self._resolve([name], [], is_used=name != "*")
+            )
             if is_all and fields == self.fields:  # A group recognizes the default fields by identity.
                 fields = self.fields
         else:
@@ -162,6 +166,8 @@ class _Parser:
         return suffix[2] if suffix else None
 
     def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:
+        if self._leaves.is_strict and (is_all or fields is self.fields):  # `*` and named fields need no check.
+            self._resolve(*((["*"], []) if is_all else self._defaults), is_used=True)
         fields, queries, has_failed = [pair for pair in fields if pair[0].type != _OBJECT], [], False
         for field, boost in fields:
             try:
@@ -181,10 +187,10 @@ class _Parser:
             return self._leaves.exists(text)
 
         def make(field: Field) -> q.Query | None:
+            if kind == "bool_prefix":
+                return self._leaves.analyzed_prefix(field, text, options)
             if self._zone and field.type.startswith("date"):
                 return self._range({"gte": text, "lte": text}, field)
-            if kind == "bool_prefix" and self._leaves.is_strict and field.type not in ("text", "keyword"):
-                return self._leaves.wildcard(field, [list(text), []])  # It fails, as it does in OpenSearch.
             return self._leaves.match(field, text, options, kind)
 
         return self._on_fields(fields, is_all, make)

@@ -35,6 +35,9 @@ def assert_rejected(field, query, **options):
 
 
 REJECTED = [
+    (TEXT | {"index_prefixes": {}}, {"multi_match": {"query": "qui", "fields": ["v.*"]}}),
+    *(({"type": "search_as_you_type"}, each) for each in ("*:qui", "t:a OR (b)", "v\\*:qui")),
+    (TEXT, {"match": {"v": "fox" + " ." * 10_000}}),
     ({"type": "search_as_you_type"}, 'NOT "qui"'),
     ({"type": "search_as_you_type"}, {"multi_match": {"query": "qui", "type": "cross_fields"}}),
     (TEXT | {"index_prefixes": {}}, {"term": {"v._index_prefix": "qu"}}),
@@ -93,6 +96,9 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
+    *(({"type": "search_as_you_type"}, each) for each in ("*", "*:*", "t:a")),
+    (TEXT, {"multi_match": {"query": "fox" + " ." * 6000}}),
+    (DATE, {"simple_query_string": {"query": "err*", "analyze_wildcard": True}}),
     (DATE, {"query_string": {"query": "err*", "analyze_wildcard": True}}),
     *((DATE, {"range": {"v": {"gte": "2024-01-15", "time_zone": each}}}) for each in ("US/Eastern", "EST5EDT")),
     (analyzed(OMITS_WORDS), {"exists": {"field": "v"}}),
@@ -111,12 +117,12 @@ ACCEPTED = [
 ]
 
 
-@pytest.mark.parametrize(("field", "query"), REJECTED, ids=ascii)
+@pytest.mark.parametrize(("field", "query"), REJECTED, ids=lambda each: ascii(each)[:80])
 def test_a_deletion_rejects_an_approximate_query(field, query):
     assert_rejected(field, query)
 
 
-@pytest.mark.parametrize(("field", "query"), ACCEPTED, ids=ascii)
+@pytest.mark.parametrize(("field", "query"), ACCEPTED, ids=lambda each: ascii(each)[:80])
 def test_a_deletion_accepts_an_exact_query(field, query):
     assert plan(field, query) == plan(field, query, is_strict=False)
 

@@ -80,6 +80,17 @@ async def test_a_date_can_be_in_the_year_zero(load):
     assert await matches(index, term={"v": "0000-02-29"}) == await matches(index, term={"v": first["sort"][0]}) == [0]
 
 
+async def test_the_year_of_the_era_is_never_zero(load):
+    index = await load({"type": "date", "format": "yyyy||epoch_millis"}, ["1960", "1980"])
+    assert await matches(index, range={"v": {"gte": "0000"}}) == [1]
+
+
+async def test_an_analyzed_prefix_is_not_a_date(load):
+    index = await load({"type": "date"}, ["2024-03-10T10:00:00Z"])
+    query = {"query": "2024-03-10*", "analyze_wildcard": True, "time_zone": "Europe/Berlin"}
+    assert await matches(index, query_string=query) == []
+
+
 async def test_extended_bounds_follow_the_offset_and_extend_only_their_own_side(load):
     index = await load({"type": "date"}, ["2020-01-02T12:00:00Z"])
     for query, bounds, days in (
