@@ -150,11 +150,13 @@ class Leaves:
             exactness.check_field_pattern(self.mapping, pattern)
         return fields
 
-    def normalized(self, field: Field, text: str) -> str:
-        """Returns a pattern or a bound with the case and the accents of the field's terms."""
+    def normalized(self, field: Field, text: str, own: Analyzer | None = None) -> str:
+        """Returns a pattern or a bound with the case and the accents of the terms. `own` is the query's analyzer."""
+        if self.is_strict and own is not None:
+            raise approximate("an [analyzer] with a pattern, a fuzzy term or a range")
         if self.is_strict:
             exactness.check_normalization(self.mapping, field, text)
-        analyzer = field.search_analyzer or field.analyzer
+        analyzer = own or field.search_analyzer or field.analyzer
         return analyzer.normalize(text) if analyzer else text
 
     def suffixed(self, field: Field, suffix: str) -> Field:
@@ -376,8 +378,10 @@ class Leaves:
             exactness.check_operation(field, kind)
             if kind == "bool_prefix" and field.search_analyzer is not None:
                 exactness.check_last_prefix(field, options.analyzer or field.search_analyzer, text)
-        if self.is_strict and options.analyzer and field.type not in ("text", "keyword"):
+        if self.is_strict and options.analyzer and field.type != "text" and (field.type, kind) != ("keyword", "match"):
             raise approximate(f"an [analyzer] on the field [{field.name}] of type [{field.type}]")
+        if self.is_strict and options.operator == "and" and minimum_should_match(options.minimum_should_match, 0):
+            raise approximate("the operator [and] with a [minimum_should_match] that no document can meet")
         if _searchable(field).type != "text" and not (field.type == "keyword" and options.analyzer and kind == "match"):
             try:
                 if kind.endswith("prefix"):

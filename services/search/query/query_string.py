@@ -205,11 +205,14 @@ class _Parser:
             self._require_exact(fields is not self.fields or self._has_one_field, "a comparison without a field")
         return {_OPERATORS[comparison[1]]: _unescape(comparison[2]).strip('"')} if comparison else None
 
+    def _normalized(self, field: Field, text: str) -> str:
+        return self._leaves.normalized(field, text, self._options.analyzer)
+
     def _range(self, bounds: dict[str, str], field: Field) -> q.Query:
         if not bounds and field.type == "text" and field.searchable:  # Unlike `*`, `[* TO *]` requires a term.
             return self._leaves.wildcard(field, [[], []])
         return self._leaves.range(
-            field, {key: self._leaves.normalized(field, end) for key, end in bounds.items()}, "", self._zone
+            field, {key: self._normalized(field, end) for key, end in bounds.items()}, "", self._zone
         )
 
     def _value(self, fields: _Fields, is_all: bool) -> q.Query | None:
@@ -224,7 +227,7 @@ class _Parser:
         if regexp := self._take(_REGEXP):
             if leaves.is_strict:  # The negation of an invalid pattern must not match everything.
                 leaves.regexp(Field("", "keyword", "k:"), regexp[1])
-            return on_fields(lambda field: leaves.regexp(field, leaves.normalized(field, regexp[1])))
+            return on_fields(lambda field: leaves.regexp(field, self._normalized(field, regexp[1])))
         if not (word := self._take(_WORD)) or (text := word[0]) in _KEYWORDS:
             raise self._error("expected a term")
         self._require_exact(text[0] not in "+-", f"an unescaped sign in [{text}]")
@@ -237,8 +240,8 @@ class _Parser:
             )
         if (edits := self._tilde()) is not None:
             self._require_exact(not _is_pattern(text), "a fuzzy pattern")
-            fuzzy = replace(self._options, fuzziness=edits or self._fuzziness)
-            query = on_fields(lambda field: leaves.fuzzy(field, leaves.normalized(field, _unescape(text)), fuzzy))
+            fuzzy = replace(self._options, fuzziness=edits or self._fuzziness, has_fuzziness=True)
+            query = on_fields(lambda field: leaves.fuzzy(field, self._normalized(field, _unescape(text)), fuzzy))
             return query and q.Boost(query, 1.0)  # `minimum_should_match` must not apply to its inner clauses.
         if fields is _EXISTS or not _is_pattern(text):
             return self._match(fields, is_all, text)
@@ -246,7 +249,7 @@ class _Parser:
             raise self._error("'*' or '?' not allowed as first character in WildcardQuery")
         if self._analyzes_prefixes and text[-1] == "*" and not _is_pattern(text[:-1]):
             return self._match(fields, is_all, text[:-1], "bool_prefix")
-        return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(leaves.normalized(field, text))))
+        return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(self._normalized(field, text))))
 
 
 def with_minimum(query: q.Query, minimum: str) -> q.Query:

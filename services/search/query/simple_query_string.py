@@ -161,14 +161,16 @@ class _Parser:
         is_prefix = "*" in self._syntax and len(text) > 1 and token[-1] == "*" and not is_escaped
         if edits:
             options = replace(options, fuzziness=str(edits))
-            query = self._on_fields(lambda field: leaves.fuzzy(field, leaves.normalized(field, text), options))
+            query = self._on_fields(
+                lambda field: leaves.fuzzy(field, leaves.normalized(field, text, options.analyzer), options)
+            )
         elif edits is not None or not is_prefix:
             return self._on_fields(lambda field: leaves.match(field, text, options))
         elif self._analyzes_prefixes:
             query = self._on_fields(lambda field: self._analyzed_prefix(field, text[:-1]))
         else:
             query = self._on_fields(
-                lambda field: leaves.wildcard(field, [list(leaves.normalized(field, text[:-1])), []])
+                lambda field: leaves.wildcard(field, [list(leaves.normalized(field, text[:-1], options.analyzer)), []])
             )
         return query and q.Boost(query, 1.0)  # `minimum_should_match` must not apply to its inner clauses.
 

@@ -35,6 +35,11 @@ def assert_rejected(field, query, **options):
 
 
 REJECTED = [
+    (TEXT, {"query_string": {"query": "Err*", "analyzer": "whitespace"}}),
+    (TEXT, {"simple_query_string": {"query": "Err~1", "analyzer": "whitespace"}}),
+    (KEYWORD, {"match_phrase": {"v": {"query": "X", "analyzer": "standard"}}}),
+    (TEXT, {"match": {"v": {"query": "a b", "operator": "and", "minimum_should_match": 1}}}),
+    (LONG, "v:42~"),
     (TEXT | {"index_prefixes": {}}, {"multi_match": {"query": "qui", "fields": ["v.*"]}}),
     *(({"type": "search_as_you_type"}, each) for each in ("*:qui", "t:a OR (b)", "v\\*:qui")),
     (TEXT, {"match": {"v": "fox" + " ." * 10_000}}),
@@ -96,6 +101,7 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
+    (TEXT, {"match": {"v": {"query": "a b", "operator": "and", "minimum_should_match": "75%"}}}),
     *(({"type": "search_as_you_type"}, each) for each in ("*", "*:*", "t:a")),
     (TEXT, {"multi_match": {"query": "fox" + " ." * 6000}}),
     (DATE, {"simple_query_string": {"query": "err*", "analyze_wildcard": True}}),

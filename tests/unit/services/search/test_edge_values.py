@@ -91,6 +91,12 @@ async def test_an_analyzed_prefix_is_not_a_date(load):
     assert await matches(index, query_string=query) == []
 
 
+async def test_the_analyzer_of_a_query_string_normalizes_its_patterns(load):
+    index = await load({"type": "text", "analyzer": "whitespace"}, ["error", "Error"])
+    for kind in ("query_string", "simple_query_string"):
+        assert await matches(index, **{kind: {"query": "Err*", "analyzer": "standard"}}) == [0]
+
+
 async def test_extended_bounds_follow_the_offset_and_extend_only_their_own_side(load):
     index = await load({"type": "date"}, ["2020-01-02T12:00:00Z"])
     for query, bounds, days in (
