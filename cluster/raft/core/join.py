@@ -70,13 +70,13 @@ class JoinRound:
 
     @property
     def must_recover(self) -> bool:
-        """Whether the log's ID is registered, and a peer was rebuilt or added, which shows that the group is not new.
+        """Whether the log's ID is registered, and the member cannot be shown to be new.
 
-        Without this rule, two empty members of three could vouch for each other and outvote that peer. Without the
-        registration, a later loss of this log could go undetected.
+        Without the registration, a later loss of this log could go undetected. A BLANK peer was rebuilt or added, so
+        the group is not new; two empty members of three could otherwise vouch for each other and outvote that peer.
         """
         has_blank = any(reply.statement is JoinReplyKind.BLANK for reply in self.replies.values())
-        return has_blank and len(self.replies) >= self.quorum.registrars
+        return len(self.replies) >= self.quorum.registrars and (has_blank or self.is_quorum_impossible)
 
     @property
     def is_quorum_impossible(self) -> bool:

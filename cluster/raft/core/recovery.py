@@ -115,7 +115,7 @@ def handle_join_reply(core: RaftState, message: RaftMessage) -> None:
         _become_recovering(core, message.reject_hint)
         return
     join_round.replies[message.source] = JoinReply(reply_kind, message.log_id)
-    if join_round.is_quorum_impossible or join_round.must_recover:
+    if join_round.must_recover:
         _become_recovering(core, 0)
     elif join_round.proves_new_member(join_round.stable_replies):
         finish_recovery(core)

@@ -151,11 +151,15 @@ def test_two_empty_members_do_not_outvote_a_rebuilt_survivor() -> None:
 
 @pytest.mark.parametrize("voters", range(3, 8))
 def test_a_blank_reply_starts_recovery_only_after_the_log_is_registered(voters: int) -> None:
-    inquiry = JoinRound(list(range(voters - 1)))
-    for other in range(inquiry.quorum.registrars):
-        assert not inquiry.must_recover
-        inquiry.replies[other] = JoinReply(JoinReplyKind.VOUCHED if other else JoinReplyKind.BLANK, 1)
-    assert inquiry.must_recover
+    members = Configuration(frozenset(range(1, voters + 1)))
+    for later in (JoinReplyKind.VOUCHED, JoinReplyKind.BLANK, JoinReplyKind.LOST):
+        log, standing = MemoryLog(SnapshotMeta(0, 0, members)), RecoveryState(RecoveryStage.JOINING, LOG_ID, True)
+        raft = Raft(RaftConfig(1), log, HardState(), members, 0, lambda low, high: low, standing)
+        context = join_context(raft)
+        for number in range(JoinQuorum.for_voters(voters).registrars):
+            assert stage_of(raft) is RecoveryStage.JOINING
+            raft.step(join_reply(2 + number, context, later if number else JoinReplyKind.BLANK))
+        assert stage_of(raft) is RecoveryStage.RECOVERING
 
 
 @pytest.mark.parametrize("statement", [JoinReplyKind.BLANK, JoinReplyKind.LOST])
