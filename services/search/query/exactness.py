@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from services.search.engine import query as q
-from services.search.errors import SearchError, approximate, unsupported
+from services.search.errors import SearchError, approximate
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.fields import IGNORED, Field, parse_number
 from services.search.mapping.mapping import Mapping
@@ -100,7 +100,7 @@ class TextCheck:
         self._checked[key] = analyzers
         self._characters += len(text)
         if self._characters > CHECKED_CHARACTERS_MAX:
-            raise unsupported(f"a deletion or update by more than {CHECKED_CHARACTERS_MAX} characters of text")
+            raise approximate(f"more than {CHECKED_CHARACTERS_MAX} characters of text, which are not checked,")
         charge_inline(_CHECK_COST_FACTOR * len(text))
         terms = set(analyzers[0].terms(text))
         with _rejecting(field):

@@ -156,7 +156,7 @@ class Leaves:
             raise approximate("an [analyzer] with a pattern, a fuzzy term or a range")
         if self.is_strict:
             exactness.check_normalization(self.mapping, field, text)
-        analyzer = own or field.search_analyzer or field.analyzer
+        analyzer = own if own and field.type == "text" else field.search_analyzer or field.analyzer
         return analyzer.normalize(text) if analyzer else text
 
     def suffixed(self, field: Field, suffix: str) -> Field:
@@ -380,8 +380,6 @@ class Leaves:
                 exactness.check_last_prefix(field, options.analyzer or field.search_analyzer, text)
         if self.is_strict and options.analyzer and field.type != "text" and (field.type, kind) != ("keyword", "match"):
             raise approximate(f"an [analyzer] on the field [{field.name}] of type [{field.type}]")
-        if self.is_strict and options.operator == "and" and minimum_should_match(options.minimum_should_match, 0):
-            raise approximate("the operator [and] with a [minimum_should_match] that no document can meet")
         if _searchable(field).type != "text" and not (field.type == "keyword" and options.analyzer and kind == "match"):
             try:
                 if kind.endswith("prefix"):
@@ -416,6 +414,9 @@ class Leaves:
             [prefixes] = positions.values()
             return q.any_of([q.Completions(self.wildcard(field, [list(t), []]), field.key, t) for t in prefixes])
         options = replace(options, fuzziness="0") if kind.startswith("phrase") else options
+        is_conjunction = options.operator == "and" and len(positions) > 1
+        if self.is_strict and is_conjunction and minimum_should_match(options.minimum_should_match, 0):
+            raise approximate("the operator [and] with a [minimum_should_match] that no document can meet")
         clauses = []
         for number, terms in enumerate(positions.values(), 1):
             is_prefix = last_prefix and number == len(positions)

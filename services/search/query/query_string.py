@@ -148,10 +148,8 @@ class _Parser:
         if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
             self._take(_SPACE)
             self._require_exact(word[0] == "*" or not _is_pattern(word[0]), "an unescaped pattern of field names")
-            name = _unescape(word[0])
-            fields, is_all = (
-                (_EXISTS, False) if word[0] == "_exists_" else self._resolve([name], [], is_used=name != "*")
-            )
+            name, is_used = _unescape(word[0]), not (word[0] == "*" and self._text.startswith("*", self._at))
+            fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([name], [], is_used=is_used)
             if is_all and fields == self.fields:  # A group recognizes the default fields by identity.
                 fields = self.fields
         else:
@@ -165,9 +163,13 @@ class _Parser:
         suffix = self._take(_SUFFIX) if self._text.startswith("~", self._at) else None
         return suffix[2] if suffix else None
 
-    def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:
-        if self._leaves.is_strict and (is_all or fields is self.fields):  # `*` and named fields need no check.
+    def _check_defaults(self, fields: _Fields, is_all: bool) -> None:
+        """Checks the default fields of a deletion when a clause searches them, which `*` and `NAME:TEXT` do not."""
+        if self._leaves.is_strict and (is_all or fields is self.fields):
             self._resolve(*((["*"], []) if is_all else self._defaults), is_used=True)
+
+    def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:
+        self._check_defaults(fields, is_all)
         fields, queries, has_failed = [pair for pair in fields if pair[0].type != _OBJECT], [], False
         for field, boost in fields:
             try:
@@ -220,6 +222,7 @@ class _Parser:
         if quoted := self._take(_QUOTED):
             slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)
             if self._quote_suffix and fields:
+                self._check_defaults(fields, is_all)
                 fields = [(leaves.suffixed(field, self._quote_suffix), boost) for field, boost in fields]
             return self._match(fields, is_all, quoted[1], "phrase", slop=slop)
         if (bounds := self._bounds(fields)) is not None:

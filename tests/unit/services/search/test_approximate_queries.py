@@ -35,6 +35,8 @@ def assert_rejected(field, query, **options):
 
 
 REJECTED = [
+    ({"type": "search_as_you_type"}, {"query_string": {"query": "*:(qui)", "default_field": "t"}}),
+    (TEXT | {"index_prefixes": {}}, {"query_string": {"query": '"q"', "fields": ["v*"], "quote_field_suffix": ".a"}}),
     (TEXT, {"query_string": {"query": "Err*", "analyzer": "whitespace"}}),
     (TEXT, {"simple_query_string": {"query": "Err~1", "analyzer": "whitespace"}}),
     (KEYWORD, {"match_phrase": {"v": {"query": "X", "analyzer": "standard"}}}),
@@ -101,6 +103,7 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
+    (TEXT, {"match": {"v": {"query": "a", "operator": "and", "minimum_should_match": 1}}}),
     (TEXT, {"match": {"v": {"query": "a b", "operator": "and", "minimum_should_match": "75%"}}}),
     *(({"type": "search_as_you_type"}, each) for each in ("*", "*:*", "t:a")),
     (TEXT, {"multi_match": {"query": "fox" + " ." * 6000}}),

@@ -97,6 +97,11 @@ async def test_the_analyzer_of_a_query_string_normalizes_its_patterns(load):
         assert await matches(index, **{kind: {"query": "Err*", "analyzer": "standard"}}) == [0]
 
 
+async def test_the_analyzer_of_a_query_string_does_not_change_a_pattern_on_a_keyword(load):
+    index = await load({"type": "keyword"}, ["error", "Error"])
+    assert await matches(index, query_string={"query": "Err*", "analyzer": "standard"}) == [1]
+
+
 async def test_extended_bounds_follow_the_offset_and_extend_only_their_own_side(load):
     index = await load({"type": "date"}, ["2020-01-02T12:00:00Z"])
     for query, bounds, days in (
