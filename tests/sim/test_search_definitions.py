@@ -84,7 +84,8 @@ def test_the_subfields_of_search_as_you_type_share_its_prefixes():
         ):
             await succeed(call, "POST", "/a/_count", {"query": query})
             await assert_rejected(call, "a deletion or update by", "POST", "/a/_delete_by_query", {"query": query})
-        assert (await succeed(call, "POST", "/a/_delete_by_query?q=fox"))["deleted"] == 1
+        await assert_rejected(call, "search_as_you_type", "POST", "/a/_delete_by_query?q=fox")
+        assert (await succeed(call, "POST", "/a/_delete_by_query?q=s:fox"))["deleted"] == 1
 
     run_client(steps)
 
