@@ -39,6 +39,8 @@ DEPTH_MAX = 20
 PATTERN_LENGTH_MAX = 1000
 FUZZY_LENGTH_MAX = 64
 QUERY_TEXT_LENGTH_MAX = 100_000
+ANALYZED_CHARACTERS_MAX = 20_000_000
+"""The total length of a query's texts, each counted once for each field. A text without terms adds no clause."""
 BOOST_MAX = 1e6
 LONG_MAX = 2**63 - 1
 _NOT_TEXTUAL = ("geo_point", "completion", "knn_vector")
@@ -120,7 +122,7 @@ class Leaves:
         """The cluster setting `search.allow_expensive_queries`."""
         self.uses_metadata = False
         """Whether a query may have leaves that `replace_metadata` must replace."""
-        self._clauses = self._automata_bytes = 0
+        self._clauses = self._automata_bytes = self._analyzed_characters = 0
 
     def field(self, name: str) -> Field | None:
         """Returns a mapped field or a metadata field."""
@@ -432,6 +434,9 @@ class Leaves:
         """Yields the terms of a text by position. If several must match, each multi-word synonym has its own path."""
         if len(text) > QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {QUERY_TEXT_LENGTH_MAX} characters")
+        self._analyzed_characters += len(text)
+        if self._analyzed_characters > ANALYZED_CHARACTERS_MAX:
+            raise unsupported(f"a query that analyzes more than {ANALYZED_CHARACTERS_MAX} characters in all fields")
         analyzer = options.analyzer or field.search_analyzer
         assert analyzer is not None
         if self._text_check is not None:

@@ -148,6 +148,13 @@ def test_the_first_format_must_produce_the_stems_of_opensearch():
     plan(analyzed(type="english"), "v:running", is_first_format=True)
 
 
+def test_the_analyzed_text_of_all_fields_is_limited(monkeypatch):
+    monkeypatch.setattr("services.search.query.leaves.ANALYZED_CHARACTERS_MAX", 10)
+    plan(TEXT, {"multi_match": {"query": "." * 5}}, is_strict=False)
+    with pytest.raises(SearchError, match="analyzes more than 10 characters"):
+        plan(TEXT, {"multi_match": {"query": "." * 6}}, is_strict=False)
+
+
 def test_a_long_text_without_a_space_is_not_segmented():
     with pytest.raises(SearchError, match="without a space"):
         plan(TEXT, {"match": {"v": "_\u0e31" * 300}})
