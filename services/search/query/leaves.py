@@ -158,7 +158,7 @@ class Leaves:
             raise approximate("an [analyzer] with a pattern, a fuzzy term or a range")
         if self.is_strict:
             exactness.check_normalization(self.mapping, field, text)
-        analyzer = own if own and field.type == "text" else field.search_analyzer or field.analyzer
+        analyzer = own or field.search_analyzer or field.analyzer
         return analyzer.normalize(text) if analyzer else text
 
     def suffixed(self, field: Field, suffix: str) -> Field:

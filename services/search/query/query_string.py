@@ -252,7 +252,12 @@ class _Parser:
             raise self._error("'*' or '?' not allowed as first character in WildcardQuery")
         if self._analyzes_prefixes and text[-1] == "*" and not _is_pattern(text[:-1]):
             return self._match(fields, is_all, text[:-1], "bool_prefix")
-        return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(self._normalized(field, text))))
+        return on_fields(lambda field: leaves.wildcard(field, build.wildcard_parts(self._pattern(field, text))))
+
+    def _pattern(self, field: Field, text: str) -> str:
+        """Normalizes a wildcard pattern. As in OpenSearch, the query's analyzer does not apply to a keyword."""
+        applies = field.type == "text" or self._leaves.is_strict  # A deletion rejects the analyzer.
+        return self._leaves.normalized(field, text, self._options.analyzer if applies else None)
 
 
 def with_minimum(query: q.Query, minimum: str) -> q.Query:

@@ -100,6 +100,7 @@ async def test_the_analyzer_of_a_query_string_normalizes_its_patterns(load):
 async def test_the_analyzer_of_a_query_string_does_not_change_a_pattern_on_a_keyword(load):
     index = await load({"type": "keyword"}, ["error", "Error"])
     assert await matches(index, query_string={"query": "Err*", "analyzer": "standard"}) == [1]
+    assert await matches(index, query_string={"query": "v:[A TO Z]", "analyzer": "standard"}) == [0]
 
 
 async def test_extended_bounds_follow_the_offset_and_extend_only_their_own_side(load):
