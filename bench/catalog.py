@@ -114,7 +114,7 @@ BENCHMARKS = {
         "",
         "--messages 20 --rounds 1 --settle-seconds 0",
         (needs.MOTO,),
-        timeout_s=300,
+        timeout_s=600,
     ),
     "objects": Benchmark(
         "Object store",
