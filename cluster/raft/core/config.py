@@ -67,6 +67,10 @@ class RaftConfig:
     restarted member then withholds its vote for one lease period, because it may have acknowledged a leader before the
     restart.
     """
+    is_initial_member: bool = True
+    """Whether this member runs the join protocol when its log is empty. An added member, or a member of a group that a
+    split created, does not, and so need not register its log with its peers.
+    """
     safeguards: Safeguards = field(default_factory=Safeguards)
 
     def __post_init__(self) -> None:

@@ -1,7 +1,7 @@
 """The join protocol: a member with an empty log asks its peers whether it lost an earlier log."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from cluster.raft.core.types import JoinReplyKind
@@ -37,6 +37,25 @@ class JoinReply(NamedTuple):
 
     statement: JoinReplyKind
     log_id: int
+
+
+class LogRegistration:
+    """The peers that will not vouch for a later log of this member, because they have replied to a JOIN of this log.
+
+    Every kind of reply counts: the peer has persisted the ID of this log or of an earlier one, or does not know the
+    member at all. The registration is not stored, so a member that restarts before it has settled repeats it.
+    """
+
+    def __init__(self, log_id: int) -> None:
+        self.log_id = log_id
+        """The log ID in the JOIN requests. It stays the same if the member raises its ID, so late replies count."""
+        self.registrars: set[int] = set()
+
+    def missing_peers(self, others: Sequence[int]) -> list[int]:
+        """Returns those of the other voters that have not replied, or an empty list if enough of them have."""
+        missing = [member for member in others if member not in self.registrars]
+        is_registered = len(others) - len(missing) >= JoinQuorum.for_voters(len(others) + 1).registrars
+        return [] if is_registered else missing
 
 
 class JoinRound:

@@ -15,7 +15,8 @@ the old IDs, so a member that hears from one assumes that it had an earlier log,
 for may be partitioned, or the vote may still be in flight. Instead, the leader appends an entry that is newer than the
 loss, and the member waits until that entry is committed without it and is in its own log. From then on its log again
 has every relevant entry that it acknowledged; no candidate that it voted for can win a later term, because that
-candidate is missing the entry; and it does not vote in terms up to the current one.
+candidate is missing the entry; and it does not vote in terms up to the current one. An initial member also keeps
+sending JOIN until `registrars` of the current voters have replied, so that the loss of this log is detected as well.
 
 **BEHIND: the log's tail may be lost.** If entries are acknowledged before they are synced, a power loss can drop the
 newest ones; votes and terms are always synced. Any current leader has all entries that the member acknowledged, so the
@@ -40,6 +41,8 @@ affects only how soon a leader accepts the member, never safety.
 """
 
 _NUMBER_BYTES = 8
+_REGISTRATION_ROUND = 0
+"""The round number in the JOIN requests of a RECOVERING member. A JOINING member's rounds start at 1."""
 _JOIN_REPLY_KINDS = {int(reply_kind): reply_kind for reply_kind in JoinReplyKind}
 
 
@@ -58,6 +61,7 @@ def start_recovery(core: RaftState) -> None:
         # The member may have voted in this term before the loss.
         core.vote = core.id
     _send_requests_and_reset_backoff(core)
+    _request_registration(core)
 
 
 def tick(core: RaftState) -> None:
@@ -68,6 +72,7 @@ def tick(core: RaftState) -> None:
             interval_max = max(RETRY_TICKS_MIN, RETRY_ELECTIONS_MAX * core.config.election_ticks)
             core.recovery_retry_ticks = min(2 * core.recovery_retry_ticks, interval_max)
         _send_recovery_requests(core)
+        _request_registration(core)
 
 
 def _send_requests_and_reset_backoff(core: RaftState) -> None:
@@ -81,7 +86,7 @@ def _send_recovery_requests(core: RaftState) -> None:
         # Retries stay in the same round, because the network or a disk may be slower than the retry interval.
         for member in core.join_round.others:
             if member not in core.join_round.replies:
-                _send_join(core, core.join_round, member)
+                _send_join(core, member, core.join_round.round)
     else:
         for member in core.tracker.voters_except(core.id):
             # Only the leader responds. `index` lets it avoid a barrier that is already committed, which would prove
@@ -98,18 +103,38 @@ def _send_recovery_requests(core: RaftState) -> None:
             )
 
 
-def _send_join(core: RaftState, join_round: JoinRound, member: int) -> None:
-    context = _encode_number(core.recovery_state.log_id) + _encode_number(join_round.round)
-    core.send(RaftMessage(MessageKind.JOIN, core.id, member, context=context, log_id=core.recovery_state.log_id))
+def _missing_registrars(core: RaftState) -> list[int]:
+    """Returns the voters from which a RECOVERING member awaits a JOIN reply; empty if it needs no further reply.
+
+    The current voters are asked rather than the initial ones, because a removed member never replies.
+    """
+    if core.recovery_state.stage is not RecoveryStage.RECOVERING or not core.config.is_initial_member:
+        return []
+    return core.registration.missing_peers(core.tracker.voters_except(core.id))
+
+
+def _request_registration(core: RaftState) -> None:
+    for member in _missing_registrars(core):
+        _send_join(core, member, _REGISTRATION_ROUND)
+
+
+def _send_join(core: RaftState, member: int, round_number: int) -> None:
+    log_id = core.registration.log_id
+    context = _encode_number(log_id) + _encode_number(round_number)
+    core.send(RaftMessage(MessageKind.JOIN, core.id, member, context=context, log_id=log_id))
 
 
 def handle_join_reply(core: RaftState, message: RaftMessage) -> None:
     """Handles a peer's answer to whether this member had an earlier log."""
     join_round = core.join_round
     reply_kind = _JOIN_REPLY_KINDS.get(message.index)
-    if join_round is None or reply_kind is None or message.source not in join_round.others:
+    encoded_log_id = _encode_number(core.registration.log_id)
+    if reply_kind is None or not message.context.startswith(encoded_log_id):
         return
-    if message.context != _encode_number(core.recovery_state.log_id) + _encode_number(join_round.round):
+    core.registration.registrars.add(message.source)
+    if join_round is None or message.source not in join_round.others:
+        return
+    if message.context != encoded_log_id + _encode_number(join_round.round):
         return
     if reply_kind is JoinReplyKind.OTHER:
         _become_recovering(core, message.reject_hint)
@@ -156,7 +181,8 @@ def handle_recover_reply(core: RaftState, message: RaftMessage) -> None:
 
 
 def maybe_finish_recovery(core: RaftState) -> None:
-    """Completes recovery once the barrier entry is in the log and, for a RECOVERING member, committed.
+    """Completes recovery once the barrier entry is in the log and, for a RECOVERING member, committed. A RECOVERING
+    member's log must also be registered.
 
     A snapshot may move the member past the barrier without showing whether that entry matched. The member then waits
     for a new barrier, which the leader appends at the next request.
@@ -169,7 +195,8 @@ def maybe_finish_recovery(core: RaftState) -> None:
         return
     is_committed = index <= core.log.committed
     if (is_committed or core.recovery_state.stage is RecoveryStage.BEHIND) and core.log.matches(index, term):
-        finish_recovery(core)
+        if not _missing_registrars(core):
+            finish_recovery(core)
     elif is_committed:
         core.barrier = (0, 0)
 
@@ -200,6 +227,8 @@ def describe(core: RaftState) -> str:
         return "joining; waiting for a leader to send the log"
     if not core.barrier[0]:
         return "the log was lost; waiting for the other members to elect a leader"
+    if core.log.committed >= core.barrier[0] and _missing_registrars(core):
+        return "the log was lost and has been rebuilt; waiting for more members to record its ID"
     return f"the log was lost; rebuilding it from the leader: {core.log.committed} of {core.barrier[0]} entries"
 
 
@@ -234,7 +263,7 @@ def handle_join(core: RaftState, message: RaftMessage) -> None:
     join_round = core.join_round
     if join_round is not None and message.source in join_round.others and message.source not in join_round.replies:
         # The sender was down at the last request but is up now, so retry without waiting for the timer.
-        _send_join(core, join_round, message.source)
+        _send_join(core, message.source, join_round.round)
 
 
 def handle_recover(core: RaftState, message: RaftMessage, progress: Progress) -> None:

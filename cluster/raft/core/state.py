@@ -9,7 +9,7 @@ from itertools import repeat
 
 from cluster.raft.core import quorum
 from cluster.raft.core.config import RaftConfig
-from cluster.raft.core.join import JoinRound
+from cluster.raft.core.join import JoinRound, LogRegistration
 from cluster.raft.core.log import RaftLog
 from cluster.raft.core.progress_tracker import ProgressTracker
 from cluster.raft.core.read_index import ReadIndexQueue
@@ -60,6 +60,7 @@ class RaftState:
         self.vote = vote
         self.recovery_state = standing
         self.join_round: JoinRound | None = None
+        self.registration = LogRegistration(standing.log_id)
         self.barrier = (0, 0)
         """The index and term of the log entry that this member waits for during recovery; index 0 if unknown."""
         self.recovery_elapsed = self.recovery_retry_ticks = 0

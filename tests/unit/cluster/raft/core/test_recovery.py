@@ -9,10 +9,13 @@ import pytest
 
 from cluster.raft.core import LOG_ID_CLOCK_SHIFT, JoinQuorum, MemoryLog, Raft, RaftConfig, Safeguards
 from cluster.raft.core.join import JoinReply, JoinRound
+from cluster.raft.core.recovery import RETRY_TICKS_MIN
 from cluster.raft.core.types import (
     Configuration,
+    EntryKind,
     HardState,
     JoinReplyKind,
+    LogEntry,
     MessageKind,
     RaftMessage,
     RecoveryStage,
@@ -179,6 +182,51 @@ def test_configuration_change_during_join_starts_recovery() -> None:
     raft.step(RaftMessage(MessageKind.SNAPSHOT, 4, 1, 1, snapshot=present))
     asked = {message.target for message in drain_messages(raft) if message.kind is MessageKind.RECOVER}
     assert (stage_of(raft), asked) == (RecoveryStage.RECOVERING, {2, 4})
+
+
+def rebuilt_raft(voters: int, *, is_initial_member: bool = True) -> tuple[Raft, list[RaftMessage]]:
+    """Returns a member that started as RECOVERING and has its committed barrier entry, and the JOINs that it sent."""
+    members = Configuration(frozenset(range(1, voters + 1)))
+    config = RaftConfig(1, is_initial_member=is_initial_member)
+    log = MemoryLog(SnapshotMeta(0, 0, members))
+    log.append([LogEntry(1, 1, EntryKind.COMMAND, b"")])
+    standing = RecoveryState(RecoveryStage.RECOVERING, LOG_ID)
+    raft = Raft(config, log, HardState(1, 1, 1), members, 1, lambda low, high: low, standing)
+    raft.step(RaftMessage(MessageKind.RECOVER_REPLY, 2, 1, 1, index=1, context=LOG_ID.to_bytes(8, "big")))
+    return raft, [message for message in drain_messages(raft) if message.kind is MessageKind.JOIN]
+
+
+@pytest.mark.parametrize("voters", range(3, 8))
+@pytest.mark.parametrize("statement", JoinReplyKind)
+def test_recovery_ends_only_after_the_log_is_registered(voters: int, statement: JoinReplyKind) -> None:
+    raft, joins = rebuilt_raft(voters)
+    for source in range(2, voters + 1):
+        raft.step(join_reply(source, bytes(16), statement))  # A delayed reply to an earlier log.
+    raft.step(join_reply(9, joins[0].context, statement))  # Not a voter.
+    for join in joins[: JoinQuorum.for_voters(voters).registrars]:
+        drain_messages(raft)
+        assert "waiting for more members to record its ID" in raft.recovery_status
+        raft.step(join_reply(join.target, join.context, statement))
+    drain_messages(raft)
+    assert stage_of(raft) is RecoveryStage.SETTLED
+
+
+def test_added_member_recovers_without_registration() -> None:
+    raft, joins = rebuilt_raft(7, is_initial_member=False)
+    assert (stage_of(raft), joins) == (RecoveryStage.SETTLED, [])
+
+
+@pytest.mark.parametrize(("current", "asked"), [({1, 2, 3}, {3}), ({1, 2, 4}, {4})])
+def test_registration_is_retried_with_the_current_voters(current: set[int], asked: set[int]) -> None:
+    raft = joining_raft()
+    raft.step(join_reply(2, join_context(raft), JoinReplyKind.OTHER, known=99 << LOG_ID_CLOCK_SHIFT))
+    raft.step(
+        RaftMessage(MessageKind.SNAPSHOT, 2, 1, 1, snapshot=SnapshotMeta(5, 1, Configuration(frozenset(current))))
+    )
+    drain_messages(raft)
+    for _ in range(RETRY_TICKS_MIN):
+        raft.tick()
+    assert {message.target for message in drain_messages(raft) if message.kind is MessageKind.JOIN} == asked
 
 
 @pytest.mark.parametrize(
