@@ -35,7 +35,7 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
         service = _service_of_member(name, nodes)
         member = MembershipAdmin.for_registered_cluster(found, nodes).add(service, name, address)
         print(f"{name} is a member: start it with ORRERY_{service.upper()}__MEMBER_ID={member:x}")
-        print(f"If all members share one configuration, add {name}={member:x}@{address} to {service}.added_members")
+        print(f"Add {name}={member:x}@{address} to {service}.added_members in the initial members' configuration")
         return 0
     supervisor = Supervisor(directory)
     with directory.locked_state() as state:

@@ -155,6 +155,9 @@ def build_node_config(node: Node, nodes: Sequence[Node], *, cluster: str, data_d
     if spec.has_members:
         if node.member_id:
             set_option(f"{spec.name}.member_id", node.member_id)
+        elif added := [other for other in _active_nodes_of_service(nodes, spec.name) if other.member_id]:
+            entries = [f"{other.name}={other.member_id}@{other.address('peer')}" for other in added]
+            set_option(f"{spec.name}.added_members", entries)
         set_option(f"{spec.name}.cluster_token", cluster)
     for key, (service, port_name) in spec.needs.items():
         set_option(key, [other.address(port_name) for other in _active_nodes_of_service(nodes, service)])

@@ -108,8 +108,9 @@ class ReplicationSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     members. Empty for the initial members. Changing it makes the data directory unusable.
     """
     added_members: tuple[Annotated[str, Meta(pattern="^[^=]+=[0-9a-f]{1,16}@.+$")], ...] = ()
-    """Members that were added to the running service, as name=id@host:port. A node uses only its own entry, in place of
-    `member_id` and of an entry in `members`, so all nodes can share one configuration, as pods of a StatefulSet do."""
+    """Members that were added to the running service, as name=id@host:port. A node uses its own entry in place of
+    `member_id` and of an entry in `members`, so all nodes can share one configuration, as pods of a StatefulSet do. If
+    there is any entry, an initial member without data waits for the others' data and never forms a new cluster."""
     cluster_token: Annotated[str, Meta(min_length=1)] = "orrery"  # noqa: S105  # no secret
     """Distinguishes clusters. IDs are derived from it, and a member rejects peers and data directories with another
     token. Changing it makes the data directory unusable.

@@ -150,6 +150,7 @@ class ReplicatedService(Service[ConfigT]):
                 log_bytes_max=self.log_bytes_max,
                 busy_s_max=self.busy_s_max,
                 counts_unsynced=self.counts_unsynced,
+                has_added_members=bool(settings.added_members),
                 heartbeat_ticks=min(HEARTBEAT_TICKS_MAX, election_ticks // 3),
                 snapshot_log_bytes=settings.snapshot_log_bytes,
                 trailing_entries=settings.snapshot_trailing_entries,

@@ -62,3 +62,39 @@ def test_added_members_replace_all_initial_members() -> None:
         await world.host("operator").boot(main)
 
     run(1, scenario, options=SwarmOptions())
+
+
+def test_empty_initial_members_wait_for_the_added_members() -> None:
+    """Three of seven members lose their disks and start first. They are all the initial members."""
+
+    async def scenario(world: World) -> None:
+        cluster = KvCluster(world)
+        cluster.boot_all()
+        await cluster.wait_until_recovered()
+
+        async def main(runtime: Runtime) -> None:
+            async with connect(runtime, "kv-1") as channel:
+                await _member_ids(ClusterStub(channel))
+                await KVStub(channel).Put(pb.PutRequest(key=b"k", value=b"v"), timeout=5)
+                for number in range(4, 8):
+                    request = pb.MemberAddRequest(peerURLs=[f"http://kv-{number}:2380"])
+                    added = await ClusterStub(channel).MemberAdd(request, timeout=5)
+                    cluster.add_member(f"kv-{number}", f"{added.member.ID:x}")
+                    await cluster.wait_until_recovered()
+                    await asyncio.sleep(1)  # The learner is promoted.
+            for member in cluster.members:
+                member.kill()
+            for member in cluster.members[:3]:
+                member.wipe()
+                cluster.boot(member)
+            await asyncio.sleep(5)
+            async with connect(runtime, "kv-1") as channel:
+                with pytest.raises(grpc.aio.AioRpcError):
+                    await KVStub(channel).Put(pb.PutRequest(key=b"k", value=b"lost"), timeout=2)
+                cluster.boot_all()
+                await cluster.wait_until_recovered()
+                assert (await KVStub(channel).Range(pb.RangeRequest(key=b"k"), timeout=5)).kvs[0].value == b"v"
+
+        await world.host("operator").boot(main)
+
+    run(1, scenario, options=SwarmOptions())

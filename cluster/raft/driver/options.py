@@ -30,6 +30,10 @@ class HostOptions:
     then drop the newest entries (handled in `startup` and `cluster.raft.core.recovery`); a process crash drops none.
     None means that the log never used this mode, so startup skips the power-loss check.
     """
+    has_added_members: bool = False
+    """Whether members have been added to the Raft groups. A member without data then recovers instead of running the
+    join protocol, which asks only the initial members.
+    """
     inbox_bytes_max: int = 64 << 20
     """Maximum total bytes of messages queued for the next driver iteration. Further messages are dropped."""
     hold_back_s: float = 0.005

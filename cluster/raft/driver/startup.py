@@ -4,7 +4,8 @@ The log is replayed or created first. If it is corrupt and the host may rebuild,
 
 Each group then starts from its state in the log. A new group is JOINING: its core asks the other members whether it had
 an earlier log (see cluster.raft.core.recovery). A group whose data was corrupt, or of which only snapshots remain, is
-known to have had one, and is RECOVERING.
+known to have had one, and is RECOVERING. So are the groups of a member without data once members have been added: the
+initial members may all be empty, and would vouch for each other.
 
 Every start allocates an **incarnation**, a number greater than that of every earlier start with the data directory. It
 is part of every command's envelope, so that replicas can distinguish current commands from delayed ones of an earlier
@@ -203,6 +204,12 @@ class GroupOpener:
         self._directory = directory
         self._may_rebuild = may_rebuild
         self._has_lost_power = opened.has_lost_power
+        # A member that has participated has its data, so a group that its log lacks is new, as after an upgrade. It is
+        # not enough that the log has some group: a crash may have interrupted the creation of the others.
+        self._must_recover = options.has_added_members and not any(
+            group.recovery_state.stage in (RecoveryStage.SETTLED, RecoveryStage.BEHIND)
+            for group in opened.groups.values()
+        )
 
     async def open(
         self, group_id: int, machine: GroupStateMachine, voters: Sequence[int], origin: GroupOrigin | None = None
@@ -215,7 +222,7 @@ class GroupOpener:
             return await self._create(group_id, machine, origin)
         try:
             if recovered is not None:
-                return await self._open_existing_group(group_id, machine, recovered)
+                return await self._open_existing_group(group_id, machine, recovered, is_initial_member=bool(voters))
             if await self._store.has_snapshot(group_id):
                 raise ReplicaCorrupted("wal", 0, f"group {group_id} has snapshots, but the log has no record of it")
         except ReplicaCorrupted as corruption:
@@ -225,7 +232,7 @@ class GroupOpener:
             self.quarantined = (*self.quarantined, kept_in)
         # A group that is missing from this log may have been in a quarantined one. For a member that joined an existing
         # group, the local configuration cannot show whether this is its first log.
-        lost = bool(self.quarantined) or not voters
+        lost = bool(self.quarantined) or not voters or self._must_recover
         return await self._bootstrap(group_id, machine, configuration, lost=lost, before=recovered)
 
     async def _create(self, group_id: int, machine: GroupStateMachine, origin: GroupOrigin) -> RaftGroup:
@@ -238,7 +245,7 @@ class GroupOpener:
         mark = CheckpointRecord(group_id, start.hard_state, meta.index, meta.term, meta, reset=True)
         self.opening[group_id] = start.spans
         await self._log.persist_new_group(mark, standing, start.spans)
-        return self._make_group(group_id, machine, start)
+        return self._make_group(group_id, machine, start, is_initial_member=False)
 
     async def _bootstrap(
         self,
@@ -261,10 +268,10 @@ class GroupOpener:
         await self._store.prepare_directory(group_id, start.log.snapshot())
         mark = CheckpointRecord(group_id, hard_state, 0, 0, start.log.snapshot(), reset=True)
         await self._log.persist_new_group(mark, standing, spans)
-        return self._make_group(group_id, machine, start)
+        return self._make_group(group_id, machine, start, is_initial_member=bool(configuration.voters))
 
     async def _open_existing_group(
-        self, group_id: int, machine: GroupStateMachine, recovered: RecoveredGroup
+        self, group_id: int, machine: GroupStateMachine, recovered: RecoveredGroup, *, is_initial_member: bool
     ) -> RaftGroup:
         """Opens a Raft group that exists in the write-ahead log. Raises ReplicaCorrupted."""
         try:
@@ -280,20 +287,21 @@ class GroupOpener:
         if snapshot.index > (machine.stored_index or 0):
             await self._store.restore(machine, group_id, snapshot)
         await self._store.prepare_directory(group_id, snapshot)
-        group = self._make_group(
-            group_id, machine, _InitialState(log, recovered.hard_state, recovered.recovery_state, recovered.spans)
-        )
+        start = _InitialState(log, recovered.hard_state, recovered.recovery_state, recovered.spans)
+        group = self._make_group(group_id, machine, start, is_initial_member=is_initial_member)
         # Fast-forward the election timer, since no leader was heard during the downtime. This speeds up the election
         # when all members restart together, and pre-votes do not disturb an existing leader.
         for _ in range(self._options.election_ticks - 1):
             group.core.tick()
         return group
 
-    def _make_group(self, group_id: int, machine: GroupStateMachine, start: "_InitialState") -> RaftGroup:
+    def _make_group(
+        self, group_id: int, machine: GroupStateMachine, start: _InitialState, *, is_initial_member: bool
+    ) -> RaftGroup:
         snapshot = start.log.snapshot()
         try:
             core = Raft(
-                self._raft_config(),
+                self._raft_config(is_initial_member=is_initial_member),
                 start.log,
                 start.hard_state,
                 snapshot.configuration,
@@ -310,7 +318,7 @@ class GroupOpener:
         clock = self._incarnation & ((1 << _LOG_ID_CLOCK_BITS) - 1)
         return (clock << LOG_ID_CLOCK_SHIFT) | self._runtime.random.integer(1, 1 << LOG_ID_CLOCK_SHIFT)
 
-    def _raft_config(self) -> RaftConfig:
+    def _raft_config(self, *, is_initial_member: bool) -> RaftConfig:
         options = self._options
         return RaftConfig(
             self._member_id,
@@ -320,5 +328,6 @@ class GroupOpener:
             inflight_bytes_max=options.inflight_bytes_max,
             uncommitted_bytes_max=options.uncommitted_bytes_max,
             leader_reads_alone=options.leader_reads_alone,
+            is_initial_member=is_initial_member,
             safeguards=options.safeguards,
         )

@@ -48,6 +48,7 @@ def test_add_member_and_remove_initial_member(cluster: Cluster, capsys: Capture,
         settings = tomllib.loads(cluster.directory.config_path(node).read_text())["kv"]
         assert sorted(settings["members"]) == named
         assert settings.get("member_id") == ("ff" if node == "kv-4" else None)
+        assert settings.get("added_members") == ([f"kv-4=ff@127.0.0.1:{cluster.base + 31}"] if node == "kv-2" else None)
     assert cluster.up() == 0
     assert nodes(cluster, capsys) == ["kv-2", "kv-3", "kv-4"]
 

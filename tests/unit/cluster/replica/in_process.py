@@ -53,8 +53,8 @@ class InProcessCluster(Generic[ResultT]):
         self._factory = machine_factory
         self._open_stored = open_stored
         self._runtimes = runtimes
-        self._options = replace(options or HostOptions(), tick_s=None, rest_s_max=0)
-        self._groups = tuple(groups)
+        self.options = replace(options or HostOptions(), tick_s=None, rest_s_max=0)
+        self.groups = tuple(groups)
         self.runs: dict[int, asyncio.Task[None]] = {}
         """Each host's `run` task, retained after it fails."""
 
@@ -71,9 +71,9 @@ class InProcessCluster(Generic[ResultT]):
             member_id=member,
             voters=tuple(self._runtimes),
             transport=self.network.transport(member),
-            options=self._options,
+            options=self.options,
         )
-        for group in self._groups:
+        for group in self.groups:
             durable = None
             if self._open_stored is None:
                 machine = self._factory()

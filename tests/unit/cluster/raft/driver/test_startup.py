@@ -415,3 +415,27 @@ async def test_clean_shutdown_needs_no_recovery_after_power_loss() -> None:
     await cluster.boot(1)
     assert cluster.stage(1) is RecoveryStage.SETTLED
     await cluster.crash(1)
+
+
+async def test_empty_initial_members_form_no_group_once_members_were_added() -> None:
+    cluster = Cluster(options=replace(SMALL, has_added_members=True))
+    # The second start also opens group 2, as if a crash had interrupted the first start.
+    for groups in ((1,), (1, 2)):
+        cluster.groups = groups
+        await cluster.start()
+        await cluster.tick(30)
+        assert {cluster.stage(member, group) for member in (1, 2, 3) for group in groups} == {RecoveryStage.RECOVERING}
+        for member in (1, 2, 3):
+            await cluster.lose_power(member)
+
+
+async def test_members_with_data_form_a_new_group_after_members_were_added() -> None:
+    cluster = Cluster()
+    await cluster.start()
+    await cluster.write(1)
+    for member in (1, 2, 3):
+        await cluster.lose_power(member)
+    cluster.options, cluster.groups = replace(cluster.options, has_added_members=True), (1, 2)
+    await cluster.start()
+    await cluster.until(lambda: all(cluster.replica(member, 2).leadership.leader for member in (1, 2, 3)))
+    await cluster.stop()
