@@ -4,7 +4,6 @@ import argparse
 
 from plugin.arguments import add_data_dir
 
-JOIN_S_MAX = 60.0
 MOVE = "move the data directories elsewhere, except for any `drives` in them. Then run this command again"
 
 
@@ -87,7 +86,5 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         report = Progress(nodes).update
         for name in sorted(nodes, key=lambda each: each != node):
             state = supervisor.start(name, report)
-            if added_as:  # Initial members that are still JOINING would form a new cluster if they started together.
-                supervisor.wait_ready(state, [name], report, within_s=JOIN_S_MAX, give_up=False)
     supervisor.wait_ready(state, nodes, report, within_s=wait)
     return 0

@@ -88,7 +88,12 @@ def _send_recovery_requests(core: RaftState) -> None:
             if member not in core.join_round.replies:
                 _send_join(core, member, core.join_round.round)
     else:
-        for member in core.tracker.voters_except(core.id):
+        members = core.tracker.voters_except(core.id)
+        if core.leader not in (NO_NODE, *members):
+            # The leader was added after the configuration that this log has. If it knows a greater log ID of this
+            # member, it sends no entries until its reply has made the member raise its ID.
+            members = [*members, core.leader]
+        for member in members:
             # Only the leader responds. `index` lets it avoid a barrier that is already committed, which would prove
             # nothing.
             core.send(

@@ -283,6 +283,9 @@ class GroupOpener:
                 stage=RecoveryStage.BEHIND, log_id=self._new_log_id()
             )
             await self._log.persist_recovery_state(group_id, recovered.recovery_state)
+        elif self._must_recover and recovered.recovery_state.stage is RecoveryStage.JOINING:
+            recovered.recovery_state = recovered.recovery_state._replace(stage=RecoveryStage.RECOVERING, complete=False)
+            await self._log.persist_recovery_state(group_id, recovered.recovery_state)
         snapshot = log.snapshot()
         if snapshot.index > (machine.stored_index or 0):
             await self._store.restore(machine, group_id, snapshot)

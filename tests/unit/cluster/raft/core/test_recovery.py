@@ -211,6 +211,17 @@ def test_recovery_ends_only_after_the_log_is_registered(voters: int, statement: 
     assert stage_of(raft) is RecoveryStage.SETTLED
 
 
+@pytest.mark.parametrize("voters", [set(), {1, 2, 3}], ids=["added member", "initial member"])
+def test_recovering_member_also_asks_a_leader_outside_its_configuration(voters: set[int]) -> None:
+    members = Configuration(frozenset(voters))
+    log, standing = MemoryLog(SnapshotMeta(0, 0, members)), RecoveryState(RecoveryStage.RECOVERING, LOG_ID)
+    raft = Raft(RaftConfig(1), log, HardState(), members, 0, lambda low, high: low, standing)
+    raft.step(RaftMessage(MessageKind.HEARTBEAT, 4, 1, 1))
+    for _ in range(RETRY_TICKS_MIN):
+        raft.tick()
+    assert 4 in {message.target for message in drain_messages(raft) if message.kind is MessageKind.RECOVER}
+
+
 def test_added_member_recovers_without_registration() -> None:
     raft, joins = rebuilt_raft(7, is_initial_member=False)
     assert (stage_of(raft), joins) == (RecoveryStage.SETTLED, [])

@@ -439,3 +439,17 @@ async def test_members_with_data_form_a_new_group_after_members_were_added() -> 
     await cluster.start()
     await cluster.until(lambda: all(cluster.replica(member, 2).leadership.leader for member in (1, 2, 3)))
     await cluster.stop()
+
+
+async def test_members_that_started_without_the_added_members_form_no_group_later() -> None:
+    cluster = Cluster()
+    for member in (1, 2, 3):
+        await cluster.boot(member)
+        await cluster.tick(3)
+        assert cluster.stage(member) is RecoveryStage.JOINING
+        await cluster.lose_power(member)
+    cluster.options = replace(cluster.options, has_added_members=True)
+    await cluster.start()
+    await cluster.tick(60)
+    assert {cluster.stage(member) for member in (1, 2, 3)} == {RecoveryStage.RECOVERING}
+    await cluster.stop()
