@@ -114,8 +114,10 @@ class SearchScope(Struct):
     terminate_after: int = 0
     allows_expensive: bool = True
     is_scroll: bool = False
-    is_strict: bool = False
-    """Set if the hits will be written. An error in any index then fails the request."""
+    is_write: bool = False
+    """Set if the hits will be deleted, rewritten or copied. An error in any index then fails the request."""
+    is_deletion: bool = False
+    """Set if the hits will be deleted. The query must then have the same matches as in OpenSearch."""
 
     def keys(self, index: Index) -> list[bytes]:
         keys = sorted(set(map(index.route, self.routing))) if self.routing else index.shard_keys
@@ -156,14 +158,15 @@ def compile_cursors(
                 body,
                 now_ms,
                 alias_filter,
-                is_strict=scope.is_strict,
+                is_strict=scope.is_deletion,
+                whole_source=scope.is_write,
                 aliases=index.aliases,
                 allows_expensive=scope.allows_expensive,
                 boost=scope.boosts.get(index.name, 1) if scope.boosts else 1,
             )
         except SearchError as failure:
             # OpenSearch would search an index that needs a missing feature, so a partial result would mislead.
-            if scope.is_strict or failure.reason.endswith("is not supported"):
+            if scope.is_write or failure.reason.endswith("is not supported"):
                 raise
             error = failure.detached()
             plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error

@@ -36,7 +36,7 @@ class SearchError(Exception):
 
 def approximate(cause: str) -> SearchError:
     """Returns the error for a query that would change other documents than in OpenSearch."""
-    reason = f"a deletion or update by {cause} can select other documents than in OpenSearch"
+    reason = f"a deletion by {cause} can select other documents than in OpenSearch"
     return SearchError(ILLEGAL_ARGUMENT, f"{reason}; search with the query, and select its hits with an [ids] query")
 
 

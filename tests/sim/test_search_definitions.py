@@ -83,7 +83,7 @@ def test_the_subfields_of_search_as_you_type_share_its_prefixes():
             {"multi_match": {"query": "fox of", "type": "phrase_prefix"}},
         ):
             await succeed(call, "POST", "/a/_count", {"query": query})
-            await assert_rejected(call, "a deletion or update by", "POST", "/a/_delete_by_query", {"query": query})
+            await assert_rejected(call, "a deletion by", "POST", "/a/_delete_by_query", {"query": query})
         await assert_rejected(call, "search_as_you_type", "POST", "/a/_delete_by_query?q=fox")
         assert (await succeed(call, "POST", "/a/_delete_by_query?q=s:fox"))["deleted"] == 1
 

@@ -39,3 +39,20 @@ def test_routing_keeps_the_documents_that_merely_share_the_shard():
         assert (await remaining(call, 1), await remaining(call, 2)) == ([], [*"0123456789"])
 
     run_client(steps)
+
+
+def test_an_update_and_a_copy_accept_what_a_search_accepts():
+    async def steps(call):
+        await load(call, "a", {}, ["quick brown fox", "dog"])
+        for query in (
+            {"match_phrase": {"v": {"query": "quick fox brown", "slop": 3}}},
+            {"span_term": {"v": "fox"}},
+            {"match": {"v": "fox 😀"}},
+        ):
+            assert (await call("POST", "/a/_delete_by_query", {"query": query}))[0] == 400
+            assert (await succeed(call, "POST", "/a/_update_by_query?refresh", {"query": query}))["updated"] == 1
+            copy = {"source": {"index": "a", "query": query}, "dest": {"index": "b"}}
+            assert (await succeed(call, "POST", "/_reindex", copy))["total"] == 1
+        assert (await succeed(call, "POST", "/a/_update_by_query?df=&routing=", {"query": None}))["updated"] == 2
+
+    run_client(steps)

@@ -148,7 +148,7 @@ def test_a_write_rejects_what_it_would_otherwise_ignore():
         (200, "", "POST", "/z1/_bulk", {"index": {"_id": "1.5", "require_alias": True}}, {}),
         (400, "", "POST", "/_reindex", {"source": {"index": "z1"}, "dest": {"index": "z2"}, "script": "x"}),
         (404, "", "POST", "/z1/_update/2", {"doc": {"tag": "b"}, "upsert": None}),
-        (400, "", "POST", "/z1/_update_by_query", {"query": None}),
+        (400, "", "POST", "/z1/_delete_by_query", {"query": None}),
         (400, "", "POST", "/z1/_delete_by_query?q=a&df="),
         (400, "", *by_query("z1", "max_docs=2", EVERYTHING | {"max_docs": 1})),
         (400, "", *by_query("z1", body={"query": {"fuzzy": {"tag": {"value": "a", "max_expansions": 1}}}})),

@@ -109,6 +109,15 @@ def _in_place(action: str, index_ids: dict[str, int], match: _Match) -> Operatio
     return Operation(action, match.index, write, index_id=index_ids[match.index])
 
 
+def _check_query_parameters(parameters: dict[str, Any]) -> None:
+    """Rejects the URL parameters of a deletion that a search would ignore."""
+    if parameters.get("df") == "":  # A search would use all fields instead.
+        raise SearchError(ILLEGAL_ARGUMENT, "the parameter [df] must not be empty")
+    for key in ("df", "default_operator"):
+        if key in parameters and "q" not in parameters:
+            raise SearchError(ILLEGAL_ARGUMENT, f"the parameter [{key}] requires the parameter [q]")
+
+
 def _limits(call: Call, body: Options) -> tuple[int, bool]:
     """Returns `max_docs`, and whether the operation proceeds after a version conflict."""
     limits = {each.integer("max_docs", 0) for each in (body, call.options) if each.unread.get("max_docs") is not None}
@@ -148,14 +157,11 @@ class ByQueryApi:
 
     async def _change_in_place(self, call: Call, index: str, verb: str) -> Any:
         """Deletes or rewrites the matches of a snapshot, unless they have changed since."""
-        if call.options.unread.get("df") == "":  # A search would use all fields instead.
-            raise SearchError(ILLEGAL_ARGUMENT, "the parameter [df] must not be empty")
+        if verb == "delete":
+            _check_query_parameters(call.options.unread)
         body = Options("request", search_body(call))
-        for key in ("df", "default_operator"):
-            if key in call.options.unread:
-                raise SearchError(ILLEGAL_ARGUMENT, f"the parameter [{key}] requires the parameter [q]")
         limit, proceeds = _limits(call, body)
-        if body.unread.get("query") is None and (verb == "delete" or "query" in body.unread):
+        if body.unread.get("query") is None and verb == "delete":
             raise SearchError(INVALID, "query is missing")
         # As in OpenSearch, `size` in the body is the size of a batch.
         size = min(call.options.integer("scroll_size", body.integer("size", BATCH_DOCUMENTS, 1), 1), BATCH_DOCUMENTS)
@@ -166,7 +172,7 @@ class ByQueryApi:
         # The writes would check each index only after changing others, and cannot apply the denial of an alias.
         reader = WritingCaller(call.caller)
         routing = {*filter(None, str(call.options.unread.get("routing", "")).split(","))}
-        scroll, page = await self._search(call, reader, index, request, BATCH_BYTES)
+        scroll, page = await self._search(call, reader, index, request, BATCH_BYTES, is_deletion=verb == "delete")
         task = _new_task(call, f"{verb}/byquery", f"{verb}-by-query [{index}]", page, limit)
         operation = partial(_in_place, "delete" if verb == "delete" else "index", scroll.index_ids)
         change = _Change(call, reader, task, scroll, page["hits"]["hits"], operation, proceeds)
@@ -201,11 +207,19 @@ class ByQueryApi:
         return await self._respond(_Change(call, call.caller, task, scroll, hits, destination.operation, proceeds))
 
     async def _search(
-        self, call: Call, reader: Caller, index: str, body: Any, page_bytes_max: int
+        self, call: Call, reader: Caller, index: str, body: Any, page_bytes_max: int, *, is_deletion: bool = False
     ) -> tuple[Scroll, dict[str, Any]]:
         call.options.unread["allow_partial_search_results"] = False
         return await self._runner.start(
-            call, index, body, call.options, _STRICT, is_scroll=True, page_bytes_max=page_bytes_max, reader=reader
+            call,
+            index,
+            body,
+            call.options,
+            _STRICT,
+            is_scroll=True,
+            is_deletion=is_deletion,
+            page_bytes_max=page_bytes_max,
+            reader=reader,
         )
 
     async def _respond(self, change: _Change) -> Any:

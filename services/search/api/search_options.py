@@ -47,11 +47,11 @@ def search_body(call: Call) -> dict[str, Any]:
     return body
 
 
-def search_scope(options: Options, *, is_strict: bool) -> SearchScope:
+def search_scope(options: Options, *, is_write: bool, is_deletion: bool) -> SearchScope:
     """Reads `routing` and `preference`. A preference for nodes has no effect, because every node has every shard."""
     has_routing, preference = "routing" in options.unread, options.text("preference", "")
     routing = [*filter(None, options.text("routing", "").split(","))]
-    if is_strict and has_routing and not routing:  # A search would use all shards instead.
+    if is_deletion and has_routing and not routing:  # A search would use all shards instead.
         raise SearchError(ILLEGAL_ARGUMENT, "the parameter [routing] must not be empty")
     numbers = []
     if preference.startswith("_shards:"):
@@ -60,9 +60,9 @@ def search_scope(options: Options, *, is_strict: bool) -> SearchScope:
             if not (each.isdecimal() and len(each) < 10):
                 raise options.error(f"option [preference] requires 1 to {SHARDS_MAX} shard numbers after [_shards:]")
             numbers.append(int(each))
-    if is_strict and preference.startswith("_") and preference.partition(":")[0] not in _NODE_PREFERENCES:
+    if is_deletion and preference.startswith("_") and preference.partition(":")[0] not in _NODE_PREFERENCES:
         raise unsupported(f"the preference [{preference}]")
-    return SearchScope(routing, numbers, is_strict=is_strict)
+    return SearchScope(routing, numbers, is_write=is_write, is_deletion=is_deletion)
 
 
 def keep_alive_s(text: str, catalog: Catalog) -> float:

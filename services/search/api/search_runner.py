@@ -68,6 +68,7 @@ class SearchRunner:
         *,
         is_scroll: bool = False,
         is_count: bool = False,
+        is_deletion: bool = False,
         page_bytes_max: int = 0,
         reader: Caller | None = None,
     ) -> tuple[Scroll, dict[str, Any]]:
@@ -79,7 +80,7 @@ class SearchRunner:
             body = track_all(body)
         catalog, joined = await self.searches.rounds.join(index)
         expansion = call.expansion(default, None if options is call.options else options.unread)
-        scope, extra = search_scope(options, is_strict=expansion.is_strict), {}
+        scope, extra = search_scope(options, is_write=expansion.is_strict, is_deletion=is_deletion), {}
         if (has_scope_options := not SCOPE_OPTIONS.isdisjoint(body)) and body.get("indices_boost"):
             scope.boosts = index_boosts(body["indices_boost"], catalog, call.caller, expansion)
         if has_scope_options and body.get("pit") is not None:
@@ -124,7 +125,7 @@ class SearchRunner:
     ) -> Scroll:
         """Fetches the documents that the body refers to, and compiles a search of the indexes."""
         scope.allows_expensive = cluster_setting(catalog, "search.allow_expensive_queries") == "true"
-        if not scope.is_strict and any(each.entry.aliases for each in targets):
+        if not scope.is_write and any(each.entry.aliases for each in targets):
             # A query on `_index` must not reveal a denied alias. In a write, such an alias still protects its indexes.
             targets = [Target(entry.without_denied_aliases(call.caller, "read"), own) for entry, own in targets]
         if may_have_lookups(call.body):

@@ -1,4 +1,4 @@
-"""Rejects a deletion or update whose query can have other matches than in OpenSearch, whatever the documents are.
+"""Rejects a deletion whose query can have other matches than in OpenSearch, whatever the documents are.
 
 `services.search.expansion_limits` has the check that depends on the index's terms.
 """

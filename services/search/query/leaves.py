@@ -132,11 +132,11 @@ class Leaves:
         if self.is_strict and "#" in name and name not in self.mapping.fields:
             join = self.mapping.fields.get(name.partition("#")[0])
             if join is not None and join.type == "join":  # Its negation would match everything.
-                raise unsupported(f"a deletion or update by the parent ID [{name}]")
+                raise unsupported(f"a deletion by the parent ID [{name}]")
         if self.is_strict and "," in name and self.mapping.field(name) is None:
             raise SearchError(ILLEGAL_ARGUMENT, f"[{name}] is not a field; list several fields in an array")
         if self.is_strict and (name == "_doc_count" or name.endswith(exactness.HIDDEN_SUFFIXES)):
-            raise unsupported(f"a deletion or update by the internal field [{name}]")
+            raise unsupported(f"a deletion by the internal field [{name}]")
         if name == "_source":
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
         if self.is_strict:
@@ -281,7 +281,7 @@ class Leaves:
     def _reject_constant_pattern(self, field: Field) -> None:
         """OpenSearch has other rules for patterns in a `constant_keyword`, whose match decides for all documents."""
         if self.is_strict and field.declared_type == "constant_keyword":
-            raise unsupported(f"a deletion or update by a pattern in the [constant_keyword] field [{field.name}]")
+            raise unsupported(f"a deletion by a pattern in the [constant_keyword] field [{field.name}]")
 
     def range(
         self, field: Field, bounds: dict[str, Any], date_format: str = "", zone: str = "", relation: str = "intersects"
@@ -317,7 +317,7 @@ class Leaves:
         if self.is_strict:
             exactness.check_operation(field, "regexp", "x" * bool(text), ignore_case=ignore_case)
         if self.is_strict and ignore_case and "[" in text:  # A class lacks cases such as the Kelvin sign for `k`.
-            raise unsupported("a deletion or update by a [case_insensitive] regular expression with a class")
+            raise unsupported("a deletion by a [case_insensitive] regular expression with a class")
         if not ignore_case and _REGEXP_OPERATORS.isdisjoint(text):
             return q.Terms(key, [text])
         query = compile_regexp(key, text, flags, ignore_case=ignore_case)
@@ -358,7 +358,7 @@ class Leaves:
             if not edits and field.type not in ("text", "keyword"):
                 raise approximate(f"[fuzziness] on the field [{field.name}] of type [{field.type}]")
         if edits and len(term) > FUZZY_LENGTH_MAX and self.is_strict:  # Its negation would select too much.
-            raise unsupported(f"a deletion or update by a fuzzy term of more than {FUZZY_LENGTH_MAX} characters")
+            raise unsupported(f"a deletion by a fuzzy term of more than {FUZZY_LENGTH_MAX} characters")
         if edits == 0 or len(term) > FUZZY_LENGTH_MAX:
             return exact
         key = _textual(field, "fuzzy").key
@@ -444,9 +444,7 @@ class Leaves:
         if self.is_strict and not (is_phrase or analyzer.is_standard):
             is_exact = options.operator == "and" and not options.synonym_phrases
             if not is_exact and [*islice(analyzer.paths(text), 1, 2)]:  # Its words would match in any order, or alone.
-                raise unsupported(
-                    f"a deletion or update by a multi-word synonym in [{field.name}], except in a phrase,"
-                )
+                raise unsupported(f"a deletion by a multi-word synonym in [{field.name}], except in a phrase,")
         splits = not analyzer.is_standard and (is_phrase or options.operator == "and" or options.minimum_should_match)
         for terms in analyzer.paths(text) if splits else [analyzer.terms(text)]:
             positions: dict[int, list[str]] = {}
@@ -458,7 +456,7 @@ class Leaves:
         """Returns one phrase for each combination of the alternatives at each position."""
         if self.is_strict and options.slop:
             # tantivy approximates these matches: they can span two values, use a word twice, or depend on scoring.
-            raise unsupported("a deletion or update by a phrase with [slop]")
+            raise unsupported("a deletion by a phrase with [slop]")
         if self.is_strict:
             exactness.check_phrase(field, [*positions])
         phrases: list[list[tuple[int, str]]] = [[]]

@@ -38,7 +38,7 @@ def _is_plain_pattern(leaf: q.Unscored) -> bool:
 
 def _replacement(leaf: q.Unscored, index_names: Collection[str], is_strict: bool) -> q.Query:
     if is_strict and leaf.field == "k:_index" and not _is_plain_pattern(leaf):
-        raise unsupported("a deletion or update by a value of [_index] other than a name or a pattern with [*]")
+        raise unsupported("a deletion by a value of [_index] other than a name or a pattern with [*]")
     match leaf.field[2:], leaf:
         case "_routing", _:
             return q.Boost(q.Routed(q.negated(q.Terms(MARKS, [NESTED_MARK])), leaf), 1, True)

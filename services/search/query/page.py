@@ -69,7 +69,6 @@ def compile_page(
         seq_no=options.flag("seq_no_primary_term"),
         scores=options.flag("track_scores") or explain or not sort or any(key.key == SCORE for key in sort),
         explain=explain,
-        whole_source=compiler.leaves.is_strict,
     )
     page = with_returned_fields(page, compiler.leaves.index, mapping, options)
     has_metadata = any(name in page.docvalue_fields for name in METADATA_DOC_VALUES)

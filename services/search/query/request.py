@@ -88,13 +88,15 @@ def compile_search(
     alias_filter: Any = None,
     *,
     is_strict: bool = False,
+    whole_source: bool = False,
     aliases: Collection[str] = (),
     allows_expensive: bool = True,
     boost: float = 1,
 ) -> Plan:
     """Returns the plan for one index. Raises SearchError if the request is invalid or not supported.
 
-    `is_strict` is set if the hits will be deleted or rewritten. It rejects the options that a search ignores.
+    `is_strict` is set if the hits will be deleted. It rejects a query that can have other matches than in OpenSearch.
+    `whole_source` includes the fields that the mapping excludes from `_source`.
     `aliases` are the further names that a query on `_index` matches. `boost` multiplies the scores.
     """
     options, compiler = Options("search", body), QueryCompiler(mapping, now_ms, is_strict=is_strict)
@@ -111,6 +113,8 @@ def compile_search(
     named, requests = compiler.named, compiler.inner_hits
     compiler.named, compiler.inner_hits = {}, []
     page = compile_page(compiler, options, own, 10, mapping.window)
+    if whole_source:
+        page = replace(page, whole_source=True)
     if named or requests:
         named_scores = options.flag("include_named_queries_score")
         page = replace(page, named=named, named_scores=named_scores, inner_hits=nested_inner_hits(compiler, requests))

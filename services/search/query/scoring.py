@@ -59,7 +59,7 @@ def _with_min_score(leaves: Leaves, options: Options, query: q.Query) -> q.Query
     if options.unread.get("min_score") is None:
         return query
     if leaves.is_strict:  # Scores differ from OpenSearch's, so it could select more.
-        raise unsupported(f"a deletion or update by a [{options.name}] query with [min_score]", PARSING)
+        raise unsupported(f"a deletion by a [{options.name}] query with [min_score]", PARSING)
     return q.MinScore(query, options.number("min_score", 0, -q.SCORE_MAX, q.SCORE_MAX))
 
 

@@ -32,7 +32,7 @@ def require_standard_analyzer(mapping: Mapping, field: Field) -> None:
     """Rejects a deletion by shingles that can contain stop words or synonyms, for which OpenSearch has other terms."""
     parent = _parent(mapping, field)
     if parent is not None and not all(each and each.is_standard for each in (parent.analyzer, parent.search_analyzer)):
-        raise unsupported(f"a deletion or update by [{field.name}] with an analyzer other than [standard]")
+        raise unsupported(f"a deletion by [{field.name}] with an analyzer other than [standard]")
 
 
 def check_selection(mapping: Mapping, fields: list[Field]) -> None:
@@ -41,5 +41,5 @@ def check_selection(mapping: Mapping, fields: list[Field]) -> None:
     for field in fields:
         if (parent := _parent(mapping, field)) is not None and parent.name not in names:
             if field.name.endswith(_PREFIXES):
-                raise unsupported(f"a deletion or update by the subfield [{field.name}]")
+                raise unsupported(f"a deletion by the subfield [{field.name}]")
             require_standard_analyzer(mapping, field)

@@ -150,7 +150,7 @@ class _Parser:
     def _analyzed_prefix(self, field: Field, text: str) -> q.Query | None:
         query = self._leaves.analyzed_prefix(field, text, self._options)
         if query is None and self._leaves.is_strict:  # A search omits the clause. In OpenSearch it matches nothing.
-            raise unsupported(f"a deletion or update by the prefix [{text}], which the analyzer removes,")
+            raise unsupported(f"a deletion by the prefix [{text}], which the analyzer removes,")
         return query
 
     def _word(self, token: str, edits: int | None) -> q.Query | None:

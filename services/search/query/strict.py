@@ -50,7 +50,7 @@ def check_options(kind: str, body: Options) -> None:
     if kind in _OPTIONS:
         options.finish("boost", *_OPTIONS[kind].split())
     if kind in _APPROXIMATE or kind.startswith("span_"):
-        raise unsupported(f"a deletion or update by a [{kind}] query", PARSING)
+        raise unsupported(f"a deletion by a [{kind}] query", PARSING)
     if kind == "terms" or kind.startswith("geo_"):  # Its keys are the names of fields.
         return
     problem = ""
@@ -81,4 +81,4 @@ def check_options(kind: str, body: Options) -> None:
     elif kind == "dis_max" and not options.required("queries"):
         problem = "no [queries]"
     if problem:
-        raise unsupported(f"a deletion or update by a [{kind}] query with {problem}", PARSING)
+        raise unsupported(f"a deletion by a [{kind}] query with {problem}", PARSING)

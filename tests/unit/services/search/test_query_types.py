@@ -213,7 +213,7 @@ def test_a_write_rejects_queries_that_can_select_more_than_in_opensearch():
         {"query_string": {"query": "/a[/", "fields": ["text", "code"]}},
     ):
         QueryCompiler(mapping, 0).compile(query)
-        with pytest.raises(SearchError, match=r"deletion or update|invalid regular expression"):
+        with pytest.raises(SearchError, match=r"a deletion|invalid regular expression"):
             QueryCompiler(mapping, 0, is_strict=True).compile(query)
     for query in ({"term": {"kind": "a"}}, {"wildcard": {"_index": "*s"}}, {"query_string": {"query": "code:/a+/"}}):
         QueryCompiler(mapping, 0, is_strict=True).compile(query)

@@ -128,7 +128,7 @@ async def test_invalid_queries_are_rejected(index):
         with pytest.raises(SearchError, match=reason):
             await scores(index, query)
     for query in (SCORES[2][0], SCORES[-1][0]):
-        with pytest.raises(SearchError, match="a deletion or update"):
+        with pytest.raises(SearchError, match="a deletion"):
             compile_search("a", index.mapping, {"query": query}, 0, is_strict=True)
 
 
