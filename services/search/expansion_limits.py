@@ -6,18 +6,24 @@ from services.search.engine import query as q
 from services.search.engine.interface import Snapshot
 from services.search.errors import approximate
 
+_Limited = q.Fuzzy | q.Phrase | q.Completions
 
-def _expanded_terms(leaf: q.Fuzzy | q.Phrase | q.Completions, snapshot: Snapshot) -> Iterable[str]:
+
+def _expanded_terms(leaf: _Limited, snapshot: Snapshot) -> Iterable[str]:
     if isinstance(leaf, q.Fuzzy):
         return snapshot.matching_terms(leaf)
     prefix = leaf.terms[-1][1] if isinstance(leaf, q.Phrase) else leaf.prefix
     return (term for term, _ in snapshot.terms(leaf.field, prefix))
 
 
-def limited_leaves(query: q.Query) -> Iterator[q.Fuzzy | q.Phrase | q.Completions]:
-    """Yields the leaves of which OpenSearch searches only the best or the first terms."""
-    if isinstance(query, q.Fuzzy | q.Completions) or (isinstance(query, q.Phrase) and query.prefix):
-        yield query
+def limited_leaves(query: q.Query) -> Iterator[tuple[_Limited, int]]:
+    """Yields the leaves of which OpenSearch searches only the best or the first terms, with the number of those."""
+    if isinstance(query, q.Fuzzy):
+        yield query, q.DEFAULT_EXPANSIONS
+    elif isinstance(query, q.BestFuzzy) and isinstance(query.query, q.Fuzzy):
+        yield query.query, query.terms_max
+    elif isinstance(query, q.Completions) or (isinstance(query, q.Phrase) and query.prefix):
+        yield query, query.expansions
     else:
         for clause in (query.query,) if isinstance(query, q.Computed) else q.clauses(query):
             yield from limited_leaves(clause)
@@ -25,8 +31,7 @@ def limited_leaves(query: q.Query) -> Iterator[q.Fuzzy | q.Phrase | q.Completion
 
 def check_expansions(query: q.Query, snapshots: list[Snapshot]) -> None:
     """Raises SearchError if a leaf has more terms in the shards of an index than OpenSearch would search. It blocks."""
-    for leaf in limited_leaves(query):
-        limit = leaf.expansions if isinstance(leaf, q.Phrase) else q.DEFAULT_EXPANSIONS
+    for leaf, limit in limited_leaves(query):
         terms: set[str] = set()
         for snapshot in snapshots:
             terms.update(_expanded_terms(leaf, snapshot))

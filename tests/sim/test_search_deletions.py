@@ -24,6 +24,13 @@ def test_a_term_with_more_expansions_than_opensearch_searches_is_rejected():
         ):
             status, body = await call("POST", "/a/_delete_by_query", {"query": query})
             assert (status, "more than 50 terms" in str(body)) == (400, True)
+        for kind, own in (
+            ("fuzzy", {"value": "fxa", "fuzziness": 1, "prefix_length": 2}),
+            *(("match_phrase_prefix", {"query": each}) for each in ("fx", "a fx")),
+        ):
+            for limit, expected in ((25, 400), (26, 200)):
+                query = {kind: {"v": own | {"max_expansions": limit}}}
+                assert (await call("POST", "/a/_delete_by_query?max_docs=0", {"query": query}))[0] == expected
         body = await succeed(call, "POST", "/a/_delete_by_query", {"query": {"match_phrase_prefix": {"v": "a fo"}}})
         assert body["deleted"] == 26
 
@@ -45,7 +52,7 @@ def test_an_update_and_a_copy_accept_what_a_search_accepts():
     async def steps(call):
         await load(call, "a", {}, ["quick brown fox", "dog"])
         for query in (
-            {"match_phrase": {"v": {"query": "quick fox brown", "slop": 3}}},
+            {"match_phrase": {"v": {"query": "quick brown fox", "slop": 1}}},
             {"span_term": {"v": "fox"}},
             {"match": {"v": "fox 😀"}},
         ):
@@ -54,5 +61,21 @@ def test_an_update_and_a_copy_accept_what_a_search_accepts():
             copy = {"source": {"index": "a", "query": query}, "dest": {"index": "b"}}
             assert (await succeed(call, "POST", "/_reindex", copy))["total"] == 1
         assert (await succeed(call, "POST", "/a/_update_by_query?df=&routing=", {"query": None}))["updated"] == 2
+
+    run_client(steps)
+
+
+def test_the_url_parameters_of_a_deletion():
+    async def steps(call):
+        await load(call, "a", {"mappings": {"properties": {"n": {"type": "long"}}}}, ["fox", "dog"])
+        for parameters in ("q=n:x", "q=*&lenient=x", "q=*&analyzer=x", "q=*&wait_for_completion=x", "lenient=true"):
+            assert (await call("POST", f"/a/_delete_by_query?{parameters}", {"query": {"match_all": {}}}))[0] == 400
+        for parameters, count in (
+            ("q=n:x&lenient=true", 0),
+            ("q=v:FOX&analyzer=whitespace", 0),
+            ("q=v:FOX&analyzer=simple&refresh=wait_for", 1),  # Release 0.4 accepted every value of `refresh`.
+        ):
+            assert (await succeed(call, "POST", f"/a/_delete_by_query?{parameters}"))["deleted"] == count
+        assert await remaining(call, "a") == ["1"]
 
     run_client(steps)

@@ -151,7 +151,7 @@ def test_a_write_rejects_what_it_would_otherwise_ignore():
         (400, "", "POST", "/z1/_delete_by_query", {"query": None}),
         (400, "", "POST", "/z1/_delete_by_query?q=a&df="),
         (400, "", *by_query("z1", "max_docs=2", EVERYTHING | {"max_docs": 1})),
-        (400, "", *by_query("z1", body={"query": {"fuzzy": {"tag": {"value": "a", "max_expansions": 1}}}})),
+        (400, "", *by_query("z1", body={"query": {"fuzzy": {"tag": {"value": "a", "max_expansions": 0}}}})),
         *(
             (400, "", *alias_action("add", index="z1", alias="new", **{key: "true"}))
             for key in ("routing", "is_hidden")

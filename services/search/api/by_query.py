@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cluster.pipeline import AccessDenied, Caller
 from services.search.api.documents import CREATE_WITH_VERSION, ID_BYTES_MAX
 from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
-from services.search.api.search_options import QUERY_PARAMETERS, search_body
+from services.search.api.search_options import search_body
 from services.search.api.search_runner import SearchRunner
 from services.search.api.source_option import INVALID
 from services.search.catalog import Expansion
@@ -32,6 +32,11 @@ BATCH_DOCUMENTS, BATCH_BYTES = 1000, 16 << 20
 DESCRIPTION_LENGTH_MAX = 4096
 _STRICT = Expansion(states=("open",), is_strict=True)
 _COMMON_PARAMETERS = "max_docs refresh requests_per_second scroll slices wait_for_completion"
+_SELECTION_PARAMETERS = (
+    "q df default_operator analyze_wildcard analyzer lenient routing preference allow_partial_search_results "
+    "_source _source_excludes _source_includes"
+)
+"""Listed apart from the parameters of a search, so that a deletion does not inherit a new one."""
 _SEARCH_HINTS = (
     "batched_reduce_size cancel_after_time_interval ccs_minimize_roundtrips max_concurrent_shard_requests "
     "pre_filter_shard_size request_cache search_timeout search_type stats"
@@ -113,8 +118,8 @@ def _check_query_parameters(parameters: dict[str, Any]) -> None:
     """Rejects the URL parameters of a deletion that a search would ignore."""
     if parameters.get("df") == "":  # A search would use all fields instead.
         raise SearchError(ILLEGAL_ARGUMENT, "the parameter [df] must not be empty")
-    for key in ("df", "default_operator"):
-        if key in parameters and "q" not in parameters:
+    for key in ("df", "default_operator", "analyzer", "lenient"):
+        if key in parameters and "q" not in parameters and (key, parameters[key]) != ("lenient", "false"):
             raise SearchError(ILLEGAL_ARGUMENT, f"the parameter [{key}] requires the parameter [q]")
 
 
@@ -143,8 +148,8 @@ class ByQueryApi:
         self._catalog = catalog
         self._documents = documents
         self._runner = runner
-        change = f"{QUERY_PARAMETERS} {EXPANSION_PARAMETERS} {_COMMON_PARAMETERS} {_SEARCH_HINTS}"
-        change += " conflicts preference scroll_size"
+        change = f"{_SELECTION_PARAMETERS} {EXPANSION_PARAMETERS} {_COMMON_PARAMETERS} {_SEARCH_HINTS}"
+        change += " conflicts scroll_size"
         rest.add_operation("delete_by_query", "POST", "/{index}/_delete_by_query", self.delete_by_query, change)
         rest.add_operation("update_by_query", "POST", "/{index}/_update_by_query", self.update_by_query, change)
         rest.add_operation("reindex", "POST", "/_reindex", self.reindex, f"{_COMMON_PARAMETERS} require_alias")

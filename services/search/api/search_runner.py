@@ -128,7 +128,7 @@ class SearchRunner:
         if not scope.is_write and any(each.entry.aliases for each in targets):
             # A query on `_index` must not reveal a denied alias. In a write, such an alias still protects its indexes.
             targets = [Target(entry.without_denied_aliases(call.caller, "read"), own) for entry, own in targets]
-        if may_have_lookups(call.body):
+        if may_have_lookups(call.body) and not scope.is_deletion:
             default_index = targets[0].entry.name if len(targets) == 1 else ""
             call.fetched_bytes += await self._lookups.fetch(catalog, call.caller, body, default_index)
         is_large = (len(call.body) + call.fetched_bytes) * max(1, len(targets)) > INLINE_BODY_BYTES_MAX

@@ -213,6 +213,8 @@ class Completions(Computed, frozen=True, tag="completions"):
 
     field: str
     prefix: str
+    expansions: int = DEFAULT_EXPANSIONS
+    """The number of terms that OpenSearch would match."""
 
 
 class Like(Computed, frozen=True, tag="like"):

@@ -43,9 +43,6 @@ def _field_keys(query: q.Query) -> Iterator[str]:
 def _nearest(
     leaves: Leaves, field: Field, function: Similarity, filters: list[q.Query], k: int, min_score: float
 ) -> q.Query:
-    if leaves.is_strict:  # An exact search can select other documents than an approximate one.
-        raise unsupported("a deletion by a [knn] query", PARSING)
-
     def in_own_scope(query: q.Query) -> q.Query:
         """Applies a filter of nested vectors to their root documents, unless it tests their own fields."""
         tested = (leaves.mapping.fields.get(key[2:]) for key in _field_keys(query))

@@ -414,7 +414,8 @@ class Leaves:
             return self._phrase(field, positions, options, last_prefix)
         if kind == "phrase_prefix":
             [prefixes] = positions.values()
-            return q.any_of([q.Completions(self.wildcard(field, [list(t), []]), field.key, t) for t in prefixes])
+            limit = options.expansions
+            return q.any_of([q.Completions(self.wildcard(field, [list(t), []]), field.key, t, limit) for t in prefixes])
         options = replace(options, fuzziness="0") if kind.startswith("phrase") else options
         is_conjunction = options.operator == "and" and len(positions) > 1
         if self.is_strict and is_conjunction and minimum_should_match(options.minimum_should_match, 0):

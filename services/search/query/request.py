@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from services.search.aggregations.compiler import AggregationCompiler
 from services.search.engine import query as q
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list
@@ -146,8 +146,6 @@ def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options) ->
         window_max = setting_limit(compiler.mapping.settings, "max_rescore_window")
         page = replace(page, rescore=compile_rescore(rescore, compiler.compile, window_max))
     if options.unread.get("min_score") is not None:
-        if compiler.leaves.is_strict:  # Scores differ from those of OpenSearch.
-            raise unsupported("[min_score] in a request that changes documents")
         query = q.MinScore(query, options.number("min_score", 0, -3.4e38, 3.4e38))
     suggesters = compile_suggesters(compiler.mapping, options.object("suggest"))
     compiler.needs_marker |= bool(page.collapse or page.rescore or suggesters)

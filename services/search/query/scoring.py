@@ -34,7 +34,7 @@ def compile_scoring(leaves: Leaves, kind: str, options: Options, compile_inner: 
     """Compiles one of `SCORING_QUERIES`. The caller applies `boost` and rejects the options that remain unread."""
     match kind:
         case "function_score":
-            return _with_min_score(leaves, options, _function_score(leaves, options, compile_inner))
+            return _with_min_score(options, _function_score(leaves, options, compile_inner))
         case "boosting":
             positive, negative = (compile_inner(options.required(key)) for key in ("positive", "negative"))
             if (weight := options.number("negative_boost", -1, 0, BOOST_MAX)) < 0:
@@ -45,7 +45,7 @@ def compile_scoring(leaves: Leaves, kind: str, options: Options, compile_inner: 
         case "script_score":
             function = knn_script(leaves, options.required("script"))
             query = _scored_by(compile_inner(options.required("query")), function)
-            return _with_min_score(leaves, options, boosted(query, options.number("boost", 1, 0, BOOST_MAX)))
+            return _with_min_score(options, boosted(query, options.number("boost", 1, 0, BOOST_MAX)))
         case "rank_feature":
             return _rank_feature(leaves, options)
     return _distance_feature(leaves, options)
@@ -55,11 +55,9 @@ def _scored_by(query: q.Query, function: f.Function) -> q.Query:
     return q.FunctionScore(query, (q.Weighted(function),), boost_mode="replace")
 
 
-def _with_min_score(leaves: Leaves, options: Options, query: q.Query) -> q.Query:
+def _with_min_score(options: Options, query: q.Query) -> q.Query:
     if options.unread.get("min_score") is None:
         return query
-    if leaves.is_strict:  # Scores differ from OpenSearch's, so it could select more.
-        raise unsupported(f"a deletion by a [{options.name}] query with [min_score]", PARSING)
     return q.MinScore(query, options.number("min_score", 0, -q.SCORE_MAX, q.SCORE_MAX))
 
 

@@ -1,84 +1,112 @@
-"""The query options that a deletion or an update by query accepts.
+"""The query types and options that a deletion by query accepts. It rejects all others.
 
-A search ignores an option that belongs to another query type, or that limits the expansion of a term. It then returns
-additional hits, which a write would destroy.
+An entry is either one that release 0.4 accepted, or one that `matching_suite.py` compares with OpenSearch. Clients
+send further options at their default values, so those are listed with the accepted values.
 """
 
-from services.search.engine.query import DEFAULT_EXPANSIONS
-from services.search.errors import PARSING, unsupported
+from services.search.errors import PARSING, SearchError, unsupported
 from services.search.options import Options
+from services.search.query.leaves import minimum_should_match
 
-_EXPANSIONS = ("max_expansions", "fuzzy_max_expansions")
-_APPROXIMATE = ("more_like_this", "intervals", "geo_polygon")
-"""The queries that, like span queries, can select other documents than in OpenSearch."""
 _FUZZY = "fuzziness fuzzy_rewrite fuzzy_transpositions"
 _TERMS = f"query analyzer operator minimum_should_match max_expansions prefix_length {_FUZZY}"
 _MATCH = f"{_TERMS} auto_generate_synonyms_phrase_query lenient zero_terms_query"
-_OPTIONS = {
+_STRING = (
+    "query analyze_wildcard analyzer default_operator fields lenient minimum_should_match fuzzy_max_expansions=50 "
+    "fuzzy_prefix_length=0"
+)
+_GEO = "ignore_unmapped=false validation_method=strict"
+_ALLOWED = {
+    "bool": "must filter should must_not mustNot minimum_should_match adjust_pure_negative",
+    "constant_score": "filter",
+    "dis_max": "queries tie_breaker",
+    "exists": "field",
+    "fuzzy": "value fuzziness max_expansions prefix_length transpositions",
+    "geo_bounding_box": f"{_GEO} type=memory",
+    "geo_distance": f"{_GEO} distance distance_type=arc",
+    "ids": "values",
     "match": _MATCH,
+    "match_all": "",
     "match_bool_prefix": _TERMS,
+    "match_none": "",
     "match_phrase": "query analyzer slop zero_terms_query",
     "match_phrase_prefix": "query analyzer slop zero_terms_query max_expansions",
     "multi_match": f"{_MATCH} fields slop tie_breaker type",
+    "nested": "path query ignore_unmapped score_mode",
+    "prefix": "value case_insensitive",
     "query_string": (
-        f"query allow_leading_wildcard analyze_wildcard analyzer auto_generate_synonyms_phrase_query default_field "
-        f"default_operator fields lenient minimum_should_match phrase_slop rewrite tie_breaker type {_FUZZY} "
-        f"enable_position_increments escape fuzzy_max_expansions fuzzy_prefix_length max_determinized_states "
-        "quote_field_suffix time_zone"
+        f"{_STRING} {_FUZZY} auto_generate_synonyms_phrase_query default_field phrase_slop tie_breaker "
+        "allow_leading_wildcard=true enable_position_increments=true escape=false max_determinized_states=10000 "
+        "type=best_fields"
     ),
+    "range": "gt gte lt lte from to include_lower include_upper format time_zone relation",
+    "regexp": "value case_insensitive flags=all flags_value=255 flags_value=65535 max_determinized_states=10000",
     "simple_query_string": (
-        "query analyze_wildcard analyzer auto_generate_synonyms_phrase_query default_operator fields flags lenient "
-        "minimum_should_match quote_field_suffix fuzzy_max_expansions fuzzy_prefix_length fuzzy_transpositions"
+        f"{_STRING} auto_generate_synonyms_phrase_query=true flags=-1 flags=all fuzzy_transpositions=true"
     ),
-    "fuzzy": "value fuzziness max_expansions prefix_length rewrite transpositions",
     "term": "value case_insensitive",
+    "terms": "",
+    "wildcard": "value wildcard case_insensitive",
+    "wrapper": "query",
 }
-"""The options of the query types that share their parser with other types."""
+"""The options of each type besides `boost`, `rewrite` and `_name`. `NAME=VALUE` accepts only that value."""
+_WITH_FIELD_KEY = ("terms", "geo_bounding_box", "geo_distance")
+"""The types in which one further key is the name of a field."""
 
 
-def _overrides_a_bound(body: Options) -> bool:
-    """Returns whether a bound of a range precedes another one on the same side, which can be null."""
-    sides = (("gt", "gte", "from"), ("lt", "lte", "to"))
-    bounds = ([value for key, value in body.unread.items() if key in side] for side in sides)
-    return any(value is not None for values in bounds for value in values[:-1])
+def _rejection(kind: str, problem: str = "") -> SearchError:
+    return unsupported(f"a deletion by a [{kind}] query{problem and f' with {problem}'}", PARSING)
+
+
+def _cancels_a_bound(body: Options) -> bool:
+    """Returns whether a null, `from` or `to` replaces an earlier bound of a range. Release 0.4 kept that bound."""
+    for side in (("gt", "gte", "from"), ("lt", "lte", "to")):
+        bounds = [(key, value) for key, value in body.unread.items() if key in side]
+        if any(value is not None for _, value in bounds[:-1]) and (bounds[-1][1] is None or bounds[-1][0] == side[2]):
+            return True
+    return False
+
+
+def _combination_problem(kind: str, body: Options) -> str:
+    """Describes the values of accepted options that OpenSearch rejects or applies differently, if there are any."""
+    given = {key: value for key, value in body.unread.items() if value is not None}
+    options = Options(kind, given)
+    options.integer("max_expansions", 1, 1)
+    variant, is_conjunction = options.text("type", "").lower(), options.text("operator", "").lower() == "and"
+    if any(options.text(key, "").startswith("top_terms") for key in ("rewrite", "fuzzy_rewrite")):
+        return "a [top_terms] rewrite"
+    if "default_field" in given and given.get("fields"):
+        return "both [default_field] and [fields]"
+    if "^" in str(given.get("default_field")):
+        return "a boost in [default_field]"
+    if kind.endswith("query_string") and isinstance(given.get("fields"), str):
+        return "[fields] that are not an array"
+    if kind != "match" and is_conjunction and minimum_should_match(options.text("minimum_should_match", ""), 0):
+        return "the operator [and] and a [minimum_should_match] that requires an optional clause"
+    if "fuzziness" in given and variant in ("cross_fields", "phrase", "phrase_prefix"):
+        return f"[fuzziness] and the type [{variant}]"
+    if variant == "bool_prefix" and options.integer("slop", 0):
+        return "[slop] and the type [bool_prefix]"
+    if kind == "range" and _cancels_a_bound(body):
+        return "a bound that a later option replaces"
+    if kind == "wildcard" and "" in (given.get("value"), given.get("wildcard")):
+        return "an empty pattern"
+    return "no [queries]" if kind == "dis_max" and not given.get("queries") else ""
 
 
 def check_options(kind: str, body: Options) -> None:
-    """Raises SearchError if a query has an option that the compiler would ignore. It does not consume `body`."""
-    given = {key: value for key, value in body.unread.items() if value is not None}
-    options = Options(kind, given)
-    if kind in _OPTIONS:
-        options.finish("boost", *_OPTIONS[kind].split())
-    if kind in _APPROXIMATE or kind.startswith("span_"):
-        raise unsupported(f"a deletion by a [{kind}] query", PARSING)
-    if kind == "terms" or kind.startswith("geo_"):  # Its keys are the names of fields.
-        return
-    problem = ""
-    if min(options.integer(key, DEFAULT_EXPANSIONS) for key in _EXPANSIONS) < DEFAULT_EXPANSIONS:
-        problem = f"[max_expansions] below {DEFAULT_EXPANSIONS}"
-    elif any(options.text(key, "").startswith("top_terms") for key in ("rewrite", "fuzzy_rewrite")):
-        problem = "a [top_terms] rewrite"
-    elif "default_field" in given and given.get("fields"):
-        problem = "both [default_field] and [fields]"
-    elif "^" in str(given.get("default_field")):
-        problem = "a boost in [default_field]"
-    elif kind.endswith("query_string") and isinstance(given.get("fields"), str):
-        problem = "[fields] that are not an array"
-    elif kind != "match" and "minimum_should_match" in given and options.text("operator", "").lower() == "and":
-        problem = "both [minimum_should_match] and the operator [and]"
-    elif kind == "multi_match":
-        variant = options.text("type", "").lower()
-        if "fuzziness" in given and variant in ("cross_fields", "phrase", "phrase_prefix"):
-            problem = f"[fuzziness] and the type [{variant}]"
-        elif variant == "bool_prefix" and options.integer("slop", 0):
-            problem = "[slop] and the type [bool_prefix]"
-    elif kind == "range" and _overrides_a_bound(body):
-        problem = "a bound that a later option replaces"
-    elif kind == "wildcard" and "" in (given.get("value"), given.get("wildcard")):
-        problem = "an empty pattern"
-    elif kind == "regexp" and "flags" in given and "flags_value" in given:
-        problem = "both [flags] and [flags_value]"
-    elif kind == "dis_max" and not options.required("queries"):
-        problem = "no [queries]"
-    if problem:
-        raise unsupported(f"a deletion by a [{kind}] query with {problem}", PARSING)
+    """Raises SearchError unless a deletion accepts a query's type and options. It does not consume `body`."""
+    if kind not in _ALLOWED:
+        raise _rejection(kind)
+    allowed = {"boost", "rewrite", *_ALLOWED[kind].split()}
+    others = [
+        key
+        for key, value in body.unread.items()
+        if key not in allowed and value is not None and f"{key}={str(value).lower()}" not in allowed
+    ]
+    if len(others) > (kind in _WITH_FIELD_KEY):
+        raise _rejection(kind, f"[{', '.join(others)}]")
+    if kind == "terms" and any(isinstance(each, dict) for each in body.unread.values()):
+        raise _rejection(kind, "a lookup")
+    if kind not in _WITH_FIELD_KEY and (problem := _combination_problem(kind, body)):
+        raise _rejection(kind, problem)

@@ -2,6 +2,7 @@
 
 import json
 import random
+from base64 import b64encode
 from types import SimpleNamespace
 
 import pytest
@@ -28,6 +29,13 @@ CLIENT_DEFAULTS = {
     "fuzzy_transpositions": True,
     "boost": 1.0,
 }
+STRING_DEFAULTS = {
+    "default_operator": "or",
+    "fuzzy_prefix_length": 0,
+    "fuzzy_max_expansions": 50,
+    "fuzzy_transpositions": True,
+    "auto_generate_synonyms_phrase_query": True,
+}
 
 
 def plan(query, *, is_strict):
@@ -37,7 +45,7 @@ def plan(query, *, is_strict):
 @pytest.mark.parametrize(
     "query",
     [
-        {"match": {"t": {"query": "a", "fuzziness": 1, "max_expansions": 1}}},
+        {"match": {"t": {"query": "a", "fuzziness": 1, "max_expansions": 0}}},
         {"match": {"t": {"query": "a", "fuzziness": 1, "fuzzy_rewrite": "top_terms_1"}}},
         {"match": {"t": {"query": "a b", "slop": 1}}},
         {"match": {"city": "ny"}},
@@ -48,13 +56,11 @@ def plan(query, *, is_strict):
         {"match_phrase": {"t": {"query": "a b", "slop": 3}}},
         {"match_phrase_prefix": {"t": {"query": "ab a", "slop": 1}}},
         {"fuzzy": {"t": "a" * 65}},
-        {"range": {"n": {"gt": 1, "gte": 0}}},
         {"range": {"n": {"gte": 5, "gt": None}}},
         {"range": {"n": {"lte": 2, "to": 100}}},
         {"wildcard": {"t": ""}},
         {"match": {"city": {"query": "ny", "operator": "and"}}},
         {"match_phrase": {"t": {"query": "a b", "minimum_should_match": 3}}},
-        {"match_phrase_prefix": {"t": {"query": "a b", "max_expansions": 10}}},
         {"match_bool_prefix": {"t": {"query": "a b", "operator": "and", "minimum_should_match": 1}}},
         {"multi_match": {"query": "a b", "operator": "AND", "minimum_should_match": 1}},
         {"multi_match": {"query": "a b", "type": "cross_fields", "fuzziness": 1}},
@@ -72,6 +78,16 @@ def plan(query, *, is_strict):
         {"term": {"": 1}},
         {"exists": {"field": ""}},
         {"dis_max": {}},
+        {"function_score": {"query": {"match_all": {}}}},
+        {"boosting": {"positive": {"match_all": {}}, "negative": {"match_all": {}}, "negative_boost": 0}},
+        {"regexp": {"t": {"value": "a", "flags": "NONE"}}},
+        {"simple_query_string": {"query": "a", "flags": "OR"}},
+        {"nested": {"path": "unmapped", "ignore_unmapped": True, "query": {"match_all": {}}, "inner_hits": {}}},
+        *(
+            {"query_string": {"query": "t:a", **option}}
+            for option in ({"escape": True}, {"quote_field_suffix": ".a"}, {"time_zone": "Z"}, {"type": "most_fields"})
+        ),
+        {"wrapper": {"query": b64encode(b'{"function_score":{}}').decode()}},
         {"nested": {"path": "unmapped", "ignore_unmapped": True, "query": {"typo": {}}}},
     ],
     ids=json.dumps,
@@ -96,6 +112,14 @@ def test_a_write_rejects_an_option_that_a_search_ignores(query):
         {"prefix": {"t": {"value": "a", "rewrite": "constant_score"}}},
         {"range": {"unmapped": {"gte": "now-1d", "lt": 5, "format": "yyyy", "time_zone": "Z"}}},
         {"terms": {"max_expansions": [1]}},
+        {"terms": {"n": [1], "boost": 1.0, "_name": "a"}},
+        {"match": {"t": {"query": "a", "max_expansions": 10}}},
+        {"multi_match": {"query": "a b", "operator": "and", "minimum_should_match": "75%"}},
+        {"range": {"n": {"gt": 1, "gte": 0}}},
+        {"regexp": {"t": {"value": "a.", "flags_value": 255, "max_determinized_states": 10000}}},
+        {"query_string": {"query": "a", "type": "best_fields", "escape": False, **STRING_DEFAULTS}},
+        {"simple_query_string": {"query": "a", "flags": -1, **STRING_DEFAULTS}},
+        {"wrapper": {"query": b64encode(b'{"term":{"n":1}}').decode()}},
         {"match_phrase": {"t": "a b a"}},
         {"range": {"n": {"gt": None, "from": 2, "to": None, "include_lower": True, "include_upper": True}}},
     ],
