@@ -340,7 +340,7 @@ def test_cat_shards_lists_each_shard_with_its_documents():
         assert [*rows[0]] == ["index", "shard", "prirep", "state", "docs", "store", "ip", "node"]
         assert [[*each.values()][:4] for each in rows] == [["a", number, "p", "STARTED"] for number in "01"]
         assert sorted(each["docs"] for each in rows) == ["0", "1"]
-        rows = await succeed(call, "GET", "/_cat/shards/a?format=json&h=s,p,unassigned.reason")
-        assert rows[0] == {"s": "0", "p": "p", "unassigned.reason": ""}
+        rows = await succeed(call, "GET", "/_cat/shards/a?format=json&h=s,p,unassigned.reason&s=ur")
+        assert rows[0] == {"s": "0", "p": "p", "unassigned.reason": None}
 
     run_client(steps)

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from operator import itemgetter
+from functools import partial
 from typing import Any
 
 from services.search.api.alias_actions import select_aliases
@@ -31,13 +31,19 @@ class _Bytes(int):
     """A size, which is shown in the unit of the parameter `bytes`."""
 
 
-def _cell(value: Any, unit: str) -> str:
+def _cell(value: Any, unit: str) -> str | None:
+    if value is None:
+        return None
     if not isinstance(value, _Bytes):
         return str(value).lower() if isinstance(value, bool) else str(value)
     if unit:
         return str(value >> 10 * "bkmgtp".index(unit[0]))
     power = min(max(value.bit_length() - 1, 0) // 10, len(_UNITS) - 1)
     return f"{(value * 10 >> 10 * power) / 10:g}{_UNITS[power]}"
+
+
+def _sort_key(at: int, row: Sequence[Any]) -> tuple[bool, Any]:
+    return row[at] is not None, row[at]
 
 
 def _table(call: Call, columns: str, rows: Sequence[Sequence[Any]]) -> Any:
@@ -58,14 +64,14 @@ def _table(call: Call, columns: str, rows: Sequence[Sequence[Any]]) -> Any:
     positions = {name: position(name) for name in header}
     for key in reversed(keys):
         at = position(key.removesuffix(":desc").removesuffix(":asc"))
-        rows = sorted(rows, key=itemgetter(at), reverse=key.endswith(":desc"))
+        rows = sorted(rows, key=partial(_sort_key, at), reverse=key.endswith(":desc"))
     unit = call.options.choice("bytes", ("", *_UNITS, *"kmgtp"), "")
     cells = [[_cell(row[at], unit) for at in positions.values()] for row in rows]
     if call.options.choice("format", ("json", "yaml", "text", "txt"), "text") in ("json", "yaml"):  # JSON is YAML.
         return [dict(zip(positions, row, strict=True)) for row in cells]
-    cells = [[*positions]] * call.flag("v") + cells
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    return "".join(" ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in cells)
+    lines = [[*positions]] * call.flag("v") + [[each or "" for each in row] for row in cells]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    return "".join(" ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in lines)
 
 
 def _time(call: Call) -> tuple[int, str]:
@@ -123,7 +129,7 @@ class CatApi:
                     copy = each.name, number, "p" if node.member.id == leader else "r", "STARTED"
                     host = node.member.peer_address.rpartition(":")[0]
                     rows.append(
-                        (*copy, header.documents, _Bytes(header.size_bytes), host, node.member.name, node.id, "")
+                        (*copy, header.documents, _Bytes(header.size_bytes), host, node.member.name, node.id, None)
                     )
         return _table(call, "index shard prirep state docs store ip node | id unassigned.reason", rows)
 
