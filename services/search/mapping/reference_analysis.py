@@ -14,14 +14,12 @@ from typing import Any
 
 from services.search.mapping.analysis import Analyzer, Component
 from services.search.mapping.char_filters import filter_text
-from services.search.mapping.segmentation import contains, segment
+from services.search.mapping.segmentation import contains, is_costly, segment
 from services.search.mapping.synonyms import Synonyms
 from services.search.mapping.tokenizers import TOKEN_LENGTH_DEFAULT, Token, TokenFilter, chunked
 from services.search.mapping.word_delimiter import WordDelimiter
 from services.search.options import as_list
 
-UNSPACED_LENGTH_MAX = 512
-"""Limits the time of `segment`."""
 _RARE_IN_WORDS = (
     r"[\P{Age=12.1}--\p{Extended_Pictographic}]"
     r"|[\x{2e5}-\x{2eb}\x{55a}\x{55f}\x{58a}\x{600}-\x{605}\x{6dd}\x{70f}\x{8e2}\x{109e}\x{109f}\x{19da}-\x{19df}"
@@ -175,8 +173,8 @@ def _tokenize(component: Component, tokenizer: Callable[[str], Iterable[Token]],
         return list(tokenizer(text))
     length_max = int(float(component.options.get("max_token_length") or TOKEN_LENGTH_DEFAULT))
     is_segmented = component.kind in ("standard", "uax_url_email")
-    if is_segmented and any(len(each) > UNSPACED_LENGTH_MAX for each in text.split(" ")):
-        raise Approximate(f"over {UNSPACED_LENGTH_MAX} characters without a space")
+    if is_segmented and is_costly(text):
+        raise Approximate("thousands of consecutive underscores or combining marks")
     tokens = list(segment(text) if is_segmented else tokenizer(text))
     for token in tokens:
         # After the limit, segmentation starts again, which only a word of letters and digits does not notice.

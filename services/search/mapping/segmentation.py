@@ -11,6 +11,9 @@ import tantivy
 
 from services.search.mapping.tokenizers import WORD, Token
 
+COST_MAX = 2048**2
+"""Limits the sum of the squared lengths of a text's runs of connectors and marks, and so the time of `segment`."""
+_CONNECTORS = r"[\p{WB=ExtendNumLet}\p{WB=Format}\p{WB=Extend}\p{WB=ZWJ}]+"
 _MARKS = r"[\p{WB=Format}\p{WB=Extend}\p{WB=ZWJ}]*"
 _UNSPACED_SCRIPTS = r"\p{Thai}\p{Lao}\p{Myanmar}\p{Khmer}\p{Tai_Le}\p{New_Tai_Lue}\p{Tai_Tham}\p{Tai_Viet}\p{Ahom}"
 _LETTER, _HEBREW, _DIGIT, _KATAKANA, _CONNECTOR, _BETWEEN_LETTERS, _BETWEEN_DIGITS, _IDEOGRAPH, _UNSPACED = (
@@ -51,8 +54,13 @@ def contains(pattern: str, text: str) -> bool:
     return bool(_tokenizer(pattern).analyze(text))
 
 
+def is_costly(text: str) -> bool:
+    """Returns whether a text exceeds `COST_MAX`."""
+    return sum(len(each) ** 2 for each in _tokenizer(_CONNECTORS).analyze(text)) > COST_MAX
+
+
 def segment(text: str) -> Iterator[Token]:
-    """Yields the words of a text. The time can be quadratic in the length of its longest part without a space."""
+    """Yields the words of a text. The time can be quadratic in its longest run of connectors and marks."""
     end = 0
     for position, term in enumerate(chain.from_iterable(map(_tokenizer(_PATTERN).analyze, text.split(" ")))):
         start = text.find(term, end)

@@ -1,7 +1,7 @@
 """Compiles the query DSL to the query tree of `services.search.engine.query`."""
 
 from base64 import b64decode
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from msgspec import Struct
@@ -107,6 +107,11 @@ class QueryCompiler:
         """The request's query, which `top_hits` highlights."""
         self._nested_depth = 0
 
+    @cached_property
+    def _validator(self) -> "QueryCompiler":
+        """A compiler for a deletion's queries on unmapped fields. They match nothing, so they need only be valid."""
+        return QueryCompiler(self.mapping, self.leaves.now_ms)
+
     def compile(self, body: Any, scope: str = "", depth: int = 0) -> q.Query:
         if depth > build.DEPTH_MAX:
             raise SearchError(PARSING, f"the query is nested more than {build.DEPTH_MAX} levels deep")
@@ -128,7 +133,8 @@ class QueryCompiler:
         elif (field := self.leaves.field(name)) is not None:
             query = self._on_field(kind, field, options)
         elif self.leaves.is_strict:
-            self._on_field(kind, _unmapped(name), options)
+            self._validator._on_field(kind, _unmapped(name), options)
+            self.leaves.count_clauses()
             query = q.NOTHING
         else:
             self.leaves.count_clauses()
@@ -219,7 +225,7 @@ class QueryCompiler:
                     # Each value is a range.
                     return q.Boost(q.any_of([self.leaves.term(field, each) for each in values]), 1, True)
                 if field is None and self.leaves.is_strict:
-                    self.leaves.terms(_unmapped(name), values)
+                    self._validator.leaves.terms(_unmapped(name), values)
                 return self.leaves.terms(field, values) if field else q.NOTHING
             case "multi_match":
                 return self._multi_match(options)

@@ -34,12 +34,12 @@ _OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r\u3000]")
 _LITERAL = re.compile(r'\\.|"(?>\\.|[^"\\])*+"?', re.DOTALL)
 _LOOSE_OPERATOR = re.compile(r"\^(?!\d)|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])")
 """An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
-_TYPES = {"phrase_prefix": ("text",), "bool_prefix": ("text", "keyword")}
-"""The queries that are exact only on some types."""
 HIDDEN_SUFFIXES = ("._index_prefix", "._index_phrase")
-CHECKED_CHARACTERS_MAX = 20_000
+CHECKED_CHARACTERS_MAX = 1_000_000
 """The total length of the texts that one query may analyze. A text counts once for each analyzer."""
-_WITH_HIDDEN_FIELDS = frozenset(("completion", "index_phrases", "index_prefixes", "search_as_you_type"))
+HIDDEN_FIELD_OPTIONS = frozenset(("index_phrases", "index_prefixes"))
+"""The options whose hidden subfields add matches in OpenSearch if a pattern of field names selects them."""
+_WITH_HIDDEN_FIELDS = HIDDEN_FIELD_OPTIONS | {"completion", "search_as_you_type"}
 _CHECK_COST_FACTOR = 20
 _PLAIN_FLOAT_MIN, _PLAIN_FLOAT_MAX = 1e-3, 1e7
 """The range in which Java writes a number without an exponent."""
@@ -53,6 +53,16 @@ def leaves_of(query: q.Query) -> Iterator[Leaf]:
         yield q.Range(query.field)
     for clause in (query.query,) if isinstance(query, q.Computed) else q.clauses(query):
         yield from leaves_of(clause)
+
+
+def check_negations(query: q.Query, partial_fields: dict[str, str]) -> None:
+    """Rejects the negation of a leaf that can have more matches in OpenSearch. `partial_fields` has causes by key."""
+    for clause in query.must_not if isinstance(query, q.Bool) else ():
+        for leaf in leaves_of(clause):
+            if cause := partial_fields.get(leaf.field):
+                raise approximate(f"a negation on the field [{leaf.field[2:]}] and {cause}")
+    for clause in (query.query,) if isinstance(query, q.Computed) else q.clauses(query):
+        check_negations(clause, partial_fields)
 
 
 def current_analyzer(mapping: Mapping, analyzer: Analyzer) -> Analyzer:
@@ -114,13 +124,18 @@ def check_last_prefix(field: Field, analyzer: Analyzer, text: str) -> None:
         raise approximate(f"a prefix that does not end the text [{text[:100]}] in the field [{field.name}]")
 
 
-def check_normalization(mapping: Mapping, field: Field, text: str) -> None:
-    """Checks a pattern, a fuzzy term or a bound, to which only some filters of an analyzer apply."""
+def check_normalization(mapping: Mapping, field: Field, text: str, own: Analyzer | None) -> None:
+    """Checks a pattern, a fuzzy term or a bound, to which only some filters apply. `own` is the query's analyzer."""
     analyzers = _search_analyzers(mapping, field, is_phrase=False)
     check_values(mapping, field, [text])
     with _rejecting(field):
-        if len({current_analyzer(mapping, each).normalize(text) for each in analyzers}) > 1:
+        forms = {current_analyzer(mapping, each).normalize(text) for each in analyzers}
+        if len(forms) > 1:
             raise Approximate("the analyzer [default_search]")
+        if own is not None:  # The operator and the field's type decide whether OpenSearch applies it.
+            if (forms or {field.analyzer.normalize(text) if field.analyzer else text}) != {own.normalize(text)}:
+                raise Approximate(f"an [analyzer] that normalizes [{text[:100]}] differently")
+            analyzers.append(current_analyzer(mapping, own))
         if any(each.definition.get("type") == "fingerprint" and each.normalize(text) != text for each in analyzers):
             raise Approximate("the analyzer [fingerprint], which OpenSearch does not apply to a pattern,")
 
@@ -150,7 +165,7 @@ def _is_approximate_value(field: Field, value: Any) -> bool:
 def check_operation(field: Field, operation: str, text: str = "x", *, ignore_case: bool = False) -> None:
     """Checks a query other than one for an exact value. `text` has the literal characters of its pattern or term."""
     kind = field.declared_type or field.name  # A metadata field has no declared type.
-    if operation in _APPROXIMATE_OPERATIONS.get(kind, ()) or field.type not in _TYPES.get(operation, (field.type,)):
+    if operation in _APPROXIMATE_OPERATIONS.get(kind, ()) or (operation == "phrase_prefix" and field.type != "text"):
         cause = f"the type [{kind}]"
     elif not text and (ignore_case or operation == "fuzzy"):
         cause = "an empty value"
@@ -183,13 +198,19 @@ def check_exists(mapping: Mapping, name: str) -> None:
             raise approximate(f"an [exists] query on [{name}]")
 
 
-def check_field_pattern(mapping: Mapping, pattern: str) -> None:
-    """Checks the fields that a pattern selects. In OpenSearch, it can also select their hidden subfields."""
+def check_field_pattern(mapping: Mapping, pattern: str, accepted: frozenset[str]) -> None:
+    """Checks the fields that a pattern selects. In OpenSearch, it can also select their hidden subfields.
+
+    The hidden subfields of the `accepted` options pass if the pattern also selects their field.
+    """
     selected = {field.name for field in mapping.matching(pattern)}
     for field in mapping.fields.values():
-        if (hints := (field.hints | {field.declared_type}) & _WITH_HIDDEN_FIELDS) and (
-            field.name in selected or any(glob_matches(pattern, field.name + each) for each in HIDDEN_SUFFIXES)
-        ):
+        hints = (field.hints | {field.declared_type}) & _WITH_HIDDEN_FIELDS
+        if field.name in selected:
+            hints -= accepted
+        elif hints and not any(glob_matches(pattern, field.name + each) for each in HIDDEN_SUFFIXES):
+            continue
+        if hints:
             raise approximate(f"the pattern [{pattern}], which selects the field [{field.name}] with [{min(hints)}],")
 
 

@@ -115,6 +115,8 @@ class Leaves:
         self.mapping = mapping
         self.is_strict = is_strict
         self._text_check = exactness.TextCheck(mapping) if is_strict else None
+        self.partial_fields: dict[str, str] = {}
+        """The keys of the fields in which OpenSearch can have more matches, with the cause. It concerns deletions."""
         self.now_ms = now_ms
         self.index = ""
         self.aliases: Collection[str] = ()
@@ -143,21 +145,22 @@ class Leaves:
             shingles.check_selection(self.mapping, as_list(self.mapping.field(name)))
         return self.mapping.field(name)
 
-    def _matching(self, pattern: str, *, is_used: bool = True) -> list[Field]:
+    def _matching(self, pattern: str, *, is_used: bool = True, accepted: frozenset[str] = frozenset()) -> list[Field]:
         if "*" not in pattern:
             return as_list(self.field(pattern))
         fields = self.mapping.matching(pattern)
         if self.is_strict and is_used:
             shingles.check_selection(self.mapping, fields)
-            exactness.check_field_pattern(self.mapping, pattern)
+            exactness.check_field_pattern(self.mapping, pattern, accepted)
+            for field in fields:
+                if hints := field.hints & accepted:
+                    self.partial_fields[field.key] = f"the pattern [{pattern}], which selects its [{min(hints)}],"
         return fields
 
     def normalized(self, field: Field, text: str, own: Analyzer | None = None) -> str:
         """Returns a pattern or a bound with the case and the accents of the terms. `own` is the query's analyzer."""
-        if self.is_strict and own is not None:
-            raise approximate("an [analyzer] with a pattern, a fuzzy term or a range")
         if self.is_strict:
-            exactness.check_normalization(self.mapping, field, text)
+            exactness.check_normalization(self.mapping, field, text, own)
         analyzer = own or field.search_analyzer or field.analyzer
         return analyzer.normalize(text) if analyzer else text
 
@@ -213,7 +216,7 @@ class Leaves:
         self.count_clauses(len(patterns) // 8)
         found: dict[str, tuple[Field, float]] = {}
         for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
-            for field in self._matching(pattern, is_used=is_used):
+            for field in self._matching(pattern, is_used=is_used, accepted=exactness.HIDDEN_FIELD_OPTIONS):
                 if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
         return list(found.values()), "*" in patterns
@@ -357,8 +360,8 @@ class Leaves:
             exactness.check_operation(field, "fuzzy", term)
             if not edits and field.type not in ("text", "keyword"):
                 raise approximate(f"[fuzziness] on the field [{field.name}] of type [{field.type}]")
-        if edits and len(term) > FUZZY_LENGTH_MAX and self.is_strict:  # Its negation would select too much.
-            raise unsupported(f"a deletion by a fuzzy term of more than {FUZZY_LENGTH_MAX} characters")
+        if edits and len(term) > FUZZY_LENGTH_MAX:
+            self.partial_fields[field.key] = f"a fuzzy term of more than {FUZZY_LENGTH_MAX} characters"
         if edits == 0 or len(term) > FUZZY_LENGTH_MAX:
             return exact
         key = _textual(field, "fuzzy").key
@@ -376,12 +379,16 @@ class Leaves:
 
         `kind` is `match`, `bool_prefix`, `phrase` or `phrase_prefix`.
         """
+        if kind == "phrase_prefix" and options.lenient and _searchable(field).type != "text":
+            return q.NOTHING
+        if kind == "bool_prefix" and field.type not in ("text", "keyword") and options.analyzer is None:
+            kind = "match"  # As in OpenSearch, these types have no prefixes.
         if self.is_strict and kind.endswith("prefix"):
             exactness.check_operation(field, kind)
             if kind == "bool_prefix" and field.search_analyzer is not None:
                 exactness.check_last_prefix(field, options.analyzer or field.search_analyzer, text)
         if self.is_strict and options.analyzer and field.type != "text" and (field.type, kind) != ("keyword", "match"):
-            raise approximate(f"an [analyzer] on the field [{field.name}] of type [{field.type}]")
+            self._check_ignored_analyzer(field, text, options)
         if _searchable(field).type != "text" and not (field.type == "keyword" and options.analyzer and kind == "match"):
             try:
                 if kind.endswith("prefix"):
@@ -397,9 +404,22 @@ class Leaves:
         queries = [self._match_path(field, positions, options, kind) for positions in paths if positions]
         return best_of(queries, 0.0) if queries else None
 
+    def _check_ignored_analyzer(self, field: Field, text: str, options: MatchOptions) -> None:
+        """Rejects a query's analyzer, which only OpenSearch applies to this field, if it can change the matches."""
+
+        def is_value(each: str) -> bool:
+            try:
+                return Leaves(self.mapping, self.now_ms).term(field, each) is not None
+            except SearchError:
+                return False
+
+        terms = [term for path in self.paths(field, text, options) for own in path.values() for term in own]
+        if terms != [text] and (not terms or len(terms) > CLAUSES_MAX or any(map(is_value, {text, *terms}))):
+            raise approximate(f"an [analyzer] that changes the value of the [{field.type}] field [{field.name}]")
+
     def analyzed_prefix(self, field: Field, text: str, options: MatchOptions) -> q.Query | None:
         """Returns the query for `TEXT*` with `analyze_wildcard`. A field without terms fails, as in OpenSearch."""
-        if self.is_strict and field.type not in ("text", "keyword"):
+        if field.type not in ("text", "keyword"):
             return self.wildcard(field, [list(text), []])
         return self.match(field, text, options, "bool_prefix")
 
@@ -455,10 +475,11 @@ class Leaves:
 
     def _phrase(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, prefix: bool) -> q.Query:
         """Returns one phrase for each combination of the alternatives at each position."""
-        if self.is_strict and options.slop:
-            # tantivy approximates these matches: they can span two values, use a word twice, or depend on scoring.
-            raise unsupported("a deletion by a phrase with [slop]")
         if self.is_strict:
+            words = [term for terms in positions.values() for term in terms]
+            if options.slop and (prefix or len(words) > 2 or words[0] == words[1]):
+                # tantivy approximates these matches: they can use a word twice, or depend on scoring.
+                raise approximate("[slop] in a phrase other than two different words")
             exactness.check_phrase(field, [*positions])
         phrases: list[list[tuple[int, str]]] = [[]]
         for position, terms in positions.items():

@@ -256,7 +256,7 @@ class _Parser:
 
     def _pattern(self, field: Field, text: str) -> str:
         """Normalizes a wildcard pattern. As in OpenSearch, the query's analyzer does not apply to a keyword."""
-        applies = field.type == "text" or self._leaves.is_strict  # A deletion rejects the analyzer.
+        applies = field.type == "text" or self._leaves.is_strict  # A deletion requires that it has no effect.
         return self._leaves.normalized(field, text, self._options.analyzer if applies else None)
 
 

@@ -14,7 +14,7 @@ from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list
 from services.search.plan import Plan
 from services.search.query.dsl import QueryCompiler, in_scope
-from services.search.query.exactness import check_leaves
+from services.search.query.exactness import check_leaves, check_negations
 from services.search.query.inner_hits import nested_inner_hits, with_collapse
 from services.search.query.knn import compile_top_level_knn
 from services.search.query.leaves import BOOST_MAX, boosted
@@ -124,6 +124,7 @@ def compile_search(
     plan = Plan(index, q.filtered(own, *filters[skips_scope:]), page, post_filter, [], _total_max(options))
     if is_strict:
         check_leaves(mapping, plan.query)
+        check_negations(plan.query, compiler.leaves.partial_fields)
     if options.unread:
         if not _COMMON_OPTIONS.issuperset(options.unread):
             plan = _with_rare_options(plan, compiler, options)

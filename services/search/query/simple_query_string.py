@@ -142,6 +142,8 @@ class _Parser:
         return build.best_of(queries, tie_breaker) if queries or not self._fields else None
 
     def _quoted(self, text: str, slop: int) -> q.Query | None:
+        if slop and self._leaves.is_strict:
+            raise unsupported("a deletion by a [simple_query_string] with slop")
         leaves, options = self._leaves, replace(self._options, slop=min(slop, 10_000))
         return self._on_fields(
             lambda f: leaves.match(leaves.suffixed(f, self._quote_suffix), text, options, "phrase"), 0

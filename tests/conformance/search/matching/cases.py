@@ -444,12 +444,36 @@ def _syntax_cases() -> Iterator[Case]:
         queries += [{kind: {name: "1"}} for kind in ("term", "match", "prefix", "wildcard", "regexp", "fuzzy")]
     queries += [{"query_string": {"query": "fox", "default_field": each}} for each in ("t,u", "", "t^2", "t*")]
     queries += [{"match": {"x": {"query": "", "zero_terms_query": "all"}}}, {"ids": {}}, {"dis_max": {"queries": []}}]
-    queries += [{"boosting": {"positive": should[0], "negative": should[1], "negative_boost": 0}}]
-    queries += [{"function_score": {"query": should[0], "weight": 0}}, {"constant_score": {"filter": should[1]}}]
+    queries.append({"constant_score": {"filter": should[1]}})
     yield Case("several fields", {"mappings": {"properties": fields}}, sources, queries)
     for default in ("t", "t,u", ["u", "n"], "x"):
         definition = {"settings": {"query.default_field": default}, "mappings": {"properties": fields}}
         yield Case(f"default_field {default}", definition, sources, list(_on_syntax(["fox", "*", "-fox", "1", "fo*"])))
 
 
+def _option_cases() -> Iterator[Case]:
+    """Yields the options that a deletion accepts only for some inputs."""
+    texts = ["quick fox", "fox quick", "quick brown fox", "fox a b quick", "quick quick a fox", "Fix", "qui", "1"]
+    sources = [{"v": each, "k": each.split()[-1], "n": at, "d": "2024-01-15"} for at, each in enumerate(texts)]
+    sources += [{"k": "quiet"}, {"n": 1}]
+    queries: list[Any] = [{"range": {"n": each}} for each in ({"gt": 3, "gte": 1}, {"to": 2, "lt": 5})]
+    queries += [{"match_phrase": {"v": {"query": "quick fox", "slop": each}}} for each in range(1, 6)]
+    queries += [{"match_phrase_prefix": {"x": "a b"}}, {"match": {"v": "東京都。" * 150 + "fox"}}]
+    for limit in (1, 2):
+        queries += [{"match_phrase_prefix": {"v": {"query": each, "max_expansions": limit}}} for each in ("f", "a f")]
+        queries.append({"match": {"v": {"query": "fox", "fuzziness": 1, "max_expansions": limit}}})
+    for text in ("qui", "Quick Fox", "quick f", "1", "-1", "2024-01-15"):
+        for kind in ("best_fields", "cross_fields", "phrase", "phrase_prefix", "bool_prefix"):
+            for option in ({}, {"analyzer": "standard"}, {"operator": "and", "minimum_should_match": "75%"}):
+                queries.append({"multi_match": {"query": text, "type": kind, **option}})
+    for option in ({}, {"analyzer": "whitespace"}, {"analyzer": "simple"}, {"analyze_wildcard": True}):
+        queries += _on_syntax(["qui", "Fox", '"quick fox"', "qui*", "Fi*", "fix~1", "v:[a TO g]", "1", "1*"], **option)
+    others = {"k": {"type": "keyword"}, "n": {"type": "long"}, "d": {"type": "date"}}
+    for field in _variants("text", {"index_prefixes": {}, "index_phrases": True}):
+        yield Case(
+            f"options {json.dumps(field)}", {"mappings": {"properties": {"v": field, **others}}}, sources, queries
+        )
+
+
 CASES = [*_value_cases(), *_date_cases(), *_structured_cases(), *_dynamic_cases(), *_text_cases(), *_syntax_cases()]
+CASES += _option_cases()

@@ -44,7 +44,6 @@ REJECTED = [
     (LONG, "v:42~"),
     (TEXT | {"index_prefixes": {}}, {"multi_match": {"query": "qui", "fields": ["v.*"]}}),
     *(({"type": "search_as_you_type"}, each) for each in ("*:qui", "t:a OR (b)", "v\\*:qui")),
-    (TEXT, {"match": {"v": "fox" + " ." * 10_000}}),
     ({"type": "search_as_you_type"}, 'NOT "qui"'),
     ({"type": "search_as_you_type"}, {"multi_match": {"query": "qui", "type": "cross_fields"}}),
     (TEXT | {"index_prefixes": {}}, {"term": {"v._index_prefix": "qu"}}),
@@ -63,7 +62,8 @@ REJECTED = [
     (TEXT, {"fuzzy": {"v": {"value": "", "fuzziness": 1}}}),
     (TEXT | {"search_analyzer": "stop"}, 'v:"quick the fox"'),
     (TEXT | {"index_options": "freqs"}, 'v:"a b"'),
-    (TEXT | {"index_prefixes": {}}, "fox"),
+    *((TEXT | {"index_prefixes": {}}, each) for each in ("-fox", "v\\*:(a -b)", "_exists_:v\\*")),
+    (TEXT | {"index_phrases": True}, {"bool": {"must_not": {"multi_match": {"query": "a b"}}}}),
     (KEYWORD, {"term": {"v": 1e8}}),
     (KEYWORD, {"term": {"v": {"value": "", "case_insensitive": True}}}),
     (KEYWORD, {"match_phrase_prefix": {"v": "a"}}),
@@ -84,7 +84,7 @@ REJECTED = [
     ({"type": "date_nanos"}, {"range": {"v": {"gt": "1960-01-01"}}}),
     (LONG, {"term": {"v": "1_0"}}),
     (LONG, {"fuzzy": {"v": "1"}}),
-    (LONG, {"match": {"v": {"query": "1", "analyzer": "standard"}}}),
+    (LONG, {"match": {"v": {"query": "-1", "analyzer": "standard"}}}),
     (LONG, {"query_string": {"query": "a", "fields": ["t", "v"]}}),
     (LONG, "v:-1"),
     (DATE, {"range": {"v": {"lt": 1705314615000, "time_zone": "+01:00"}}}),
@@ -103,6 +103,20 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
+    *((TEXT | {"index_prefixes": {}, "index_phrases": True}, each) for each in ("fox", '"a b"', "t:a AND -v:b")),
+    (TEXT, {"match": {"v": "fox" + " ." * 20_000}}),
+    (TEXT, {"match": {"v": "東京都。" * 200}}),
+    (TEXT, {"fuzzy": {"v": "a" * 65}}),
+    (TEXT, {"query_string": {"query": "err* OR fox~1", "analyzer": "whitespace"}}),
+    (KEYWORD, {"match_phrase": {"v": {"query": "x", "analyzer": "standard"}}}),
+    *((each, {"query_string": {"query": "Quick Fox", "analyzer": "simple"}}) for each in (LONG, DATE)),
+    *(
+        (field, {"multi_match": {"query": "quick f", "type": kind}})
+        for field in (KEYWORD, LONG, DATE)
+        for kind in ("phrase_prefix", "bool_prefix")
+    ),
+    (TEXT, {"match_phrase_prefix": {"unmapped": "a b"}}),
+    (TEXT, {"terms": {"unmapped": [1e8]}}),
     (TEXT, {"match": {"v": {"query": "a", "operator": "and", "minimum_should_match": 1}}}),
     (TEXT, {"match": {"v": {"query": "a b", "operator": "and", "minimum_should_match": "75%"}}}),
     *(({"type": "search_as_you_type"}, each) for each in ("*", "*:*", "t:a")),
@@ -155,9 +169,14 @@ def test_the_analyzed_text_of_all_fields_is_limited(monkeypatch):
         plan(TEXT, {"multi_match": {"query": "." * 6}}, is_strict=False)
 
 
-def test_a_long_text_without_a_space_is_not_segmented():
-    with pytest.raises(SearchError, match="without a space"):
-        plan(TEXT, {"match": {"v": "_\u0e31" * 300}})
+def test_the_checked_text_is_limited(monkeypatch):
+    monkeypatch.setattr("services.search.query.exactness.CHECKED_CHARACTERS_MAX", 10)
+    assert_rejected(TEXT, {"match": {"v": "a" * 11}})
+
+
+def test_a_long_run_of_connectors_is_not_segmented():
+    with pytest.raises(SearchError, match="consecutive underscores"):
+        plan(TEXT, {"match": {"v": "_\u0e31" * 1100}})
     plan(TEXT, {"match": {"v": "é " * 300}})
 
 
