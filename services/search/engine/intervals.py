@@ -10,6 +10,7 @@ from itertools import accumulate, product
 from typing import NamedTuple
 
 from services.search.engine import query as q
+from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import QueryFailed
 
 STEPS_MAX = 10_000_000
@@ -102,6 +103,7 @@ class IntervalFinder:
         self._steps = 0
 
     def _charge(self, steps: int) -> None:
+        check_deadline()
         self._steps += steps + 1
         if self._steps > STEPS_MAX:
             raise QueryFailed("a query on positions examines too many intervals; use fewer or rarer terms")
@@ -116,7 +118,8 @@ class IntervalFinder:
     def _alternatives(self, rule: q.Rule, positions: dict[str, list[int]]) -> list[list[Interval]]:
         """Returns the matches for each choice. Merging them early would drop a longer one that leaves a smaller gap."""
         if isinstance(rule, q.Occurrence):
-            terms = rule.terms.values if isinstance(rule.terms, q.Terms) else filter(rule.terms.matches, positions)
+            own_terms = until_deadline(positions)
+            terms = rule.terms.values if isinstance(rule.terms, q.Terms) else filter(rule.terms.matches, own_terms)
             found = sorted({at for term in terms for at in positions.get(str(term), ())})
             self._charge(len(found) + len(rule.terms.values if isinstance(rule.terms, q.Terms) else positions))
             return [_solid([Interval(max(0, at - rule.skipped), at, 0) for at in found])]

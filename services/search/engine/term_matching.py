@@ -3,7 +3,11 @@
 from collections.abc import Callable
 from functools import lru_cache
 
+from services.search.engine.deadline import until_deadline
+
 REGEXP_BYTES_MAX = 512 << 10
+_UNTIMED_LENGTH_MAX = 255
+"""The length of a term up to which a wildcard pattern is matched without checking the deadline."""
 
 
 def matches_wildcard(parts: list[list[str | None]], term: str, ignore_case: bool) -> bool:
@@ -22,7 +26,9 @@ def matches_wildcard(parts: list[list[str | None]], term: str, ignore_case: bool
     if not rest:
         return at == len(term)
     for part in rest[:-1]:
-        at = next((start for start in range(at, len(term) + 1) if found(part, start)), len(term) + 1) + len(part)
+        starts = range(at, len(term) + 1)
+        timed = until_deadline(starts) if len(term) > _UNTIMED_LENGTH_MAX else starts
+        at = next((start for start in timed if found(part, start)), len(term) + 1) + len(part)
     return at <= len(term) - len(rest[-1]) and found(rest[-1], len(term) - len(rest[-1]))
 
 

@@ -48,7 +48,7 @@ def match_routing(snapshot: Snapshot, query: q.Routed) -> Matches:
 def _positions(field: Field, values: list[str]) -> dict[str, list[int]]:
     assert field.analyzer is not None
     positions, first = dict[str, list[int]](), 0
-    for value in values:
+    for value in until_deadline(values):
         with suppress(SearchError):  # The index omits such a value too.
             terms = field.analyzer.terms(value)
             for term, at in terms:

@@ -61,6 +61,27 @@ async def test_the_deadline_is_checked_between_clauses(tmp_path, clause):
                 run_with_deadline(snapshot.check, search.execute)
 
 
+@pytest.mark.parametrize(
+    "body",
+    [
+        {"query": {"intervals": {"text": {"wildcard": {"pattern": "w1?"}}}}},
+        {"query": {"span_near": {"clauses": [{"span_term": {"list": f"w{at}"}} for at in range(2)], "slop": 1}}},
+        {"highlight": {"fields": {"code": {"highlight_query": {"wildcard": {"code": "*a?b*"}}}}}},
+    ],
+    ids=["intervals", "span_near", "highlight"],
+)
+async def test_the_deadline_is_checked_within_a_document(tmp_path, body):
+    definition = {"mappings": {"properties": {"text": {"type": "text"}, "code": {"type": "keyword"}}}}
+    words = [f"w{at}" for at in range(100)]
+    source = {"text": " ".join(words), "list": words, "code": "a" * 1000}
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", definition).load([source])
+        snapshot = TimedSnapshot(index.shards[0].snapshot, count().__next__, 50)
+        search = ShardSearch(snapshot, index.mapping, compile_search("a", index.mapping, body, 0))
+        with pytest.raises(SearchError, match="time limit"):
+            run_with_deadline(snapshot.check, search.execute)
+
+
 async def test_only_a_median_holds_all_distances(tmp_path, monkeypatch):
     async def degrees(mode):
         sort = {"_geo_distance": {"place": ["0,0", "0,1"], "mode": mode}}
