@@ -223,3 +223,27 @@ def test_the_analysis_of_a_short_text_leaves_the_event_loop():
         assert (token["token"], run.call_count) == ("a", 1)
 
     run_client(steps)
+
+
+def test_sorts_and_aggregations_read_the_name_of_the_index():
+    async def steps(call):
+        for index, number in (("b", 1), ("a", 2), ("b", 3), ("c", 4)):
+            await succeed(call, "PUT", f"/{index}/_doc/{number}?refresh", {"n": number})
+
+        async def sort_values(**body):
+            return [hit["sort"] for hit in (await succeed(call, "POST", "/_search", body))["hits"]["hits"]]
+
+        assert await sort_values(sort=["_index", "n"]) == [["a", 2], ["b", 1], ["b", 3], ["c", 4]]
+        assert await sort_values(sort=[{"_index": "desc"}, "n"], search_after=["b", 1]) == [["b", 3], ["a", 2]]
+        assert await sort_values(sort="_index", search_after=["b"]) == [["c"]]
+        terms = {"terms": {"field": "_index"}}
+        aggregations = {"terms": terms, "pages": {"composite": {"sources": [{"i": terms}], "after": {"i": "a"}}}}
+        found = (await succeed(call, "POST", "/_search", {"aggs": aggregations}))["aggregations"]
+        assert [(each["key"], each["doc_count"]) for each in found["terms"]["buckets"]] == [
+            ("b", 2),
+            ("a", 1),
+            ("c", 1),
+        ]
+        assert [each["key"]["i"] for each in found["pages"]["buckets"]] == ["b", "c"]
+
+    run_client(steps)

@@ -16,6 +16,7 @@ from services.search.options import Options, as_list, as_text
 from services.search.plan import Aggregation
 from services.search.query.dsl import QueryCompiler
 from services.search.query.geo import UNIT_METERS
+from services.search.query.metadata import METADATA
 from services.search.query.page import check_doc_values, field_value
 from services.search.query.regexp import compile_regexp
 
@@ -148,7 +149,11 @@ class FieldCompiler:
         value_type = options.choice(
             "value_type", _VALUE_TYPES, default or ("string" if kind in _ANY_TYPE else "double")
         )
-        mapped = self._queries.mapping.field(name := options.text("field"))
+        if (name := options.text("field")) == "_index" and name not in self._queries.mapping.fields:
+            options.unread["missing"] = self._queries.leaves.index  # No document has a value, so it applies to all.
+            mapped: Field | None = METADATA[name]
+        else:
+            mapped = self._queries.mapping.field(name)
         field = mapped or Field(name, *_VALUE_TYPES[value_type])
         self._own["is_mapped"] = mapped is not None
         reads_text = field.type == "text" and kind in _ANY_TYPE and (field.fielddata or kind == "significant_text")

@@ -15,6 +15,7 @@ from services.search.plan import SCORE, SortKey
 from services.search.query.dsl import QueryCompiler, in_scope
 from services.search.query.geo import UNIT_METERS
 from services.search.query.leaves import LONG_MAX
+from services.search.query.metadata import METADATA
 
 SORT_KEYS_MAX = 16
 ORIGINS_MAX = 16
@@ -140,7 +141,10 @@ def _sort_key(compiler: QueryCompiler, name: str, body: Any, scope: str) -> Sort
     options.finish()
     if name in (SCORE, "_doc"):
         return SortKey(SCORE if name == SCORE else NODE, "long", descending)
-    field = _sorted_field(compiler.mapping, name, unmapped_type)
+    if name == "_index" and name not in compiler.mapping.fields:  # No document has a value.
+        field, missing = METADATA[name], compiler.leaves.index
+    else:
+        field = _sorted_field(compiler.mapping, name, unmapped_type)
     if not (field.type == "text" and field.fielddata):
         check_doc_values(field)
     if field.type == "geo_point":

@@ -259,3 +259,9 @@ def test_a_repeated_word_does_not_multiply_the_work():
         return time.thread_time() - start_s
 
     assert any(cpu_s(900) < 3 * cpu_s(2) for _ in range(3))
+
+
+async def test_the_name_of_the_index_is_a_sort_value_and_a_term(index):
+    found = await index.search({"sort": "_index", "aggs": {"a": {"terms": {"field": "_index"}}}})
+    assert {hit["sort"][0] for hit in found["hits"]["hits"]} == {"things"}
+    assert found["aggregations"]["a"]["buckets"] == [{"key": "things", "doc_count": len(DOCUMENTS)}]
