@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from services.search.aggregations.compiler import AggregationCompiler
 from services.search.engine import query as q
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list
 from services.search.plan import Plan
 from services.search.query.dsl import QueryCompiler, in_scope
-from services.search.query.exactness import check_leaves
+from services.search.query.exactness import check_leaves, check_negations
 from services.search.query.inner_hits import nested_inner_hits, with_collapse
 from services.search.query.knn import compile_top_level_knn
 from services.search.query.leaves import BOOST_MAX, boosted
@@ -88,13 +88,15 @@ def compile_search(
     alias_filter: Any = None,
     *,
     is_strict: bool = False,
+    whole_source: bool = False,
     aliases: Collection[str] = (),
     allows_expensive: bool = True,
     boost: float = 1,
 ) -> Plan:
     """Returns the plan for one index. Raises SearchError if the request is invalid or not supported.
 
-    `is_strict` is set if the hits will be deleted or rewritten. It rejects the options that a search ignores.
+    `is_strict` is set if the hits will be deleted. It rejects a query that can have other matches than in OpenSearch.
+    `whole_source` includes the fields that the mapping excludes from `_source`.
     `aliases` are the further names that a query on `_index` matches. `boost` multiplies the scores.
     """
     options, compiler = Options("search", body), QueryCompiler(mapping, now_ms, is_strict=is_strict)
@@ -111,6 +113,8 @@ def compile_search(
     named, requests = compiler.named, compiler.inner_hits
     compiler.named, compiler.inner_hits = {}, []
     page = compile_page(compiler, options, own, 10, mapping.window)
+    if whole_source:
+        page = replace(page, whole_source=True)
     if named or requests:
         named_scores = options.flag("include_named_queries_score")
         page = replace(page, named=named, named_scores=named_scores, inner_hits=nested_inner_hits(compiler, requests))
@@ -120,6 +124,7 @@ def compile_search(
     plan = Plan(index, q.filtered(own, *filters[skips_scope:]), page, post_filter, [], _total_max(options))
     if is_strict:
         check_leaves(mapping, plan.query)
+        check_negations(plan.query, compiler.leaves.partial_fields)
     if options.unread:
         if not _COMMON_OPTIONS.issuperset(options.unread):
             plan = _with_rare_options(plan, compiler, options)
@@ -142,8 +147,6 @@ def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options) ->
         window_max = setting_limit(compiler.mapping.settings, "max_rescore_window")
         page = replace(page, rescore=compile_rescore(rescore, compiler.compile, window_max))
     if options.unread.get("min_score") is not None:
-        if compiler.leaves.is_strict:  # Scores differ from those of OpenSearch.
-            raise unsupported("[min_score] in a request that changes documents")
         query = q.MinScore(query, options.number("min_score", 0, -3.4e38, 3.4e38))
     suggesters = compile_suggesters(compiler.mapping, options.object("suggest"))
     compiler.needs_marker |= bool(page.collapse or page.rescore or suggesters)

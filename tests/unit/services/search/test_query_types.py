@@ -213,7 +213,7 @@ def test_a_write_rejects_queries_that_can_select_more_than_in_opensearch():
         {"query_string": {"query": "/a[/", "fields": ["text", "code"]}},
     ):
         QueryCompiler(mapping, 0).compile(query)
-        with pytest.raises(SearchError, match=r"deletion or update|invalid regular expression"):
+        with pytest.raises(SearchError, match=r"a deletion|invalid regular expression"):
             QueryCompiler(mapping, 0, is_strict=True).compile(query)
     for query in ({"term": {"kind": "a"}}, {"wildcard": {"_index": "*s"}}, {"query_string": {"query": "code:/a+/"}}):
         QueryCompiler(mapping, 0, is_strict=True).compile(query)
@@ -259,3 +259,9 @@ def test_a_repeated_word_does_not_multiply_the_work():
         return time.thread_time() - start_s
 
     assert any(cpu_s(900) < 3 * cpu_s(2) for _ in range(3))
+
+
+async def test_the_name_of_the_index_is_a_sort_value_and_a_term(index):
+    found = await index.search({"sort": "_index", "aggs": {"a": {"terms": {"field": "_index"}}}})
+    assert {hit["sort"][0] for hit in found["hits"]["hits"]} == {"things"}
+    assert found["aggregations"]["a"]["buckets"] == [{"key": "things", "doc_count": len(DOCUMENTS)}]
