@@ -174,7 +174,7 @@ def _tokenize(component: Component, tokenizer: Callable[[str], Iterable[Token]],
     length_max = int(float(component.options.get("max_token_length") or TOKEN_LENGTH_DEFAULT))
     is_segmented = component.kind in ("standard", "uax_url_email")
     if is_segmented and is_costly(text):
-        raise Approximate("thousands of consecutive underscores or combining marks")
+        raise Approximate("hundreds of consecutive underscores or combining marks")
     tokens = list(segment(text) if is_segmented else tokenizer(text))
     for token in tokens:
         # After the limit, segmentation starts again, which only a word of letters and digits does not notice.

@@ -11,7 +11,7 @@ import tantivy
 
 from services.search.mapping.tokenizers import WORD, Token
 
-COST_MAX = 2048**2
+COST_MAX = 512**2
 """Limits the sum of the squared lengths of a text's runs of connectors and marks, and so the time of `segment`."""
 _CONNECTORS = r"[\p{WB=ExtendNumLet}\p{WB=Format}\p{WB=Extend}\p{WB=ZWJ}]+"
 _MARKS = r"[\p{WB=Format}\p{WB=Extend}\p{WB=ZWJ}]*"

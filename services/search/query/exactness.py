@@ -25,6 +25,7 @@ _APPROXIMATE_OPERATIONS = {
     "constant_keyword": ("fuzzy",),
     "join": ("fuzzy",),
     "_index": ("fuzzy", "regexp"),
+    "_routing": ("fuzzy",),
     "_id": ("range", "fuzzy", "wildcard", "regexp"),
 }
 """The queries that OpenSearch rejects or evaluates differently on a type that is searched like `keyword` here."""
@@ -180,12 +181,14 @@ def check_operation(field: Field, operation: str, text: str = "x", *, ignore_cas
     raise approximate(f"a [{operation}] query on the field [{field.name}] with {cause}")
 
 
-def check_phrase(field: Field, positions: list[int]) -> None:
+def check_phrase(field: Field, positions: list[int], slop: int) -> None:
     """Checks a phrase of several terms."""
     check_operation(field, "phrase")
-    if field.analyzer and field.analyzer.is_standard and max(positions) - min(positions) >= len(positions):
-        # The index leaves only one position between the values of an array.
-        raise approximate(f"a phrase with stop words on the field [{field.name}], which indexes them,")
+    if field.analyzer and field.analyzer.is_standard:  # The index leaves one position between the values of an array.
+        if slop:
+            raise approximate(f"[slop] on the field [{field.name}], which has the [standard] analyzer,")
+        if max(positions) - min(positions) >= len(positions):
+            raise approximate(f"a phrase with stop words on the field [{field.name}], which indexes them,")
 
 
 def check_exists(mapping: Mapping, name: str) -> None:

@@ -115,6 +115,7 @@ class Leaves:
         self.mapping = mapping
         self.is_strict = is_strict
         self._text_check = exactness.TextCheck(mapping) if is_strict else None
+        self._parsed_terms = 0
         self.partial_fields: dict[str, str] = {}
         """The keys of the fields in which OpenSearch can have more matches, with the cause. It concerns deletions."""
         self.now_ms = now_ms
@@ -177,6 +178,11 @@ class Leaves:
         self._clauses += count
         if self._clauses > CLAUSES_MAX:
             raise SearchError("too_many_clauses", f"maxClauseCount is set to {CLAUSES_MAX}")
+
+    def check_minimum(self, minimum: str) -> None:
+        """Checks `minimum_should_match` of a deletion's query string, whose clauses hidden subfields can regroup."""
+        if self.is_strict and minimum and (cause := next(iter(self.partial_fields.values()), None)):
+            raise approximate(f"a query string with [minimum_should_match] and {cause}")
 
     def _count_automaton(self, size: int) -> None:
         self._automata_bytes += size
@@ -414,7 +420,10 @@ class Leaves:
                 return False
 
         terms = [term for path in self.paths(field, text, options) for own in path.values() for term in own]
-        if terms != [text] and (not terms or len(terms) > CLAUSES_MAX or any(map(is_value, {text, *terms}))):
+        if terms == [text]:
+            return
+        self._parsed_terms += len(terms)
+        if not terms or self._parsed_terms > CLAUSES_MAX or any(map(is_value, {text, *terms})):
             raise approximate(f"an [analyzer] that changes the value of the [{field.type}] field [{field.name}]")
 
     def analyzed_prefix(self, field: Field, text: str, options: MatchOptions) -> q.Query | None:
@@ -480,7 +489,7 @@ class Leaves:
             if options.slop and (prefix or len(words) > 2 or words[0] == words[1]):
                 # tantivy approximates these matches: they can use a word twice, or depend on scoring.
                 raise approximate("[slop] in a phrase other than two different words")
-            exactness.check_phrase(field, [*positions])
+            exactness.check_phrase(field, [*positions], options.slop)
         phrases: list[list[tuple[int, str]]] = [[]]
         for position, terms in positions.items():
             self.count_clauses(len(phrases) * len(terms))

@@ -278,4 +278,5 @@ def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     query = parser.group(parser.fields, 0)
     if query is None:
         return q.NOTHING
+    leaves.check_minimum(minimum)
     return with_minimum(query, minimum) if minimum else query

@@ -184,4 +184,5 @@ def parse_simple_query_string(leaves: build.Leaves, options: Options) -> q.Query
         raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
     parser = _Parser(leaves, options)
     query = q.All() if text.strip() == "*" else parser.group(text, 0)[0] or q.NOTHING
+    leaves.check_minimum(minimum)
     return with_minimum(query, minimum) if minimum else query

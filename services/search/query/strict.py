@@ -37,7 +37,7 @@ _ALLOWED = {
     "query_string": (
         f"{_STRING} {_FUZZY} auto_generate_synonyms_phrase_query default_field phrase_slop tie_breaker "
         "allow_leading_wildcard=true enable_position_increments=true escape=false max_determinized_states=10000 "
-        "type=best_fields"
+        "time_zone=utc type=best_fields"
     ),
     "range": "gt gte lt lte from to include_lower include_upper format time_zone relation",
     "regexp": "value case_insensitive flags=all flags_value=255 flags_value=65535 max_determinized_states=10000",

@@ -64,6 +64,10 @@ REJECTED = [
     (TEXT | {"index_options": "freqs"}, 'v:"a b"'),
     *((TEXT | {"index_prefixes": {}}, each) for each in ("-fox", "v\\*:(a -b)", "_exists_:v\\*")),
     (TEXT | {"index_phrases": True}, {"bool": {"must_not": {"multi_match": {"query": "a b"}}}}),
+    (TEXT | {"index_prefixes": {}}, {"query_string": {"query": "aa bb v:cc", "minimum_should_match": 2}}),
+    (TEXT, {"match_phrase": {"v": {"query": "a b", "slop": 1}}}),
+    (TEXT, {"bool": {"must_not": {"fuzzy": {"_routing": "a" * 70}}}}),
+    (DATE, {"bool": {"should": [{"match": {"v": {"query": "x " * 600, "analyzer": "stop", "lenient": True}}}] * 2}}),
     (KEYWORD, {"term": {"v": 1e8}}),
     (KEYWORD, {"term": {"v": {"value": "", "case_insensitive": True}}}),
     (KEYWORD, {"match_phrase_prefix": {"v": "a"}}),
@@ -103,6 +107,7 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
+    (TEXT | {"analyzer": "english"}, {"match_phrase": {"v": {"query": "quick fox", "slop": 3}}}),
     *((TEXT | {"index_prefixes": {}, "index_phrases": True}, each) for each in ("fox", '"a b"', "t:a AND -v:b")),
     (TEXT, {"match": {"v": "fox" + " ." * 20_000}}),
     (TEXT, {"match": {"v": "東京都。" * 200}}),
@@ -176,7 +181,7 @@ def test_the_checked_text_is_limited(monkeypatch):
 
 def test_a_long_run_of_connectors_is_not_segmented():
     with pytest.raises(SearchError, match="consecutive underscores"):
-        plan(TEXT, {"match": {"v": "_\u0e31" * 1100}})
+        plan(TEXT, {"match": {"v": "_\u0e31" * 300}})
     plan(TEXT, {"match": {"v": "é " * 300}})
 
 

@@ -121,7 +121,7 @@ def test_a_write_rejects_an_option_that_a_search_ignores(query):
         {"simple_query_string": {"query": "a", "flags": -1, **STRING_DEFAULTS}},
         {"wrapper": {"query": b64encode(b'{"term":{"n":1}}').decode()}},
         {"match_phrase": {"t": "a b a"}},
-        {"match_phrase": {"t": {"query": "a b", "slop": 3}}},
+        {"query_string": {"query": "a", "analyze_wildcard": True, "time_zone": "UTC"}},
         {"range": {"n": {"gt": None, "from": 2, "to": None, "include_lower": True, "include_upper": True}}},
     ],
     ids=json.dumps,
