@@ -58,13 +58,14 @@ def receive(queues, name, **fields):
 
 
 def read(method, request):
-    """Repeats a read once, because grpcio can send it on a connection that a fault has just closed."""
-    try:
-        return method(request, timeout=WAIT_S, wait_for_ready=True)
-    except grpc.RpcError as error:
-        if "Stream removed" not in error.details():
-            raise
-    return method(request, timeout=WAIT_S, wait_for_ready=True)
+    """Repeats a read for as long as grpcio sends it on a connection that a fault has just closed."""
+    deadline = time.monotonic() + WAIT_S
+    while True:
+        try:
+            return method(request, timeout=WAIT_S, wait_for_ready=True)
+        except grpc.RpcError as error:
+            if "Stream removed" not in error.details() or time.monotonic() > deadline:
+                raise
 
 
 def is_held(locks, name):
