@@ -69,7 +69,7 @@ setup: $(STAMPS)/dependencies $(STAMPS)/proto ## install all locked dependencies
 # The number of test processes. The default is the number of cores plus one, because some tests wait for subprocesses.
 # WORKERS=1 runs the tests sequentially in one process.
 WORKERS ?= $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
-PYTEST = $(BIN)/python -m pytest -q
+PYTEST = $(BIN)/python -m pytest -q $(PYTEST_ARGUMENTS)
 PYTEST_ON_ALL_CORES = $(PYTEST) --numprocesses $(if $(filter 1,$(WORKERS)),0,$(WORKERS)) --maxprocesses 8 --dist worksteal
 
 TESTED_SERVICES = $(sort $(patsubst services/%/spec.py,%,$(wildcard services/*/spec.py)))
@@ -104,7 +104,7 @@ types: setup ## run mypy --strict
 format: setup ## format the sources
 	@$(BIN)/ruff check --quiet --fix . ; $(BIN)/ruff format --quiet .
 
-ci: ## run lint, types, the unit tests and the suites of the next group
+ci: ## run lint, types, the unit tests and the suites of the next group (FULL=1 adds the tests in .ci/omitted.txt)
 	@.ci/run
 
 clean: ## remove the virtual environment and everything generated
@@ -139,7 +139,7 @@ installed: setup ## test the packages with the lowest and newest dependencies, a
 	@$(PYTEST) -raP --numprocesses 2 --dist loadfile tests/installed/test_*.py
 
 upgrade: setup ## test rolling upgrades from earlier releases under load (FROM=0.3; needs their commits in the git history)
-	@UPGRADE_FROM=$(FROM) $(BIN)/python -m pytest -q -raP --numprocesses 2 --dist loadfile tests/upgrade
+	@UPGRADE_FROM=$(FROM) $(PYTEST) -raP --numprocesses 2 --dist loadfile tests/upgrade
 
 compose-test: image setup ## build the image, start the compose cluster, kill containers, and verify the data
 	@ORRERY_IMAGE=$(IMAGE) ORRERY_BASE=$(BASE) $(PYTEST) tests/compose
