@@ -37,7 +37,7 @@ _ALLOWED = {
     "query_string": (
         f"{_STRING} {_FUZZY} auto_generate_synonyms_phrase_query default_field phrase_slop tie_breaker "
         "allow_leading_wildcard=true enable_position_increments=true escape=false max_determinized_states=10000 "
-        "time_zone=utc type=best_fields"
+        "time_zone type=best_fields"
     ),
     "range": "gt gte lt lte from to include_lower include_upper format time_zone relation",
     "regexp": "value case_insensitive flags=all flags_value=255 flags_value=65535 max_determinized_states=10000",
@@ -77,6 +77,8 @@ def _combination_problem(kind: str, body: Options) -> str:
         return "a [top_terms] rewrite"
     if "default_field" in given and given.get("fields"):
         return "both [default_field] and [fields]"
+    if kind == "query_string" and given.get("time_zone", "UTC") != "UTC":
+        return "a [time_zone] other than [UTC]"
     if "^" in str(given.get("default_field")):
         return "a boost in [default_field]"
     if kind.endswith("query_string") and isinstance(given.get("fields"), str):

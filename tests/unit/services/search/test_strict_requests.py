@@ -59,6 +59,7 @@ def plan(query, *, is_strict):
         {"range": {"n": {"gte": 5, "gt": None}}},
         {"range": {"n": {"lte": 2, "to": 100}}},
         {"wildcard": {"t": ""}},
+        {"query_string": {"query": "a", "time_zone": "+01:00"}},
         {"match": {"city": {"query": "ny", "operator": "and"}}},
         {"match_phrase": {"t": {"query": "a b", "minimum_should_match": 3}}},
         {"match_bool_prefix": {"t": {"query": "a b", "operator": "and", "minimum_should_match": 1}}},
