@@ -83,7 +83,7 @@ class AggregationCompiler:
             case "filters" | "adjacency_matrix":
                 return self._filters(name, kind, options, scope)
             case "missing":
-                absent = q.negated(queries.leaves.exists(options.text("field")))
+                absent = q.negated(queries.compile({"exists": {"field": options.text("field")}}, scope))
                 return Aggregation(name, kind, filters=[("", absent if options.get("missing") is None else q.NOTHING)])
             case "global":
                 return Aggregation(name, kind, filters=[("", self._everything)])

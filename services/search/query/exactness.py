@@ -42,6 +42,8 @@ HIDDEN_FIELD_OPTIONS = frozenset(("index_phrases", "index_prefixes"))
 """The options whose hidden subfields add matches in OpenSearch if a pattern of field names selects them."""
 _WITH_HIDDEN_FIELDS = HIDDEN_FIELD_OPTIONS | {"completion", "search_as_you_type"}
 _CHECK_COST_FACTOR = 20
+_SLOP_MAX = 50
+"""A greater slop could span the gap between the values of an array, whose size differs slightly in OpenSearch."""
 _PLAIN_FLOAT_MIN, _PLAIN_FLOAT_MAX = 1e-3, 1e7
 """The range in which Java writes a number without an exponent."""
 
@@ -181,9 +183,15 @@ def check_operation(field: Field, operation: str, text: str = "x", *, ignore_cas
     raise approximate(f"a [{operation}] query on the field [{field.name}] with {cause}")
 
 
-def check_phrase(field: Field, positions: list[int], slop: int) -> None:
-    """Checks a phrase of several terms."""
+def check_phrase(field: Field, positions: list[int], slop: int, own: Analyzer | None) -> None:
+    """Checks a phrase of several terms. `own` is the query's analyzer."""
     check_operation(field, "phrase")
+    analyzers = filter(None, (field.analyzer, own or field.search_analyzer))
+    if "index_phrases" in field.hints and not all(each.is_standard for each in analyzers):
+        # OpenSearch searches word pairs, which include the positions of removed words.
+        raise approximate(f"a phrase on the field [{field.name}], which has [index_phrases] and another analyzer,")
+    if slop > _SLOP_MAX:
+        raise approximate(f"a [slop] of more than {_SLOP_MAX}")
     if field.analyzer and field.analyzer.is_standard:  # The index leaves one position between the values of an array.
         if slop:
             raise approximate(f"[slop] on the field [{field.name}], which has the [standard] analyzer,")

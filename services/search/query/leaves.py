@@ -297,6 +297,8 @@ class Leaves:
     ) -> q.Query:
         """Returns the query for bounds with the keys `gt`, `gte`, `lt` and `lte`."""
         if not (bounds := {key: value for key, value in bounds.items() if value is not None}):
+            if self.is_strict and field.name in ("_id", "_index"):
+                raise approximate(f"a range on the field [{field.name}]")
             return self.exists(field.name)
         if _searchable(field).type in ("text", "keyword"):
             self.check_expensive("[range] queries on [text] or [keyword] fields")
@@ -489,7 +491,7 @@ class Leaves:
             if options.slop and (prefix or len(words) > 2 or words[0] == words[1]):
                 # tantivy approximates these matches: they can use a word twice, or depend on scoring.
                 raise approximate("[slop] in a phrase other than two different words")
-            exactness.check_phrase(field, [*positions], options.slop)
+            exactness.check_phrase(field, [*positions], options.slop, options.analyzer)
         phrases: list[list[tuple[int, str]]] = [[]]
         for position, terms in positions.items():
             self.count_clauses(len(phrases) * len(terms))

@@ -24,11 +24,14 @@ _WORD = re.compile(r'(?:\\.|[^\s\\()\[\]{}:^~"!/])+|!(?=\s)', re.DOTALL)
 _QUOTED = re.compile(r'"((?:\\.|[^"\\])*)"', re.DOTALL)
 _REGEXP = re.compile(r"/((?:\\/|[^/])*)/")
 _RANGE = re.compile(r'([\[{])\s*("[^"]*"|[^\s"\]}]+)\s+TO\s+("[^"]*"|[^\s"\]}]+)\s*([\]}])')
-_COMPARISON = re.compile(r"([<>]=?)([^\s()^=][^\s()^]*)")
+_COMPARISON = re.compile(r"([<>]=?)(?!=)((?:\\.|[^\s()^])+)", re.DOTALL)
+_AMBIGUOUS_BOUND = re.compile(r'^(?:[\s=]|\*?$)|"')
+"""An unescaped bound that OpenSearch can read as open, as part of the operator, or with other quotes."""
 _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
 _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
 _SPECIAL = r'[-\\+!():^\[\]"{}~*?|&/]'
+_EMPTY_GROUP = re.compile(r"\s*\)")
 _SPACE = re.compile(r"\s+")
 _KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
@@ -102,6 +105,8 @@ class _Parser:
             raise self._error(f"parentheses are nested more than {build.DEPTH_MAX} levels deep")
         clauses: list[tuple[str, q.Query]] = []
         default_and, start, modifier = self._options.operator == "and", self._at, ""
+        if depth and _EMPTY_GROUP.match(self._text, start):  # Omitting it would widen the query.
+            raise self._error("expected a term")
         while True:
             is_first = self._at == start
             self._take(_SPACE)
@@ -150,6 +155,8 @@ class _Parser:
             self._require_exact(word[0] == "*" or not _is_pattern(word[0]), "an unescaped pattern of field names")
             name, is_used = _unescape(word[0]), not (word[0] == "*" and self._text.startswith("*", self._at))
             fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([name], [], is_used=is_used)
+            if is_all and is_used and not self._options.lenient:  # OpenSearch would fail on a field of another type.
+                self._require_exact(self._all_fields, "the field [*] and other default fields")
             if is_all and fields == self.fields:  # A group recognizes the default fields by identity.
                 fields = self.fields
         else:
@@ -185,6 +192,8 @@ class _Parser:
 
     def _match(self, fields: _Fields, is_all: bool, text: str, kind: str = "match", **changes: Any) -> q.Query | None:
         text, options = _unescape(text), replace(self._options, **changes)
+        # OpenSearch unescapes a term before it looks for a comparison.
+        self._require_exact(kind == "phrase" or not text.startswith(("<", ">")), f"the term [{text[:100]}]")
         if fields is _EXISTS:
             return self._leaves.exists(text)
 
@@ -200,12 +209,18 @@ class _Parser:
     def _bounds(self, fields: _Fields) -> dict[str, str] | None:
         if span := self._take(_RANGE):
             ends = {"gte" if span[1] == "[" else "gt": span[2], "lte" if span[4] == "]" else "lt": span[3]}
-            return {key: _unescape(end).strip('"') for key, end in ends.items() if end != "*"}
+            return {key: self._bound(end) for key, end in ends.items() if end != "*"}
         if comparison := self._take(_COMPARISON):
             is_escaped = not re.search(r'["\[\]{}:/~!*?]', re.sub(r"\\.", "", comparison[2]))
             self._require_exact(is_escaped, f"unescaped characters in [{comparison[0]}]")
             self._require_exact(fields is not self.fields or self._has_one_field, "a comparison without a field")
-        return {_OPERATORS[comparison[1]]: _unescape(comparison[2]).strip('"')} if comparison else None
+        return {_OPERATORS[comparison[1]]: self._bound(comparison[2])} if comparison else None
+
+    def _bound(self, text: str) -> str:
+        is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
+        value = _unescape(text[1:-1] if is_quoted else text)
+        self._require_exact(not _AMBIGUOUS_BOUND.search(value), f"the bound [{text[:100]}]")
+        return value
 
     def _normalized(self, field: Field, text: str) -> str:
         return self._leaves.normalized(field, text, self._options.analyzer)
@@ -241,6 +256,8 @@ class _Parser:
             return build.best_of(
                 [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
             )
+        if not text.strip("*"):
+            self._require_exact(all(field.name != "_index" for field, _ in fields), f"[{text[:100]}] for [_index]")
         if (edits := self._tilde()) is not None:
             self._require_exact(not _is_pattern(text), "a fuzzy pattern")
             fuzzy = replace(self._options, fuzziness=edits or self._fuzziness, has_fuzziness=True)

@@ -68,6 +68,13 @@ REJECTED = [
     (TEXT, {"match_phrase": {"v": {"query": "a b", "slop": 1}}}),
     (TEXT, {"bool": {"must_not": {"fuzzy": {"_routing": "a" * 70}}}}),
     (DATE, {"bool": {"should": [{"match": {"v": {"query": "x " * 600, "analyzer": "stop", "lenient": True}}}] * 2}}),
+    *((KEYWORD, each) for each in ("v:\\<x", "v:>=", "+>=", "v:>\\=x", "v:<\\*", "v:<\\ a", 'v:>\\"a')),
+    *((KEYWORD, each) for each in ('v:[A TO "*"]', "v:[A TO \\*]", 'v:[A TO ""]', "_id:[* TO *]", "_index:**")),
+    (KEYWORD, {"range": {"_id": {}}}),
+    (TEXT | {"analyzer": "english", "index_phrases": True}, 'v:"red fox of"'),
+    (TEXT | {"index_phrases": True}, {"match_phrase": {"v": {"query": "red fox of", "analyzer": "stop"}}}),
+    (LONG, {"query_string": {"query": "*:a", "fields": ["t"]}}),
+    (TEXT | {"analyzer": "english"}, {"match_phrase": {"v": {"query": "red fox", "slop": 100}}}),
     (KEYWORD, {"term": {"v": 1e8}}),
     (KEYWORD, {"term": {"v": {"value": "", "case_insensitive": True}}}),
     (KEYWORD, {"match_phrase_prefix": {"v": "a"}}),
@@ -107,6 +114,7 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
+    *((KEYWORD, each) for each in ("v:<New\\ York", 'v:[a TO "b c"]', 'v:"<html>"', "v:[* TO *]", "*:a")),
     (TEXT | {"analyzer": "english"}, {"match_phrase": {"v": {"query": "quick fox", "slop": 3}}}),
     *((TEXT | {"index_prefixes": {}, "index_phrases": True}, each) for each in ("fox", '"a b"', "t:a AND -v:b")),
     (TEXT, {"match": {"v": "fox" + " ." * 20_000}}),
@@ -188,3 +196,13 @@ def test_a_long_run_of_connectors_is_not_segmented():
 def test_the_error_names_the_cause_and_the_next_step():
     with pytest.raises(SearchError, match=r"\[v\] with the token filter \[word_delimiter\] .* an \[ids\] query"):
         plan(analyzed(OMITS_WORDS), "a")
+
+
+@pytest.mark.parametrize("text", ["v:()", "t:a AND v:( )", "NOT ()", "t:a OR (())"])
+def test_an_empty_group_is_a_syntax_error(text):
+    with pytest.raises(SearchError, match="expected a term"):
+        plan(KEYWORD, text, is_strict=False)
+
+
+def test_a_comparison_includes_escaped_characters():
+    assert plan(KEYWORD, r"v:<New\ York\(NY\)") == plan(KEYWORD, 'v:{* TO "New York(NY)"}')

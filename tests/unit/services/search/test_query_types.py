@@ -265,3 +265,5 @@ async def test_the_name_of_the_index_is_a_sort_value_and_a_term(index):
     found = await index.search({"sort": "_index", "aggs": {"a": {"terms": {"field": "_index"}}}})
     assert {hit["sort"][0] for hit in found["hits"]["hits"]} == {"things"}
     assert found["aggregations"]["a"]["buckets"] == [{"key": "things", "doc_count": len(DOCUMENTS)}]
+    found = await index.search({"aggs": {"a": {"missing": {"field": "_index"}}}})
+    assert found["aggregations"]["a"]["doc_count"] == 0
