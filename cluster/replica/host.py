@@ -91,7 +91,7 @@ class ReplicaHost:
         if voters and member_id not in voters:
             raise ValueError(f"member {member_id} is not among the voters {sorted(voters)}")
         options = options or HostOptions()
-        has_others = not voters or JoinQuorum.for_voters(len(voters)).spares > 0
+        has_others = not voters or options.has_added_members or JoinQuorum.for_voters(len(voters)).spares > 0
         may_rebuild = has_others and options.safeguards.recover_before_voting
         raft = await RaftHost.open(
             runtime,

@@ -133,6 +133,8 @@ class RaftGroup:
         self.hard_state = hard_state
         """The latest hard state from the core. `hard_state_unsaved` is true while no WAL record contains it."""
         self.hard_state_unsaved = False
+        self.has_new_configuration = False
+        """Whether a CONFIGURATION entry was applied since the host last saved the commit index for that reason."""
         self.recovery_state = standing
         self.spans = spans
         self.snapshot = log.snapshot()
@@ -231,6 +233,7 @@ class RaftGroup:
             size += len(entry.data) + ENTRY_OVERHEAD_BYTES
             if entry.kind is not EntryKind.COMMAND:
                 self.core.apply_configuration(entry)
+                self.has_new_configuration = True
             elif entry.data and entry.index > self._machine_index:
                 commands.append(entry)
         applied = partial(self._on_batch_applied, entries[-1], len(entries), size, began_s, time)

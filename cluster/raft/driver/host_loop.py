@@ -13,7 +13,7 @@ iteration immediately sends the messages that waited for it. A follower then ack
 the event loop, and a leader's entries are sent before its own disk write starts. Otherwise the append is not awaited:
 the next iteration may queue another while the sync is in flight, and the log group-commits them. Appends finish in
 order, so `persisted` is called in Ready order. A change of only the commit index is deferred until the next record that
-must be synced (`Ready.must_sync`).
+must be synced (`Ready.must_sync`), or until a change of the configuration is applied.
 
 Each iteration has a fixed cost in messages, records and system calls, on every member and in the sync thread. The loop
 therefore pauses longer between iterations as more entries are in flight. With hundreds of writers, batches grow from
@@ -388,6 +388,10 @@ class HostLoop:
         self._schedule_post_apply_work(group)
 
     def _schedule_post_apply_work(self, group: RaftGroup) -> None:
+        if group.has_new_configuration:
+            # After a crash, an idle group would otherwise return to the previous voters, and need their quorum.
+            group.has_new_configuration = False
+            self.log.enqueue_hard_state(group)
         if group.has_apply_backlog:
             self.schedule(group)
         if group.machine.must_pause:

@@ -77,6 +77,13 @@ class WalWriteQueue:
         group.writes_in_flight += 1
         self._completions.append(WriteCompletion(group, ready, None))
 
+    def enqueue_hard_state(self, group: RaftGroup) -> None:
+        """Queues a synced record of the group's hard state, unless a record already contains it."""
+        if group.hard_state_unsaved:
+            self._records.append(encode_hard_state(group.group_id, group.hard_state))
+            group.hard_state_unsaved, self._must_sync = False, True
+            self._wake()
+
     def add_checkpoint(
         self, group: RaftGroup, base_index: int, base_term: int, *, reset: bool, then: Callable[[], None] | None = None
     ) -> None:
@@ -177,9 +184,7 @@ class WalWriteQueue:
     async def save_hard_states(self, groups: Iterable[RaftGroup]) -> None:
         """Writes each Raft group's unsaved hard state before a planned stop. Raises SyncFailed."""
         for group in groups:
-            if group.hard_state_unsaved:
-                self._records.append(encode_hard_state(group.group_id, group.hard_state))
-                group.hard_state_unsaved = False
+            self.enqueue_hard_state(group)
         await self.wait_durable()
 
     def take_completed_writes(self) -> list[WriteCompletion]:

@@ -11,6 +11,7 @@ from dataclasses import replace
 import pytest
 
 from cluster.raft.core import Safeguards
+from cluster.raft.core.configuration import ChangeKind, MemberChange
 from cluster.raft.core.types import RecoveryStage
 from cluster.raft.driver import HostOptions, ReplicaCorrupted
 from cluster.raft.driver.records import RecordKind
@@ -452,4 +453,36 @@ async def test_members_that_started_without_the_added_members_form_no_group_late
     await cluster.start()
     await cluster.tick(60)
     assert {cluster.stage(member) for member in (1, 2, 3)} == {RecoveryStage.RECOVERING}
+    await cluster.stop()
+
+
+async def test_an_idle_group_keeps_its_new_configuration_through_a_power_loss() -> None:
+    cluster = Cluster(size=4, options=HostOptions())
+    await cluster.start()
+    await cluster.write(1)
+    leader = await cluster.leader()
+    others = {1, 2, 3, 4} - {leader}
+    removed = others.pop()
+    voters = others | {leader}
+    cluster.replica(leader).propose_member_change(MemberChange(ChangeKind.REMOVE, removed))
+    await cluster.until(lambda: all(cluster.replica(member).configuration.voters == voters for member in voters))
+    await cluster.tick(2)
+    for member in (1, 2, 3, 4):
+        await cluster.lose_power(member)
+    for member in others:  # They are a quorum of three, but not of four.
+        await cluster.boot(member)
+    await cluster.until(lambda: all(cluster.replica(member).leadership.leader for member in others))
+    await cluster.stop()
+
+
+async def test_the_only_initial_member_rebuilds_a_corrupt_wal_once_members_were_added() -> None:
+    cluster = Cluster(size=1)
+    await cluster.start()
+    await cluster.write(8)
+    await cluster.lose_power(1)
+    cluster.disks[1].flip_bit("raft/wal/" + (await cluster.disks[1].list("raft/wal"))[0], 8 * 400)
+    cluster.options = replace(cluster.options, has_added_members=True)
+    await cluster.boot(1)
+    await cluster.tick(30)
+    assert (cluster.stage(1), cluster.replica(1).leadership.leader) == (RecoveryStage.RECOVERING, 0)
     await cluster.stop()
