@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from math import inf
 from typing import Any, cast
 
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 from services.search.aggregations.reduction import prefer_mapped
 from services.search.catalog import Index, Target
 from services.search.engine import query as q
+from services.search.engine.deadline import run_with_deadline
 from services.search.engine.interface import COUNT_NONE, Address, Snapshot
 from services.search.errors import QUERY_SHARD, SearchError
 from services.search.execution.search import ShardSearch
@@ -138,21 +140,22 @@ def compile_cursors(
     now_s: Callable[[], float],
     timeout_s: float,
 ) -> Scroll:
-    """Compiles a search. Raises SearchError if it is invalid for all indexes; otherwise only their shards fail.
+    """Compiles a search. Raises SearchError if it is invalid for all indexes; otherwise only their shards fail."""
+    deadline_s = now_s() + timeout_s
 
-    The time limit is checked between indexes.
-    """
-    deadline_s = now_s() + timeout_s if len(targets) > 1 else inf
+    def check() -> None:
+        if now_s() > deadline_s:
+            raise _timed_out()
+
     cursors, merged, first_error = list[Cursor](), None, None
     size = new_shard_results_size()
     for at, (index, alias_filter) in enumerate(targets):
-        if at and now_s() > deadline_s:
-            raise _timed_out()
         error = None
         if scope.is_scroll:
             check_scroll(body, mappings[at])
         try:
-            plan = compile_search(
+            step = partial(
+                compile_search,
                 index.name,
                 mappings[at],
                 body,
@@ -164,7 +167,10 @@ def compile_cursors(
                 allows_expensive=scope.allows_expensive,
                 boost=scope.boosts.get(index.name, 1) if scope.boosts else 1,
             )
+            plan = run_with_deadline(check, step)
+            check()  # The compiler can have taken the deadline's error for that of an invalid value.
         except SearchError as failure:
+            check()
             # OpenSearch would search an index that needs a missing feature, so a partial result would mislead.
             if scope.is_write or failure.reason.endswith("is not supported"):
                 raise

@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from services.search.engine import query as q
+from services.search.engine.deadline import check_deadline
 from services.search.errors import SearchError, approximate
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.fields import IGNORED, Field, parse_number
@@ -36,7 +37,7 @@ _LITERAL = re.compile(r'\\.|"(?>\\.|[^"\\])*+"?', re.DOTALL)
 _LOOSE_OPERATOR = re.compile(r"\^(?!\d)|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])")
 """An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
 HIDDEN_SUFFIXES = ("._index_prefix", "._index_phrase")
-CHECKED_CHARACTERS_MAX = 1_000_000
+CHECKED_CHARACTERS_MAX = 250_000
 """The total length of the texts that one query may analyze. A text counts once for each analyzer."""
 HIDDEN_FIELD_OPTIONS = frozenset(("index_phrases", "index_prefixes"))
 """The options whose hidden subfields add matches in OpenSearch if a pattern of field names selects them."""
@@ -114,6 +115,7 @@ class TextCheck:
         self._characters += len(text)
         if self._characters > CHECKED_CHARACTERS_MAX:
             raise approximate(f"more than {CHECKED_CHARACTERS_MAX} characters of text, which are not checked,")
+        check_deadline()
         charge_inline(_CHECK_COST_FACTOR * len(text))
         terms = set(analyzers[0].terms(text))
         with _rejecting(field):

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.search.engine import query as q
+from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, PARSING, QUERY_SHARD, SearchError, approximate, unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.fields import (
@@ -31,6 +32,7 @@ from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phra
 from services.search.query.metadata import METADATA
 from services.search.query.ranges import date_bound, or_zero, range_relation, value_range
 from services.search.query.regexp import FLAGS, compile_regexp
+from services.search.work_budget import charge_inline
 
 CLAUSES_MAX = 1024
 TERMS_MAX = 1 << 20
@@ -43,6 +45,7 @@ ANALYZED_CHARACTERS_MAX = 20_000_000
 """The total length of a query's texts, each counted once for each field. A text without terms adds no clause."""
 BOOST_MAX = 1e6
 LONG_MAX = 2**63 - 1
+_STRICT_COST_FACTOR = 8
 _NOT_TEXTUAL = ("geo_point", "completion", "knn_vector")
 """The types that a pattern of field names skips."""
 _REGEXP_OPERATORS = frozenset('.?+*|{[()"\\#@&<~')
@@ -116,6 +119,7 @@ class Leaves:
         self.is_strict = is_strict
         self._text_check = exactness.TextCheck(mapping) if is_strict else None
         self._parsed_terms = 0
+        self._selections: dict[tuple[str, bool, frozenset[str]], list[Field]] = {}
         self.partial_fields: dict[str, str] = {}
         """The keys of the fields in which OpenSearch can have more matches, with the cause. It concerns deletions."""
         self.now_ms = now_ms
@@ -146,10 +150,18 @@ class Leaves:
             shingles.check_selection(self.mapping, as_list(self.mapping.field(name)))
         return self.mapping.field(name)
 
+    def _charge(self, steps: int) -> None:
+        """Counts work that the limit on clauses does not cover."""
+        check_deadline()
+        charge_inline(steps * (_STRICT_COST_FACTOR if self.is_strict else 1))
+
     def _matching(self, pattern: str, *, is_used: bool = True, accepted: frozenset[str] = frozenset()) -> list[Field]:
         if "*" not in pattern:
             return as_list(self.field(pattern))
-        fields = self.mapping.matching(pattern)
+        if (key := (pattern, is_used, accepted)) in self._selections:
+            return self._selections[key]
+        self._charge(len(self.mapping.fields))
+        fields = self._selections[key] = self.mapping.matching(pattern)
         if self.is_strict and is_used:
             shingles.check_selection(self.mapping, fields)
             exactness.check_field_pattern(self.mapping, pattern, accepted)
@@ -160,6 +172,7 @@ class Leaves:
 
     def normalized(self, field: Field, text: str, own: Analyzer | None = None) -> str:
         """Returns a pattern or a bound with the case and the accents of the terms. `own` is the query's analyzer."""
+        self._charge(len(text))
         if self.is_strict:
             exactness.check_normalization(self.mapping, field, text, own)
         analyzer = own or field.search_analyzer or field.analyzer
@@ -222,7 +235,9 @@ class Leaves:
         self.count_clauses(len(patterns) // 8)
         found: dict[str, tuple[Field, float]] = {}
         for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
-            for field in self._matching(pattern, is_used=is_used, accepted=exactness.HIDDEN_FIELD_OPTIONS):
+            fields = self._matching(pattern, is_used=is_used, accepted=exactness.HIDDEN_FIELD_OPTIONS)
+            self._charge(len(fields) + 1)
+            for field in fields:
                 if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
         return list(found.values()), "*" in patterns

@@ -52,6 +52,8 @@ class _Parser:
         if options.flag("escape"):
             self._text = re.sub(_SPECIAL, r"\\\g<0>", self._text)
         self._at = 0
+        self._checked_defaults: set[bool] = set()
+        """The values of `is_all` for which `_check_defaults` has passed."""
         self._has_one_field = "*" not in str(options.unread.get("default_field") or "*")
         self._defaults = options.texts("default_field"), options.texts("fields")
         self.fields, self._all_fields = self._resolve(*self._defaults, is_used=False)
@@ -172,7 +174,8 @@ class _Parser:
 
     def _check_defaults(self, fields: _Fields, is_all: bool) -> None:
         """Checks the default fields of a deletion when a clause searches them, which `*` and `NAME:TEXT` do not."""
-        if self._leaves.is_strict and (is_all or fields is self.fields):
+        if self._leaves.is_strict and (is_all or fields is self.fields) and is_all not in self._checked_defaults:
+            self._checked_defaults.add(is_all)
             self._resolve(*((["*"], []) if is_all else self._defaults), is_used=True)
 
     def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:

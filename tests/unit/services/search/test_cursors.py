@@ -1,5 +1,6 @@
 """Compiling a search of many indexes takes limited time, and shares equal plans."""
 
+import asyncio
 from itertools import count
 from types import SimpleNamespace
 
@@ -8,6 +9,7 @@ import pytest
 from services.search.cursors import SearchScope, compile_cursors
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
+from services.search.work_budget import ThreadRequired, WorkBudget
 
 
 def plans(*types):
@@ -28,3 +30,26 @@ def test_only_equal_queries_are_shared():
 def test_compilation_ends_at_the_time_limit():
     with pytest.raises(SearchError, match="time limit"):
         plans(*["long"] * 10)
+
+
+def compile_on_many_fields(query, *, is_deletion, now_s=lambda: 0):
+    targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"]), None)]
+    mapping = Mapping({}, {"properties": {f"t{number}": {"type": "keyword"} for number in range(900)}})
+    scope = SearchScope(is_write=is_deletion, is_deletion=is_deletion)
+    return compile_cursors(targets, [mapping], {"query": query}, scope, 0, now_s=now_s, timeout_s=5)
+
+
+@pytest.mark.parametrize("is_deletion", [False, True])
+def test_many_field_patterns_leave_the_event_loop_and_end_at_the_time_limit(is_deletion):
+    query = {"multi_match": {"query": "a", "fields": [f"*x{number}" for number in range(30)]}}
+    with pytest.raises(ThreadRequired):
+        WorkBudget(asyncio.Lock()).run_inline(lambda: compile_on_many_fields(query, is_deletion=is_deletion))
+    with pytest.raises(SearchError, match="time limit"):
+        compile_on_many_fields(query, is_deletion=is_deletion, now_s=count().__next__)
+
+
+def test_a_deletion_resolves_its_default_fields_once(monkeypatch):
+    patterns, matching = [], Mapping.matching
+    monkeypatch.setattr(Mapping, "matching", lambda self, pattern: patterns.append(pattern) or matching(self, pattern))
+    compile_on_many_fields({"query_string": {"query": " OR ".join("a" * 100), "fields": ["*t899"]}}, is_deletion=True)
+    assert 0 < patterns.count("*t899") <= 3
