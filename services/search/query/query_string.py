@@ -25,7 +25,7 @@ _QUOTED = re.compile(r'"((?:\\.|[^"\\])*)"', re.DOTALL)
 _REGEXP = re.compile(r"/((?:\\/|[^/])*)/")
 _RANGE = re.compile(r'([\[{])\s*("[^"]*"|[^\s"\]}]+)\s+TO\s+("[^"]*"|[^\s"\]}]+)\s*([\]}])')
 _COMPARISON = re.compile(r"([<>]=?)(?!=)((?:\\.|[^\s()^])+)", re.DOTALL)
-_AMBIGUOUS_BOUND = re.compile(r'^(?:[\s=]|\*?$)|"')
+_AMBIGUOUS_BOUND = re.compile(r'[\s=]|\*?$|[^"]*"')
 """An unescaped bound that OpenSearch can read as open, as part of the operator, or with other quotes."""
 _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
 _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
@@ -222,7 +222,7 @@ class _Parser:
     def _bound(self, text: str) -> str:
         is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
         value = _unescape(text[1:-1] if is_quoted else text)
-        self._require_exact(not _AMBIGUOUS_BOUND.search(value), f"the bound [{text[:100]}]")
+        self._require_exact(not _AMBIGUOUS_BOUND.match(value), f"the bound [{text[:100]}]")
         return value
 
     def _normalized(self, field: Field, text: str) -> str:
