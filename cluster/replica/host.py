@@ -81,7 +81,7 @@ class ReplicaHost:
 
         `voters` are the initial members of new groups, and must be the same on each of them; later membership changes
         are in the log. A member that joins an existing cluster passes none. A corrupt log is rebuilt from the other
-        members if the group tolerates the loss of one.
+        members if the group tolerates the loss of one, or if members have been added.
 
         `observe_sync` receives the duration of each synced log write, in seconds. `progress` receives the bytes read
         and the total size of the log. `names` are used for members in log messages.

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError, unsupported
 from services.search.execution.source_filter import SourceFilter
 from services.search.mapping.analysis import Analysis, is_first_format
@@ -14,6 +15,7 @@ from services.search.mapping.field_definitions import build_field
 from services.search.mapping.fields import FLAT_TYPES, IGNORED, Field
 from services.search.mapping.settings import WINDOW_MAX, setting_limit
 from services.search.options import Options, as_list, glob_matches
+from services.search.work_budget import charge_inline
 
 FIELDS_MAX = 1000
 DEPTH_MAX = 20
@@ -116,6 +118,10 @@ class Mapping:
         """Returns the fields whose names match a pattern with `*`."""
         if "*" not in pattern:
             return as_list(self.field(pattern))
+        check_deadline()
+        charge_inline((len(self.fields) + len(self.aliases)) * pattern.count("*"))
+        while "**" in pattern:
+            pattern = pattern.replace("**", "*")
         targets = {path for name, path in self.aliases.items() if glob_matches(pattern, name)}
         return [field for name, field in self.fields.items() if glob_matches(pattern, name) or name in targets]
 

@@ -160,9 +160,9 @@ class Leaves:
             return as_list(self.field(pattern))
         if (key := (pattern, is_used, accepted)) in self._selections:
             return self._selections[key]
-        self._charge(len(self.mapping.fields))
         fields = self._selections[key] = self.mapping.matching(pattern)
         if self.is_strict and is_used:
+            self._charge(len(self.mapping.fields))
             shingles.check_selection(self.mapping, fields)
             exactness.check_field_pattern(self.mapping, pattern, accepted)
             for field in fields:
