@@ -71,6 +71,7 @@ REJECTED = [
     *((KEYWORD, each) for each in ("v:\\<x", "v:>=", "+>=", "v:>\\=x", "v:<\\*", "v:<\\ a", 'v:>\\"a')),
     *((KEYWORD, each) for each in ('v:[A TO "*"]', "v:[A TO \\*]", 'v:[A TO ""]', "_id:[* TO *]", "_index:**")),
     (KEYWORD, {"range": {"_id": {}}}),
+    (KEYWORD, {"regexp": {"v": {"value": "a(b|())", "case_insensitive": True}}}),
     (TEXT | {"analyzer": "english", "index_phrases": True}, 'v:"red fox of"'),
     (TEXT | {"index_phrases": True}, {"match_phrase": {"v": {"query": "red fox of", "analyzer": "stop"}}}),
     (LONG, {"query_string": {"query": "*:a", "fields": ["t"]}}),
