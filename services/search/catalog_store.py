@@ -17,7 +17,7 @@ from runtime import Runtime
 from services.search.catalog import BLOCKS, Catalog, ChangeCatalog, Index, ReadCatalog
 from services.search.cluster_settings import require_auto_creation
 from services.search.compatibility import INDEX_FORMAT_2, require_compatible_change
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
 from services.search.options import Options, as_list, glob_matches
@@ -62,6 +62,8 @@ def alias_definition(name: str, options: Options, mapping: Mapping | None) -> di
         definition["filter"] = query
     if options.unread.get("is_write_index") is not None:
         definition["is_write_index"] = options.flag("is_write_index")
+    if options.flag("is_hidden"):
+        raise unsupported("a hidden alias")
     options.finish("is_write_index")
     return definition
 

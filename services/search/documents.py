@@ -228,7 +228,7 @@ class DocumentStore:
             return _fail(run, error)
         if any(map(attrgetter("requires_alias"), run)):
             run = _with_required_aliases(run, catalog, caller)
-        creating = {each.index for each in run if each.action != "delete" and each.index_id is None}
+        creating = {each.index for each in run if each.creates_index}
         resolved: dict[str, Index | Exception] = {}
         for name, consecutive in groupby(run, attrgetter("index")):
             if name not in resolved:

@@ -41,11 +41,18 @@ class Operation(msgspec.Struct):
     key: bytes = b""
     source: bytes = b""
     """The source that is written, which for an update is the merged document. It is kept only if it is returned."""
+    stored_routing: str | None = None
+    """The routing value of the document that an update read, which it keeps unless it has its own."""
     read_sequence: int | None = None
     """The sequence number of the document that an update read, or 0 if there was none."""
     index_id: int | None = None
     """The ID of the index, once it is known. Another index that takes the name must not receive the write."""
     requires_alias: bool = False
+
+    @property
+    def creates_index(self) -> bool:
+        """Whether a missing index is created. A deletion with an external version must leave a tombstone there."""
+        return self.index_id is None and (self.action != "delete" or self.write.external_version is not None)
 
 
 def _merged(old: Any, new: Any) -> Any:
@@ -80,8 +87,11 @@ def conditional_write(operation: Operation) -> Write:
     """Returns the write of an operation. That of an update requires the version that it has read."""
     if operation.update is None:
         return operation.write
-    sequence = operation.read_sequence
-    return replace(operation.write, source=operation.source, must_create=not sequence, if_sequence=sequence or None)
+    write, sequence = operation.write, operation.read_sequence
+    routing = write.routing or operation.stored_routing
+    return replace(
+        write, source=operation.source, routing=routing, must_create=not sequence, if_sequence=sequence or None
+    )
 
 
 def conflict_error(operation: Operation, version: int, sequence: int) -> SearchError:
@@ -100,7 +110,7 @@ def prepare_update(operation: Operation, current: Change | None) -> None:
     """Sets the source that an update writes, or its error or the outcome `noop`."""
     update, write = operation.update, operation.write
     assert update is not None
-    operation.read_sequence = current.sequence if current else 0
+    operation.read_sequence, operation.stored_routing = (current.sequence, current.routing) if current else (0, None)
     if current is None and update.upsert is None:
         operation.error = SearchError("document_missing_exception", f"[{write.id}]: document missing", 404)
     elif write.if_sequence not in (None, operation.read_sequence):

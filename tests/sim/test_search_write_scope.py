@@ -233,6 +233,35 @@ def test_duplicate_keys_are_rejected():
     run_client(steps)
 
 
+def test_an_update_keeps_the_routing_value():
+    async def steps(call):
+        for number in (1, 2, 3):
+            await succeed(call, "PUT", f"/books/_doc/{number}?routing=r", {"n": 0})
+        await succeed(call, "POST", "/books/_update/1", {"doc": {"n": 1}})
+        await succeed(call, "POST", "/books/_bulk", {"update": {"_id": 2}}, {"doc": {"n": 2}})
+        await succeed(call, "POST", "/books/_update/3?routing=x&refresh", {"doc": {"n": 3}})
+        hits = (await succeed(call, "POST", "//_search", {"sort": "n"}))["hits"]["hits"]
+        assert [(hit["_source"]["n"], hit["_routing"]) for hit in hits] == [(1, "r"), (2, "r"), (3, "x")]
+
+    run_client(steps)
+
+
+def test_a_deletion_with_an_external_version_creates_the_index_for_its_tombstone():
+    async def steps(call):
+        assert b"index_not_found_exception" in (await call("DELETE", "/books/_doc/1"))[1]
+        assert b'"not_found"' in (await call("DELETE", "/books/_doc/1?version=9&version_type=external"))[1]
+        assert (await call("PUT", "/books/_doc/1?version=8&version_type=external", {}))[0] == 409
+
+    run_client(steps)
+
+
+def test_an_alias_accepts_only_the_default_of_is_hidden():
+    check_effects(
+        (200, "z1/znew", *alias_action("add", index="z1", alias="znew", is_hidden=False)),
+        (400, "", *alias_action("add", index="z1", alias="znew", is_hidden=True)),
+    )
+
+
 def test_a_numeric_id_keeps_its_digits():
     async def steps(call):
         await succeed(call, "POST", "/books/_bulk", b'{"index":{"_id":1.5}}', {}, b'{"index":{"_id":1.50}}', {})

@@ -190,7 +190,7 @@ class RestApi(RestDispatcher):
         return path
 
     def match_uncached(self, path: str) -> tuple[Mapping[str, Route], Parameters]:
-        routes, parameters = super().match_uncached(path)
+        routes, parameters = super().match_uncached("/_search" if path == "//_search" else path)  # Elastica sends it.
         index = parameters.get("index", "")
         is_other_endpoint = index.startswith("_") and index.partition(",")[0] != "_all"
         return ({}, {}) if is_other_endpoint else (routes, parameters)
