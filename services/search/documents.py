@@ -43,6 +43,7 @@ RESOLUTIONS_AT_ONCE = 200
 """The number of index names that a bulk request resolves and authorizes before it yields."""
 MERGED_BYTES_MAX = 16 << 20
 """The size of the updated documents of one index after which they are written, before further ones are read."""
+UPDATE_RETRIES_MAX = 100
 RETURNED_BYTES_MAX = 100 << 20
 """The maximum size of the updated documents that one request keeps for the option `_source`."""
 INLINE_VALIDATION_BYTES_MAX = 16 << 10
@@ -202,7 +203,7 @@ class DocumentStore:
         returned = ResultSize("documents that the updates return", RETURNED_BYTES_MAX)
         for first_attempt in independent_runs([each for each in operations if each.error is None]):
             run = first_attempt
-            for attempt in range(ATTEMPTS_MAX):
+            for attempt in range(UPDATE_RETRIES_MAX + 1):
                 await self._execute_run(run, caller, refresh, returned)
                 if failed := next((each.error for each in run if isinstance(each.error, _ReplicationFailed)), None):
                     _fail(operations, IndexBusy(f"an earlier operation failed: {failed}"))
@@ -213,7 +214,7 @@ class DocumentStore:
                     if each.update
                     and each.error
                     and each.error.error_type == CONFLICT
-                    and attempt < min(each.update.retries, ATTEMPTS_MAX - 1)
+                    and attempt < min(each.update.retries, UPDATE_RETRIES_MAX)
                 ]
                 if not run:
                     break

@@ -101,20 +101,24 @@ class Completion:
             raise ValueError("input contains a reserved control character")
         return [Suggestion(text, int(weight), contexts) for text in texts]
 
-    def keywords(self, analyzer: Analyzer, suggestion: Suggestion, others: dict[str, list[Any]]) -> list[str]:
-        """Returns the indexed keywords of an input. `others` has the parsed values of the document's fields."""
-        contexts = {}
+    def path_contexts(self, others: dict[str, list[Any]]) -> dict[str, set[str]]:
+        """Returns the contexts that all inputs share. `others` has the parsed values of the document's fields."""
+        shared = {}
         for name, context in self.contexts.items():
-            own = suggestion.contexts.get(name, [])
+            values = others.get(context.path, ())
             if context.type == "category":
-                own = [*own, *(each for each in others.get(context.path, ()) if type(each) is str)]
+                shared[name] = {each for each in values if type(each) is str}
             else:
-                points = (
-                    each for each in others.get(context.path, ()) if type(each) is tuple and type(each[0]) is float
-                )
-                own = [*own, *(geohash(each[0], each[1], context.precision) for each in points)]
-            if own:
-                contexts[name] = sorted(set(own))
+                points = (each for each in values if type(each) is tuple and type(each[0]) is float)
+                shared[name] = {geohash(each[0], each[1], context.precision) for each in points}
+        return shared
+
+    def keywords(self, analyzer: Analyzer, suggestion: Suggestion, shared: dict[str, set[str]]) -> list[str]:
+        """Returns the indexed keywords of an input. `shared` is the result of `path_contexts`."""
+        contexts = {}
+        for name, values in shared.items():
+            if own := values.union(suggestion.contexts.get(name, ())):
+                contexts[name] = sorted(own)
         if self.contexts and not contexts:
             raise ValueError("Contexts are mandatory in context enabled completion field")
         text = suggestion.text[: self.max_input_length]

@@ -238,9 +238,10 @@ class Parser(msgspec.Struct, gc=False):
 
         keywords: list[str] = []
         copied = sum(len(node.values.get(each.path, ())) for each in field.completion.contexts.values())
+        shared = field.completion.path_contexts(node.values)
         for suggestion in node.values[field.name]:
             try:
-                own = field.completion.keywords(field.analyzer, suggestion, node.values)
+                own = field.completion.keywords(field.analyzer, suggestion, shared)
                 if any(len(each.encode()) > TERM_BYTES_MAX for each in own):
                     raise ValueError(f"an input and its contexts exceed {TERM_BYTES_MAX} bytes in the field")
             except (ValueError, SearchError) as error:

@@ -278,6 +278,15 @@ def test_an_unusable_value_is_rejected_and_a_rebuild_skips_it(definition, value)
     assert mapping.fields["f"].key not in index_entries(mapping, Document("1", source, 1))[0].fields
 
 
+def test_the_inputs_of_a_completion_share_the_geohashes_of_its_path(monkeypatch):
+    calls = []
+    monkeypatch.setattr("services.search.mapping.completion.geohash", lambda *point: calls.append(point) or "s")
+    mapping = mapped({"type": "completion", "contexts": [{"name": "place", "type": "geo", "path": "g"}]})
+    mapping = mapping.merged({"properties": {"g": {"type": "geo_point"}}})
+    validate_document(mapping, msgspec.json.encode({"f": ["a"] * 30, "g": [[n, 2] for n in range(30)]}))
+    assert len(calls) == 30
+
+
 def test_a_constant_counts_for_each_nested_document():
     mapping = mapped({"type": "nested", "properties": {"c": {"type": "constant_keyword", "value": "x" * 30_000}}})
     source = msgspec.json.encode({"f": [{}] * 100})
