@@ -81,7 +81,7 @@ class ReplicaHost:
 
         `voters` are the initial members of new groups, and must be the same on each of them; later membership changes
         are in the log. A member that joins an existing cluster passes none. A corrupt log is rebuilt from the other
-        members if the group tolerates the loss of one, or if members have been added.
+        members if the group tolerates the loss of one.
 
         `observe_sync` receives the duration of each synced log write, in seconds. `progress` receives the bytes read
         and the total size of the log. `names` are used for members in log messages.
@@ -91,7 +91,7 @@ class ReplicaHost:
         if voters and member_id not in voters:
             raise ValueError(f"member {member_id} is not among the voters {sorted(voters)}")
         options = options or HostOptions()
-        has_others = not voters or options.has_added_members or JoinQuorum.for_voters(len(voters)).spares > 0
+        has_others = not voters or JoinQuorum.for_voters(len(voters)).spares > 0
         may_rebuild = has_others and options.safeguards.recover_before_voting
         raft = await RaftHost.open(
             runtime,

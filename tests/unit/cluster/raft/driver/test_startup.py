@@ -475,14 +475,12 @@ async def test_an_idle_group_keeps_its_new_configuration_through_a_power_loss() 
     await cluster.stop()
 
 
-async def test_the_only_initial_member_rebuilds_a_corrupt_wal_once_members_were_added() -> None:
+async def test_the_only_initial_member_keeps_a_corrupt_wal_although_members_were_added() -> None:
     cluster = Cluster(size=1)
     await cluster.start()
     await cluster.write(8)
     await cluster.lose_power(1)
     cluster.disks[1].flip_bit("raft/wal/" + (await cluster.disks[1].list("raft/wal"))[0], 8 * 400)
     cluster.options = replace(cluster.options, has_added_members=True)
-    await cluster.boot(1)
-    await cluster.tick(30)
-    assert (cluster.stage(1), cluster.replica(1).leadership.leader) == (RecoveryStage.RECOVERING, 0)
-    await cluster.stop()
+    with pytest.raises(ReplicaCorrupted):  # They may have been removed again.
+        await cluster.boot(1)
