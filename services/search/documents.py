@@ -212,6 +212,7 @@ class DocumentStore:
                     each
                     for each in run
                     if each.update
+                    and each.write.if_sequence is None
                     and each.error
                     and each.error.error_type == CONFLICT
                     and attempt < min(each.update.retries, UPDATE_RETRIES_MAX)
@@ -227,9 +228,9 @@ class DocumentStore:
             catalog = await self._catalog.read()
         except ReplicaError as error:
             return _fail(run, error)
-        if any(map(attrgetter("requires_alias"), run)):
+        if aliases := {each.index for each in run if each.requires_alias}:
             run = _with_required_aliases(run, catalog, caller)
-        creating = {each.index for each in run if each.creates_index}
+        creating = {each.index for each in run if each.creates_index} - aliases
         resolved: dict[str, Index | Exception] = {}
         for name, consecutive in groupby(run, attrgetter("index")):
             if name not in resolved:

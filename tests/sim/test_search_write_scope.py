@@ -255,6 +255,11 @@ def test_a_deletion_with_an_external_version_creates_the_index_for_its_tombstone
     run_client(steps)
 
 
+def test_a_deletion_creates_no_index_in_place_of_a_required_alias():
+    deletion = {"delete": {"_id": 2, "version": 9, "version_type": "external"}}
+    check_effects((200, "", "POST", "/znew/_bulk?require_alias=true", {"index": {"_id": 1}}, {}, deletion))
+
+
 def test_an_alias_accepts_only_the_default_of_is_hidden():
     check_effects(
         (200, "z1/znew", *alias_action("add", index="z1", alias="znew", is_hidden=False)),

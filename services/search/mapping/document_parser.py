@@ -238,7 +238,11 @@ class Parser(msgspec.Struct, gc=False):
 
         keywords: list[str] = []
         copied = sum(len(node.values.get(each.path, ())) for each in field.completion.contexts.values())
-        shared = field.completion.path_contexts(node.values)
+        try:
+            shared = field.completion.path_contexts(node.values)
+        except ValueError as error:
+            self._reject(f"{error} [{field.name}]", ILLEGAL_ARGUMENT)
+            return []
         for suggestion in node.values[field.name]:
             try:
                 own = field.completion.keywords(field.analyzer, suggestion, shared)

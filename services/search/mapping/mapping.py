@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from services.search.engine.deadline import check_deadline
+from services.search.engine.deadline import until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError, unsupported
 from services.search.execution.source_filter import SourceFilter
 from services.search.mapping.analysis import Analysis, is_first_format
@@ -118,12 +118,12 @@ class Mapping:
         """Returns the fields whose names match a pattern with `*`."""
         if "*" not in pattern:
             return as_list(self.field(pattern))
-        check_deadline()
         charge_inline((len(self.fields) + len(self.aliases)) * pattern.count("*"))
         while "**" in pattern:
             pattern = pattern.replace("**", "*")
-        targets = {path for name, path in self.aliases.items() if glob_matches(pattern, name)}
-        return [field for name, field in self.fields.items() if glob_matches(pattern, name) or name in targets]
+        targets = {path for name, path in until_deadline(self.aliases.items()) if glob_matches(pattern, name)}
+        fields = until_deadline(self.fields.items())
+        return [field for name, field in fields if glob_matches(pattern, name) or name in targets]
 
     def visible_source(self, source: bytes, prefix: str = "") -> bytes | None:
         """Returns the part of a source that the `_source` mapping keeps, or None if `_source` is disabled.

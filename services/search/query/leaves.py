@@ -344,7 +344,7 @@ class Leaves:
             exactness.check_operation(field, "regexp", "x" * bool(text), ignore_case=ignore_case)
         if self.is_strict and ignore_case and "[" in text:  # A class lacks cases such as the Kelvin sign for `k`.
             raise unsupported("a deletion by a [case_insensitive] regular expression with a class")
-        if self.is_strict and ignore_case and "()" in text:
+        if self.is_strict and ignore_case and ("()" in text or '""' in text):
             raise unsupported("a deletion by a [case_insensitive] regular expression with an empty group")
         if not ignore_case and _REGEXP_OPERATORS.isdisjoint(text):
             return q.Terms(key, [text])

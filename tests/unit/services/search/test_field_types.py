@@ -287,6 +287,14 @@ def test_the_inputs_of_a_completion_share_the_geohashes_of_its_path(monkeypatch)
     assert len(calls) == 30
 
 
+def test_a_range_is_no_geo_context():
+    mapping = mapped({"type": "completion", "contexts": [{"name": "place", "type": "geo", "path": "g"}]})
+    mapping = mapping.merged({"properties": {"g": {"type": "double_range"}}})
+    with pytest.raises(SearchError, match="longitude"):
+        validate_document(mapping, source := msgspec.json.encode({"f": "a", "g": {"gte": 1.5}}))
+    assert index_entries(mapping, Document("1", source, 1))
+
+
 def test_a_constant_counts_for_each_nested_document():
     mapping = mapped({"type": "nested", "properties": {"c": {"type": "constant_keyword", "value": "x" * 30_000}}})
     source = msgspec.json.encode({"f": [{}] * 100})
