@@ -262,6 +262,7 @@ class Controller:
             if not self._kill_all():
                 raise OperatorError("a server of the cluster was killed, but has not exited yet; reset it again")
             state = self._initial
+            state.member_ids, state.left = {}, []  # A node that was added before `attach` becomes an initial member.
             restored = restore_templates(self._directory, state)
             for name in state.nodes:
                 self._directory.partition_rules_path(name).unlink(missing_ok=True)

@@ -15,6 +15,7 @@ import pytest
 
 from orrery.port_ranges import reserve_ports
 from orrery.testing import Cluster, ClusterError
+from orrery.testing.command import RUN_MARKER
 from orrery.testing.controller import Controller
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, process_start_time
@@ -68,6 +69,20 @@ def test_data_survives_a_kill_but_not_a_reset():
     assert not Path(cluster.data_dir).exists()
     with pytest.raises(ClusterError, match="not running"):
         cluster.reset()
+
+
+def test_a_reset_keeps_a_node_that_was_added_before_attaching():
+    with Cluster("kv", profile="standard") as cluster:
+        Path(cluster.data_dir, RUN_MARKER).touch()
+        subprocess.run(
+            [Path(sys.executable).with_name("orrery"), "add", "kv", f"--data-dir={cluster.data_dir}"], check=True
+        )
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("ORRERY_DATA_DIR", str(cluster.data_dir))
+            with Cluster(attach=True) as attached:
+                attached.reset()
+                etcd(attached, "kv-4", "put", KEY)
+                assert etcd(attached, "kv-1", "range", KEY)["count"] == "1"
 
 
 def test_a_partitioned_leader_is_replaced_and_heal_ends_all_faults():
