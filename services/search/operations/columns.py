@@ -24,6 +24,7 @@ _ALMOST_TYPED = re.compile(r"-?[0-9][0-9.,]* [^\W\d]{1,3}|[0-9]{1,2}([-/.])[0-9]
 """A number with a unit that is not a currency, or a date with two digits for the year."""
 _POSSIBLE_DATE = re.compile(r"[0-9]{4}[-/][0-9]")
 _INTEGER, _DECIMAL = re.compile(r"-?[0-9]{1,18}"), re.compile(r"-?[0-9]{1,18}(?:\.[0-9]+)?")
+_VERSION = re.compile(r"[0-9]{1,4}\.([0-9]{1,2})")
 _COMBINING = re.compile("[\u0300-\u036f\u1160-\u11ff\u3099\u309a]")
 
 
@@ -111,6 +112,7 @@ class Column:
         self._is_float = False
         self._is_serial = True
         self._serial_dates = _SERIAL_DATES if _DATE_NAME.search(name) else _RECENT_SERIAL_DATES
+        self._fraction_lengths: set[int] = set()
         self._units: dict[str, Example] = {}
         self._examples: dict[str, Example] = {}
 
@@ -135,6 +137,10 @@ class Column:
                 self._units.setdefault(unit, Example(line, cell))
             elif " " in cell or cell[-1] in ")-":  # Phone numbers and footnotes can look the same.
                 self._note("unusual", line, cell)
+            elif found := _VERSION.fullmatch(cell):
+                self._fraction_lengths.add(len(found[1]))
+                if len(found[1]) > 1 and cell.endswith("0"):
+                    self._note("padded", line, cell)
 
     def _note(self, kind: str, line: int, cell: str) -> None:
         if kind not in self._examples:
@@ -173,7 +179,9 @@ class Column:
                 return example.line, f"the dot in {example.value} in column {self.name} is read as a decimal point"
         for unit, example in self._units.items():
             return example.line, f"column {self.name} is loaded as numbers, without the unit {unit}"
-        if example := self._examples.get("unusual"):
+        # A spreadsheet pads all fractions or none, so 1.10 beside 1.9 is probably a version.
+        padded = self._examples.get("padded") if len(self._fraction_lengths) > 1 else None
+        if example := self._examples.get("unusual") or padded:
             return example.line, f"column {self.name} is loaded as numbers, {example} as {self.convert(example.value)}"
         if self._is_serial and self.reading in DECIMAL_MARKS:
             example = self._examples["first"]

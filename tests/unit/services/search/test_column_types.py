@@ -26,6 +26,8 @@ def values(file, name="a"):
     ("cells", "options", "expected", "warning"),
     [
         ("1,234.5|7|(15)|3-|\N{MINUS SIGN}2|\uff19", {}, [1234.5, 7.0, -15.0, -3.0, -2.0, 9.0], "'(15)' as -15.0"),
+        ("1.9|1.10", {}, [1.9, 1.1], "line 3: column a is loaded as numbers, '1.10' as 1.1"),
+        ("1.90|1.10", {}, [1.9, 1.1], ""),
         ("555 123 456", {}, [555123456], "line 2: column a is loaded as numbers, '555 123 456' as 555123456"),
         ("1,250,000|830|1'000|2\N{NO-BREAK SPACE}000", {}, [1250000, 830, 1000, 2000], ""),
         ("$9.99|-$1,000|($2)|$-3", {}, [9.99, -1000.0, -2.0, -3.0], "line 2: column a is loaded as numbers, without"),
