@@ -26,6 +26,10 @@ class SearchSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     """Whether to send the product header, version and media types that the clients of Elasticsearch 7.14 to 9 require.
     `--services elasticsearch` turns it on.
     """
+    exact_deletions: bool = True
+    """Whether `_delete_by_query` rejects a query that can match other documents than in OpenSearch. If false, it
+    deletes the matches of any search, as release 0.4 does.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -118,8 +118,8 @@ class SearchScope(Struct):
     is_scroll: bool = False
     is_write: bool = False
     """Set if the hits will be deleted, rewritten or copied. An error in any index then fails the request."""
-    is_deletion: bool = False
-    """Set if the hits will be deleted. The query must then have the same matches as in OpenSearch."""
+    is_exact: bool = False
+    """Set if the query must have the same matches as in OpenSearch, because they will be deleted."""
 
     def keys(self, index: Index) -> list[bytes]:
         keys = sorted(set(map(index.route, self.routing))) if self.routing else index.shard_keys
@@ -161,7 +161,7 @@ def compile_cursors(
                 body,
                 now_ms,
                 alias_filter,
-                is_strict=scope.is_deletion,
+                is_strict=scope.is_exact,
                 whole_source=scope.is_write,
                 aliases=index.aliases,
                 allows_expensive=scope.allows_expensive,

@@ -108,6 +108,7 @@ class SearchService(ShardedService[SearchConfig]):
             channel=self.channel,
             metrics=self._metrics,
             timeout_s=self.config.search.timeout_ms / 1000,
+            exact_deletions=self.config.search.exact_deletions,
         )
         self.searches.register_rpc(self.internal_port.server)
         AdminApi(catalog, feeder).register(self._port.server)

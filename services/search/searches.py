@@ -92,8 +92,10 @@ class Searches:
         channel: Callable[[int], grpc.aio.Channel | None],
         metrics: SearchMetrics,
         timeout_s: float,
+        exact_deletions: bool,
     ) -> None:
         self.timeout_s = timeout_s
+        self.exact_deletions = exact_deletions
         self.rounds = ReadRounds(catalog.read, documents.read_barrier)
         self._runtime = runtime
         self._now_s = runtime.clock.monotonic_s

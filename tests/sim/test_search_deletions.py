@@ -1,7 +1,7 @@
 """A deletion by query stays within the expansions and the routing values that OpenSearch 3.5 uses."""
 
 from tests.sim.test_search_api import succeed
-from tests.sim.test_search_requests import run_client
+from tests.sim.test_search_requests import run_client, run_with_disk
 
 
 async def load(call, index, definition, values):
@@ -61,6 +61,35 @@ def test_an_update_and_a_copy_accept_what_a_search_accepts():
             copy = {"source": {"index": "a", "query": query}, "dest": {"index": "b"}}
             assert (await succeed(call, "POST", "/_reindex", copy))["total"] == 1
         assert (await succeed(call, "POST", "/a/_update_by_query?df=&routing=", {"query": None}))["updated"] == 2
+
+    run_client(steps)
+
+
+def test_without_exact_deletions_a_deletion_accepts_what_a_search_accepts():
+    async def steps(call, _):
+        values = ["quick brown fox", "dog", "cat", "cow", "owl"]
+        await load(call, "a", {}, values)
+        for query, count in (
+            ({"match_phrase": {"v": {"query": "quick brown", "slop": 1}}}, 1),
+            ({"prefix": {"v": {"value": "d", "rewrite": "top_terms_10"}}}, 1),
+            ({"match_phrase_prefix": {"v": {"query": "c", "max_expansions": 2}}}, 2),
+        ):
+            assert (await succeed(call, "POST", "/a/_delete_by_query?refresh", {"query": query}))["deleted"] == count
+        assert (await call("POST", "/a/_delete_by_query?routing=&q=*"))[0] == 400
+        assert await remaining(call, "a") == ["4"]
+
+    run_with_disk(steps, {"search": {"search.exact_deletions": False}})
+
+
+def test_the_requests_of_a_clients_copy_helper():
+    async def steps(call):
+        await load(call, "a", {}, range(5))
+        assert (await call("GET", "/_data_stream/b?expand_wildcards=all"))[0] == 404
+        for path in ("/_data_stream", "/_data_stream/a*"):
+            assert await succeed(call, "GET", path) == {"data_streams": []}
+        copy = {"source": {"index": "a"}, "dest": {"index": "b"}, "size": 2}
+        assert (await call("POST", "/_reindex", copy | {"max_docs": 3}))[0] == 400
+        assert (await succeed(call, "POST", "/_reindex", copy))["created"] == 2
 
     run_client(steps)
 

@@ -182,13 +182,16 @@ class ByQueryApi:
         operation = partial(_in_place, "delete" if verb == "delete" else "index", scroll.index_ids)
         change = _Change(call, reader, task, scroll, page["hits"]["hits"], operation, proceeds)
         if verb == "delete":
-            await self._runner.searches.check_expansions(scroll)
+            if self._runner.searches.exact_deletions:
+                await self._runner.searches.check_expansions(scroll)
             sharded = (each for each in scroll.cursors if int(each.mapping.settings["number_of_shards"]) > 1)
             change.routing = {each.plan.index: routing for each in sharded if routing}
         return await self._respond(change)
 
     async def reindex(self, call: Call) -> Any:
         body = Options("reindex", call.json(), ILLEGAL_ARGUMENT)
+        if (size := body.get("size")) is not None and body.unread.setdefault("max_docs", size) != size:
+            raise SearchError(ILLEGAL_ARGUMENT, "[max_docs] and its former name [size] have different values")
         limit, proceeds = _limits(call, body)
         if not limit:
             raise SearchError(INVALID, "[max_docs] must be positive")

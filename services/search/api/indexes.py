@@ -115,6 +115,7 @@ class IndexApi:
         settings = "/_settings /_settings/{name} /{index}/_settings /{index}/_settings/{name}"
         rest.add_operation("indices.get", "GET", "/{index}", self.get_index, "flat_settings include_defaults")
         rest.add_operation("indices.get_settings", "GET", settings, self.get_settings, "flat_settings include_defaults")
+        rest.add_operation("indices.get_data_stream", "GET", "/_data_stream /_data_stream/{name}", self.get_data_stream)
         rest.add_operation("indices.add_block", "PUT", "/{index}/_block/{name}", self.add_block, EXPANSION_PARAMETERS)
         rest.add_operation("indices.delete", "DELETE", "/{index}", self.delete_index, EXPANSION_PARAMETERS)
         rest.add_operation("indices.close", "POST", "/{index}/_close", self.close_index, EXPANSION_PARAMETERS)
@@ -160,6 +161,12 @@ class IndexApi:
         call.caller.require("admin", index)
         await self._catalog.create(index, call.json(), call.caller)
         return _SHARDS_ACKNOWLEDGED | {"index": index}
+
+    async def get_data_stream(self, call: Call, name: str = "*") -> Any:
+        """No data stream can be created, but clients check whether the target of a copy is one."""
+        if missing := next((each for each in name.split(",") if "*" not in each and each != "_all"), None):
+            raise index_not_found(missing)
+        return {"data_streams": []}
 
     async def get_index(self, call: Call, index: str) -> Any:
         found = await self._find(call, index)

@@ -62,7 +62,7 @@ def search_scope(options: Options, *, is_write: bool, is_deletion: bool) -> Sear
             numbers.append(int(each))
     if is_deletion and preference.startswith("_") and preference.partition(":")[0] not in _NODE_PREFERENCES:
         raise unsupported(f"the preference [{preference}]")
-    return SearchScope(routing, numbers, is_write=is_write, is_deletion=is_deletion)
+    return SearchScope(routing, numbers, is_write=is_write)
 
 
 def keep_alive_s(text: str, catalog: Catalog) -> float:

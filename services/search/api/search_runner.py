@@ -81,6 +81,7 @@ class SearchRunner:
         catalog, joined = await self.searches.rounds.join(index)
         expansion = call.expansion(default, None if options is call.options else options.unread)
         scope, extra = search_scope(options, is_write=expansion.is_strict, is_deletion=is_deletion), {}
+        scope.is_exact = is_deletion and self.searches.exact_deletions
         if (has_scope_options := not SCOPE_OPTIONS.isdisjoint(body)) and body.get("indices_boost"):
             scope.boosts = index_boosts(body["indices_boost"], catalog, call.caller, expansion)
         if has_scope_options and body.get("pit") is not None:
@@ -128,7 +129,7 @@ class SearchRunner:
         if not scope.is_write and any(each.entry.aliases for each in targets):
             # A query on `_index` must not reveal a denied alias. In a write, such an alias still protects its indexes.
             targets = [Target(entry.without_denied_aliases(call.caller, "read"), own) for entry, own in targets]
-        if may_have_lookups(call.body) and not scope.is_deletion:
+        if may_have_lookups(call.body) and not scope.is_exact:
             default_index = targets[0].entry.name if len(targets) == 1 else ""
             call.fetched_bytes += await self._lookups.fetch(catalog, call.caller, body, default_index)
         is_large = (len(call.body) + call.fetched_bytes) * max(1, len(targets)) > INLINE_BODY_BYTES_MAX
