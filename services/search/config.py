@@ -27,8 +27,8 @@ class SearchSection(ReplicationSection, frozen=True, forbid_unknown_fields=True,
     `--services elasticsearch` turns it on.
     """
     exact_deletions: bool = True
-    """Whether `_delete_by_query` rejects a query that can match other documents than in OpenSearch. If false, it
-    deletes the matches of any search, as release 0.4 does.
+    """Whether `_delete_by_query` rejects a query that can match different documents than it does in OpenSearch. If
+    false, it accepts the query of any search, as release 0.4 does.
     """
 
     def __post_init__(self) -> None:

@@ -201,10 +201,11 @@ class DocumentStore:
         After a failure of replication, the operations that have not started fail, because each would wait again.
         """
         returned = ResultSize("documents that the updates return", RETURNED_BYTES_MAX)
+        aliases = {each.index for each in operations if each.requires_alias}
         for first_attempt in independent_runs([each for each in operations if each.error is None]):
             run = first_attempt
             for attempt in range(UPDATE_RETRIES_MAX + 1):
-                await self._execute_run(run, caller, refresh, returned)
+                await self._execute_run(run, caller, refresh, returned, aliases)
                 if failed := next((each.error for each in run if isinstance(each.error, _ReplicationFailed)), None):
                     _fail(operations, IndexBusy(f"an earlier operation failed: {failed}"))
                     return
@@ -222,13 +223,16 @@ class DocumentStore:
                 for each in run:
                     each.error = None
 
-    async def _execute_run(self, run: list[Operation], caller: Caller, refresh: bool, returned: ResultSize) -> None:
+    async def _execute_run(
+        self, run: list[Operation], caller: Caller, refresh: bool, returned: ResultSize, aliases: set[str]
+    ) -> None:
+        """Executes one attempt. No index is created with a name that the request requires among `aliases`."""
         by_index: dict[int, tuple[Index, list[Operation]]] = {}
         try:
             catalog = await self._catalog.read()
         except ReplicaError as error:
             return _fail(run, error)
-        if aliases := {each.index for each in run if each.requires_alias}:
+        if aliases:
             run = _with_required_aliases(run, catalog, caller)
         creating = {each.index for each in run if each.creates_index} - aliases
         resolved: dict[str, Index | Exception] = {}

@@ -67,12 +67,11 @@ def test_an_update_and_a_copy_accept_what_a_search_accepts():
 
 def test_without_exact_deletions_a_deletion_accepts_what_a_search_accepts():
     async def steps(call, _):
-        values = ["quick brown fox", "dog", "cat", "cow", "owl"]
-        await load(call, "a", {}, values)
+        await load(call, "a", {}, ["quick brown fox", "dog", "cat cow", "cat", "owl"])
         for query, count in (
             ({"match_phrase": {"v": {"query": "quick brown", "slop": 1}}}, 1),
             ({"prefix": {"v": {"value": "d", "rewrite": "top_terms_10"}}}, 1),
-            ({"match_phrase_prefix": {"v": {"query": "c", "max_expansions": 2}}}, 2),
+            ({"match_phrase_prefix": {"v": {"query": "c", "max_expansions": 1}}}, 2),
         ):
             assert (await succeed(call, "POST", "/a/_delete_by_query?refresh", {"query": query}))["deleted"] == count
         assert (await call("POST", "/a/_delete_by_query?routing=&q=*"))[0] == 400

@@ -258,6 +258,7 @@ def test_a_deletion_with_an_external_version_creates_the_index_for_its_tombstone
 def test_a_deletion_creates_no_index_in_place_of_a_required_alias():
     deletion = {"delete": {"_id": 2, "version": 9, "version_type": "external"}}
     check_effects((200, "", "POST", "/znew/_bulk?require_alias=true", {"index": {"_id": 1}}, {}, deletion))
+    check_effects((200, "", "POST", "/znew/_bulk?require_alias=true", {"update": {"_id": 1}}, {"doc": {}}, deletion))
 
 
 def test_an_alias_accepts_only_the_default_of_is_hidden():

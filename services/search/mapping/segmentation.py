@@ -5,7 +5,6 @@ Indexes use the faster `WORD_PATTERN`. A deletion uses this module to find the t
 
 from collections.abc import Iterator
 from functools import cache
-from itertools import chain
 
 import tantivy
 
@@ -61,7 +60,8 @@ def is_costly(text: str) -> bool:
 
 def segment(text: str) -> Iterator[Token]:
     """Yields the words of a text. The time can be quadratic in its longest run of connectors and marks."""
-    end = 0
-    for position, term in enumerate(chain.from_iterable(map(_tokenizer(_PATTERN).analyze, text.split(" ")))):
+    end, analyze = 0, _tokenizer(_PATTERN).analyze
+    # Unlike `chain` and `map`, a generator releases the GIL between parts that have no words.
+    for position, term in enumerate(word for part in text.split(" ") for word in analyze(part)):
         start = text.find(term, end)
         yield Token(term, position, start, end := start + len(term), WORD)

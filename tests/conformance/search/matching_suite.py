@@ -48,6 +48,8 @@ def counts(pytestconfig):
     yield (found := Counter())
     with pytestconfig.pluginmanager.get_plugin("capturemanager").global_and_fixture_disabled():
         print("\n" + ", ".join(f"{count} {name}" for name, count in found.items()))
+    if found["definitions"] == len(CASES):  # Rejecting everything would also keep every document.
+        assert found["compared deletions"] > 2 * found["rejected deletions"]
 
 
 def post(peer, path, lines):

@@ -129,7 +129,7 @@ _CHAINS = [
     ["ngram", "word_delimiter"],
     ["apostrophe", {"type": "length", "max": 3}, "edge_ngram"],
     [{"type": "keyword_marker", "keywords": ["running"], "ignore_case": True}, "porter_stem"],
-    [{"type": "keyword_marker", "keywords_pattern": ".*es"}, "snowball"],
+    [{"type": "keyword_marker", "keywords_pattern": ".*es"}, "porter_stem"],
     [{"type": "stemmer_override", "rules": ["running, foxes => x"]}, "porter_stem"],
 ]
 CHAR_FILTERS = [

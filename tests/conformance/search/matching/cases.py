@@ -420,7 +420,7 @@ def _syntax_cases() -> Iterator[Case]:
     texts = [*TEXTS[:12], "dog", "wi-fi", "wi fi", "fix", "1", "-1", "red blue", "a=b", "fox dog"]
     for field in ({"type": "text"}, {"type": "text", "analyzer": "stop"}, {"type": "keyword"}, {"type": "long"}):
         queries = [*_on_syntax(_SYNTAX + _RANDOM_SYNTAX), *_on_syntax(_SYNTAX, fields=["v"], default_operator="and")]
-        queries += _on_syntax(_RANDOM_SYNTAX, default_field="v", default_operator="and", analyze_wildcard=True)
+        queries += _on_syntax(_RANDOM_SYNTAX, fields=["v"], default_operator="and", analyze_wildcard=True)
         yield _case(field, texts, queries, ["syntax", field])
     sources = [{"t": a, "u": b, "k": a, "n": 1} for a in ("quick", "quick fox", "the") for b in ("fox", "dog", None)]
     fields = {"t": {"type": "text"}, "u": {"type": "text", "analyzer": "stop"}, "k": {"type": "keyword"}}
@@ -469,7 +469,7 @@ def _option_cases() -> Iterator[Case]:
     for option in ({}, {"analyzer": "whitespace"}, {"analyzer": "simple"}, {"analyze_wildcard": True}):
         queries += _on_syntax(["qui", "Fox", '"quick fox"', "qui*", "Fi*", "fix~1", "v:[a TO g]", "1", "1*"], **option)
     others = {"k": {"type": "keyword"}, "n": {"type": "long"}, "d": {"type": "date"}}
-    for field in _variants("text", {"index_prefixes": {}, "index_phrases": True}):
+    for field in _variants("text", {"index_prefixes": {}, "index_phrases": True}, {"analyzer": "simple"}):
         yield Case(
             f"options {json.dumps(field)}", {"mappings": {"properties": {"v": field, **others}}}, sources, queries
         )

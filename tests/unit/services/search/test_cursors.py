@@ -35,7 +35,7 @@ def test_compilation_ends_at_the_time_limit():
 def compile_on_many_fields(query, *, is_deletion, now_s=lambda: 0):
     targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"]), None)]
     mapping = Mapping({}, {"properties": {f"t{number}": {"type": "keyword"} for number in range(900)}})
-    scope = SearchScope(is_write=is_deletion, is_deletion=is_deletion)
+    scope = SearchScope(is_write=is_deletion, is_exact=is_deletion)
     return compile_cursors(targets, [mapping], {"query": query}, scope, 0, now_s=now_s, timeout_s=5)
 
 
