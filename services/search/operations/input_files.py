@@ -198,7 +198,9 @@ class InputFile:
     def _document_id(self, line: int, fields: dict[str, Any]) -> str:
         if not (name := self._id_field or METADATA_ID * (METADATA_ID in fields)):
             return ""
-        value = fields.get(_field_name(name) if self._is_csv else name)
+        if (value := fields.get(_field_name(name) if self._is_csv else name)) is None:
+            present = ", ".join(fields)[:200] or "none"
+            raise self._error(line, f"the ID field {name} has no value; the record's fields are: {present}")
         if isinstance(value, dict):  # mongoexport writes an ObjectId as an object.
             value = value.get("$oid")
         if type(value) not in (str, int) or not 0 < len(str(value).encode()) <= ID_BYTES_MAX:
