@@ -10,6 +10,7 @@ import msgspec
 
 from runtime.durations import parse_duration
 from services.search.errors import ILLEGAL_ARGUMENT, PARSING, SearchError, unsupported
+from structures.json_depth import exceeds_depth
 
 JSON_DEPTH_MAX = 100
 DIAGNOSED_BYTES_MAX = 64 << 10
@@ -25,13 +26,8 @@ def decode_json(data: bytes, error_type: str = PARSING, *, floats_as_text: bool 
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         raise SearchError(error_type, f"failed to parse JSON: {error}") from None
     is_flat = data.find(b"[") < 0 and data.find(b"{", 1) < 0  # Searching is much faster than counting.
-    if not is_flat and data.count(b"{") + data.count(b"[") > JSON_DEPTH_MAX:
-        level = [value]
-        for _ in range(JSON_DEPTH_MAX):
-            children = (each.values() if isinstance(each, dict) else as_list(each) for each in level)
-            level = [child for own in children for child in own if isinstance(child, dict | list)]
-        if level:
-            raise SearchError(error_type, f"the JSON is nested more than {JSON_DEPTH_MAX} levels deep")
+    if not is_flat and exceeds_depth(data, JSON_DEPTH_MAX):
+        raise SearchError(error_type, f"the JSON is nested more than {JSON_DEPTH_MAX} levels deep")
     return value
 
 

@@ -6,6 +6,9 @@ from typing import Annotated, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from services.notifications.sns.filter_policy import JSON_DEPTH_MAX
+from structures.json_depth import exceeds_depth
+
 POLICY_CHARACTERS_MAX = 4096
 RETRY_DURATION_S_MAX = 3600
 _CONTENT_TYPE = (
@@ -161,6 +164,8 @@ def _decode_input(text: str, kind: type[_T]) -> _T:
     """Decodes a policy of limited length. A stored policy can be longer, because it includes defaults."""
     if len(text) > POLICY_CHARACTERS_MAX:
         raise ValueError(f"Invalid parameter: DeliveryPolicy: longer than {POLICY_CHARACTERS_MAX} characters")
+    if exceeds_depth(text.encode(), JSON_DEPTH_MAX):
+        raise ValueError(f"Invalid parameter: DeliveryPolicy: nested more than {JSON_DEPTH_MAX} levels deep")
     return _decode(text, kind)
 
 

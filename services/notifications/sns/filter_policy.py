@@ -17,6 +17,7 @@ from services.notifications.sns.filter_documents import (
     attribute_document,
     body_document,
 )
+from structures.json_depth import exceeds_depth
 
 __all__ = ["FilterPolicy", "attribute_document", "body_document"]
 
@@ -24,6 +25,8 @@ POLICY_BYTES_MAX = 256 * 1024
 KEYS_MAX = 5
 COMBINATIONS_MAX = 150
 """This also limits the depth, because a key's depth is a factor of its combinations."""
+JSON_DEPTH_MAX = 400
+"""The limit for the JSON of every attribute. Each of 150 nested `$or` keys takes two levels."""
 WILDCARDS_MAX = 3
 WILDCARD_POINTS_MAX = 100
 _STRING_OPERATORS = ("prefix", "suffix", "equals-ignore-case", "wildcard")
@@ -43,9 +46,11 @@ class FilterPolicy:
         self._wildcard_points: defaultdict[str, list[int]] = defaultdict(list)
         if len(text.encode()) > POLICY_BYTES_MAX:
             raise _invalid(f"Filter policy can not be larger than {POLICY_BYTES_MAX} bytes")
+        if exceeds_depth(text.encode(), JSON_DEPTH_MAX):
+            raise _invalid(_TOO_COMPLEX)
         try:
             policy = msgspec.json.decode(text or "{}", type=dict[str, Any])
-        except (ValueError, msgspec.DecodeError, RecursionError):
+        except (ValueError, msgspec.DecodeError):
             raise _invalid("failed to parse JSON.") from None
         if len(policy) > KEYS_MAX:
             raise _invalid(f"Filter policy can not have more than {KEYS_MAX} keys")

@@ -8,7 +8,7 @@ import msgspec
 
 from cluster.aws.sts import ACCOUNT_ID
 from services.notifications.sns.delivery_policy import check_subscription_policy, check_topic_policy
-from services.notifications.sns.filter_policy import FilterPolicy
+from services.notifications.sns.filter_policy import JSON_DEPTH_MAX, FilterPolicy
 from services.notifications.sns.records import (
     DEFAULT_MESSAGE_BYTES_MAX,
     MESSAGE_BYTES_MAX,
@@ -16,6 +16,7 @@ from services.notifications.sns.records import (
     Topic,
     arn_resource,
 )
+from structures.json_depth import exceeds_depth
 
 ATTRIBUTE_CHARACTERS_MAX = 30_720
 LARGE_TOPIC_QUEUES_MAX = 100
@@ -51,9 +52,11 @@ DEFAULT_ACTIONS = (
 
 def parse_object(name: str, text: str) -> dict[str, Any]:
     """Returns the JSON object in an attribute."""
+    if exceeds_depth(text.encode(), JSON_DEPTH_MAX):
+        raise ValueError(f"{name}: failed to parse JSON. It is nested more than {JSON_DEPTH_MAX} levels deep.")
     try:
         return msgspec.json.decode(text, type=dict[str, Any])
-    except (msgspec.DecodeError, RecursionError) as error:
+    except msgspec.DecodeError as error:
         raise ValueError(f"{name}: failed to parse JSON.") from error
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from services.notifications.sns.filter_documents import Values
 from services.notifications.sns.filter_policy import FilterPolicy, attribute_document, body_document
+from services.notifications.sns.settings import parse_object
 
 
 def matches(policy, body):
@@ -155,3 +156,14 @@ def test_a_long_key_is_not_stored_for_each_of_its_children():
         assert tracemalloc.get_traced_memory()[1] < 60 * len(body)
     finally:
         tracemalloc.stop()
+
+
+def test_the_nesting_limit_does_not_depend_on_the_stack():
+    def policy(depth):
+        return f'{{"a": {"[" * (depth - 1)}{"]" * (depth - 1)}, "a": ["x"]}}'
+
+    assert FilterPolicy(policy(400), "MessageBody").matches(body_document('{"a": "x"}'))
+    with pytest.raises(ValueError, match="too complex"):
+        FilterPolicy(policy(401), "MessageBody")
+    with pytest.raises(ValueError, match="400 levels"):
+        parse_object("RedrivePolicy", policy(401))
