@@ -37,6 +37,8 @@ _ADDRESS_DELIMITER = re.compile(r"[\s<>]")
 _QUOTING = re.compile(r'\\(.)|"')
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _LABEL_NOISE = re.compile(r"\A(?:x-)+|[^a-z0-9]")
+_LABEL_SUFFIX = re.compile(r"[(*].*")
+"""A comment, or the language of RFC 2231."""
 _UNSAFE_CODECS = {"ascii", "mbcs", "rot_13", "utf_32"}
 _SUPERSETS = {
     "cp874": "tis_620 iso8859_11 windows-874 dos-874",
@@ -70,7 +72,7 @@ def choose_codec(data: bytes, charset: str) -> str:
     """Returns the codec for text in `charset`. If that is unknown or ASCII, it is UTF-8 or else Windows-1252."""
     if data[:2] in (b"\xff\xfe", b"\xfe\xff") and charset.lower() == "utf-16":
         return "utf_16"
-    codec = _CODECS.get(_LABEL_NOISE.sub("", charset[:40].lower()))
+    codec = _CODECS.get(_LABEL_NOISE.sub("", _LABEL_SUFFIX.sub("", charset[:40]).lower()))
     if codec and (codec != "utf_7" or len(data) <= HEADER_BYTES_MAX):  # Its incremental decoder takes quadratic time.
         return codec
     try:
@@ -140,8 +142,8 @@ class Header:
         self._message = Message()
         for name in ("content-type", "content-disposition"):
             if name in self.fields:
-                value = _decode_whole(self.get(name)[:PARAMETER_CHARS_MAX])
-                self._message[name] = ";".join(value.split(";")[: 1 + PARAMETERS_MAX])
+                kind, *parameters = _decode_whole(self.get(name)[:PARAMETER_CHARS_MAX]).split(";")
+                self._message[name] = ";".join([_COMMENT.sub("", kind), *parameters[:PARAMETERS_MAX]])
         self.content_type = self._message.get_content_type()
         self.disposition = self._message.get_content_disposition()
 

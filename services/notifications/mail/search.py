@@ -114,7 +114,7 @@ def parse_time_ms(text: str, zone_name: str = "") -> int:
 
         try:
             zone = ZoneInfo(zone_name[:64])
-        except (KeyError, ValueError, OSError):
+        except (KeyError, ValueError, OSError, TypeError):
             raise ValueError(f"unknown time zone {zone_name!r}") from None
     date = _DATE.fullmatch(_US_DATE.sub(r"\2/\1", text.upper()))
     try:

@@ -43,6 +43,8 @@ _IGNORED_PARAMETERS = ("AUTH=", "RET=", "ENVID=", "NOTIFY=", "ORCPT=")
 """The parameters of RFC 4954, section 5, and of delivery status notifications, which some clients always send."""
 _STUFFED_PERIOD = re.compile(rb"\.(?:(?<=\r\n\.)|(?<=[^\r]\n\.\.))")
 """A period that the client has added. After a bare LF, smtplib doubles a period, but curl sends it unchanged."""
+_OTHER_ENCODED_WORD = re.compile(r"=\?(?!(?:utf-8|us-ascii|iso-8859-1)\?)[^?]*+\?.\?", re.IGNORECASE)
+"""The library decodes encoded words in an address, and Python caches the name of every charset that it looks up."""
 
 _log = logging.getLogger(__name__)
 logging.getLogger("mail.log").disabled = True  # The library logs every command, and warns about clients' mistakes.
@@ -242,7 +244,7 @@ class SmtpSession(SMTP):
 
     @syntax("AUTH <mechanism>")
     async def smtp_AUTH(self, arg: str) -> None:
-        mechanism, space, rest = (arg or "").partition(" ")
+        mechanism, space, rest = (arg or "").strip().partition(" ")
         await super().smtp_AUTH(mechanism.upper() + space + rest)
 
     async def auth_PLAIN(self, _: object, args: list[str]) -> AuthResult:
@@ -271,6 +273,8 @@ class SmtpSession(SMTP):
     # Mail transactions
 
     def _getaddr(self, arg: str) -> tuple[str | None, str | None]:
+        if _OTHER_ENCODED_WORD.search(arg):
+            return None, None
         try:
             address, rest = super()._getaddr(arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode())
         except Exception:  # noqa: BLE001 - the standard library's parser fails in many ways on malformed addresses

@@ -137,11 +137,21 @@ def _header(name: str, value: str) -> str:
     return f"{name}: {value}\r\n"
 
 
+_CONTENT_TYPES = types_map | {
+    ".docx": "application/vnd.openxmlformats-officedocument.wordprocessingml.document",
+    ".pptx": "application/vnd.openxmlformats-officedocument.presentationml.presentation",
+    ".xlsx": "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet",
+    ".ics": "text/calendar",
+    ".webp": "image/webp",
+}
+"""Python's table, with the common extensions that its oldest supported version lacks."""
+
+
 def _attachment_headers(attachment: Attachment) -> str:
     name = attachment.file_name
     is_plain = name.isascii() and name.isprintable()
     parameter = f'filename="{quote(name)}"' if is_plain else f"filename*={encode_rfc2231(name, 'UTF-8')}"
-    guessed = types_map.get("." + name.rpartition(".")[2].lower(), "application/octet-stream")
+    guessed = _CONTENT_TYPES.get("." + name.rpartition(".")[2].lower(), "application/octet-stream")
     optional = {
         "Content-Type": attachment.content_type or guessed,
         "Content-ID": attachment.content_id and f"<{attachment.content_id.strip('<>')}>",

@@ -124,6 +124,11 @@ def test_lenient_greetings_and_parameters(mail, greeting):
     assert converse(mail, greeting + script) == [250, 235, 250, 250]
 
 
+def test_only_common_charsets_are_accepted_in_an_encoded_address(mail):
+    script = b"EHLO a\r\nAUTH \xc2\xa0\r\nMAIL FROM:<=?x1?q?a?=@b>\r\nMAIL FROM:<=?utf-8?q?a?=@b>\r\n"
+    assert converse(mail, script) == [250, 501, 553, 250]
+
+
 def test_random_commands_cause_no_internal_error(mail):
     generator = random.Random(1)
     verbs = [

@@ -278,3 +278,8 @@ async def test_too_many_attachments_do_not_displace_a_nested_body():
     body = b"--b\r\nContent-Type: multipart/alternative; boundary=c\r\n\r\n--c\r\n\r\ntext\r\n--c--\r\n"
     shown = await display(MULTIPART + body + b"--b\r\nContent-Disposition: attachment\r\n\r\na\r\n" * 600)
     assert (shown["Text"], [each["Size"] for each in shown["Attachments"]]) == ("text", [1] * (mime.PARTS_MAX - 2))
+
+
+async def test_a_comment_or_a_language_does_not_hide_a_type_or_a_charset():
+    mail = await Mail.parse(b"Content-Type: text/html (x); charset=koi8-r (Russian)\r\n\r\n\xf0\xd2\xc9")
+    assert await mail.body("text/html") == decode_words("=?koi8-r*ru?b?8NLJ?=") == "\u041f\u0440\u0438"
