@@ -132,6 +132,13 @@ def _with_required_aliases(run: list[Operation], catalog: Catalog, caller: Calle
     return [each for each in run if each.error is None]
 
 
+def _same_index(catalog: Catalog, index: Index) -> Index:
+    """Returns the catalog's version of an index. Raises SearchError if the index has been deleted."""
+    if (latest := catalog.indexes.get(index.name)) is None or latest.id != index.id:
+        raise index_not_found(index.name)
+    return latest
+
+
 def _routing_missing(index: Index, document_id: str) -> SearchError:
     return SearchError("routing_missing_exception", f"routing is required for [{index.name}]/[{document_id}]")
 
@@ -154,6 +161,8 @@ class DocumentStore:
         self._feeder = feeder
         self._indexes = indexes
         self._random = random
+        self._mapping_retries = asyncio.Lock()
+        """Serializes the requests whose new fields met a conflict. Otherwise only one of them succeeds per attempt."""
 
     def new_id(self) -> str:
         return urlsafe_b64encode(self._random.bytes(15)).decode()
@@ -308,9 +317,7 @@ class DocumentStore:
     async def _still_exists(self, index: Index, operations: list[Operation]) -> bool:
         """Returns whether an index has not been deleted. Otherwise the operations that have not started fail."""
         try:
-            latest = (await self._catalog.read()).indexes.get(index.name)
-            if latest is None or latest.id != index.id:
-                raise index_not_found(index.name)
+            _same_index(await self._catalog.read(), index)
         except FAILURES as error:
             _fail(operations, error)
             return False
@@ -360,26 +367,30 @@ class DocumentStore:
 
     async def _map_fields(self, index: Index, operations: list[Operation], budget: WorkBudget) -> Index:
         """Validates the documents, and returns the index after their new fields are committed to the catalog."""
-        for _ in range(ATTEMPTS_MAX):
-            old = await self._catalog.mapping(index, budget)
-            new, rejected = await self._validate_documents(index, old, operations, budget)
-            if new is not old and await self._catalog.has_older_member():
-                # The catalog would reject the new fields of all documents together.
-                new, rejected = await self._indexes.run(partial(_validate, old, operations, has_older_member=True))
-            if new is not old:
-                wanted = replace(index, mappings=new.definition)
-                latest = (await self._catalog.change(partial(_replace_unchanged, index, wanted))).indexes.get(
-                    index.name
-                )
-                if latest is None or latest.id != index.id:
-                    raise index_not_found(index.name)
-                index = latest
-                if latest.mappings != new.definition:
-                    continue
-            for each, error in rejected:
-                each.error = _visible_error(each, error)
-            return index
+        if (mapped := await self._try_map_fields(index, operations, budget)) is not None:
+            return mapped
+        async with self._mapping_retries:
+            for _ in range(ATTEMPTS_MAX):
+                latest = _same_index(await self._catalog.read(fresh=False), index)
+                if (mapped := await self._try_map_fields(latest, operations, budget)) is not None:
+                    return mapped
         raise SearchError("rejected_execution_exception", "too many concurrent changes of the mapping", 429)
+
+    async def _try_map_fields(self, index: Index, operations: list[Operation], budget: WorkBudget) -> Index | None:
+        """Returns None if another request has changed the mapping first."""
+        old = await self._catalog.mapping(index, budget)
+        new, rejected = await self._validate_documents(index, old, operations, budget)
+        if new is not old and await self._catalog.has_older_member():
+            # The catalog would reject the new fields of all documents together.
+            new, rejected = await self._indexes.run(partial(_validate, old, operations, has_older_member=True))
+        if new is not old:
+            wanted = replace(index, mappings=new.definition)
+            index = _same_index(await self._catalog.change(partial(_replace_unchanged, index, wanted)), index)
+            if index.mappings != new.definition:
+                return None
+        for each, error in rejected:
+            each.error = _visible_error(each, error)
+        return index
 
     async def _write_shard(self, index: Index, key: bytes, operations: list[Operation], refresh: bool) -> None:
         points = self.refresh_points

@@ -296,6 +296,14 @@ def test_an_update_that_requires_an_alias_is_retried():
     run_client(steps)
 
 
+def test_concurrent_writes_can_add_fields():
+    async def steps(call):
+        await asyncio.gather(*(succeed(call, "POST", "/a/_doc", {f"n{number}": 1}) for number in range(60)))
+        assert len((await succeed(call, "GET", "/a/_mapping"))["a"]["mappings"]["properties"]) == 60
+
+    run_client(steps)
+
+
 def test_the_operations_check_grants():
     async def script(session: Session) -> None:
         for name in ("secret-1", "open-1"):

@@ -11,7 +11,7 @@ from typing import Any, Literal, TypeAlias
 from msgspec import Struct
 
 from services.search.engine.score_functions import Function, Similarity
-from services.search.engine.term_matching import is_within_edits, matches_wildcard, regexp_matcher
+from services.search.engine.term_matching import count_instructions, is_within_edits, matches_wildcard, regexp_matcher
 from services.search.mapping.geo import encode_point
 
 Value: TypeAlias = str | int | float
@@ -91,6 +91,11 @@ class Wildcard(_Node, frozen=True, tag="wildcard"):
     def matches(self, term: str) -> bool:
         return matches_wildcard(self.parts, term, self.ignore_case)
 
+    @property
+    def instructions(self) -> int:
+        """The size of a regular expression whose automaton is as costly. The text before the first `*` is cheap."""
+        return sum(3 + 8 * part.count(None) + len(part) // 4 for part in self.parts[1:])
+
 
 class Fuzzy(_Node, frozen=True, tag="fuzzy"):
     """Matches terms within an edit distance of at most 2 that share the first `prefix_length` characters."""
@@ -116,6 +121,11 @@ class Regexp(_Node, frozen=True, tag="regexp"):
 
     def matches(self, term: str) -> bool:
         return all(regexp_matcher(each)(term.encode()) for each in (self.pattern, *self.others))
+
+    @property
+    def instructions(self) -> int:
+        """The approximate size of the compiled `pattern`."""
+        return count_instructions(self.pattern)
 
 
 class Bool(_Node, frozen=True, tag="bool"):

@@ -1,5 +1,6 @@
 """Matches a single term against a wildcard pattern, a fuzzy term or a regular expression."""
 
+import re
 from collections.abc import Callable
 from functools import lru_cache
 
@@ -8,6 +9,8 @@ from services.search.engine.deadline import until_deadline
 REGEXP_BYTES_MAX = 512 << 10
 _UNTIMED_LENGTH_MAX = 255
 """The length of a term up to which a wildcard pattern is matched without checking the deadline."""
+_REGEXP_ITEM = re.compile(r"\(\?s\)|\(\?i?:|\[[^]]*]|\{[0-9,]+}|\\x..|.", re.DOTALL)
+_ANY_CHARACTER_INSTRUCTIONS = 8
 
 
 def matches_wildcard(parts: list[list[str | None]], term: str, ignore_case: bool) -> bool:
@@ -42,6 +45,29 @@ def is_within_edits(a: str, b: str, edits: int, transpositions: bool) -> bool:
     a, b = a[same:], b[same:]
     steps = [(1, 0), (0, 1), (1, 1)] + [(2, 2)] * (transpositions and a[:2] == b[:2][::-1])
     return any(is_within_edits(a[i:], b[j:], edits - 1, transpositions) for i, j in steps)
+
+
+def count_instructions(pattern: str) -> int:
+    """Estimates the size of a translated regular expression in tantivy, which unlike RE2 does not simplify it."""
+    groups = [[0]]
+    for item in _REGEXP_ITEM.findall(pattern):
+        sizes = groups[-1]
+        if item in ("(?:", "(?i:"):
+            groups.append([3 * (item == "(?i:")])
+        elif item == ")":
+            groups.pop()
+            groups[-1].append(max(1, sum(sizes)))
+        elif item[0] == "{":
+            bounds = [int(each) for each in item[1:-1].split(",") if each]
+            sizes[-1] = (sizes[-1] + ("," in item)) * max(1, *bounds)
+        elif item in "?*+":
+            sizes[-1] += 1
+        elif item[0] in "[.":
+            wide = sum(not each.isascii() for each in item) + item.startswith((".", "[^"))
+            sizes.append(wide * _ANY_CHARACTER_INSTRUCTIONS + len(item) // 3)
+        else:
+            sizes.append(len(item[0].encode(errors="replace")))
+    return sum(groups[0])
 
 
 @lru_cache(32)

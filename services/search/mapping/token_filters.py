@@ -45,6 +45,8 @@ _GERMAN = re.compile("[ao]e|(?<![aeiouyq])ue|[äöüß]")
 _GERMAN_FORMS = {"ä": "a", "ö": "o", "ü": "u", "ß": "ss"}
 _ARTICLES = ("l", "m", "t", "qu", "n", "s", "j", "d", "c", "jusqu", "quoiqu", "lorsqu", "puisqu")
 CAPTURE_PATTERNS_MAX = 16
+STEMMED_LENGTH_MAX = 4096
+"""Snowball's stemmers take quadratic time, and hold the GIL."""
 _START = itemgetter(0)
 _CACHED_LENGTH_MAX = 64
 _CACHED_TERMS_MAX = 60_000
@@ -134,7 +136,8 @@ def _stemmer(kind: str, options: Options, is_first_format: bool) -> TokenFilter:
     language = "english" if language in ("porter", "porter2") else language.removeprefix("light_")
     if language not in LANGUAGES:
         raise unsupported(f"the stemmer [{language}]")
-    return _mapped(_native("stemmer", language), is_stemmer=True)
+    stem = _native("stemmer", language)
+    return _mapped(lambda term: stem(term) if len(term) <= STEMMED_LENGTH_MAX else term, is_stemmer=True)
 
 
 def _elision(options: Options) -> TokenFilter:

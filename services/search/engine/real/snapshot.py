@@ -34,6 +34,8 @@ SHORT_DOCUMENT_POSITION_BYTES = 256
 """The bytes of positions per document that `PHRASE_COST_FACTOR` covers, which is about 250 words."""
 POSITION_BYTE_COST = 0.25
 """The additional cost of a posting for each further byte. It assumes that the term fills much of the document."""
+AUTOMATON_INSTRUCTIONS_MAX = 64
+"""tantivy builds an automaton recursively, and holds the GIL for up to a few milliseconds per instruction."""
 EXPANSION_BYTES_MAX = 512 << 20
 """The limit on the estimated memory for the terms that the clauses of one query select."""
 TERM_BYTES, POSTINGS_BYTES = 128, 2048
@@ -53,6 +55,13 @@ def _regex(characters: Iterable[str | None]) -> str:
 def _caseless_regex(characters: Iterable[str | None]) -> str:
     """Returns the same, with both cases of each ASCII letter. The flag `i` would also fold other letters."""
     return "".join(f"[{c}{c.swapcase()}]" if c and c.isascii() and c.isalpha() else _regex([c]) for c in characters)
+
+
+def _single_pattern(query: q.Regexp | q.Wildcard) -> str:
+    """Returns the equivalent regular expression, or an empty string for an intersection."""
+    if isinstance(query, q.Regexp):
+        return "" if query.others else query.pattern
+    return "(?s)" + ".*".join(map(_caseless_regex if query.ignore_case else _regex, query.parts))
 
 
 class _ExpansionBudget:
@@ -376,15 +385,12 @@ class TantivySnapshot:
                     slot,
                     budget,
                 )
-            case q.Regexp():
-                with suppress(ValueError):  # tantivy limits an automaton to 1,000 states.
-                    if not query.others:
-                        return Native.regex_query(schema, slot, query.pattern)
+            case q.Regexp() | q.Wildcard():
+                if query.instructions <= AUTOMATON_INSTRUCTIONS_MAX and (pattern := _single_pattern(query)):
+                    with suppress(ValueError):  # tantivy limits an automaton to 1,000 states.
+                        return Native.regex_query(schema, slot, pattern)
                 matching: list[q.Value] = [*filter(query.matches, until_deadline(self._dictionary(slot)))]
                 return self._unscored(q.Terms(query.field, matching), slot, budget)
-            case q.Wildcard():
-                parts = map(_caseless_regex if query.ignore_case else _regex, query.parts)
-                return Native.regex_query(schema, slot, "(?s)" + ".*".join(parts))
             case q.Range(lower=None, upper=None) if slot[0] != "t":
                 return Native.exists_query(slot)
         if slot[0] in "tk":

@@ -110,3 +110,26 @@ async def test_highlighting_a_repeated_word_has_limited_memory_and_time(tmp_path
             assert tracemalloc.get_traced_memory()[1] < 5 << 20
         finally:
             tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    ("clause", "count"),
+    [
+        ({"regexp": {"text": "(.?){1000}"}}, 1),
+        ({"regexp": {"text": "(" + ("a" + "?" * 25) * 6 + "){1000}"}}, 0),  # It would overflow the native stack.
+        ({"wildcard": {"text": "*a" + "?*" * 29}}, 1),
+        ({"wildcard": {"text": {"value": "*A" + "?" * 29, "case_insensitive": True}}}, 1),
+        ({"wildcard": {"text": "?*" * 400}}, 0),
+    ],
+)
+async def test_a_large_pattern_gets_no_native_automaton(tmp_path, monkeypatch, clause, count):
+    monkeypatch.setattr("services.search.engine.real.snapshot._single_pattern", build := Mock())
+    with closing(TantivyIndexes(lambda name: str(tmp_path / name))) as indexes:
+        index = await LocalIndex(indexes, "a", {}).load([{"text": "ab" * 15}])
+        assert index.shards[0].snapshot.count(compile_search("a", index.mapping, {"query": clause}, 0).query) == count
+    assert not build.called
+
+
+def test_a_very_long_word_is_not_stemmed():
+    analyzer = analysis.Analysis({}).analyzer("german")
+    assert analyzer.terms(f"{'ä' * 4096} {'ä' * 4097}") == [("a" * 4096, 0), ("ä" * 4097, 1)]
