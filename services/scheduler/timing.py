@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
 from typing import TypeAlias
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from runtime.durations import parse_duration
+from runtime.time_zones import named_zone
 from services.scheduler.cron import YEAR_MAX, Cron, parse_aws_cron, parse_unix_cron
 
 EXPRESSION_CHARACTERS_MAX = 256
@@ -22,7 +22,6 @@ NEVER = 0
 """The due time of a schedule that has no further run."""
 
 _EPOCH, _MILLISECOND = datetime.fromtimestamp(0, UTC), timedelta(milliseconds=1)
-_ZONE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_+/-]{0,49}")
 _RATE = re.compile(r"([0-9]{1,9}) (minute|hour|day)s?")
 _UNITS_MS = {"minute": 60_000, "hour": 3_600_000, "day": 86_400_000}
 _ALIASES = {
@@ -121,13 +120,7 @@ def load_zone(name: str) -> tzinfo:
     """Returns an IANA time zone. Raises ValueError if it is unknown."""
     if name == "UTC":
         return UTC
-    try:
-        # `localtime` and `posixrules` depend on the machine, so members could disagree about them.
-        if _ZONE_NAME.fullmatch(name) and name not in ("localtime", "posixrules"):
-            return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
-        pass
-    raise ValueError(f"unknown time zone {name[:50]!r}; use an IANA name such as Europe/Berlin")
+    return named_zone(name)
 
 
 def parse_time(text: str, zone: tzinfo) -> int:

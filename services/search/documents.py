@@ -235,7 +235,7 @@ class DocumentStore:
     async def _execute_run(
         self, run: list[Operation], caller: Caller, refresh: bool, returned: ResultSize, aliases: set[str]
     ) -> None:
-        """Executes one attempt. No index is created with a name that the request requires among `aliases`."""
+        """Executes one attempt. It creates no index whose name is in `aliases`."""
         by_index: dict[int, tuple[Index, list[Operation]]] = {}
         try:
             catalog = await self._catalog.read()

@@ -143,7 +143,9 @@ class Header:
         for name in ("content-type", "content-disposition"):
             if name in self.fields:
                 kind, *parameters = _decode_whole(self.get(name)[:PARAMETER_CHARS_MAX]).split(";")
-                self._message[name] = ";".join([_COMMENT.sub("", kind), *parameters[:PARAMETERS_MAX]])
+                self._message[name] = ";".join(
+                    [kind if "=" in kind else _COMMENT.sub("", kind), *parameters[:PARAMETERS_MAX]]
+                )
         self.content_type = self._message.get_content_type()
         self.disposition = self._message.get_content_disposition()
 

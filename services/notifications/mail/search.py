@@ -110,12 +110,9 @@ def parse_time_ms(text: str, zone_name: str = "") -> int:
         return int(text.ljust(13, "0"))
     zone: tzinfo = UTC
     if zone_name:
-        from zoneinfo import ZoneInfo  # Imported lazily: few queries name a time zone.
+        from runtime.time_zones import named_zone  # Imported lazily: few queries name a time zone.
 
-        try:
-            zone = ZoneInfo(zone_name[:64])
-        except (KeyError, ValueError, OSError, TypeError):
-            raise ValueError(f"unknown time zone {zone_name!r}") from None
+        zone = named_zone(zone_name)
     date = _DATE.fullmatch(_US_DATE.sub(r"\2/\1", text.upper()))
     try:
         time = datetime.fromisoformat("{}-{:0>2}-{:0>2}{}".format(*date.groups()) if date else text)

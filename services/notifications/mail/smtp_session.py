@@ -43,7 +43,7 @@ _IGNORED_PARAMETERS = ("AUTH=", "RET=", "ENVID=", "NOTIFY=", "ORCPT=")
 """The parameters of RFC 4954, section 5, and of delivery status notifications, which some clients always send."""
 _STUFFED_PERIOD = re.compile(rb"\.(?:(?<=\r\n\.)|(?<=[^\r]\n\.\.))")
 """A period that the client has added. After a bare LF, smtplib doubles a period, but curl sends it unchanged."""
-_OTHER_ENCODED_WORD = re.compile(r"=\?(?!(?:utf-8|us-ascii|iso-8859-1)\?)[^?]*+\?.\?", re.IGNORECASE)
+_OTHER_ENCODED_WORD = re.compile(r"=\?(?!(?:utf-8|us-ascii|iso-8859-1)\?)[^?]*+\?[^?]*+\?", re.IGNORECASE)
 """The library decodes encoded words in an address, and Python caches the name of every charset that it looks up."""
 
 _log = logging.getLogger(__name__)
@@ -273,10 +273,10 @@ class SmtpSession(SMTP):
     # Mail transactions
 
     def _getaddr(self, arg: str) -> tuple[str | None, str | None]:
-        if _OTHER_ENCODED_WORD.search(arg):
+        if _OTHER_ENCODED_WORD.search(text := arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode()):
             return None, None
         try:
-            address, rest = super()._getaddr(arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode())
+            address, rest = super()._getaddr(text)
         except Exception:  # noqa: BLE001 - the standard library's parser fails in many ways on malformed addresses
             return None, None
         return (None, None) if rest and rest[0] == ":" else (address, rest)  # The library takes a port for a parameter.

@@ -5,11 +5,12 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from services.search.engine.deadline import until_deadline
+from structures.regexp_cost import check_compile_time
 
 REGEXP_BYTES_MAX = 512 << 10
 _UNTIMED_LENGTH_MAX = 255
 """The length of a term up to which a wildcard pattern is matched without checking the deadline."""
-_REGEXP_ITEM = re.compile(r"\(\?s\)|\(\?i?:|\[[^]]*]|\{[0-9,]+}|\\x..|.", re.DOTALL)
+_REGEXP_ITEM = re.compile(r"\(\?s\)|\(\?i?:|\[[^][]*]|\{[0-9,]+}|\\x..|.", re.DOTALL)
 _ANY_CHARACTER_INSTRUCTIONS = 8
 
 
@@ -75,6 +76,7 @@ def regexp_matcher(pattern: str) -> Callable[[bytes], object]:
     """Returns a function that matches a whole text in linear time. Raises ValueError if the pattern is too large."""
     import re2
 
+    check_compile_time(pattern)
     options = re2.Options()
     options.max_mem, options.log_errors, options.never_capture = REGEXP_BYTES_MAX, False, True
     try:

@@ -8,8 +8,8 @@ import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
-from zoneinfo import ZoneInfo
 
+from runtime.time_zones import named_zone
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.date_patterns import date_pattern, match_first_format, matched_time, render_date
 
@@ -35,11 +35,11 @@ def time_zone(name: str) -> tzinfo:
     try:
         if name in ("", "Z", "UTC", "GMT"):
             return UTC
-        if name[0] in "+-":
-            digits = name[1:].replace(":", "")
-            return timezone(int(name[0] + "1") * timedelta(hours=int(digits[:2]), minutes=int(digits[2:4] or 0)))
-        return ZoneInfo(name)
-    except (ValueError, KeyError, OSError):
+        if (offset := name.removeprefix("UTC").removeprefix("GMT")).startswith(("+", "-")):
+            digits = offset[1:].replace(":", "")
+            return timezone(int(offset[0] + "1") * timedelta(hours=int(digits[:2]), minutes=int(digits[2:4] or 0)))
+        return named_zone(name)
+    except ValueError:
         raise SearchError(ILLEGAL_ARGUMENT, f"unknown time zone [{name}]") from None
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.work_budget import require_thread
+from structures.regexp_cost import check_compile_time
 
 LENGTH_MAX = 4096
 GROUPS_MAX = 32
@@ -70,8 +71,9 @@ class Pattern:
         options.max_mem = MEMORY_BYTES_MAX
         prefix = "".join(f"(?{_FLAGS[name]})" for name in names if _FLAGS[name])
         try:
+            check_compile_time(pattern)
             self._compiled = re2.compile((prefix + _translate(pattern)).encode(), options)
-        except re2.error as error:
+        except (re2.error, ValueError) as error:
             reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error.args[0]
             raise SearchError(ILLEGAL_ARGUMENT, f"invalid or unsupported pattern [{pattern}]: {reason}") from None
         re2.purge()  # The module caches 128 patterns of any size.

@@ -39,6 +39,7 @@ _ADDRESS = re.compile(
     re.IGNORECASE,
 )
 """A URL or an email address. Every repetition before the path is bounded, so a search takes linear time."""
+_ADDRESS_START = re.compile(r"(?<![^\W\u3040-\u9fff])[!-~]")
 
 
 class Token(NamedTuple):
@@ -86,9 +87,18 @@ def standard_words(text: str) -> Iterator[Token]:
         yield Token(term, position, start, end, WORD)
 
 
+def _addresses(text: str) -> Iterator[re.Match[str]]:
+    """Yields the matches of `_ADDRESS`. One search could hold the GIL for 30 microseconds per character."""
+    end = 0
+    for start in _ADDRESS_START.finditer(text):
+        if start.start() >= end and (address := _ADDRESS.match(text, start.start())):
+            yield address
+            end = address.end()
+
+
 def _urls_and_emails(text: str) -> Iterator[Token]:
     positions, end = count(), 0
-    for address in chain(_ADDRESS.finditer(text), [None]):
+    for address in chain(_addresses(text), [None]):
         for term in _native_with_emoji().analyze(text[end : address.start() if address else len(text)]):
             start = text.find(term, end)
             yield Token(term, next(positions), start, end := start + len(term), WORD)

@@ -12,6 +12,7 @@ from services.telemetry.promql.errors import QueryError, parse_error
 from services.telemetry.promql.limits import DURATION_MS_MAX
 from services.telemetry.series import Labels
 from structures.memoize import memoize
+from structures.regexp_cost import check_compile_time
 
 CAPTURE_GROUPS_MAX = 100
 PATTERN_MEMORY_BYTES_MAX = 1024 * 1024
@@ -92,6 +93,7 @@ def compile_pattern(pattern: str, *, captures: bool = False) -> Any:
 
     Without `captures`, only named groups capture.
     """
+    check_compile_time(pattern)
     options = re2.Options()
     options.dot_nl = True
     options.log_errors = False

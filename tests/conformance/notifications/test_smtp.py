@@ -125,7 +125,7 @@ def test_lenient_greetings_and_parameters(mail, greeting):
 
 
 def test_only_common_charsets_are_accepted_in_an_encoded_address(mail):
-    script = b"EHLO a\r\nAUTH \xc2\xa0\r\nMAIL FROM:<=?x1?q?a?=@b>\r\nMAIL FROM:<=?utf-8?q?a?=@b>\r\n"
+    script = b"EHLO a\r\nAUTH \xc2\xa0\r\nMAIL FROM:<=\xffx1?q?a?=@b>\r\nMAIL FROM:<=?utf-8?q?a?=@b>\r\n"
     assert converse(mail, script) == [250, 501, 553, 250]
 
 

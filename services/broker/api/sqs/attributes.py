@@ -11,6 +11,7 @@ from services.broker.api.sqs.errors import invalid_value, quoted, sqs_error
 from services.broker.api.sqs.identifiers import format_arn, name_in_arn, queue_arn
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import QUEUE_ARN, QueueDefinition, QueuePolicy, QueueSettings
+from structures.json_depth import exceeds_depth
 
 MESSAGE_BYTES_MAX = 1 << 20
 VISIBILITY_S_MAX, DELAY_S_MAX, WAIT_S_MAX = 43_200, 900, 20
@@ -56,6 +57,7 @@ class _RedriveAllowPolicy(msgspec.Struct, rename="camel", forbid_unknown_fields=
     source_queue_arns: Annotated[list[str], msgspec.Meta(max_length=10)] = []
 
 
+JSON_DEPTH_MAX = 400
 _JSON_TYPES: dict[str, Any] = {
     "Policy": dict[str, Any],
     "RedriveAllowPolicy": _RedriveAllowPolicy,
@@ -105,9 +107,11 @@ def _normalize(name: str, value: str, fifo: bool) -> str:
 
 
 def _normalize_json(name: str, value: str) -> str:
+    if exceeds_depth(value.encode(), JSON_DEPTH_MAX):
+        raise _invalid_attribute(name, f"It is nested more than {JSON_DEPTH_MAX} levels deep.")
     try:
         parsed = msgspec.json.decode(value, type=_JSON_TYPES[name], strict=False)
-    except (msgspec.DecodeError, RecursionError) as error:
+    except msgspec.DecodeError as error:
         reason = f"{quoted(error)}."
         raise (
             invalid_value(name, value, reason) if name == "RedrivePolicy" else _invalid_attribute(name, reason)

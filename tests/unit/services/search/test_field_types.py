@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from services.search.mapping.date_patterns import date_pattern, matched_time, render_date
-from services.search.mapping.dates import parse_date
+from services.search.mapping.dates import parse_date, time_zone
 
 pytest.importorskip("tantivy")
 
@@ -322,3 +322,8 @@ def test_a_week_applies_without_a_week_based_year(pattern, text, day):
 def test_iso_formats_have_the_camel_case_names_of_elasticsearch_7(name):
     text = "2024-03-06T01:02:03.004Z"
     assert format_date(parse_date(text, name), name) == text
+
+
+@pytest.mark.parametrize("name", ["+01:00", "GMT+01:00", "UTC+1"])
+def test_an_offset_can_have_javas_prefix(name):
+    assert time_zone(name).utcoffset(None).total_seconds() == 3600

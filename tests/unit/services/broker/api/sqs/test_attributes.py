@@ -112,3 +112,13 @@ def test_delayed_messages_of_a_group_count_as_delayed():
             assert await counts(client) == ("3", "0")
 
     run_simulated(main)
+
+
+def test_a_deeply_nested_policy_is_rejected():
+    async def main():
+        async with connected() as client:
+            for depth, status in ((400, 400), (399, 200)):
+                policy = f'{{"Id": {"[" * depth}{"]" * depth}}}'
+                assert (await client.call("CreateQueue", QueueName="q", Attributes={"Policy": policy}))[0] == status
+
+    run_simulated(main)
