@@ -8,6 +8,7 @@ from math import inf, prod
 from typing import Any, NamedTuple
 
 from services.search.engine.interface import lowercase
+from services.search.engine.real.words import find_words
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.char_filters import CharFilter, build_char_filter, filter_text, tokenize_filtered
 from services.search.mapping.growth import CHARACTER_SIZE, component_growth
@@ -19,7 +20,6 @@ from services.search.mapping.tokenizers import (
     TokenFilter,
     Tokenizer,
     build_tokenizer,
-    native_standard,
     standard_words,
 )
 from services.search.mapping.word_delimiter import WordDelimiter
@@ -134,7 +134,7 @@ class Analyzer:
     def terms(self, text: str) -> list[tuple[str, int]]:
         """Returns each term with its position."""
         if self.is_standard:
-            return [(term, position) for position, term in enumerate(native_standard().analyze(lowercase(text)))]
+            return [(term, position) for position, term in enumerate(find_words(lowercase(text)))]
         return [(token.term, token.position) for token in self.tokens(text)]
 
     def count_positions(self, text: str) -> int:

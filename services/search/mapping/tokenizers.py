@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeAlias
 import tantivy
 
 from services.search.engine.interface import WORD_PATTERN, lowercase
+from services.search.engine.real.words import find_words
 from services.search.errors import unsupported
 from services.search.mapping.patterns import Pattern, Span
 from services.search.options import Options
@@ -68,12 +69,6 @@ _CHARACTER_CLASSES: dict[str, Callable[[str], bool]] = {
 
 
 @cache
-def native_standard() -> tantivy.TextAnalyzer:
-    """Returns the tokenizer that the index applies to unanalyzed text, so that queries get identical terms."""
-    return tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(WORD_PATTERN)).build()
-
-
-@cache
 def _native_with_emoji() -> tantivy.TextAnalyzer:
     return tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(f"{_EMOJI}|{WORD_PATTERN}")).build()
 
@@ -81,7 +76,7 @@ def _native_with_emoji() -> tantivy.TextAnalyzer:
 def standard_words(text: str) -> Iterator[Token]:
     """Splits a text like the `standard` tokenizer."""
     end = 0
-    for position, term in enumerate(native_standard().analyze(text)):
+    for position, term in enumerate(find_words(text)):
         start = text.find(term, end)
         end = start + len(term)
         yield Token(term, position, start, end, WORD)
@@ -99,7 +94,7 @@ def _addresses(text: str) -> Iterator[re.Match[str]]:
 def _urls_and_emails(text: str) -> Iterator[Token]:
     positions, end = count(), 0
     for address in chain(_addresses(text), [None]):
-        for term in _native_with_emoji().analyze(text[end : address.start() if address else len(text)]):
+        for term in find_words(text[end : address.start() if address else len(text)], _native_with_emoji()):
             start = text.find(term, end)
             yield Token(term, next(positions), start, end := start + len(term), WORD)
         if address:

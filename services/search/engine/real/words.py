@@ -57,19 +57,20 @@ def separate_words(text: str) -> str:
 
 
 def _tokenized(run: str) -> str:
-    return " ".join(_words(lowercase(run)))
+    return " ".join(find_words(lowercase(run)))
 
 
 _cached = lru_cache(CACHED_RUNS_MAX)(_tokenized)
 
 
-def _words(run: str) -> Iterator[str]:
+def find_words(text: str, tokenizer: tantivy.TextAnalyzer = _TOKENIZER) -> Iterator[str]:
+    """Yields the matches of a regex tokenizer, which by default is that of `WORD_PATTERN`."""
     start = 0
-    while start < len(run):
-        window = run[start : start + WINDOW_CHARACTERS]
-        words, length = _TOKENIZER.analyze(window), len(window)
+    while start < len(text):
+        window = text[start : start + WINDOW_CHARACTERS]
+        words, length = tokenizer.analyze(window), len(window)
         # The last word may continue after the window, so the next window starts with it.
-        if start + length < len(run) and words and (last := window.rfind(words[-1])) > 0:
+        if start + length < len(text) and words and (last := window.rfind(words[-1])) > 0:
             words.pop()
             length = last
         yield from words

@@ -133,3 +133,13 @@ async def test_a_large_pattern_gets_no_native_automaton(tmp_path, monkeypatch, c
 def test_a_very_long_word_is_not_stemmed():
     analyzer = analysis.Analysis({}).analyzer("german")
     assert analyzer.terms(f"{'ä' * 4096} {'ä' * 4097}") == [("a" * 4096, 0), ("ä" * 4097, 1)]
+
+
+@pytest.mark.parametrize("tokenizer", ["standard", "uax_url_email"])
+def test_a_tokenizer_reads_a_long_text_in_windows(monkeypatch, tokenizer):
+    analyzer, text = analysis.Analysis({}).build({"tokenizer": tokenizer}), "it's 3.14, été a@b.org 東京 " * 20
+    whole = analyzer.tokens(text)
+    for size in range(10, 30):
+        monkeypatch.setattr("services.search.engine.real.words.WINDOW_CHARACTERS", size)
+        assert analyzer.tokens(text) == whole
+    assert [len(each.term) for each in analyzer.tokens("x" * 30)] == [29, 1]

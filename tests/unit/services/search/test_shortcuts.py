@@ -17,7 +17,6 @@ from services.search.execution.search import ShardSearch
 from services.search.mapping import field_definitions
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
-from services.search.mapping.tokenizers import native_standard
 from services.search.query.request import compile_search
 from services.search.searches import INLINE_COST_MAX
 from tests.unit.services.search.local_index import LocalIndex
@@ -43,7 +42,7 @@ def test_separated_words_are_those_of_the_word_pattern(alphabet):
     random = Random(1)
     for _ in range(2000):
         text = "".join(random.choices(alphabet, k=random.randrange(40)))
-        assert words(text) == native_standard().analyze(lowercase(text)), text
+        assert words(text) == search_words._TOKENIZER.analyze(lowercase(text)), text
 
 
 def test_arabic_separators_belong_to_a_number():
@@ -53,7 +52,7 @@ def test_arabic_separators_belong_to_a_number():
 
 def test_a_long_run_is_split_between_words():
     text = "".join(Random(2).choices(["中", "é", "ab", "l’a", "。", "3.14"], k=3 * search_words.WINDOW_CHARACTERS))
-    assert words(text) == native_standard().analyze(text)
+    assert words(text) == search_words._TOKENIZER.analyze(text)
     assert [*map(len, words("é" * (search_words.WINDOW_CHARACTERS + 1)))] == [search_words.WINDOW_CHARACTERS, 1]
 
 
