@@ -25,6 +25,7 @@ from net.rpc.response_budget import SMALL_RESPONSE_BYTES
 from net.security.tls import peer_common_name
 from runtime.pacing import CooperativeYielder
 from services.notifications.mail.config import MESSAGE_BYTES_MAX
+from services.notifications.mail.envelope import parse_path
 from services.notifications.mail.inbox import DiskFull
 from services.notifications.mail.smtp_port import FAULT_REPLIES
 
@@ -43,8 +44,6 @@ _IGNORED_PARAMETERS = ("AUTH=", "RET=", "ENVID=", "NOTIFY=", "ORCPT=")
 """The parameters of RFC 4954, section 5, and of delivery status notifications, which some clients always send."""
 _STUFFED_PERIOD = re.compile(rb"\.(?:(?<=\r\n\.)|(?<=[^\r]\n\.\.))")
 """A period that the client has added. After a bare LF, smtplib doubles a period, but curl sends it unchanged."""
-_OTHER_ENCODED_WORD = re.compile(r"=\?(?!(?:utf-8|us-ascii|iso-8859-1)\?)[^?]*+\?[^?]*+\?", re.IGNORECASE)
-"""The library decodes encoded words in an address, and Python caches the name of every charset that it looks up."""
 
 _log = logging.getLogger(__name__)
 logging.getLogger("mail.log").disabled = True  # The library logs every command, and warns about clients' mistakes.
@@ -273,13 +272,7 @@ class SmtpSession(SMTP):
     # Mail transactions
 
     def _getaddr(self, arg: str) -> tuple[str | None, str | None]:
-        if _OTHER_ENCODED_WORD.search(text := arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode()):
-            return None, None
-        try:
-            address, rest = super()._getaddr(text)
-        except Exception:  # noqa: BLE001 - the standard library's parser fails in many ways on malformed addresses
-            return None, None
-        return (None, None) if rest and rest[0] == ":" else (address, rest)  # The library takes a port for a parameter.
+        return parse_path(arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode()) or (None, None)
 
     def _getparams(self, params: Sequence[str]) -> dict[str, str | bool] | None:
         params = [each for each in params if not each.startswith(_IGNORED_PARAMETERS)]

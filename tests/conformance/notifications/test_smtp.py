@@ -91,7 +91,7 @@ def test_international_addresses_the_null_sender_and_an_empty_message(mail):
 @pytest.mark.parametrize(
     ("script", "codes"),
     [
-        (b"DATA\r\nRCPT TO:<a@b>\r\nBDAT 1\r\nSTARTTLS\r\n", [503, 503, 500, 454]),
+        (b"DATA\r\nRCPT TO:<a@b>\r\nBDAT 1\r\nSTARTTLS\r\nAUTH \xc2\xa0\r\n", [503, 503, 500, 454, 501]),
         (b"MAIL FROM:<a@\r\nMAIL FROM:" + b"(" * 900 + b"\r\nMAIL FROM:<a@b> X=1\r\n", [553, 553, 555]),
         (b"MAIL FROM:<a@localhost:3000>\r\nMAIL FROM:<a@localhost>\r\nRCPT TO:<>\r\n", [553, 250, 501]),
         (b"NOOP " + b"x" * 2000 + b"\r\nNOOP " + b"x" * 100_000 + b"\r\nNOOP\r\n", [500, 500, 250]),
@@ -122,11 +122,6 @@ def test_lenient_greetings_and_parameters(mail, greeting):
     script = b"\r\nAUTH PLAIN AGEAYg==\r\nMAIL FROM:<a@b> RET=HDRS ENVID=1\r\n"
     script += b"RCPT TO:<c@d> notify=NEVER ORCPT=rfc822;c@d\r\n"
     assert converse(mail, greeting + script) == [250, 235, 250, 250]
-
-
-def test_only_common_charsets_are_accepted_in_an_encoded_address(mail):
-    script = b"EHLO a\r\nAUTH \xc2\xa0\r\nMAIL FROM:<=\xffx1?q?a?=@b>\r\nMAIL FROM:<=?utf-8?q?a?=@b>\r\n"
-    assert converse(mail, script) == [250, 501, 553, 250]
 
 
 def test_random_commands_cause_no_internal_error(mail):

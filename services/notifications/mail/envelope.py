@@ -1,0 +1,30 @@
+"""Parses the address of an SMTP command (RFC 5321, section 4.1.2).
+
+aiosmtpd uses the standard library's header parser, which can take 15 ms for one address, and caches the name of every
+charset in it.
+"""
+
+import re
+
+from services.notifications.mail.headers import decode_words
+
+_SPECIALS = r'\s<>()\[\]\\,;:@"'
+_ATOMS = re.compile(rf"[^{_SPECIALS}]++")
+_DOMAIN = rf"[^{_SPECIALS}.]++(?:\.[^{_SPECIALS}.]++)*|\[[^\s\[\]]*+\]"
+_PATH = re.compile(
+    r"\s*+(?P<bracket><\s*+(?:@[^\s<>:]++:)?)?"  # A source route is ignored.
+    rf'(?:(?P<local>{_ATOMS.pattern}|"(?>[^"\\]+|\\.)*+")(?P<domain>@(?:{_DOMAIN}))?)?'
+    r"(?(bracket)\s*+>|(?!\S))\s*+"
+)
+
+
+def parse_path(argument: str) -> tuple[str, str] | None:
+    """Returns the address and the parameters, or None if the address is malformed. The null path is `<>`."""
+    if not (path := _PATH.match(argument)):
+        return None
+    local = path["local"] or ("<>" if path["bracket"] else "")
+    if local.startswith('"') and _ATOMS.fullmatch(local[1:-1]):
+        local = local[1:-1]
+    # Django encodes a local part that is not ASCII.
+    address = decode_words(local) + (path["domain"] or "")
+    return None if "\r" in address or "\n" in address else (address, argument[path.end() :])
