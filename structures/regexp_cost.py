@@ -3,7 +3,7 @@
 import re
 
 OPTIONAL_ITEMS_MAX = 5000
-"""RE2 holds the GIL for a time that is quadratic in consecutive optional items. This many take about 0.1 seconds."""
+"""RE2 holds the GIL for a time that is quadratic in consecutive optional items. This many take 0.1 to 1 seconds."""
 _OPTIONAL = re.compile(r"\\.|\(\?|\{([0-9]{1,9}),([0-9]{1,9})\}|(\?)", re.DOTALL)
 
 

@@ -5,15 +5,19 @@ charset in it.
 """
 
 import re
+from email.utils import quote
 
 from services.notifications.mail.headers import decode_words
 
 _SPECIALS = r'\s<>()\[\]\\,;:@"'
 _ATOMS = re.compile(rf"[^{_SPECIALS}]++")
 _DOMAIN = rf"[^{_SPECIALS}.]++(?:\.[^{_SPECIALS}.]++)*|\[[^\s\[\]]*+\]"
+_ENCODED_WORDS = re.compile(r"(?>=\?[^\s?]++\?[bqBQ]\?[^\s?]*+\?= ?)++")
+"""Django encodes a local part that is not ASCII."""
 _PATH = re.compile(
     r"\s*+(?P<bracket><\s*+(?:@[^\s<>:]++:)?)?"  # A source route is ignored.
-    rf'(?:(?P<local>{_ATOMS.pattern}|"(?>[^"\\]+|\\.)*+")(?P<domain>@(?:{_DOMAIN}))?)?'
+    rf'(?:(?P<local>{_ENCODED_WORDS.pattern}(?=@)|{_ATOMS.pattern}|"(?>[^"\\]+|\\.)*+")'
+    rf"(?P<domain>@(?:{_DOMAIN}))?)?"
     r"(?(bracket)\s*+>|(?!\S))\s*+"
 )
 
@@ -23,8 +27,10 @@ def parse_path(argument: str) -> tuple[str, str] | None:
     if not (path := _PATH.match(argument)):
         return None
     local = path["local"] or ("<>" if path["bracket"] else "")
+    if _ENCODED_WORDS.fullmatch(local):
+        local = f'"{quote(decode_words(local))}"'
     if local.startswith('"') and _ATOMS.fullmatch(local[1:-1]):
         local = local[1:-1]
-    # Django encodes a local part that is not ASCII.
-    address = decode_words(local) + (path["domain"] or "")
-    return None if "\r" in address or "\n" in address else (address, argument[path.end() :])
+    if local == '""' or "\r" in local or "\n" in local:
+        return None
+    return local + (path["domain"] or ""), argument[path.end() :]

@@ -144,7 +144,7 @@ class Header:
             if name in self.fields:
                 kind, *parameters = _decode_whole(self.get(name)[:PARAMETER_CHARS_MAX]).split(";")
                 self._message[name] = ";".join(
-                    [kind if "=" in kind else _COMMENT.sub("", kind), *parameters[:PARAMETERS_MAX]]
+                    [kind if "=" in (bare := _COMMENT.sub("", kind)) else bare, *parameters[:PARAMETERS_MAX]]
                 )
         self.content_type = self._message.get_content_type()
         self.disposition = self._message.get_content_disposition()

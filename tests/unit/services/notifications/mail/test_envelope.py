@@ -18,6 +18,9 @@ from services.notifications.mail.envelope import parse_path
         ('<"a \\">"@x>', '"a \\">"@x', ""),
         ("<ü@bücher.test>", "ü@bücher.test", ""),
         ("<=?utf-8?b?w7w=?=@x>", "ü@x", ""),
+        ("<=?utf-8?b?w7w=?= =?utf-8?q?a?=@x>", "üa@x", ""),
+        ("<=?utf-8?q?a=40b?=@x>", '"a@b"@x', ""),
+        ("<x=?utf-8?q?a?=@x>", "x=?utf-8?q?a?=@x", ""),
     ],
 )
 def test_valid_paths(argument, address, parameters):
@@ -25,7 +28,18 @@ def test_valid_paths(argument, address, parameters):
 
 
 @pytest.mark.parametrize(
-    "argument", ["<a@", "<a@b:25>", "a@b:25", "<a@b@c>", "<a b@c>", "<a@b.>", "<é?=(,(,>", "<=?utf-8?q?a=0Ab?=@c>"]
+    "argument",
+    [
+        "<a@",
+        "<=?utf-8?q??=@c>",
+        "<a@b:25>",
+        "a@b:25",
+        "<a@b@c>",
+        "<a b@c>",
+        "<a@b.>",
+        "<é?=(,(,>",
+        "<=?utf-8?q?a=0Ab?=@c>",
+    ],
 )
 def test_malformed_paths(argument):
     assert parse_path(argument) is None
