@@ -12,7 +12,7 @@ from services.notifications.mail.headers import decode_words
 _SPECIALS = r'\s<>()\[\]\\,;:@"'
 _ATOMS = re.compile(rf"[^{_SPECIALS}]++")
 _DOMAIN = rf"[^{_SPECIALS}.]++(?:\.[^{_SPECIALS}.]++)*|\[[^\s\[\]]*+\]"
-_ENCODED_WORDS = re.compile(r"(?>=\?[^\s?]++\?[bqBQ]\?[^\s?]*+\?= ?)++")
+_ENCODED_WORDS = re.compile(r"(?>=\?[^\s?]++\?[bqBQ]\?[^\s?]*+\?= ?){1,8}+")
 """Django encodes a local part that is not ASCII."""
 _PATH = re.compile(
     r"\s*+(?P<bracket><\s*+(?:@[^\s<>:]++:)?)?"  # A source route is ignored.

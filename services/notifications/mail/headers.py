@@ -5,6 +5,7 @@ from email.errors import HeaderParseError
 from email.header import decode_header
 from email.message import Message
 from encodings.aliases import aliases
+from itertools import islice
 from typing import Any
 
 from services.notifications.mail.state import Address
@@ -14,6 +15,7 @@ FIELD_CHARS_MAX = 16 << 10
 PARAMETER_CHARS_MAX = 4 << 10
 PARAMETERS_MAX = 100
 ADDRESSES_MAX = 1000
+ENCODED_WORDS_MAX = 400
 
 _FIELD_START = r"([!-9;-~]++)[ \t]*+:"
 _LINE = rf"(?:{_FIELD_START}|[ \t]|From )[^\n]*\n?"
@@ -24,7 +26,8 @@ _HEADER, _STRICT_HEADER = (
     for line in (f"{_LINE}|{_UNINDENTED_LINES}", _LINE)
 )
 _FIELD = re.compile(rf"(?<![^\n]){_FIELD_START}")
-_ENCODED_WORDS = re.compile(r"=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=(?:[ \t]*=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=)*")
+_ENCODED_WORD = re.compile(r"=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=")
+_ENCODED_WORDS = re.compile(rf"{_ENCODED_WORD.pattern}(?:[ \t]*{_ENCODED_WORD.pattern})*")
 _MAILBOX = re.compile(
     r'(?<![^,;])(?:[^"(<,;:@=\[]*+:)?'
     r'((?>"(?>[^"\\]+|\\.)*+"?|\([^)<]*\)?|<[^>]*>?|[^"(<,;]+)*+)'
@@ -96,7 +99,7 @@ def valid_text(text: str) -> str:
 
 
 def decode_words(value: str) -> str:
-    """Decodes the encoded words of RFC 2047. Malformed ones stay as they are."""
+    """Decodes the encoded words of RFC 2047. Malformed ones, and those beyond `ENCODED_WORDS_MAX`, stay as they are."""
 
     def decode(words: re.Match[str]) -> str:
         try:
@@ -105,7 +108,9 @@ def decode_words(value: str) -> str:
             return words[0]
         return "".join(data if isinstance(data, str) else decode_text(data, name or "") for data, name in pieces)
 
-    return _ENCODED_WORDS.sub(decode, value)
+    beyond = next(islice(_ENCODED_WORD.finditer(value), ENCODED_WORDS_MAX, None), None)
+    end = beyond.start() if beyond else len(value)
+    return _ENCODED_WORDS.sub(decode, value[:end]) + value[end:]
 
 
 def _decode_whole(value: str, required: str = "") -> str:

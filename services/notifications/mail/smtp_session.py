@@ -120,8 +120,9 @@ class SmtpSession(SMTP):
             self._close(f"421 4.3.2 {self._close_reason}; connect again\r\n")
 
     def abort(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()
+        # A TLS transport cannot be aborted after the library has closed it twice.
+        if (transport := self._original_transport or self.transport) is not None:
+            cast(asyncio.Transport, transport).abort()
 
     def _close(self, reply: str = "") -> None:
         if self.transport is not None and not self.transport.is_closing():

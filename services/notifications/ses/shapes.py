@@ -205,6 +205,8 @@ async def decode_form(http: Request, shape: type[T]) -> T:
         name, _, value = field.partition(b"=")
         if (value or name.endswith(b".Data")) and not _is_ignored(name := name[:_NAME_BYTES_MAX]):
             parameters[unquote_to_bytes(name).decode()] = await _unquote(value)
+    if raw := parameters.get("RawMessage.Data"):  # Ruby's and Perl's Base64 has line breaks.
+        parameters["RawMessage.Data"] = raw.replace("\r", "").replace("\n", "")
     return msgspec.convert(nest_parameters(parameters), shape)
 
 

@@ -143,3 +143,9 @@ def test_a_secure_cluster_requires_tls_a_login_and_grants(tmp_path):
         assert mail.request("POST", "/api/v1/send", body, make_headers(basic_auth=f"ann:{password}")).status == 200
         messages = mail.request("GET", path, headers=root).json()["messages"]
         assert [each["Username"] for each in messages] == ["ann", "root", "ann"]
+
+        with closing(mail.smtp()) as smtp:  # The shutdown aborts a connection that stays open after QUIT.
+            smtp.starttls(context=tls)
+            assert smtp.docmd("QUIT")[0] == 221
+            cluster.command("down")
+        assert "unhandled error" not in cluster.logs()

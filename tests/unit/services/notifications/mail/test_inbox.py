@@ -1,5 +1,6 @@
 """The inbox's records, retention and search, on an unreplicated state."""
 
+import asyncio
 import random
 from contextlib import suppress
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ from cluster.replica.state import StateReplica
 from services.notifications.mail.api import MailpitApi
 from services.notifications.mail.config import MESSAGE_BYTES_MAX, MailSection
 from services.notifications.mail.inbox import CHUNK_BYTES, DiskFull, Inbox, MessageTooLarge
+from services.notifications.mail.mime import Mail
 from services.notifications.mail.search import parse_query
 from services.notifications.mail.state import EVICTED, CleanUp, InboxState, PutChunk
 
@@ -126,3 +128,19 @@ async def test_random_queries_are_evaluated_or_rejected(filled):
         assert set(await filled.search(terms)) <= {"a", "b"}
     with pytest.raises(ValueError, match="at most"):
         parse_query("a " * 33)
+
+
+async def test_only_a_few_messages_are_parsed_at_a_time(monkeypatch):
+    inbox, running, counts, parse = new_inbox(), [], [], Mail.parse
+
+    async def parse_and_count(raw):
+        running.append(raw)
+        counts.append(len(running))
+        await asyncio.sleep(0)
+        return await parse(running.pop())
+
+    monkeypatch.setattr(Mail, "parse", parse_and_count)
+    ids = await asyncio.gather(*(inbox.add(b"\ntext", "", []) for _ in range(10)))
+    api = MailpitApi(MagicMock(), inbox, MagicMock(), bool, dict)
+    await asyncio.gather(*(api._view(MagicMock(http=SimpleNamespace(query="")), f"{each}.txt") for each in ids))
+    assert (len(counts), max(counts)) == (20, 2)

@@ -284,3 +284,7 @@ async def test_a_comment_or_a_language_does_not_hide_a_type_or_a_charset():
     mail = await Mail.parse(b"Content-Type: text/html (x=y); charset=koi8-r (Russian)\r\n\r\n\xf0\xd2\xc9")
     assert await mail.body("text/html") == decode_words("=?koi8-r*ru?b?8NLJ?=") == "\u041f\u0440\u0438"
     assert (await Mail.parse(b'Content-Disposition: filename="a (1).txt"\r\n\r\n')).parts[0].file_name == "a (1).txt"
+
+
+def test_the_encoded_words_beyond_the_limit_stay_encoded():
+    assert decode_words("=?utf-8?q?a?=," * 401) == "a," * 400 + "=?utf-8?q?a?=,"

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import random
-from base64 import b64encode
+from base64 import b64encode, encodebytes
 from email import message_from_bytes, policy
 from types import SimpleNamespace
 from urllib.parse import urlencode
@@ -12,6 +12,7 @@ import pytest
 
 from cluster.replica import Overloaded
 from net.http import Headers, Request
+from services.notifications.ses import shapes
 from services.notifications.ses.api import TEMPLATE_REQUESTS_MAX, SesApi
 from services.notifications.ses.message import parse_address, raw_mail
 from tests.unit.cluster.aws.fixed_user import FixedUser
@@ -291,3 +292,8 @@ async def test_concurrent_requests_with_templates_are_limited(operation):
         fields = ENVELOPE | {"Content": fields["DefaultContent"]}
     results = await asyncio.gather(*(client.send(operation, **fields) for _ in range(10)))
     assert ([status for status, _ in results], max(active)) == ([200] * 10, TEMPLATE_REQUESTS_MAX)
+
+
+async def test_the_base64_of_a_raw_message_can_have_line_breaks():
+    http = SimpleNamespace(query="", body=urlencode({"RawMessage.Data": encodebytes(b"x" * 100)}).encode())
+    assert (await shapes.decode_form(http, shapes.SendRawEmail)).raw_message.data == b"x" * 100
