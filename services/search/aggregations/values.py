@@ -53,7 +53,7 @@ def read_values(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Va
             if terms[at : at + 1] != [missing]:
                 terms, values = [*terms[:at], missing, *terms[at:]], values + (values >= at)
             missing = at
-        elif values.dtype.kind == "i" and (missing % 1 or abs(missing) >= 2**63):
+        elif values.dtype.kind == "i" and (missing % 1 or not -(2**63) <= missing < 2**63):
             values = values.astype(np.float64)
         gaps = column.offsets[absent]
         positions, values = np.insert(positions, gaps, absent), np.insert(values, gaps, missing)

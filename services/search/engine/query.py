@@ -94,7 +94,7 @@ class Wildcard(_Node, frozen=True, tag="wildcard"):
     @property
     def instructions(self) -> int:
         """The size of a regular expression whose automaton is as costly. The text before the first `*` is cheap."""
-        return sum(3 + 8 * part.count(None) + len(part) // 4 for part in self.parts[1:])
+        return sum(3 * (1 + part.count(None)) + len(part) // 4 for part in self.parts[1:])
 
 
 class Fuzzy(_Node, frozen=True, tag="fuzzy"):

@@ -7,8 +7,7 @@ from itertools import islice
 from math import inf, prod
 from typing import Any, NamedTuple
 
-from services.search.engine.interface import lowercase
-from services.search.engine.real.words import find_words
+from services.search.engine.real.words import separate_words
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.char_filters import CharFilter, build_char_filter, filter_text, tokenize_filtered
 from services.search.mapping.growth import CHARACTER_SIZE, component_growth
@@ -134,7 +133,7 @@ class Analyzer:
     def terms(self, text: str) -> list[tuple[str, int]]:
         """Returns each term with its position."""
         if self.is_standard:
-            return [(term, position) for position, term in enumerate(find_words(lowercase(text)))]
+            return [(term, position) for position, term in enumerate(separate_words(text).split())]
         return [(token.term, token.position) for token in self.tokens(text)]
 
     def count_positions(self, text: str) -> int:

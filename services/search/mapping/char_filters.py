@@ -113,13 +113,17 @@ def _mapping(options: Options) -> CharFilter:
         if length > MAPPING_KEY_LENGTH_MAX:
             raise unsupported(f"a mapping of more than {MAPPING_KEY_LENGTH_MAX} characters")
         lengths.setdefault(first, []).append(length)
-    starts = re.compile(f"[{re.escape(''.join(lengths))}]" if rules else "(?!)")
+    # `re` compares a character with each member above U+FFFF in turn, so one range stands for all of those.
+    narrow = "".join(each for each in lengths if each <= "\uffff")
+    wide = "\U00010000-\U0010ffff" * (len(narrow) < len(lengths))
+    starts = re.compile(f"[{re.escape(narrow)}{wide}]" if rules else "(?!)")
 
     def edits(text: str) -> Iterator[Edit]:
         at = 0
         while match := starts.search(text, at):
             start, at = match.span()
-            if key := next(filter(rules.__contains__, (text[start : start + n] for n in lengths[match[0]])), ""):
+            candidates = (text[start : start + length] for length in lengths.get(match[0], ()))
+            if key := next(filter(rules.__contains__, candidates), ""):
                 at = start + len(key)
                 yield start, at, [rules[key]]
 

@@ -70,7 +70,7 @@ _WORDS = {
     "a": "(?P<a>AM|PM)",
     **dict.fromkeys(("X", "XX", "XXX", "Z", "ZZ", "ZZZ", "x", "xx", "xxx", "z", "zz", "zzz"), _ZONE),
     **dict.fromkeys(("XXXX", "XXXXX", "ZZZZZ", "xxxx", "xxxxx"), _ZONE),
-    "VV": r"[A-Za-z0-9_/:+-]{1,64}",  # The name of a zone. The offset before it decides.
+    "VV": r"(?P<V>[A-Za-z0-9_/:+-]{1,64})",  # The name of a zone. The offset before it decides.
 }
 _DEFAULTS, _HIGHEST_DEFAULTS = (1970, 1, 1, 0, 0, 0), (1970, 1, 1, 23, 59, 59)
 
@@ -103,7 +103,8 @@ def date_pattern(name: str) -> re.Pattern[str]:
             fewest, most = (1, 9) if letter == "S" and is_named else (2, 2) if piece == "yy" else (fewest, most)
             parts.append(rf"(?P<{'yy' if piece == 'yy' else letter}>\d{{{fewest},{most}}})")
     if parts.count("(?:") <= _OPTIONAL_SECTIONS_MAX:
-        with suppress(re.error):  # The brackets are not balanced, or a letter is repeated.
+        # The brackets are not balanced, or a letter is repeated. Repetition would allow exponential backtracking.
+        with suppress(re.error):
             return re.compile("".join(parts))
     raise unsupported(f"the date format [{name}]")
 

@@ -36,7 +36,7 @@ def time_zone(name: str) -> tzinfo:
         if name in ("", "Z", "UTC", "GMT"):
             return UTC
         if (offset := name.removeprefix("UTC").removeprefix("GMT")).startswith(("+", "-")):
-            digits = offset[1:].replace(":", "")
+            digits = offset[1:].replace(":", "").zfill(4 * (":" in offset))
             return timezone(int(offset[0] + "1") * timedelta(hours=int(digits[:2]), minutes=int(digits[2:4] or 0)))
         return named_zone(name)
     except ValueError:

@@ -270,6 +270,7 @@ def build_filter(
     """Returns the token filter of the given type. Synonym rules are analyzed with `tokenizer` and `preceding`."""
     match kind:
         case _ if kind in _TERM_CHANGES:
+            options.get("preserve_original")  # OpenSearch ignores it, and InvenioRDM's mappings set it.
             return _mapped(_TERM_CHANGES[kind])
         case _ if kind in _BUILDERS:
             return _BUILDERS[kind](options)

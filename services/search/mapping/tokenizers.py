@@ -27,8 +27,8 @@ _EMOJI = (
 _LABEL = r"(?>[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?)"
 _LABELS = rf"(?:{_LABEL}\.){{1,16}}"
 _COMMON_DOMAINS = "com|org|net|edu|gov|mil|int|info|biz|name|app|dev|blog|cloud|online|site|social|tech|xyz|[a-z]{2}"
-_PATH = r"(?:[a-z0-9&./:;=@_~-]|%[0-9a-f]{2})*"
-_QUERY = r"(?:[a-z0-9&./:;=@_~!$'()*+,?-]|%[0-9a-f]{2})*"
+_PATH = r"(?>[a-z0-9&./:;=@_~-]{1,64}|%[0-9a-f]{2}){0,4096}+"
+_QUERY = r"(?>[a-z0-9&./:;=@_~!$'()*+,?-]{1,64}|%[0-9a-f]{2}){0,4096}+"
 _URL_REST = rf"(?::\d{{1,5}})?(?:/{_PATH})?(?:\?{_QUERY})?(?:#{_QUERY})?"
 _ATOM = r"[a-z0-9!#$%&'*+/=?^_`{|}~-]{1,64}+"
 _ADDRESS = re.compile(
@@ -39,7 +39,7 @@ _ADDRESS = re.compile(
     rf"|\d{{1,3}}(?:\.\d{{1,3}}){{3}}(?=:\d|/){_URL_REST}|file://{_PATH}))",
     re.IGNORECASE,
 )
-"""A URL or an email address. Every repetition before the path is bounded, so a search takes linear time."""
+"""A URL or an email address. Every repetition is bounded, so a search takes linear time."""
 _ADDRESS_START = re.compile(r"(?<![^\W\u3040-\u9fff])[!-~]")
 
 

@@ -57,11 +57,10 @@ def _caseless_regex(characters: Iterable[str | None]) -> str:
     return "".join(f"[{c}{c.swapcase()}]" if c and c.isascii() and c.isalpha() else _regex([c]) for c in characters)
 
 
-def _single_pattern(query: q.Regexp | q.Wildcard) -> str:
-    """Returns the equivalent regular expression, or an empty string for an intersection."""
+def _as_regexp(query: q.Regexp | q.Wildcard) -> q.Regexp:
     if isinstance(query, q.Regexp):
-        return "" if query.others else query.pattern
-    return "(?s)" + ".*".join(map(_caseless_regex if query.ignore_case else _regex, query.parts))
+        return query
+    return q.Regexp(query.field, "(?s)" + ".*".join(map(_caseless_regex if query.ignore_case else _regex, query.parts)))
 
 
 class _ExpansionBudget:
@@ -386,10 +385,11 @@ class TantivySnapshot:
                     budget,
                 )
             case q.Regexp() | q.Wildcard():
-                if query.instructions <= AUTOMATON_INSTRUCTIONS_MAX and (pattern := _single_pattern(query)):
+                regexp = _as_regexp(query)
+                if query.instructions <= AUTOMATON_INSTRUCTIONS_MAX and not regexp.others:
                     with suppress(ValueError):  # tantivy limits an automaton to 1,000 states.
-                        return Native.regex_query(schema, slot, pattern)
-                matching: list[q.Value] = [*filter(query.matches, until_deadline(self._dictionary(slot)))]
+                        return Native.regex_query(schema, slot, regexp.pattern)
+                matching: list[q.Value] = [*filter(regexp.matches, until_deadline(self._dictionary(slot)))]
                 return self._unscored(q.Terms(query.field, matching), slot, budget)
             case q.Range(lower=None, upper=None) if slot[0] != "t":
                 return Native.exists_query(slot)

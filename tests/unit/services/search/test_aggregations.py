@@ -3,6 +3,7 @@
 import asyncio
 import json
 import random
+from contextlib import closing
 
 import pytest
 
@@ -348,3 +349,10 @@ def test_the_background_of_nested_terms_is_the_nested_documents(aggregate):
     result = aggregate({"filter": {"term": {"k": "a"}}, "aggs": {"n": nested}})["n"]["s"]
     assert result["bg_count"] == 15  # OpenSearch also counts the 5 root documents.
     assert [(each["key"], each["doc_count"], each["bg_count"]) for each in result["buckets"]] == [("a", 3, 3)]
+
+
+async def test_the_lowest_long_as_the_missing_value_keeps_large_values_apart(tmp_path):
+    with closing(TantivyIndexes(lambda name: str(tmp_path / name))) as indexes:
+        index = await LocalIndex(indexes, "a", {}).load([{"n": 2**53}, {"n": 2**53 + 1}, {}])
+        found = await index.search({"aggs": {"a": {"terms": {"field": "n", "missing": -(2**63)}}}})
+    assert [each["key"] for each in found["aggregations"]["a"]["buckets"]] == [-(2**63), 2**53, 2**53 + 1]

@@ -6,6 +6,7 @@ from itertools import count
 from unittest.mock import Mock
 
 import pytest
+import tantivy
 
 from services.search.cursors import TimedSnapshot
 from services.search.engine.deadline import run_with_deadline
@@ -14,6 +15,7 @@ from services.search.errors import SearchError
 from services.search.execution import column_ranking
 from services.search.execution.search import ShardSearch
 from services.search.mapping import analysis, word_delimiter
+from services.search.mapping.date_patterns import date_pattern
 from services.search.query.request import compile_search
 from tests.unit.services.search.local_index import LocalIndex
 
@@ -120,14 +122,15 @@ async def test_highlighting_a_repeated_word_has_limited_memory_and_time(tmp_path
         ({"wildcard": {"text": "*a" + "?*" * 29}}, 1),
         ({"wildcard": {"text": {"value": "*A" + "?" * 29, "case_insensitive": True}}}, 1),
         ({"wildcard": {"text": "?*" * 400}}, 0),
+        ({"wildcard": {"text": {"value": "*" + "?" * 500 + "é😀 .[k" * 70, "case_insensitive": True}}}, 0),
     ],
 )
 async def test_a_large_pattern_gets_no_native_automaton(tmp_path, monkeypatch, clause, count):
-    monkeypatch.setattr("services.search.engine.real.snapshot._single_pattern", build := Mock())
+    monkeypatch.setattr("services.search.engine.real.snapshot.Native", native := Mock(wraps=tantivy.Query))
     with closing(TantivyIndexes(lambda name: str(tmp_path / name))) as indexes:
         index = await LocalIndex(indexes, "a", {}).load([{"text": "ab" * 15}])
         assert index.shards[0].snapshot.count(compile_search("a", index.mapping, {"query": clause}, 0).query) == count
-    assert not build.called
+    assert not native.regex_query.called
 
 
 def test_a_very_long_word_is_not_stemmed():
@@ -143,3 +146,20 @@ def test_a_tokenizer_reads_a_long_text_in_windows(monkeypatch, tokenizer):
         monkeypatch.setattr("services.search.engine.real.words.WINDOW_CHARACTERS", size)
         assert analyzer.tokens(text) == whole
     assert [len(each.term) for each in analyzer.tokens("x" * 30)] == [29, 1]
+
+
+def test_a_date_format_cannot_repeat_a_zone_name():
+    assert date_pattern("X'['VV']'yyyy").fullmatch("Z[UTC]2024")
+    with pytest.raises(SearchError, match="date format"):
+        date_pattern("XVV-VV-yyyy")
+
+
+def test_a_mapping_of_some_emoji_keeps_the_others():
+    mapping = {"type": "mapping", "mappings": ["😀 => smile", "a => b"]}
+    filters = [{"type": "lowercase", "preserve_original": True}]
+    analyzer = analysis.Analysis({}).build({"tokenizer": "keyword", "char_filter": [mapping], "filter": filters})
+    assert analyzer.terms("a😁😀C") == [("b😁smilec", 0)]
+
+
+def test_a_query_splits_a_long_word_as_the_index_does():
+    assert analysis.Analysis({}).analyzer("standard").terms("X" * 20_000) == [("x" * 20_000, 0)]

@@ -324,6 +324,6 @@ def test_iso_formats_have_the_camel_case_names_of_elasticsearch_7(name):
     assert format_date(parse_date(text, name), name) == text
 
 
-@pytest.mark.parametrize("name", ["+01:00", "GMT+01:00", "UTC+1"])
+@pytest.mark.parametrize("name", ["+01:00", "GMT+01:00", "UTC+1", "+1:00"])
 def test_an_offset_can_have_javas_prefix(name):
     assert time_zone(name).utcoffset(None).total_seconds() == 3600
