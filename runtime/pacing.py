@@ -1,6 +1,7 @@
 """Time slicing for long computations on the event loop."""
 
 import asyncio
+from contextlib import nullcontext
 
 SLICE_US = 5000
 
@@ -10,8 +11,10 @@ class CooperativeYielder:
     simulation is deterministic.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, turns: asyncio.Lock | None = None) -> None:
+        """Computations that share `turns` run one slice at a time. Otherwise an iteration of the loop runs them all."""
         self._spent_us = 0
+        self._turns = turns or nullcontext()
 
     def should_yield(self, cost_us: int) -> bool:
         """Adds `cost_us` microseconds of estimated work, and returns True after each SLICE_US."""
@@ -24,4 +27,5 @@ class CooperativeYielder:
     async def record_work(self, cost_us: int) -> None:
         """Adds `cost_us` microseconds of estimated work, and yields to the event loop after each SLICE_US."""
         if self.should_yield(cost_us):
-            await asyncio.sleep(0)
+            async with self._turns:
+                await asyncio.sleep(0)

@@ -1,6 +1,5 @@
 """Mailpit's HTTP API for sending, listing, searching, reading and deleting mail."""
 
-import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
@@ -23,7 +22,7 @@ from net.http import HttpError, HttpLimits, Response
 from net.rpc.response_budget import ResponseBudget
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.pacing import CooperativeYielder
-from services.notifications.mail.inbox import CONCURRENT_PARSES_MAX, Inbox
+from services.notifications.mail.inbox import Inbox
 from services.notifications.mail.search import Term, parse_query
 from services.notifications.mail.state import Address
 from services.notifications.permissions import INBOX
@@ -74,7 +73,6 @@ class MailpitApi(RestDispatcher):
         super().__init__(pipeline.protocol("mailpit"), ANY_CLIENT)
         self._inbox = inbox
         self._budget = budget
-        self._renderings = asyncio.Semaphore(CONCURRENT_PARSES_MAX)
         self._is_ready = is_ready
         self._statistics = statistics
         read, write = (each.on(lambda _: None, INBOX) for each in (READ, READ_WRITE))
@@ -238,8 +236,7 @@ class MailpitApi(RestDispatcher):
             if (raw := await self._inbox.content(mail_id)) is None:
                 raise HttpError(404, "message not found")
             if view != "raw":
-                async with self._renderings:
-                    return await self._render(mail_id, raw, view, part_id)
+                return await self._render(mail_id, raw, view, part_id)
             download = (("content-disposition", f'attachment; filename="{mail_id}.eml"'),)
             return Response(200, raw, headers=download if query.get("dl") == "1" else ())
 
@@ -249,7 +246,7 @@ class MailpitApi(RestDispatcher):
         fields, sender = self._summary(mail_id), self._inbox.shard.state.summary(mail_id).sender
         if view == "headers":
             return _json(content.headers_of(mime.Mail(raw)))
-        mail = await mime.Mail.parse(raw)
+        mail = await mime.Mail.parse(raw, self._inbox.parser_turns)
         if view == "part":
             return await content.part_response(mail, part_id)
         if view == "html" or (not view and await mail.body("text/html")):

@@ -10,7 +10,6 @@ from string import capwords
 from urllib.parse import quote, unquote
 
 from net.http import HttpError, Response
-from runtime.pacing import CooperativeYielder
 from services.notifications.mail.headers import decode_words
 from services.notifications.mail.mime import Mail, Part
 
@@ -101,7 +100,7 @@ async def html_response(mail: Mail) -> Response:
     """Returns the HTML with its inline images as data URLs, which need no credentials. Raises HttpError."""
     if not (html := await mail.body("text/html")):
         raise HttpError(404, "the message has no HTML part")
-    urls, left, page, yielder = dict[str, str](), EMBEDDED_BYTES_MAX, BytesIO(), CooperativeYielder()
+    urls, left, page = dict[str, str](), EMBEDDED_BYTES_MAX, BytesIO()
     for part in mail.parts:
         if part.content_id and (size := part.end - part.start) <= left:
             left -= size
@@ -126,5 +125,5 @@ async def html_response(mail: Mail) -> Response:
 
     for piece in _HTML_SLICE.finditer(html):
         page.write(_CONTENT_ID.sub(embed, _CONNECTING_TAG.sub("<x-", piece[0])).encode())
-        await yielder.record_work(len(piece[0]) // 8)
+        await mail.pace(len(piece[0]) // 8)
     return Response(200, page.getvalue(), "text/html; charset=utf-8")

@@ -29,8 +29,6 @@ from services.notifications.mail.state import (
 CHUNK_BYTES = 256 << 10
 CLEAN_UP_INTERVAL_S = 30.0
 """The time without progress after which an upload is aborted. It exceeds the timeout of a proposal."""
-CONCURRENT_PARSES_MAX = 2
-"""Each running parse adds one step to every iteration of the event loop, which delays all other requests."""
 NOTIFICATION_SENDER = "no-reply@sns.amazonaws.com"
 
 _MAIL_ID = re.compile(r"(?!latest\Z)[A-Za-z0-9_-]{1,100}")
@@ -61,7 +59,7 @@ class Inbox:
         self.deleted = 0
         """The number of deletions that this process has requested."""
         self._limits = config.messages_max, config.bytes_max
-        self._parses = asyncio.Semaphore(CONCURRENT_PARSES_MAX)
+        self.parser_turns = asyncio.Lock()
         self.clock = clock
         self.random = random
         self.reject_reason = reject_reason
@@ -84,9 +82,8 @@ class Inbox:
         mail_id = message_id or upload.hex()
         if not _MAIL_ID.fullmatch(mail_id):
             mail_id = hashlib.sha256(mail_id.encode(errors="replace")).hexdigest()[:24]
-        async with self._parses:
-            mail = await Mail.parse(raw)
-            derived = await mail.summarize(sender, recipients, user, int(self.clock.wall_s() * 1000))
+        mail = await Mail.parse(raw, self.parser_turns)
+        derived = await mail.summarize(sender, recipients, user, int(self.clock.wall_s() * 1000))
         last = max(len(raw) - 1, 0) // CHUNK_BYTES
         try:
             for number in range(last):

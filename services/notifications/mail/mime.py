@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from html import unescape
 from html.entities import html5
 
-from runtime.pacing import CooperativeYielder
+from runtime.pacing import SLICE_US, CooperativeYielder
 from services.notifications.mail.headers import Header, choose_codec, decode_words, valid_text
 from services.notifications.mail.search import ADDRESS_FIELDS, normalize
 from services.notifications.mail.state import Address, Summary
@@ -72,16 +72,16 @@ class Part:
 class Mail:
     """A message with its header. `parse` finds the parts."""
 
-    def __init__(self, raw: bytes) -> None:
+    def __init__(self, raw: bytes, turns: asyncio.Lock | None = None) -> None:
         self.raw = raw
         self.header = Header(raw, 0, len(raw))
         self.parts: list[Part] = []
-        self._pace = CooperativeYielder().record_work
+        self.pace = CooperativeYielder(turns).record_work
         self._parts_left, self._matches_left = PARTS_MAX, BOUNDARY_MATCHES_MAX
 
     @classmethod
-    async def parse(cls, raw: bytes) -> "Mail":
-        mail = cls(raw)
+    async def parse(cls, raw: bytes, turns: asyncio.Lock | None = None) -> "Mail":
+        mail = cls(raw, turns)
         await mail._add_parts(mail.header, 0, len(raw), ())
         return mail
 
@@ -95,7 +95,7 @@ class Mail:
         return [part for part in others if part.file_name or (part.content_id and not part.is_body)]
 
     async def _add_parts(self, header: Header, start: int, end: int, path: tuple[int, ...]) -> None:
-        await self._pace(200 + 2 * (header.end - start))
+        await self.pace(200 + 2 * (header.end - start))
         kind = header.content_type
         if kind.startswith("multipart/"):
             boundary = header.parameter("boundary").rstrip().encode()
@@ -121,7 +121,7 @@ class Mail:
         spans, child = list[tuple[int, int]](), None
         while position < end and len(spans) < self._parts_left and self._matches_left:
             found = raw.find(delimiter, position, min(end, position + SLICE_BYTES + len(delimiter)))
-            await self._pace(100)
+            await self.pace(100)
             position = position + SLICE_BYTES if found < 0 else found + 1
             self._matches_left -= found >= 0
             if found < 0 or not (line_end := _BOUNDARY_END.match(raw, found + len(delimiter), end)):
@@ -146,13 +146,13 @@ class Mail:
                 data = b"".join(
                     binascii.a2b_base64(each[: len(each) - (len(each) % 4 == 1)] + b"==") for each in blocks
                 )
-                await self._pace(len(blocks))
+                await self.pace(len(blocks))
             elif part.encoding == "quoted-printable":
                 escape = data.find(b"=", -2) if end < part.end else -1
                 cut = len(data) if escape < 0 else escape
                 data, rest = binascii.a2b_qp(data[:cut]), data[cut:]
             yield data
-            await self._pace(500)
+            await self.pace(500)
 
     async def body(self, content_type: str) -> str:
         """Returns the text of the unnamed parts that have this type, or else of the first inline file that has it."""
@@ -175,14 +175,14 @@ class Mail:
                     pieces.append(valid_text(decoder.decode(encoded, start + SLICE_BYTES >= len(data))))
                 except (UnicodeError, RuntimeError):  # The ISO 2022 codecs raise them for some escape sequences.
                     pieces.append(encoded.decode("cp1252", "replace"))
-                await self._pace(len(encoded) // 8)
+                await self.pace(len(encoded) // 8)
         return "".join(pieces)
 
     async def html_as_text(self, html: str) -> str:
         """Returns the visible text of the start of an HTML document, with the address of each link after its text."""
         lines, link = [list[str]()], ""
         for token in _HTML_TOKEN.finditer(html, 0, 2 * SEARCH_CHARS_MAX):
-            await self._pace(5 + len(token[0]) // 8)
+            await self.pace(5 + len(token[0]) // 8)
             tag = (token["tag"] or "").lower()
             if text := token["text"]:
                 lines[-1].append(unescape(text))
@@ -206,7 +206,7 @@ class Mail:
         for name in ADDRESS_FIELDS:
             addresses[name] = header.addresses(name)
             if len(header.get(name)) > 1000 or len(header.fields.get(name, ())) > 1:
-                await asyncio.sleep(0)
+                await self.pace(SLICE_US)
         named = {each.address.lower() for name in ("to", "cc", "bcc") for each in addresses[name]}
         hidden = (valid_text(each) for each in dict.fromkeys(recipients) if each.lower() not in named)
         addresses["bcc"] += [Address("", each) for each in hidden]

@@ -11,10 +11,10 @@ import pytest
 from cluster.replica import CommandRefused, LocalReplica, Overloaded
 from cluster.replica.record_machine import in_memory_state_machine
 from cluster.replica.state import StateReplica
+from services.notifications.mail import mime
 from services.notifications.mail.api import MailpitApi
 from services.notifications.mail.config import MESSAGE_BYTES_MAX, MailSection
 from services.notifications.mail.inbox import CHUNK_BYTES, DiskFull, Inbox, MessageTooLarge
-from services.notifications.mail.mime import Mail
 from services.notifications.mail.search import parse_query
 from services.notifications.mail.state import EVICTED, CleanUp, InboxState, PutChunk
 
@@ -130,17 +130,13 @@ async def test_random_queries_are_evaluated_or_rejected(filled):
         parse_query("a " * 33)
 
 
-async def test_only_a_few_messages_are_parsed_at_a_time(monkeypatch):
-    inbox, running, counts, parse = new_inbox(), [], [], Mail.parse
-
-    async def parse_and_count(raw):
-        running.append(raw)
-        counts.append(len(running))
+async def test_parsers_take_turns_and_a_small_message_does_not_wait(monkeypatch):
+    inbox, steps, iteration = new_inbox(), [], 0
+    monkeypatch.setattr(mime, "normalize", lambda text: steps.append(iteration) or text)
+    large = asyncio.gather(*(inbox.add(b"Subject: " + b"x" * 5000 + b"\n\n", "", []) for _ in range(50)))
+    small = asyncio.create_task(inbox.add(b"\ntext", "", []))
+    while not large.done():
+        iteration += 1
         await asyncio.sleep(0)
-        return await parse(running.pop())
-
-    monkeypatch.setattr(Mail, "parse", parse_and_count)
-    ids = await asyncio.gather(*(inbox.add(b"\ntext", "", []) for _ in range(10)))
-    api = MailpitApi(MagicMock(), inbox, MagicMock(), bool, dict)
-    await asyncio.gather(*(api._view(MagicMock(http=SimpleNamespace(query="")), f"{each}.txt") for each in ids))
-    assert (len(counts), max(counts)) == (20, 2)
+    await small
+    assert (len(set(steps)), steps[0]) == (51, 1)
