@@ -1,15 +1,20 @@
 """Applies the `include` and `exclude` options of the aggregations on terms."""
 
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
 import re2
 
 from services.search.engine.columns import Array
+from services.search.engine.deadline import until_deadline
 from services.search.engine.term_matching import REGEXP_BYTES_MAX
 from services.search.query.regexp import compile_regexp
 
 _STRING_SEED = 31
+
+WINDOW_BYTES = 4096
+"""The text that RE2 searches between two checks of the deadline. A large pattern takes up to 0.5 ms per byte."""
 
 
 def _rotated(words: Array, bits: int) -> Array:
@@ -50,13 +55,22 @@ def _hash_numbers(numbers: list[Any]) -> Array:
     return (bits ^ (bits >> 32)).view(np.int64)
 
 
+def _windows(lines: bytes) -> Iterator[tuple[int, int]]:
+    """Yields the spans of consecutive groups of whole lines."""
+    end = 0
+    while (start := end) < len(lines):
+        end = lines.find(b"\n", start + WINDOW_BYTES) + 1 or len(lines)
+        yield start, end
+
+
 def _matching_lines(pattern: str, lines: bytes) -> Array:
     """Returns whether a pattern matches each line. One search finds a run of lines, which saves a call for each."""
     options = re2.Options()
     options.max_mem, options.log_errors = 4 * REGEXP_BYTES_MAX, False
     options.never_capture = options.never_nl = True  # Only `\C` then matches a line feed.
-    runs = re2.compile(rf"(?m)^(?:(?:{pattern})$\C)+".encode(), options).finditer(lines)
+    compiled = re2.compile(rf"(?m)^(?:(?:{pattern})$\C)+".encode(), options)
     re2.purge()
+    runs = (run for start, end in until_deadline(_windows(lines)) for run in compiled.finditer(lines, start, end))
     ends = np.flatnonzero(np.frombuffer(lines, np.uint8) == ord("\n"))
     edges = np.array([edge for run in runs for edge in run.span()], np.int64)
     matches: Array = np.searchsorted(edges, ends, "right") % 2 == 1

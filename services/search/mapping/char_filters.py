@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.patterns import Pattern
-from services.search.mapping.tokenizers import Token, Tokenizer
+from services.search.mapping.tokenizers import Token, Tokenizer, find_matches
 from services.search.options import Options
 from services.search.work_budget import charge_inline
 
@@ -21,12 +21,13 @@ GROWTH_MAX, GROWTH_CHARACTERS_MIN = 32, 4096
 """A filtered text can have this many times the characters of the value, plus this many characters."""
 MAPPING_KEY_LENGTH_MAX = 256
 _MARKUP = re.compile(
-    r"(?P<inline></?(?:a|abbr|b|cite|code|em|font|i|s|small|span|strong|sub|sup|u)\b[^<>]*>"
-    r"|<!--[^-]*(?:-(?!->)[^-]*)*(?:-->)?)"
-    r"|<(?:script|style)\b[^<]*(?:<(?!/script|/style)[^<]*)*"
-    r"|<[a-z/!?][^<>]*>|(?P<entity>&#?\w{1,32};)",
+    r"(?P<inline></?(?:a|abbr|b|cite|code|em|font|i|s|small|span|strong|sub|sup|u)\b[^<>]*+>"
+    r"|<!--(?s:.*?-->|.*))"
+    r"|<(?:script|style)\b(?s:.*?(?=</script|</style)|.*)"
+    r"|<[a-z/!?][^<>]*+>|(?P<entity>&#?\w{1,32};)",
     re.IGNORECASE,
 )
+_MARKUP_START = re.compile("[<&]")
 _TAG_NAME = re.compile(r"</?(\w+)")
 _ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.))", re.DOTALL)
 _CONTROLS = dict(zip("ntrbf", "\n\t\r\b\f", strict=True))
@@ -99,7 +100,7 @@ def parse_rules(options: Options, key: str) -> Iterator[tuple[str, str]]:
 
 
 def _html_strip(kept: frozenset[str], text: str) -> Iterator[Edit]:
-    for markup in _MARKUP.finditer(text):
+    for markup in find_matches(_MARKUP, _MARKUP_START, text):
         if not (kept and (tag := _TAG_NAME.match(markup[0])) and tag[1].lower() in kept):
             yield *markup.span(), [html.unescape(markup[0]) if markup["entity"] else "" if markup["inline"] else "\n"]
 

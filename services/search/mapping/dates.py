@@ -27,6 +27,7 @@ _LENGTH_MAX = 200
 _EPOCH_SCALE = {"epoch_millis": 1, "epoch_second": 1000}
 _COMMON = re.compile(r"\d{4}-\d\d-\d\dT(?!24)\d\d:\d\d:\d\d(?:\.\d{3,6})?(?:Z|[+-]\d\d:[03]0)")
 """The usual form of a timestamp, which `datetime.fromisoformat` parses several times faster."""
+_OFFSET = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?(\d\d)(?::?\d\d)?)?")
 _MATH = re.compile(r"(?:([+-]\d{1,9})|/)([yMwdhHms])")
 
 
@@ -35,9 +36,8 @@ def time_zone(name: str) -> tzinfo:
     try:
         if name in ("", "Z", "UTC", "GMT"):
             return UTC
-        if (offset := name.removeprefix("UTC").removeprefix("GMT")).startswith(("+", "-")):
-            digits = offset[1:].replace(":", "").zfill(4 * (":" in offset))
-            return timezone(int(offset[0] + "1") * timedelta(hours=int(digits[:2]), minutes=int(digits[2:4] or 0)))
+        if offset := _OFFSET.fullmatch(name):
+            return timezone(int(offset[1] + "1") * timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0)))
         return named_zone(name)
     except ValueError:
         raise SearchError(ILLEGAL_ARGUMENT, f"unknown time zone [{name}]") from None

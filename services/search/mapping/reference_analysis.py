@@ -49,7 +49,7 @@ _ONE_TO_ONE = {
         ),
         "",
     ),
-    "elision": _CONTEXTUAL_CASE + "|’.*['’]|'.*’",
+    "elision": _CONTEXTUAL_CASE + r"|\A[^'’]*+(?:’[^'’]*+['’]|'[^’]*+’)",
     "stemmer": "\uff07",
     "trim": _SPACES,
     "truncate": _WIDE,

@@ -82,18 +82,18 @@ def standard_words(text: str) -> Iterator[Token]:
         yield Token(term, position, start, end, WORD)
 
 
-def _addresses(text: str) -> Iterator[re.Match[str]]:
-    """Yields the matches of `_ADDRESS`. One search could hold the GIL for 30 microseconds per character."""
+def find_matches(pattern: re.Pattern[str], starts: re.Pattern[str], text: str) -> Iterator[re.Match[str]]:
+    """Yields the matches of `pattern`, which begin at matches of `starts`. `finditer` holds the GIL for too long."""
     end = 0
-    for start in _ADDRESS_START.finditer(text):
-        if start.start() >= end and (address := _ADDRESS.match(text, start.start())):
-            yield address
-            end = address.end()
+    while start := starts.search(text, end):
+        if match := pattern.match(text, start.start()):
+            yield match
+        end = (match or start).end()
 
 
 def _urls_and_emails(text: str) -> Iterator[Token]:
     positions, end = count(), 0
-    for address in chain(_addresses(text), [None]):
+    for address in chain(find_matches(_ADDRESS, _ADDRESS_START, text), [None]):
         for term in find_words(text[end : address.start() if address else len(text)], _native_with_emoji()):
             start = text.find(term, end)
             yield Token(term, next(positions), start, end := start + len(term), WORD)

@@ -42,7 +42,7 @@ def separate_words(text: str) -> str:
     if text.isascii():
         for joiner, pattern in _SEPARATING_JOINERS.items():
             if joiner in runs:
-                runs = pattern.sub(b" ", runs)
+                runs = pattern.sub(b" ", runs) if len(runs) <= WINDOW_CHARACTERS else _blank_in_windows(pattern, runs)
         return runs.decode()
     return " ".join(
         [
@@ -54,6 +54,12 @@ def separate_words(text: str) -> str:
             for run in runs.decode().split(" ")
         ]
     )
+
+
+def _blank_in_windows(pattern: re.Pattern[bytes], text: bytes) -> bytes:
+    """Replaces each match of a joiner's pattern with a space. A window has one byte of context on each side."""
+    padded, starts = b" " + text + b" ", range(0, len(text), WINDOW_CHARACTERS)
+    return b"".join([pattern.sub(b" ", padded[start : start + WINDOW_CHARACTERS + 2])[1:-1] for start in starts])
 
 
 def _tokenized(run: str) -> str:

@@ -10,6 +10,7 @@ import pytest
 from services.search.aggregations import bucket_collection, collection, selection
 from services.search.aggregations.term_filters import accepted
 from services.search.engine import query as q
+from services.search.engine.deadline import run_with_deadline
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
@@ -210,7 +211,8 @@ def test_too_many_entries_are_collected_in_parts_or_rejected(load, monkeypatch):
         search(body)
 
 
-def test_a_pattern_selects_the_same_terms_in_one_search_as_one_by_one():
+def test_a_pattern_selects_the_same_terms_in_one_search_as_one_by_one(monkeypatch):
+    monkeypatch.setattr("services.search.aggregations.term_filters.WINDOW_BYTES", 9)
     r = random.Random(1)
     parts = ["a", "b", "é", ".", ".*", "[^a]", "\\D", "\\s", "\n", "a?", "(a|b)+", "()", "@", "#", "b|a", ".&."]
     for _ in range(300):
@@ -356,3 +358,9 @@ async def test_the_lowest_long_as_the_missing_value_keeps_large_values_apart(tmp
         index = await LocalIndex(indexes, "a", {}).load([{"n": 2**53}, {"n": 2**53 + 1}, {}])
         found = await index.search({"aggs": {"a": {"terms": {"field": "n", "missing": -(2**63)}}}})
     assert [each["key"] for each in found["aggregations"]["a"]["buckets"]] == [-(2**63), 2**53, 2**53 + 1]
+
+
+def test_a_pattern_for_terms_checks_the_deadline():
+    checks, options = [], {"include": None, "exclude": None, "include_pattern": "a.*"}
+    assert run_with_deadline(lambda: checks.append(1), lambda: accepted(options, ["a" * 5000] * 10)).all()
+    assert len(checks) >= 10

@@ -145,6 +145,8 @@ def test_a_tokenizer_reads_a_long_text_in_windows(monkeypatch, tokenizer):
     for size in range(10, 30):
         monkeypatch.setattr("services.search.engine.real.words.WINDOW_CHARACTERS", size)
         assert analyzer.tokens(text) == whole
+    standard = analysis.Analysis({}).analyzer("standard")
+    assert [term for term, _ in standard.terms("it's 3.14, a.b. " * 40)] == ["it's", "3.14", "a.b"] * 40
     assert [len(each.term) for each in analyzer.tokens("x" * 30)] == [29, 1]
 
 
