@@ -27,5 +27,9 @@ class CooperativeYielder:
     async def record_work(self, cost_us: int) -> None:
         """Adds `cost_us` microseconds of estimated work, and yields to the event loop after each SLICE_US."""
         if self.should_yield(cost_us):
-            async with self._turns:
-                await asyncio.sleep(0)
+            await self.wait_for_turn()
+
+    async def wait_for_turn(self) -> None:
+        """Yields to the event loop. Call it before the first slice if many computations can start at once."""
+        async with self._turns:
+            await asyncio.sleep(0)

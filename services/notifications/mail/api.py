@@ -166,7 +166,8 @@ class MailpitApi(RestDispatcher):
 
     async def _list_chunks(self, head: dict[str, object], mail_ids: Sequence[str]) -> AsyncIterator[bytes]:
         """Yields a list as JSON, so that its memory does not depend on its length."""
-        chunk, count, yielder = bytearray(msgspec.json.encode(head)[:-1] + b',"messages":['), 0, CooperativeYielder()
+        chunk, count = bytearray(msgspec.json.encode(head)[:-1] + b',"messages":['), 0
+        yielder = CooperativeYielder(self._inbox.turns)
         for mail_id in mail_ids:
             if mail_id in self._inbox.shard.state.entries:
                 encoded = msgspec.json.encode(self._summary(mail_id))
@@ -244,9 +245,9 @@ class MailpitApi(RestDispatcher):
         from services.notifications.mail import content, mime  # Imported lazily, to keep an idle node small.
 
         fields, sender = self._summary(mail_id), self._inbox.shard.state.summary(mail_id).sender
+        mail = await mime.Mail.parse(raw, self._inbox.turns)
         if view == "headers":
-            return _json(content.headers_of(mime.Mail(raw)))
-        mail = await mime.Mail.parse(raw, self._inbox.parser_turns)
+            return _json(content.headers_of(mail))
         if view == "part":
             return await content.part_response(mail, part_id)
         if view == "html" or (not view and await mail.body("text/html")):

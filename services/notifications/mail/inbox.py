@@ -59,7 +59,8 @@ class Inbox:
         self.deleted = 0
         """The number of deletions that this process has requested."""
         self._limits = config.messages_max, config.bytes_max
-        self.parser_turns = asyncio.Lock()
+        self.turns = asyncio.Lock()
+        """Shared by parsers, searches and listings, so that their number does not delay other requests."""
         self.clock = clock
         self.random = random
         self.reject_reason = reject_reason
@@ -82,7 +83,7 @@ class Inbox:
         mail_id = message_id or upload.hex()
         if not _MAIL_ID.fullmatch(mail_id):
             mail_id = hashlib.sha256(mail_id.encode(errors="replace")).hexdigest()[:24]
-        mail = await Mail.parse(raw, self.parser_turns)
+        mail = await Mail.parse(raw, self.turns)
         derived = await mail.summarize(sender, recipients, user, int(self.clock.wall_s() * 1000))
         last = max(len(raw) - 1, 0) // CHUNK_BYTES
         try:
@@ -112,10 +113,12 @@ class Inbox:
 
     async def search(self, terms: Sequence[Term] = ()) -> list[str]:
         """Returns the IDs of the messages that match all terms, newest first."""
-        mail_ids = [*reversed((await self.shard.read()).entries)]
+        await self.shard.read()
+        await (yielder := CooperativeYielder(self.turns)).wait_for_turn()
+        mail_ids = [*reversed(self.shard.state.entries)]
         if not terms:
             return mail_ids
-        found, yielder = [], CooperativeYielder()
+        found = []
         for mail_id in mail_ids:
             for term in terms:
                 if (entry := self.shard.state.entries.get(mail_id)) is None:

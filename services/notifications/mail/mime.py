@@ -81,6 +81,7 @@ class Mail:
 
     @classmethod
     async def parse(cls, raw: bytes, turns: asyncio.Lock | None = None) -> "Mail":
+        await CooperativeYielder(turns).wait_for_turn()
         mail = cls(raw, turns)
         await mail._add_parts(mail.header, 0, len(raw), ())
         return mail
@@ -182,7 +183,7 @@ class Mail:
         """Returns the visible text of the start of an HTML document, with the address of each link after its text."""
         lines, link = [list[str]()], ""
         for token in _HTML_TOKEN.finditer(html, 0, 2 * SEARCH_CHARS_MAX):
-            await self.pace(5 + len(token[0]) // 8)
+            await self.pace(5 + len(token[0]) // 8 + token[0].count("&"))
             tag = (token["tag"] or "").lower()
             if text := token["text"]:
                 lines[-1].append(unescape(text))

@@ -130,13 +130,16 @@ async def test_random_queries_are_evaluated_or_rejected(filled):
         parse_query("a " * 33)
 
 
-async def test_parsers_take_turns_and_a_small_message_does_not_wait(monkeypatch):
+async def test_parsers_and_searches_take_turns_by_slice(monkeypatch):
     inbox, steps, iteration = new_inbox(), [], 0
-    monkeypatch.setattr(mime, "normalize", lambda text: steps.append(iteration) or text)
-    large = asyncio.gather(*(inbox.add(b"Subject: " + b"x" * 5000 + b"\n\n", "", []) for _ in range(50)))
-    small = asyncio.create_task(inbox.add(b"\ntext", "", []))
-    while not large.done():
+    await inbox.add(b"\nfirst", "", [])
+    monkeypatch.setattr(mime, "normalize", lambda text: steps.append((iteration, text.strip()[:5])) or text)
+    work = asyncio.gather(
+        *(inbox.add(raw, "", []) for raw in [b"Subject: " + b"x" * 5000 + b"\n\n"] * 20 + [b"\nsmall"] * 20),
+        *(inbox.search([lambda _: steps.append((iteration, "query"))]) for _ in range(20)),
+    )
+    while not work.done():
         iteration += 1
         await asyncio.sleep(0)
-    await small
-    assert (len(set(steps)), steps[0]) == (51, 1)
+    assert len({*steps}) == len(dict(steps)) == 60
+    assert [text for _, text in steps[:20]] == ["small"] * 20
