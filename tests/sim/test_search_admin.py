@@ -352,3 +352,13 @@ def test_cat_shards_lists_each_shard_with_its_documents():
         assert rows[0] == {"s": "0", "p": "p", "unassigned.reason": None}
 
     run_client(steps)
+
+
+def test_analyze_has_a_time_limit(monkeypatch):
+    async def steps(call):
+        body = {"text": "a", "char_filter": [{"type": "pattern_replace", "pattern": "a", "replacement": "b"}]}
+        assert (await succeed(call, "POST", "/_analyze", body))["tokens"][0]["token"] == "b"
+        monkeypatch.setattr("services.search.api.indexes.ANALYZE_S_MAX", -1)
+        assert (await call("POST", "/_analyze", body))[0] == 504
+
+    run_client(steps)

@@ -1,5 +1,6 @@
 """The APIs for indexes, and their mappings, settings and aliases."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any
@@ -11,6 +12,8 @@ from services.search.api.rest import ACKNOWLEDGED, EXPANSION_PARAMETERS, Call, R
 from services.search.catalog import BLOCKS, Catalog, Expansion, Index, index_not_found
 from services.search.catalog_store import ALIASES_MAX, CatalogStore, ChangeSize, is_changed
 from services.search.cluster_settings import require_explicit_names
+from services.search.cursors import TIMEOUT
+from services.search.engine.deadline import run_with_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
@@ -23,8 +26,10 @@ from services.search.mapping.settings import (
     public_settings,
 )
 from services.search.options import Options, as_list, glob_matches
+from services.search.work_budget import WorkBudget
 
 PATTERNS_MAX = 100
+ANALYZE_S_MAX = 30
 # OpenSearch's defaults for the index expression of each kind of change.
 _DELETE = Expansion(aliases=False, is_strict=True)
 _OPEN_OR_CLOSE = Expansion(is_strict=True)
@@ -97,6 +102,8 @@ class IndexApi:
 
     def __init__(self, rest: RestApi, catalog: CatalogStore) -> None:
         self._catalog = catalog
+        self._analyzer_thread = asyncio.Lock()
+        """Separate from the catalog's lock, so that writes do not wait for `_analyze`."""
         alias = "/{index}/_alias/{name} /{index}/_aliases/{name}"
         aliases = "/_alias /_aliases /_alias/{name} /{index}/_alias /{index}/_alias/{name}"
         mappings = "/_mapping /_mappings /{index}/_mapping /{index}/_mappings /{index}/_mapping/_all"
@@ -212,7 +219,13 @@ class IndexApi:
             raise index_not_found(index)
         else:
             mapping = await self._catalog.mapping(found)
-        return await self._catalog.budget().run_in_thread(partial(analyze, mapping, call.json()))
+
+        def check() -> None:
+            if call.now_s() > call.started_s + ANALYZE_S_MAX:
+                raise SearchError(TIMEOUT, f"_analyze exceeded its time limit of {ANALYZE_S_MAX} seconds", 504)
+
+        step = partial(run_with_deadline, check, partial(analyze, mapping, call.json()))
+        return await WorkBudget(self._analyzer_thread).run_in_thread(step)
 
     async def get_mapping(self, call: Call, index: str = "") -> Any:
         return {each.name: {"mappings": each.mappings} for each in await self._find(call, index)}

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any
 
+from services.search.engine.deadline import until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.work_budget import require_thread
 from structures.regexp_cost import check_compile_time
@@ -105,7 +106,7 @@ class Pattern:
         def offset(byte: int) -> int:
             return byte if byte < 0 or len(data) == len(text) else characters + len(data[at:byte].decode())
 
-        for number in count():
+        for number in until_deadline(count()):
             window = WINDOW_BYTES if number < WIDE_MATCHES_MAX else NARROW_WINDOW_BYTES
             if at > len(data) or (match := self._search(data, at, window)) is None:
                 return
