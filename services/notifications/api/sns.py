@@ -1,5 +1,6 @@
 """The SNS API in the Query protocol, and the certificate that verifies its messages."""
 
+import asyncio
 import re
 
 from cluster.aws.authentication import AwsAuthenticator
@@ -10,6 +11,7 @@ from cluster.aws.query import nest_parameters
 from cluster.pipeline import AccessDenied, Pipeline
 from cluster.replica import CommandRefused, ReplicaError
 from net.http import Response
+from runtime.pacing import CooperativeYielder
 from services.notifications.api import sns_mobile, sns_publish, sns_subscriptions, sns_topics
 from services.notifications.api.call import Call, Parameters, SnsRequest
 from services.notifications.api.faults import SnsFaultSupport
@@ -18,6 +20,8 @@ from services.notifications.sns.store import TopicStore
 
 REQUEST_BYTES_MAX = 4 << 20
 """The maximum size of a form. Percent-encoding can triple the size of a message."""
+IMMEDIATE_BYTES_MAX = 8 << 10
+"""Larger forms are decoded in turns, so that a burst of them does not delay other requests."""
 CONFLICTS_MAX = 50
 GET_CERTIFICATE = "GetSigningCertificate"
 _ACTIONS = sns_topics.ACTIONS | sns_subscriptions.ACTIONS | sns_publish.ACTIONS | sns_mobile.ACTIONS
@@ -38,6 +42,7 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
     def __init__(self, pipeline: Pipeline, authenticator: AwsAuthenticator, store: TopicStore) -> None:
         super().__init__(pipeline.protocol("sns", "SNS"), authenticator, store.random)
         self._store = store
+        self._yielder = CooperativeYielder(asyncio.Lock())
         self.protocol.fault_support = self.faults = SnsFaultSupport(self.protocol)
         for name in (*_ACTIONS, GET_CERTIFICATE):
             self.add_operation(name, name, is_write=not name.startswith(("Get", "List", "Check")))
@@ -58,6 +63,8 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
             return Call(request, Parameters({}), self._store)
         if len(request.http.body) > REQUEST_BYTES_MAX:
             raise AwsError("InvalidParameter", "Invalid parameter: Message too long")
+        if len(request.http.body) > IMMEDIATE_BYTES_MAX:
+            await self._yielder.wait_for_turn()
         action, parameters = parse_query_request(request.http)
         if request.operation is self.unknown or action != request.operation.name:
             raise AwsError("InvalidAction", f"The action {action[:100]} is not supported.")

@@ -16,6 +16,7 @@ from cluster.pipeline import Pipeline
 from cluster.replica import ReplicaError
 from net.http import Response
 from runtime import Clock, Randomness
+from runtime.pacing import CooperativeYielder
 from services.notifications.mail.config import MESSAGE_BYTES_MAX
 from services.notifications.mail.inbox import Inbox, MessageTooLarge
 from services.notifications.ses import shapes
@@ -107,6 +108,7 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
             advice = NO_STORED_TEMPLATES if "template" in route.lower() else "Orrery implements the send operations."
             code, status = ("UnknownOperationException", 404) if is_v2 else ("InvalidAction", 400)
             raise AwsError(code, f"The SES operation {route[:100]!a} is not supported. {advice}", status)
+        await CooperativeYielder(self._inbox.turns).wait_for_turn()
         request.require("write", None, "inbox")
         shape, handler = self._handlers[request.operation]
         decoded = await (shapes.decode_json if is_v2 else shapes.decode_form)(request.http, shape)

@@ -32,6 +32,7 @@ INJECTION = "x\r\nX-Injected: yes"
 class Client:
     def __init__(self):
         self.stored = []
+        self.turns = asyncio.Lock()
         randomness = SimpleNamespace(bytes=random.Random(1).randbytes)
         self._api = SesApi(new_pipeline(), FixedUser(), randomness, self, SimpleNamespace(wall_s=lambda: 1e9))
 
