@@ -245,9 +245,10 @@ class MailpitApi(RestDispatcher):
         from services.notifications.mail import content, mime  # Imported lazily, to keep an idle node small.
 
         fields, sender = self._summary(mail_id), self._inbox.shard.state.summary(mail_id).sender
-        mail = await mime.Mail.parse(raw, self._inbox.turns)
         if view == "headers":
-            return _json(content.headers_of(mail))
+            await CooperativeYielder(self._inbox.turns).wait_for_turn()
+            return _json(content.headers_of(mime.Mail(raw)))
+        mail = await mime.Mail.parse(raw, self._inbox.turns)
         if view == "part":
             return await content.part_response(mail, part_id)
         if view == "html" or (not view and await mail.body("text/html")):

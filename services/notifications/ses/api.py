@@ -108,10 +108,11 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
             advice = NO_STORED_TEMPLATES if "template" in route.lower() else "Orrery implements the send operations."
             code, status = ("UnknownOperationException", 404) if is_v2 else ("InvalidAction", 400)
             raise AwsError(code, f"The SES operation {route[:100]!a} is not supported. {advice}", status)
-        await CooperativeYielder(self._inbox.turns).wait_for_turn()
+        await (yielder := CooperativeYielder(self._inbox.turns)).wait_for_turn()
         request.require("write", None, "inbox")
         shape, handler = self._handlers[request.operation]
-        decoded = await (shapes.decode_json if is_v2 else shapes.decode_form)(request.http, shape)
+        http = request.http
+        decoded = await (shapes.decode_json(http, shape) if is_v2 else shapes.decode_form(http, shape, yielder))
         return (await handler(decoded), None) if request.operation.is_write else ([], handler(decoded))
 
     async def execute(self, request: AwsRequest, decoded: tuple[_Messages, Any]) -> Response:

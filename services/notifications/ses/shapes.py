@@ -12,6 +12,7 @@ from msgspec import Meta, Struct
 from cluster.aws.protocols import PARAMETERS_MAX
 from cluster.aws.query import nest_parameters
 from net.http import Request
+from runtime.pacing import CooperativeYielder
 
 T = TypeVar("T")
 V2_PREFIX = "/v2/email/"
@@ -192,7 +193,7 @@ async def decode_json(http: Request, shape: type[T]) -> T:
     return msgspec.json.decode(http.body or b"{}", type=shape)
 
 
-async def decode_form(http: Request, shape: type[T]) -> T:
+async def decode_form(http: Request, shape: type[T], yielder: CooperativeYielder) -> T:
     """Returns the input of a request of version 1. Raises ValueError or AwsError.
 
     `parse_query_request` holds the event loop for about 100 ms with the largest message.
@@ -204,16 +205,16 @@ async def decode_form(http: Request, shape: type[T]) -> T:
     for field in fields:
         name, _, value = field.partition(b"=")
         if (value or name.endswith(b".Data")) and not _is_ignored(name := name[:_NAME_BYTES_MAX]):
-            parameters[unquote_to_bytes(name).decode()] = await _unquote(value)
+            parameters[unquote_to_bytes(name).decode()] = await _unquote(value, yielder)
     if raw := parameters.get("RawMessage.Data"):  # Ruby's and Perl's Base64 has line breaks.
         parameters["RawMessage.Data"] = raw.replace("\r", "").replace("\n", "")
     return msgspec.convert(nest_parameters(parameters), shape)
 
 
-async def _unquote(value: bytes) -> str:
+async def _unquote(value: bytes, yielder: CooperativeYielder) -> str:
     decoded, start = bytearray(), 0
     while start < len(value):
-        await asyncio.sleep(0)
+        await yielder.record_work(20 + min(len(value) - start, _SLICE_BYTES) // 4)
         end = start + _SLICE_BYTES
         if (escape := value.find(b"%", end - 2, end)) >= 0:
             end = escape

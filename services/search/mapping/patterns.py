@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any
 
-from services.search.engine.deadline import until_deadline
+from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.work_budget import require_thread
 from structures.regexp_cost import check_compile_time
@@ -88,6 +88,7 @@ class Pattern:
 
     def matches(self, text: str) -> bool:
         """Returns whether the whole text matches."""
+        check_deadline()
         return self._compiled.fullmatch(text.encode()) is not None
 
     def _search(self, data: bytes, at: int, window: int) -> Any:

@@ -14,7 +14,9 @@ _PLAIN_NUMBER = re.compile(r"[+-]?(?:[0-9]{1,40}(?:\.[0-9]{0,40})?|\.[0-9]{1,40}
 _JAVA_NUMBER = re.compile(r"[+-]?(?:NaN|Infinity|[0-9.][0-9.eE+-]{0,80}[fFdD]|0[xX][0-9a-fA-F.]{1,40}[pP].{1,8})")
 """The numbers that Java parses and Python does not."""
 _CALENDAR_DATE = re.compile(r"[+-]?\d{4,9}-\d\d-\d\d")
-_ZONE = re.compile(r"|Z|UTC|GMT|[+-]\d(?:\d(?::?[0-5]\d)?)?|[A-Z][A-Za-z]{1,20}/.{1,64}|[CEW]ET|[CEMP]ST\d[CEMP]DT")
+_ZONE = re.compile(
+    r"|Z|UTC|GMT|[+-](?:\d|(?:0\d|1[0-7])(?::?[0-5]\d)?)|[A-Z][A-Za-z]{1,20}/.{1,64}|[CEW]ET|[CEMP]ST\d[CEMP]DT"
+)
 _ISO_FORMS = {
     **dict.fromkeys(("strict_date_optional_time", "strictDateOptionalTime"), ""),
     **dict.fromkeys(("date_optional_time", "dateOptionalTime"), r"^[^T]*$|T\d\d?(?:$|:)"),

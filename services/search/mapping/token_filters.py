@@ -40,7 +40,7 @@ _ENGLISH_STEMMERS = {
     **dict.fromkeys(("light_english", "kstem"), inflectional),
     "minimal_english": minimal_english,
 }
-_WIDE = re.compile("[\uff01-\uff5e]{1,4096}|[\u30a1-\u30fd]?[\uff65-\uff9f]{1,4096}")
+_WIDE = re.compile("[\uff01-\uff5e]{1,4096}|[\u30a1-\u30fd]?[\uff65-\uff9f]{1,4096}[\uff9e\uff9f]?")
 _GERMAN = re.compile("[ao]e|(?<![aeiouyq])ue|[äöüß]")
 _GERMAN_FORMS = {"ä": "a", "ö": "o", "ü": "u", "ß": "ss"}
 _ARTICLES = ("l", "m", "t", "qu", "n", "s", "j", "d", "c", "jusqu", "quoiqu", "lorsqu", "puisqu")

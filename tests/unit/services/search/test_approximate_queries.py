@@ -100,6 +100,7 @@ REJECTED = [
     (LONG, {"query_string": {"query": "a", "fields": ["t", "v"]}}),
     (LONG, "v:-1"),
     (DATE, {"range": {"v": {"lt": 1705314615000, "time_zone": "+01:00"}}}),
+    *((DATE, {"range": {"v": {"lt": "2024-01-15", "time_zone": zone}}}) for zone in ("-0199", "+19:00")),
     (DATE, {"range": {"v": {"lt": "2024-01-15", "format": "YYYY-MM-dd"}}}),
     (DATE, 'v:>="2024-01-15T10:00:00Z"'),
     (DATE | {"format": "YYYY-MM-dd"}, {"range": {"v": {"lt": "now"}}}),

@@ -12,6 +12,7 @@ import pytest
 
 from cluster.replica import Overloaded
 from net.http import Headers, Request
+from runtime.pacing import CooperativeYielder
 from services.notifications.ses import shapes
 from services.notifications.ses.api import TEMPLATE_REQUESTS_MAX, SesApi
 from services.notifications.ses.message import parse_address, raw_mail
@@ -297,4 +298,14 @@ async def test_concurrent_requests_with_templates_are_limited(operation):
 
 async def test_the_base64_of_a_raw_message_can_have_line_breaks():
     http = SimpleNamespace(query="", body=urlencode({"RawMessage.Data": encodebytes(b"x" * 100)}).encode())
-    assert (await shapes.decode_form(http, shapes.SendRawEmail)).raw_message.data == b"x" * 100
+    assert (await shapes.decode_form(http, shapes.SendRawEmail, CooperativeYielder())).raw_message.data == b"x" * 100
+
+
+async def test_a_request_waits_for_its_turn_before_it_is_validated():
+    client = Client()
+    async with client.turns:
+        sending = asyncio.create_task(client.send())
+        for _ in range(100):
+            await asyncio.sleep(0)
+        assert not sending.done()
+    assert (await sending)[0] == 400
