@@ -82,7 +82,7 @@ class ChecksSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The flap penalty at which a recovered check is held critical. Each transition to critical adds 1. If it is too
     low, an ordinary restart removes an instance for minutes.
     """
-    preserve_share: Annotated[float, Meta(gt=0.0, le=1.0)] = FailureBudget().share_max
+    preserve_share: Annotated[float, Meta(gt=0, le=1)] = FailureBudget().share_max
     """The fraction of a process's checks that may become critical through timeouts within a minute. Beyond it, the
     process assumes that it is partitioned and delays further transitions for that minute. 1 disables self-preservation.
     """
