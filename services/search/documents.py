@@ -3,7 +3,7 @@
 import asyncio
 import dataclasses
 from base64 import urlsafe_b64encode
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
@@ -78,7 +78,7 @@ _RunStep = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 
 def _validate(
-    mapping: Mapping, operations: list[Operation], *, may_extend: bool = True, has_older_member: bool = False
+    mapping: Mapping, operations: Iterable[Operation], *, may_extend: bool = True, has_older_member: bool = False
 ) -> _Validation:
     rejected = []
     for each in operations:
@@ -103,14 +103,17 @@ async def _validate_in_turns(
     """Validates the documents in repeatable steps, between which other requests can use the thread."""
 
     def validate_from(mapping: Mapping, at: int) -> tuple[_Validation, int]:
-        end_s, rejected = now_s() + VALIDATION_TURN_S, []
-        while at < len(operations):
-            mapping, own = _validate(mapping, [operations[at]], has_older_member=has_older_member)
-            rejected += own
-            at += 1
-            if now_s() >= end_s:
-                break
-        return (mapping, rejected), at
+        end_s = now_s() + VALIDATION_TURN_S
+
+        def until_end() -> Iterator[Operation]:
+            nonlocal at
+            while at < len(operations):
+                yield operations[at]
+                at += 1
+                if now_s() >= end_s:
+                    return
+
+        return _validate(mapping, until_end(), has_older_member=has_older_member), at
 
     rejected, at = list[tuple[Operation, SearchError]](), 0
     while at < len(operations):

@@ -366,6 +366,7 @@ class Feeder:
         """Writes the first changes, up to `COST_MAX`. Returns False if the index has discarded its contents instead."""
         shard.has_writer = shard.is_dirty = True
         shard.is_flushed = False
+        shard.claimed_bytes = index.entry_bytes * sum(entries)
         mapping = await self._catalog.mapping(entry)
         batch: ChangeBatch
         if turn.is_short:
@@ -379,6 +380,7 @@ class Feeder:
             shard.position = shard.stored_watermark = shard.buffered_cost = shard.buffered_entry_bytes = 0
             return False
         finally:
+            shard.claimed_bytes = 0
             if batch.cost:
                 turn.cost += batch.cost
                 shard.costly_batch_s = self._now_s()
@@ -434,7 +436,8 @@ class Feeder:
     def _fits(self, shard: LocalShard, added_bytes: int = 0) -> bool:
         """Returns whether the commits and merges of this shard and of all open writers leave room for the Raft log."""
         size = 2 * added_bytes + sum(
-            each.index.merge_bytes if each.lacks_space and each is not shard else each.index.commit_bytes
+            2 * each.claimed_bytes
+            + (each.index.merge_bytes if each.lacks_space and each is not shard else each.index.commit_bytes)
             for each in self.shards.values()
             if each.index is not None and (each is shard or each.has_writer)
         )

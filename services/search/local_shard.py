@@ -28,6 +28,8 @@ class LocalShard:
     """The excess cost of the documents that were written since the last commit or flush."""
     buffered_entry_bytes: int = 0
     """Their entries times `SearchIndex.entry_bytes`."""
+    claimed_bytes: int = 0
+    """The same product for the batch that is being written, which `SearchIndex.commit_bytes` does not include yet."""
     has_writer: bool = False
     is_merging: bool = False
     """Whether a merge kept the writer open when the feeder last tried to close it."""
@@ -101,7 +103,7 @@ class LocalShard:
             index, self.index = self.index, None
             self.is_merging = False
             self.has_writer = self.is_dirty = self.is_deferred = self.is_suspended = self.is_flushed = False
-            self.buffered_cost = self.buffered_entry_bytes = 0
+            self.buffered_cost = self.buffered_entry_bytes = self.claimed_bytes = 0
         if index is not None:
             with suppress(OSError):
                 await index.close()

@@ -252,6 +252,46 @@ def test_a_full_disk_closes_a_paused_writer_that_seems_to_merge(monkeypatch, is_
     run_books(steps)
 
 
+def test_a_batch_counts_for_other_shards_while_it_is_written(monkeypatch):
+    write, fits = SimulatedIndex.write, []
+
+    async def steps(books):
+        async def record(index, changes):
+            other = LocalShard(b"other")
+            fits.append(books.cluster.services["search-1"].feeder._fits(other, 30 << 20))
+            await write(index, changes)
+
+        await books.add(1, "?refresh")
+        assert await books.count() == 1
+        disk = books.cluster.members[0].disk
+        disk.capacity_bytes = disk.used_bytes + (100 << 20)
+        await asyncio.sleep(11)
+        monkeypatch.setattr(SimulatedIndex, "write", record)
+        for entry_bytes in (1, 30 << 20, 1):
+            monkeypatch.setattr(SimulatedIndex, "entry_bytes", entry_bytes)
+            await books.add(1, "?refresh")
+            await books.count()
+        assert fits == [True, False, True]
+
+    run_books(steps)
+
+
+def test_the_snapshot_serves_while_a_failed_rebuild_is_repeated():
+    async def steps(books):
+        await books.add(3, "?refresh")
+        assert await books.count() == 3
+        with patch.object(SimulatedIndex, "commit", AsyncMock(side_effect=OSError("failed"))) as commit:
+            books.shard().must_rebuild = True
+            for _ in range(10):
+                await asyncio.sleep(1)
+                assert await books.count() == 3
+        assert commit.call_count > 1
+        await books.add(1, "?refresh")
+        assert await books.count() == 4
+
+    run_books(steps)
+
+
 def test_a_writer_counts_until_it_is_closed():
     close, counted = SimulatedIndex.close, []
 

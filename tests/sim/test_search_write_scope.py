@@ -133,6 +133,7 @@ def test_alias_changes_apply_exclusions_and_reject_conflicting_targets():
         (200, "z1/zall", *alias_action("remove", index="z1", aliases=["z*", "-zkeep"])),
         (404, "", *alias_action("remove", index="z1", aliases=["z*", "-zkeep"], must_exist=True)),
         (400, "", "POST", "/_aliases", {"actions": [{"remove": {"index": "z1", "alias": "zall"}}], "dry_run": True}),
+        (400, "", *alias_action("remove_index", index="z1", must_exist=False)),
         (200, "z1/new", "PUT", "/z1/_alias/new", {"index": "z1", "alias": "new"}),
         *((400, "", "PUT", "/z1/_alias/new", {key: "z2"}) for key in ("index", "indices", "alias", "aliases")),
     )
@@ -153,6 +154,7 @@ def test_a_write_rejects_what_it_would_otherwise_ignore():
         (400, "", "POST", "/z1/_delete_by_query", {"query": None}),
         (400, "", "POST", "/z1/_delete_by_query?q=a&df="),
         (400, "", *by_query("z1", "max_docs=2", EVERYTHING | {"max_docs": 1})),
+        *((400, "", *by_query("z1", limit, EVERYTHING)) for limit in ("max_docs=1.7", "size=1e1")),
         (400, "", *by_query("z1", body={"query": {"fuzzy": {"tag": {"value": "a", "max_expansions": 0}}}})),
         *(
             (400, "", *alias_action("add", index="z1", alias="new", **{key: "true"}))

@@ -89,7 +89,7 @@ class AliasActions:
         if kind == "remove_index" and expression:
             if (one and several) or len(one) > 1 or any("," in each for each in one + several):
                 raise options.error("requires one name in [index], or an array of names in [indices]")
-            options.finish("must_exist")
+            options.finish()
             require_explicit_names(self._before, expression)
             for index in await self._resolve(expression):
                 await self._add_work(_NAME_WORK)

@@ -141,6 +141,8 @@ def _rename_size(options: Options) -> None:
 
 def _limits(call: Call, body: Options) -> tuple[int, bool]:
     """Returns `max_docs`, and whether the operation proceeds after a version conflict."""
+    if not str(call.options.unread.get("max_docs", 0)).removeprefix("+").isdecimal():
+        raise SearchError(ILLEGAL_ARGUMENT, "the parameter [max_docs] must be a non-negative integer")
     limits = {each.integer("max_docs", 0) for each in (body, call.options) if each.unread.get("max_docs") is not None}
     if len(limits) > 1:
         raise SearchError(ILLEGAL_ARGUMENT, "[max_docs] has different values in the URL and in the body")

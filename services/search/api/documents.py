@@ -35,6 +35,7 @@ OPERATION_BYTES = 1000
 BULK_ITEMS_MAX = 200_000
 RESULT_US = 2
 """The estimated time to build the result of a write."""
+RESULTS_AT_ONCE = 100
 CREATE_WITH_VERSION = "Validation Failed: 1: create operations only support internal versioning. use index instead;"
 _UPDATE_OPTIONS = ("_source", "detect_noop", "doc", "doc_as_upsert", "scripted_upsert", "upsert")
 _BULK_ACTIONS = ("index", "create", "update", "delete")
@@ -266,7 +267,18 @@ class DocumentApi:
         await self._store.execute(operations, call.caller, refresh=refresh)
         call.size.used_bytes = sum(len(each.source) for each in operations if each.update)
         selection = Selection()
-        items = [{each.action: await self._result_with_source(each, selection, is_forced)} for each in operations]
+        items = []
+        for at in range(0, len(operations), RESULTS_AT_ONCE):
+            items += [
+                {
+                    each.action: await self._result_with_source(each, selection, is_forced)
+                    if is_forced or each.update
+                    else _result(each)
+                }
+                for each in operations[at : at + RESULTS_AT_ONCE]
+            ]
+            if self._selector.yielder.should_yield(RESULT_US * min(len(operations) - at, RESULTS_AT_ONCE)):
+                await asyncio.sleep(0)
         call.failure = next((each.error.cause() for each in operations if each.error), None)
         result = {"took": call.elapsed_ms(), "errors": call.failure is not None, "items": items}
         if call.faults is not None:
@@ -283,6 +295,4 @@ class DocumentApi:
             if operation.source:
                 with suppress(SearchError):  # The client must learn that the write has succeeded.
                     item["get"]["_source"] = await self._selector.select(operation.source, selection)
-        if self._selector.yielder.should_yield(RESULT_US):
-            await asyncio.sleep(0)
         return item

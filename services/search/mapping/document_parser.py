@@ -51,6 +51,21 @@ class Node(msgspec.Struct, gc=False):
     """The number of values -0.0 in each field."""
 
 
+def is_plain(mapping: Mapping, source: Any) -> bool:
+    """Returns whether a document has only mapped strings and integers that need no conversion, and thus no `Parser`."""
+    if type(source) is not dict or mapping.constants or not mapping.objects[""].enabled:
+        return False
+    fields = mapping.root_fields
+    for key, value in source.items():
+        if (field := fields.get(key)) is None or not (
+            len(value) <= field.plain_length_max
+            if type(value) is str
+            else type(value) is int and value.bit_length() < field.plain_bits
+        ):
+            return False
+    return True
+
+
 class Parser(msgspec.Struct, gc=False):
     """Collects the values of a document and the definitions of its unmapped fields."""
 
@@ -73,9 +88,9 @@ class Parser(msgspec.Struct, gc=False):
             raise SearchError(MAPPER_PARSING, "failed to parse: the document must be a JSON object")
         self.nodes.append(root := Node(source))
         if self._mapping.objects[""].enabled:
-            fields, values = self._mapping.fields, root.values
+            fields, values = self._mapping.root_fields, root.values
             for key, value in source.items():
-                field = None if "." in key or key in values else fields.get(key)
+                field = None if key in values else fields.get(key)
                 if field is not None and (
                     len(value) <= field.plain_length_max
                     if type(value) is str

@@ -12,7 +12,7 @@ from services.search.engine.interface import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
 from services.search.mapping.analysis import POSITION_GAP
 from services.search.mapping.analysis_work import AnalysisWork
-from services.search.mapping.document_parser import Parser, terms_size
+from services.search.mapping.document_parser import Parser, is_plain, terms_size
 from services.search.mapping.fields import (
     IGNORED,
     MARKS,
@@ -86,6 +86,8 @@ def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = Tru
     if len(source) > DOCUMENT_BYTES_MAX:
         raise SearchError(ILLEGAL_ARGUMENT, f"the document is larger than {DOCUMENT_BYTES_MAX} bytes")
     value = decode_json(source, MAPPER_PARSING)
+    if is_plain(mapping, value):
+        return mapping
     # Each pass maps one more level of objects, or the targets of `copy_to`.
     earlier_work = 0
     for _ in range(2 * DEPTH_MAX):
@@ -106,7 +108,7 @@ def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = Tru
 def repair_surrogates(source: bytes) -> bytes:
     """Replaces each escape of an unpaired surrogate in JSON with that of U+FFFD, because UTF-8 cannot encode it."""
     is_rejected = len(source) > 2 * DOCUMENT_BYTES_MAX  # No request accepts it, even as an update.
-    if is_rejected or (b"\\ud" not in source and b"\\uD" not in source):
+    if is_rejected or b"\\" not in source or (b"\\ud" not in source and b"\\uD" not in source):
         return source
     return _SURROGATES.sub(lambda match: match[1] or b"\\ufffd", source)
 
@@ -130,18 +132,38 @@ def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int]
 
     `add_cost` receives an estimate of the work of indexing the entries, in characters.
     """
+    if is_plain(mapping, source := decode_json_value(document.source)):
+        if add_cost is not None:
+            add_cost(len(document.source) + ENTRY_COST)
+        return [_plain_entry(mapping, document, source)]
     with AnalysisWork(REBUILD_FACTOR) as work:
-        entries, values_size, analyzed_size = _entries(mapping, document)
+        entries, values_size, analyzed_size = _entries(mapping, document, source)
     if add_cost is not None:
         analysis_cost = max(ANALYZED_COST_FACTOR * analyzed_size, work.units // WORK_PER_COST)
         add_cost(values_size + analysis_cost + ENTRY_COST * len(entries))
     return entries
 
 
-def _entries(mapping: Mapping, document: Document) -> tuple[list[Entry], int, int]:
+def _plain_entry(mapping: Mapping, document: Document, source: dict[str, Any]) -> Entry:
+    fields: dict[str, list[Any]] = {NODE: [document.seq_no << NODE_BITS]}
+    marks, sortable, root_fields = [], {}, mapping.root_fields
+    for name, value in source.items():
+        field = root_fields[name]
+        fields[field.key] = values = [value]
+        if field.type == "text":
+            marks.append(f"has:{field.key}")
+        else:
+            sortable[field.key] = values
+    if document.routing:
+        marks.append("has:_routing")
+    fields[MARKS] = marks
+    return Entry(fields, _encode_stored(Stored(document, sortable, [])))
+
+
+def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[Entry], int, int]:
     """Returns the entries of a document, the size of its values, and the size of its analyzed terms."""
     size_max = REBUILD_FACTOR * _indexed_size_max(document.source)
-    parser = Parser(mapping, True, size_max, ANALYZED_SIZE_MAX).parse(decode_json_value(document.source))
+    parser = Parser(mapping, True, size_max, ANALYZED_SIZE_MAX).parse(source)
     root = document.seq_no << NODE_BITS
     entries = []
     analyzed_size_left = REBUILD_FACTOR * ANALYZED_SIZE_MAX

@@ -105,6 +105,8 @@ class Mapping:
                 reason = "an alias must refer to an existing field in the same nested scope"
                 raise SearchError(MAPPER_PARSING, f"Invalid [path] value [{path}] for field alias [{name}]: {reason}")
         self.constants = [each for each in self.fields.values() if each.constant is not None]
+        self.root_fields = {name: each for name, each in self.fields.items() if "." not in name}
+        """The fields of the root object, without multi-fields."""
         self._flat = tuple(f"{name}." for name, each in self.fields.items() if each.declared_type in FLAT_TYPES)
         self.completions = [each for each in self.fields.values() if each.completion]
         self.inline_bytes_max = _inline_bytes_max(self.fields)

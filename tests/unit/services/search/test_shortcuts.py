@@ -1,6 +1,7 @@
 """Each optimization of the engine returns the same results as the general code."""
 
 import asyncio
+from itertools import product, starmap
 from math import inf
 from random import Random
 
@@ -61,16 +62,23 @@ def test_values_that_skip_conversion_are_indexed_as_converted_values(monkeypatch
     definitions += [{"type": "keyword", "ignore_above": 2}, {"type": "keyword", "normalizer": "lowercase"}]
     values = ["", "Ab", "Abc", "7", "𝔸" * 8191, "𝔸" * 8192, 0, 127, 128, -128, -129, 2**63 - 1, 2**63, True, 1.5]
 
-    def outcome(definition, value):
-        mapping, source = Mapping({}, {"properties": {"x": definition}}), encode({"x": value})
+    definitions += [{"type": "keyword", "index": False}, {"type": "text", "index": False, "fielddata": True}]
+    others = {"t": {"type": "text"}, "o": {"properties": {"k": {"type": "keyword"}}}}
+    roots = [{}, {"enabled": False}, {"properties": {"c": {"type": "constant_keyword", "value": "v"}}}]
+    cases = [*product(definitions, values, roots, [{}, {"t": "a"}, {"o.k": "a"}, {"new": 1}], [None, "r"])]
+
+    def outcome(definition, value, root, more, routing):
+        mapping = Mapping({}, root | {"properties": {"x": definition, **others, **root.get("properties", {})}})
+        source = encode({"x": value} | more)
         try:
-            return index_entries(validate_document(mapping, source), Document("1", source, 0))
+            mapping = validate_document(mapping, source)
         except SearchError as error:
             return error.reason
+        return index_entries(mapping, Document("1", source, 5, 2, routing))
 
-    optimized = [outcome(definition, value) for definition in definitions for value in values]
+    optimized = [*starmap(outcome, cases)]
     monkeypatch.setattr(field_definitions, "_with_plain_limits", lambda field: field)
-    assert optimized == [outcome(definition, value) for definition in definitions for value in values]
+    assert optimized == [*starmap(outcome, cases)]
 
 
 @pytest.mark.parametrize(
