@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from services.search.engine import query as q
 from services.search.engine.interface import COUNT_ALL, COUNT_NONE, Address, Snapshot
 from services.search.execution.field_ranking import rank_by_fields
@@ -89,11 +91,14 @@ def _by_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) ->
         return total, [Ranked([score], score, address) for _, address in pairs]
     if (tiers := _tiers(query)) is None:
         return _by_varying_score(snapshot, query, limit, count_max)
-    # The lower tier does not run if the upper tier fills the page and has more than `count_max` matches.
-    total, ranked = _by_score(snapshot, tiers[0], limit, count_max)
-    total = max(total, len(ranked))
-    more, rest = _by_score(snapshot, tiers[1], limit - len(ranked), count_max - total)
-    return total + more, ranked + rest
+    near, wide, score = tiers
+    total, ranked = _by_score(snapshot, near, limit, count_max)
+    if len(ranked) == limit:
+        return total if total > count_max else snapshot.count(wide, count_max), ranked
+    known = set(snapshot.numbers(NODE, [each.address for each in ranked]))
+    total, pairs = snapshot.top_by(wide, NODE, False, limit, count_max)
+    ranked += [Ranked([score], score, address) for node, address in pairs if node not in known]
+    return total, ranked[:limit]
 
 
 def _by_varying_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
@@ -121,14 +126,15 @@ def _by_varying_score(snapshot: Snapshot, query: q.Query, limit: int, count_max:
         hits = snapshot.top(q.filtered(query, q.Range(NODE, None, best[-1][1], True, False)), fetch, COUNT_NONE)[1]
 
 
-def _tiers(query: q.Query) -> tuple[q.Query, q.Query] | None:
-    """Splits a query into two disjoint ones, such that all matches of the first outrank all matches of the second.
+def _tiers(query: q.Query) -> tuple[q.Query, q.Fuzzy, float] | None:
+    """Separates the costly second edit of a fuzzy query. Returns None for another query.
 
-    This separates the costly second edit of a fuzzy query. Returns None if the query has no such form.
+    The result is the query for the best matches, the query for all matches, and the score of the other matches.
     """
     match query:
-        case q.DisMax((upper, q.Boost(lower, score, True)), 0) if score < _score_floor(upper):
-            return upper, q.Boost(q.Bool(must=(lower,), must_not=(upper,)), score, True)
+        case q.DisMax((q.Bool((q.Boost(q.Fuzzy() as one), *_)) as near, q.Boost(q.Fuzzy() as two, score, True)), 0):
+            if one.distance <= two.distance and replace(one, distance=two.distance) == two:
+                return (near, two, score) if score < _score_floor(near) else None
     return None
 
 

@@ -60,7 +60,7 @@ BUFFERED_DOCUMENTS_MAX = WRITER_HEAP_BYTES // 50
 BURST_DOCUMENTS = 50
 """The documents that the writer receives together: few enough for the CPU's cache, and enough to wake it rarely."""
 INDEX_BYTES_PER_STORED_BYTE = 2
-STORED_BLOCK_BYTES = 4096
+STORED_BLOCK_BYTES = 2048
 """The size of a compressed block of stored documents. Each hit decompresses one block, by default of 16 KiB."""
 SEARCH_THREADS = 2
 QUEUED_SEARCHES_MAX = 1000
