@@ -296,7 +296,7 @@ class Feeder:
         if turn.cost >= COST_MAX:
             return True
         if shard.lacks_space and shard.index is None and self._free_space.is_exhausted:
-            if shard.must_rebuild:
+            if shard.must_rebuild or not shard.stored_watermark:
                 await self._indexes.remove(shard.directory)
             return False
         index = await self._open(shard)
@@ -452,9 +452,10 @@ class Feeder:
             fields = {"index": shard.directory, "bytes": 2 * added_bytes + index.commit_bytes}
             _log.warning("pausing an index until the disk has space", extra=fields)
             self._metrics.index_errors.inc()
-        if not shard.is_buffering:
+        is_exhausted = self._free_space.is_exhausted
+        if not shard.is_buffering and (shard.stored_watermark or not is_exhausted):
             await self._close_writer(shard, index)
-        elif self._free_space.is_exhausted or (self._free_space.reject_reason and index.merge_bytes):
+        elif is_exhausted or (self._free_space.reject_reason and index.merge_bytes):
             with suppress(OSError):
                 await index.close()  # Its merge counts for the other shards until it has ended.
             await self._abort(shard)

@@ -271,6 +271,7 @@ def test_a_batch_counts_for_other_shards_while_it_is_written(monkeypatch):
             monkeypatch.setattr(SimulatedIndex, "entry_bytes", entry_bytes)
             await books.add(1, "?refresh")
             await books.count()
+            assert books.shard().claimed_bytes == 0
         assert fits == [True, False, True]
 
     run_books(steps)
@@ -288,6 +289,39 @@ def test_the_snapshot_serves_while_a_failed_rebuild_is_repeated():
         assert commit.call_count > 1
         await books.add(1, "?refresh")
         assert await books.count() == 4
+
+    run_books(steps)
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_an_exhausted_disk_deletes_a_partial_index(monkeypatch, has_snapshot):
+    commit, flushes = SimulatedIndex.commit, []
+
+    async def steps(books):
+        async def fill_disk_after(index, watermark):
+            await commit(index, watermark)
+            flushes.append(watermark)
+            monkeypatch.setattr(SimulatedIndex, "commit_bytes", property(lambda _: 1 << 60, lambda *_: None))
+
+        disk = books.cluster.members[0].disk
+        disk.capacity_bytes = disk.used_bytes + (500 << 20)
+        if has_snapshot:
+            await books.add(20, "?refresh")
+            assert await books.count() == 20
+            books.shard().must_rebuild = True
+        monkeypatch.setattr(SimulatedIndex, "entry_bytes", feeder.ENTRY_BYTES_MAX // 8)
+        monkeypatch.setattr(SimulatedIndex, "commit", fill_disk_after)
+        await books.add(20)
+        await asyncio.sleep(5)
+        assert flushes == [0]
+        assert await disk.exists(f"{books.shard().directory}/index")
+        disk.capacity_bytes = disk.used_bytes + 1000
+        await asyncio.sleep(20)
+        assert not await disk.exists(f"{books.shard().directory}/index")
+        monkeypatch.undo()
+        disk.capacity_bytes += 500 << 20
+        await asyncio.sleep(30)
+        assert await books.count() == 20 + 20 * has_snapshot
 
     run_books(steps)
 
