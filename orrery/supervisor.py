@@ -321,6 +321,7 @@ class Supervisor:
         if not is_alive(state.console_pid, state.console_start):
             if problem := port_unavailable_reason(address.host, address.port):
                 raise OperatorError(f"there is no console: {problem}")
+            create_key_file(self.directory.console_edit_key)  # A running console may not know this key.
             if state.certificates:
                 from orrery.certificates import CertificateAuthority
 

@@ -1,7 +1,8 @@
 """Full pages that a service adds to the console.
 
 A service declares them in `PAGES` of `services/NAME/operations/pages.py`. The console serves their files at
-`/pages/NAME/FILE` and forwards their GET requests from `/api/services/NAME/PATH` to the service.
+`/pages/NAME/FILE` and forwards their GET requests from `/api/services/NAME/PATH` to the service. Pages
+can also run the functions of `plugin.page_calls`.
 `orrery/console/page/pages.js` describes the interface of a page's JavaScript module.
 """
 
@@ -17,10 +18,10 @@ class ServicePages:
     """The console pages of one service."""
 
     directory: Path
-    """The directory that contains `style.css` and one ES module, `PAGE.js`, for each page."""
+    """The directory that contains one ES module, `PAGE.js`, for each page, and optionally `style.css`."""
     titles: Mapping[str, str]
     """The pages in the navigation bar: the title of each, by name. Other pages are reached by links."""
-    api_paths: re.Pattern[str]
+    api_paths: re.Pattern[str] | None = None
     """The URL paths that the pages may request with GET. They must not modify data."""
     libraries: Mapping[str, str] = field(default_factory=dict)
     """A map from served file names to files of installed Python packages, given as `package/path`."""

@@ -6,16 +6,20 @@ The console has the operator's privileges, and any page that the user opens can 
   count as other origins: an object in a bucket may be a web page.
 - **Public host names** are rejected: their owner can point them at this machine (DNS rebinding).
 - **Reads** are as open as the cluster's other ports. They require the key if the cluster requires client certificates.
-- **Changes**, logs, and data protected by a cluster key require the console key. The key is in the fragment of the URL
+- **Faults**, logs, and data protected by a cluster key require the console key. The key is in the fragment of the URL
   that `orrery up` prints, which browsers do not send. Other users of this machine can reach the port but cannot read
   the key file. `orrery console` has no key and is read-only.
 - **With a login file**, every read requires the key or a session, whose roles replace the key: `read` for reads,
-  `write` for changes, and `admin` for logs and protected data. The host name of the redirect URL is accepted.
+  `write` for faults, and `admin` for logs and protected data. The host name of the redirect URL is accepted.
 - **With users**, every read requires the key, a session or a stored user. The console reads with the operator's token,
   so a stored user needs the permission both for `console` and for the whole service that a request concerns.
+  The calls of data pages use the user's own credentials instead, so the services apply its grants.
+- **Changes to data** require a stored user's login or, in a cluster without users, the edit key. The console key and
+  the roles of a login file can only read and inject faults.
 """
 
 import hmac
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from net.http import HttpError, Request
@@ -32,7 +36,7 @@ HEADERS = (
     # Prevents foreign content from running, loading or sending data, whatever a displayed value contains.
     (
         "content-security-policy",
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
         "frame-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
     ),
     ("x-content-type-options", "nosniff"),
@@ -56,11 +60,12 @@ FRAME_HEADERS = (
 class AccessControl:
     """Authorizes requests. Methods raise HttpError to reject one."""
 
-    def __init__(self, key: str | None, *, is_open: bool, login: LoginFile | None = None) -> None:
+    def __init__(self, key: str | None, *, is_open: bool, login: LoginFile | None = None, edit_key: str = "") -> None:
         """Creates the access rules. Without `key`, the console is read-only. `is_open` is whether the cluster's ports
-        allow unauthenticated reads.
+        allow unauthenticated reads. `edit_key` is accepted in place of `key`.
         """
         self._key = None if key is None else key.encode()
+        self._edit_key = edit_key.encode() or None
         self._is_open = is_open
         self._login = login
         self.users: ConsoleUsers | None = None
@@ -117,8 +122,24 @@ class AccessControl:
         self._require_permission(request, permission)
 
     def has_valid_key(self, request: Request) -> bool:
-        given = request.headers.get(KEY_HEADER) or ""
-        return self._key is not None and hmac.compare_digest(given.encode("latin-1"), self._key)
+        return _has_key(request, self._key) or _has_key(request, self._edit_key)
+
+    def is_operator(self, request: Request) -> bool:
+        """Returns whether `require_operator_key` accepts a request that has no stored user."""
+        with suppress(HttpError):
+            self.require_operator_key(request)
+            return True
+        return False
+
+    def require_editor(self, request: Request) -> "Principal | None":
+        """Rejects a request that may not change data. Returns the user whose grants apply, or None without users."""
+        if self._key is None:
+            raise HttpError(403, "this console is read-only")
+        if self.users is not None:
+            return self.users.require_editor(request)
+        if not _has_key(request, self._edit_key):
+            raise HttpError(403, "changing data requires the edit key: open the full URL that `orrery up` prints")
+        return None
 
     def _require_permission(self, request: Request, permission: str) -> None:
         if self.has_valid_key(request):
@@ -133,6 +154,10 @@ class AccessControl:
             raise HttpError(401, "the console key is required: open the full URL that `orrery up` prints")
         if set(session.roles).isdisjoint(PERMISSIONS[PERMISSIONS.index(permission) :]):
             raise HttpError(403, f"your account does not have the {permission} role")
+
+
+def _has_key(request: Request, key: bytes | None) -> bool:
+    return key is not None and hmac.compare_digest(request.headers.get(KEY_HEADER, "").encode("latin-1"), key)
 
 
 def cookie_header(request: Request) -> str:

@@ -17,6 +17,7 @@ from net.bearer import as_internal, with_token
 from net.http import ClientLimits, HttpClient, HttpConnections
 from net.security.tls import TlsFiles, TlsSection
 from orrery.console.access_control import AccessControl
+from orrery.console.calls import PageCalls
 from orrery.console.clusters import LocalCluster
 from orrery.console.idle import CERTIFICATE, exec_idle_listener
 from orrery.console.login import LoginFile
@@ -30,8 +31,6 @@ from runtime.tasks import TaskScope
 
 STOP_S_MAX = 2.0
 CLIENT_LIMITS = ClientLimits(connect_s_max=1.0, reply_s_max=4.0)
-PAGE_CLIENT_LIMITS = ClientLimits(connect_s_max=1.0, reply_s_max=35.0)
-"""Timeouts for requests from the console's service pages, which include long polls and slow queries."""
 POLL_INTERVAL_S = 10.0
 UNUSED_S_MAX = 300.0
 """Seconds without a connection after which the console replaces itself with a minimal listener process."""
@@ -40,7 +39,9 @@ UNUSED_S_MAX = 300.0
 async def _serve_until_unused(directory: ClusterDirectory, listening: socket.socket, stop: StopSignal) -> None:
     files = _tls_files(directory.require_state())
     key = directory.console_key.read_text(encoding="utf-8").strip()
-    access = AccessControl(key, is_open=files is None, login=LoginFile(str(directory.console_login), key.encode()))
+    edit_key = directory.console_edit_key.read_text(encoding="utf-8") if directory.console_edit_key.exists() else ""
+    login = LoginFile(str(directory.console_login), key.encode())
+    access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key.strip())
     async with TaskScope("console") as scope:
         following = None
         if (state := directory.require_state()).users_keys_file:
@@ -71,11 +72,9 @@ async def serve(
     tls = client_files.client_context("http/1.1") if client_files else None
     state = cluster.directory.load()
     token = read_root_token(state.users_keys_file) if state is not None else token_from_environment()
-    http, page_http = (
-        HttpClient(with_token(as_internal(EventLoopNet()), token), limits, tls=tls)
-        for limits in (CLIENT_LIMITS, PAGE_CLIENT_LIMITS)
-    )
-    console = Console(cluster, access, http, page_http)
+    http = HttpClient(with_token(as_internal(EventLoopNet()), token), CLIENT_LIMITS, tls=tls)
+    calls = PageCalls(access, token, tls)
+    console = Console(cluster, access, http, calls)
     connections = HttpConnections(console, SystemClock(), LIMITS)
     server = await asyncio.get_running_loop().create_server(
         connections.accept,
@@ -95,7 +94,7 @@ async def serve(
         server.close()
         await connections.close(0.0)
         http.close()
-        page_http.close()
+        calls.operator_http.close()
 
 
 def _tls_files(state: ClusterState) -> TlsFiles | None:

@@ -18,6 +18,7 @@ from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandle
 from net.http import Handler, HttpClient, HttpError, HttpLimits, Request, Response
 from orrery.console.access_control import FRAME_HEADERS, HEADERS, AccessControl, cookie_header
 from orrery.console.actions import ActionRunner
+from orrery.console.calls import CALLS_PATH, PageCalls
 from orrery.console.clusters import LocalCluster
 from orrery.console.login import PERMISSIONS
 from orrery.console.logs import follow_log
@@ -29,7 +30,9 @@ from plugin.service_api import ServiceApiClient
 from plugin.views import View, ViewQuery
 from runtime.real import SystemClock
 
-LIMITS = HttpLimits(body_bytes_max=64 * 1024, connections_max=128)
+LIMITS = HttpLimits(body_bytes_max=12 << 20, buffered_bytes_max=64 << 20, connections_max=128)
+"""A call can carry 8 MiB in Base64."""
+ACTION_BYTES_MAX = 64 * 1024
 _PAGE = Path(__file__).with_name("page")
 _TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _FILES = {f"/{file.name}": file for file in _PAGE.iterdir() if file.suffix in _TYPES}
@@ -43,15 +46,15 @@ _SERVICE_FILES = "/pages/"
 class Console(RestDispatcher):
     """The console's HTTP API. It checks access itself, because its clients are browsers with keys and sessions."""
 
-    def __init__(self, cluster: LocalCluster, access: AccessControl, http: HttpClient, page_http: HttpClient) -> None:
-        """Creates the console. `http` fetches the services' views; `page_http` sends the requests of their pages."""
+    def __init__(self, cluster: LocalCluster, access: AccessControl, http: HttpClient, calls: PageCalls) -> None:
+        """Creates the console. `http` fetches the services' views."""
         super().__init__(Pipeline(SystemClock()).protocol("console"))
         self._cluster = cluster
         self._access = access
         self.observer = ClusterObserver(cluster)
         self._actions = ActionRunner(cluster.directory)
         self._http = http
-        self._page_http = page_http
+        self._calls = calls
         self._add_routes()
 
     def _add_routes(self) -> None:
@@ -62,6 +65,7 @@ class Console(RestDispatcher):
             "GET /api/pictures": self._for_readers(self._serve_snapshots),
             "GET /api/fault-rules": self._for_readers(self._list_fault_rules),
             "GET /api/pages": self._for_readers(self._list_pages),
+            f"POST {CALLS_PATH}{{call...}}": self._for_readers(self._run_call),
             f"GET {_LOGS}{{node...}}": self._for_readers(self._serve_log),
             f"GET {_VIEWS}{{view...}}": self._for_readers(self._serve_view),
             f"GET {_SERVICE_APIS}{{path...}}": self._for_readers(self._forward_page_request),
@@ -134,6 +138,8 @@ class Console(RestDispatcher):
             if file.suffix == ".html":
                 content = content.replace(b"<body>", self._body_tag(request).encode())
             return Response(200, content, content_type=f"{_TYPES[file.suffix]}; charset=utf-8")
+        if request.path in {f"{_SERVICE_FILES}{service}/style.css" for service in pages_by_service()}:
+            return Response(200, content_type="text/css")
         if request.path == "/readyz":
             return Response(200, b"ready\n")
         self._access.require_read_access(request)
@@ -142,9 +148,14 @@ class Console(RestDispatcher):
     async def _run_action(self, request: Request) -> Response:
         self._access.require_operator_key(request, "write")
         self._require_cluster_admin(request)
+        if len(request.body) > ACTION_BYTES_MAX:
+            raise HttpError(413, f"an action can have at most {ACTION_BYTES_MAX} bytes")
         outcome = await self._actions.run(request.body)
         self.observer.poll_now()
         return _json_response(outcome)
+
+    async def _run_call(self, request: Request) -> Response:
+        return await self._calls.serve(request, self._service_api_client)
 
     async def _serve_snapshot(self, _: Request) -> Response:
         return _json_response(await self.observer.next_snapshot())
@@ -189,9 +200,9 @@ class Console(RestDispatcher):
         service, _, path = request.path.removeprefix(_SERVICE_APIS).partition("/")
         pages = pages_by_service().get(service)
         self._access.require_grant(request, "read", service, kind=pages.kind if pages else "")
-        if pages is None or not pages.api_paths.fullmatch(f"/{path}"):
+        if pages is None or pages.api_paths is None or not pages.api_paths.fullmatch(f"/{path}"):
             raise HttpError(404, "not found")
-        api = self._service_api_client(service, self._page_http)
+        api = self._service_api_client(service, self._calls.operator_http)
         api.port = pages.port
         status, body = await api.forward(f"/{path}?{request.query}")
         return Response(status, body, content_type=_JSON)

@@ -1,10 +1,13 @@
 """Logins to the console with the cluster's user store. A session is a signed token in a cookie."""
 
 import asyncio
+import hmac
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
+
+import msgspec
 
 from cluster.clients.kv import KvClient
 from cluster.deployment.topology import ClientCertificate, client_certificate
@@ -18,8 +21,9 @@ from cluster.users.authenticator import parse_basic
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.replica import UserReplica
 from cluster.users.store import UserStore
-from cluster.users.tokens import derive_secret, read_root_token
+from cluster.users.tokens import SIGNED_PREFIX, derive_secret, read_root_token
 from net.http import HttpError, Request, Response
+from net.s3.signature import Credentials
 from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -28,6 +32,9 @@ from runtime.real import SystemClock, SystemRandomness
 
 SERVICE = "console"
 SESSION_S = 8 * 3600
+CALL_S = 300
+"""The lifetime of the credentials with which a call acts as its user."""
+EDIT_HEADER = "x-orrery-edit-token"
 KV_TIMEOUT_S = 3.0
 LOAD_S_MAX = 20.0
 """Seconds that a login waits for the first copy of the users."""
@@ -82,9 +89,26 @@ class ConsoleUsers:
 
     def find_principal(self, request: Request) -> Principal | None:
         """Returns the user of a valid session cookie or bearer token, or None."""
-        scheme, _, token = request.headers.get("authorization", "").partition(" ")
-        token = token if scheme.lower() == "bearer" else self._session_token(request)
-        return self._access.find_token(token) if token else None
+        return self._access.find_token(token) if (token := self._token(request)) else None
+
+    def require_editor(self, request: Request) -> Principal:
+        """Returns the user who changes data. Raises HttpError.
+
+        Browsers send the cookie to all ports of the host, so a session also needs the edit token of its login.
+        """
+        token, given = self._token(request), request.headers.get(EDIT_HEADER, "").encode("latin-1")
+        is_proven = not token.startswith(SIGNED_PREFIX) or any(
+            hmac.compare_digest(given, _edit_token(key, token).encode()) for key in self._access.keys
+        )
+        if (principal := self.find_principal(request)) is None or not is_proven:
+            raise HttpError(401, "log in to change data")
+        self.require(request, principal, "read")
+        return principal
+
+    def delegate(self, principal: Principal) -> tuple[str, Credentials]:
+        """Returns a token and AWS credentials with a user's permissions in all services. They stay in this process."""
+        token = self._access.sign_token(principal, CALL_S, for_all_services=True)
+        return token, self._access.session_credentials(principal, CALL_S)
 
     def allows(self, principal: Principal, action: str, service: str = SERVICE, kind: str = "") -> bool:
         """Returns whether a user may perform an action on all resources of a service, or all of one kind."""
@@ -113,18 +137,27 @@ class ConsoleUsers:
             raise HttpError(429, str(error)) from None
         except LoginFailed as error:
             raise HttpError(401, str(error)) from None
-        return self._cookie_response(self._access.sign_token(principal, SESSION_S), SESSION_S)
+        token = self._access.sign_token(principal, SESSION_S)
+        return self._cookie_response(token, SESSION_S, {"edit_token": _edit_token(self._access.keys[0], token)})
 
     async def log_out(self, _: Request) -> Response:
         """Deletes the session cookie."""
-        return self._cookie_response("", 0)
+        return self._cookie_response("", 0, {})
 
-    def _cookie_response(self, token: str, lifetime_s: int) -> Response:
+    def _cookie_response(self, token: str, lifetime_s: int, body: dict[str, str]) -> Response:
         cookie = f"{self._cookie}={token}; Max-Age={lifetime_s}; {self._cookie_attributes}"
-        return Response(200, b"{}", "application/json", (("set-cookie", cookie),))
+        return Response(200, msgspec.json.encode(body), "application/json", (("set-cookie", cookie),))
+
+    def _token(self, request: Request) -> str:
+        scheme, _, token = request.headers.get("authorization", "").partition(" ")
+        return token if scheme.lower() == "bearer" else self._session_token(request)
 
     def _session_token(self, request: Request) -> str:
         return next(iter(find_cookie_values(";".join(request.headers.get_all("cookie")), self._cookie)), "")
+
+
+def _edit_token(key: bytes, session_token: str) -> str:
+    return derive_secret(key, f"console edits of {session_token}")
 
 
 def _key_lines(keys_file: str) -> list[str]:

@@ -57,7 +57,8 @@ def console_url(state: ClusterState) -> str:
 
 def console_url_with_key(directory: ClusterDirectory, state: ClusterState) -> str:
     """Returns the console's URL with the operator key in the fragment, which browsers do not send."""
-    return f"{console_url(state)}#{directory.console_key.read_text(encoding='utf-8').strip()}"
+    file = directory.console_edit_key if directory.console_edit_key.exists() else directory.console_key
+    return f"{console_url(state)}#{file.read_text(encoding='utf-8').strip()}"
 
 
 def shared_ports(state: ClusterState, node: Node) -> dict[str, int]:

@@ -109,6 +109,8 @@ class ClusterDirectory:
         self.certificates = self.secrets / "certificates"
         self.membership_keys = self.secrets / "membership.keys"
         self.console_key = self.secrets / "console"
+        self.console_edit_key = self.secrets / "console-edit"
+        """A key that has the permissions of `console_key`, and can also change data in a cluster without users."""
         self.console_login = self.secrets / "console-login.toml"
         """The console's single sign-on configuration, which the operator writes."""
         self.console_targets_path = self.root / "config" / "console.json"

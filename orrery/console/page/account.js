@@ -1,10 +1,12 @@
 /** Adds the login controls, or the user's name and the logout button, to the header of a console with logins. */
 
+import { EDIT_TOKEN } from "./api.js";
 import { make } from "./dom.js";
 
 const { login, logout, logoutRedirect, passwords, user } = document.body.dataset;
 
 async function logOut() {
+  localStorage.removeItem(EDIT_TOKEN);
   if (passwords) await fetch("/api/logout", { method: "POST" });
   if (logout) await fetch(logout, { method: "POST", redirect: "manual" });
   location.assign(logoutRedirect || "/");
@@ -18,8 +20,12 @@ function passwordForm() {
     event.preventDefault();
     const credentials = btoa(String.fromCharCode(...new TextEncoder().encode(`${name.value}:${password.value}`)));
     const reply = await fetch("/api/login", { method: "POST", headers: { authorization: `Basic ${credentials}` } });
-    if (reply.ok) location.reload();
-    else problem.textContent = await reply.text();
+    if (!reply.ok) {
+      problem.textContent = await reply.text();
+      return;
+    }
+    localStorage.setItem(EDIT_TOKEN, (await reply.json()).edit_token);
+    location.reload();
   }
   return make("form", { onsubmit: logIn }, name, " ", password, " ", make("button", { type: "submit" }, "Log in"), " ", problem);
 }

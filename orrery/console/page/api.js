@@ -1,6 +1,7 @@
 /** The client for the console's API. The key arrives in the URL fragment and is stored for this origin only. */
 
 const REMEMBERED = "orrery-key";
+export const EDIT_TOKEN = "orrery-edit-token";
 
 if (location.hash.length > 1) {
   localStorage.setItem(REMEMBERED, decodeURIComponent(location.hash.slice(1)));
@@ -11,10 +12,15 @@ const key = onlyShows ? "" : localStorage.getItem(REMEMBERED) ?? "";
 const roles = onlyShows ? [] : (document.body.dataset.roles ?? "").split(" ");
 export const isAdmin = key !== "" || roles.includes("admin");
 export const canWrite = isAdmin || roles.includes("write");
+const { passwords, user } = document.body.dataset, editToken = localStorage.getItem(EDIT_TOKEN) ?? "";
+/** The reason why this browser cannot change data, or "". The console and the services still check each change. */
+export const editProblem = onlyShows ? "This console is read-only."
+  : passwords ? (user && editToken ? "" : "Log in to change data.")
+    : key ? "" : "Open the full URL that `orrery up` prints to change data.";
 
 /** Throws an Error with the console's message if the request fails. */
 async function request(path, options = {}) {
-  const reply = await fetch(path, { ...options, headers: { "x-orrery-key": key } });
+  const reply = await fetch(path, { ...options, headers: { "x-orrery-key": key, "x-orrery-edit-token": editToken } });
   if (!reply.ok) {
     const text = await reply.text();
     let said = text;
@@ -26,6 +32,9 @@ async function request(path, options = {}) {
 
 export const ask = async (path, body) =>
   (await request(path, body === undefined ? {} : { method: "POST", body: JSON.stringify(body) })).json();
+
+/** Returns the Response to a POST request with a JSON body. */
+export const post = (path, body, signal) => request(path, { method: "POST", body: JSON.stringify(body), signal });
 
 /** Returns the JSON response to a GET request that `signal` can abort. */
 export const get = async (path, signal) => (await request(path, { signal })).json();

@@ -1,9 +1,10 @@
 /** Navigation between the overview and the pages that services add (plugin/pages.py).
  *
  *  The URL of a page is `?page=SERVICE/NAME`, followed by the page's own parameters. The default export of its module is
- *  a function that takes a `Page` and fills `page.element`. */
+ *  a function that takes a `Page` and fills `page.element`. Data pages are built from list.js, detail.js, value.js and
+ *  forms.js, as services/kv/operations/page/keys.js is. */
 
-import { get, getBlob } from "./api.js";
+import { get, getBlob, post } from "./api.js";
 import { make } from "./dom.js";
 
 const PAGE_ID = /^([a-z0-9_]+)\/([a-z0-9_]+)$/;
@@ -16,6 +17,17 @@ class Page {
     this.element = make("div", { className: `${service} ${name}` });
     this.parameters = new URLSearchParams(location.search);
     this.parameters.delete("page");
+  }
+
+  /** Returns a parameter of the URL, or "". */
+  parameter(name) {
+    return this.parameters.get(name) ?? "";
+  }
+
+  /** Runs one of the service's calls (plugin/page_calls.py), and returns its result. A `Download` is a Blob. Throws as `get` does. */
+  async call(name, parameters = {}, signal = undefined) {
+    const response = await post(`api/calls/${this.service}/${name}`, parameters, signal);
+    return response.headers.get("content-type") === "application/json" ? response.json() : response.blob();
   }
 
   /** Sends a GET request to the service and returns the JSON response. Throws an Error, with `status` if there was a response. */

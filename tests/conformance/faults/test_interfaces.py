@@ -25,7 +25,7 @@ from orrery.testing.command import RUN_MARKER
 from plugin.credentials import KEYS_FILE
 from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import OrreryCluster, accepts_connections, wait_for
-from tests.conformance.telemetry.test_console_pages import MARKUP, Tab
+from tests.conformance.console.tab import MARKUP, Tab
 from tests.unit.free_ports import AUTO_PORT_RANGE, free_port
 from tests.unit.orrery.console.browser import CHROMIUM, browser
 from tests.waiting import until
@@ -260,7 +260,7 @@ async def test_the_console_shows_rules_as_text_and_heals_them(secure, tmp_path):
     async with browser(tmp_path / "profile") as session:
         await session.open("about:blank")
         await session.call("Security.setIgnoreCertificateErrors", ignore=True)  # The cluster has its own CA.
-        tab = Tab(None, session)
+        tab = Tab(session)
         await tab.visit(url)
         await tab.expect("#rules td:first-child", f"redis:GET:{MARKUP} error")
         await tab.expect_text("#verdict", "Fault rules are active")

@@ -17,9 +17,9 @@ from examples.notify.channels import send as send_notification
 from examples.notify.people import Person
 from orrery.testing import Cluster, ClusterError
 from tests.conformance.clusters import ORRERY, wait_for
+from tests.conformance.console.tab import MARKUP, WITHIN_S, Tab
 from tests.conformance.faults.aws_cluster import AwsCluster, failure_of
 from tests.conformance.notifications.mail_client import MailClient, new_address
-from tests.conformance.telemetry.test_console_pages import MARKUP, WITHIN_S, Tab
 from tests.unit.orrery.console.browser import CHROMIUM, browser
 from tests.waiting import until
 
@@ -173,7 +173,7 @@ async def test_the_console_shows_mail_without_scripts_or_requests(aws, handle, t
         send(aws, f"x{to[1:]}", "Unrelated")
         async with browser(tmp_path / "profile") as session:
             await session.open("about:blank")
-            tab = Tab(aws, session)
+            tab = Tab(session)
             await tab.visit(aws.env["ORRERY_CONSOLE_URL"])
             await tab.click("#navigation a", "Mail")
             await tab.expect_text(".row strong", "Unrelated")
@@ -212,7 +212,7 @@ async def test_the_table_of_subscriptions_fits_the_console(aws, tmp_path):
     sns.publish(TopicArn=topic, Message="paid")
     async with browser(tmp_path / "profile") as session:
         await session.open("about:blank")
-        tab = Tab(aws, session)
+        tab = Tab(session)
         await tab.visit(aws.env["ORRERY_CONSOLE_URL"])
         await tab.click("button.service", "notifications")
         await tab.click("button.name", "orders_for_the_console")

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from tests.conformance.clusters import OrreryCluster
-from tests.conformance.telemetry.test_console_pages import MARKUP, Tab
+from tests.conformance.console.tab import MARKUP, Tab
 from tests.unit.orrery.console.browser import CHROMIUM, browser
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
@@ -19,7 +19,7 @@ async def test_documents_are_searched_highlighted_and_shown_as_text(tmp_path):
         cluster.command("search", "load", "books", str(books), "--id", "isbn")
         async with browser(tmp_path / "profile") as session:
             await session.open("about:blank")
-            tab = Tab(cluster, session)
+            tab = Tab(session)
             await tab.visit(json.loads(cluster.command("env", "--json"))["ORRERY_CONSOLE_URL"])
             await tab.click("#navigation a", "Search")
             await tab.expect("article bdi", "1", "2")

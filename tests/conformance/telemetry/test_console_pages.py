@@ -20,14 +20,13 @@ from plugin.local.nodes import cluster_nodes, console_url
 from plugin.local.state import ClusterDirectory
 from tests.conformance.clients import ROOT
 from tests.conformance.clusters import port_offsets
+from tests.conformance.console.tab import MARKUP, WITHIN_S, Tab
 from tests.unit.free_ports import free_block
 from tests.unit.orrery.console.browser import CHROMIUM, Browser, browser
 from tests.waiting import until
 
 pytestmark = [pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"), pytest.mark.timeout(300)]
 
-WITHIN_S = 60.0
-MARKUP = "<img src=x><b>bold</b>"
 CHECKOUT, MALFORMED, LIVE, FAILOVER = (digit * 32 for digit in "abcd")
 
 
@@ -153,77 +152,25 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Telemetry]:
         cluster.run("down")
 
 
-class Tab:
-    """A user's actions in one browser tab."""
+class TelemetryTab(Tab):
+    """A tab that opens the telemetry pages."""
 
     def __init__(self, cluster: Telemetry, session: Browser) -> None:
+        super().__init__(session)
         self.cluster = cluster
-        self.session = session
 
     async def open(self, name: str, **parameters: str) -> None:
         await self.visit(self.cluster.url(f"?page=telemetry/{name}&{urlencode(parameters)}"))
 
-    async def visit(self, url: str) -> None:
-        await self.session.evaluate("window.isOld = true")
-        await self.session.open(url)
-        await until(lambda: self.session.evaluate("!window.isOld"), within_s=WITHIN_S)
-
-    async def reload(self) -> None:
-        await self.visit(await self.session.evaluate("location.href"))
-
-    async def texts(self, selector: str) -> list[str]:
-        script = f"[...document.querySelectorAll({json.dumps(selector)})].map(each => each.textContent)"
-        return list(await self.session.evaluate(script))
-
-    async def expect(self, selector: str, *expected: str) -> None:
-        """Waits until the selected elements have exactly these texts."""
-        found: list[str] = []
-
-        async def is_shown() -> bool:
-            found[:] = await self.texts(selector)
-            return found == list(expected)
-
-        await until(is_shown, within_s=WITHIN_S)
-
-    async def expect_text(self, selector: str, part: str) -> None:
-        found: list[str] = []
-
-        async def is_shown() -> bool:
-            found[:] = await self.texts(selector)
-            return any(part in text for text in found)
-
-        await until(is_shown, within_s=WITHIN_S)
-
-    async def click(self, selector: str, part: str) -> None:
-        script = f"""[...document.querySelectorAll({json.dumps(selector)})]
-            .find(each => each.textContent.includes({json.dumps(part)}))
-            ?.dispatchEvent(new MouseEvent("click", {{ bubbles: true, cancelable: true }})) !== undefined"""
-        await until(lambda: self.session.evaluate(script), within_s=WITHIN_S)
-
-    async def enter(self, name: str, value: str) -> None:
-        await self.session.evaluate(f"""{{
-            const control = document.querySelector("#page [name={name}]");
-            control.value = {json.dumps(value)};
-            for (const kind of ["input", "change"]) control.dispatchEvent(new Event(kind));
-        }}""")
-
-    async def assert_clean(self) -> None:
-        """Asserts that no application text became markup, and that the browser reported no script or policy error.
-
-        Failed requests are allowed, because they occur during elections and the pages retry them.
-        """
-        assert await self.texts("#page img, #page b:not(.bad)") == []
-        assert [error for error in self.session.console_errors if '"source": "network"' not in error] == []
-
 
 @pytest.fixture
-async def tab(cluster: Telemetry, tmp_path: Path) -> AsyncIterator[Tab]:
+async def tab(cluster: Telemetry, tmp_path: Path) -> AsyncIterator[TelemetryTab]:
     async with browser(tmp_path / "profile") as session:
         await session.open("about:blank")
-        yield Tab(cluster, session)
+        yield TelemetryTab(cluster, session)
 
 
-async def test_traces_are_listed_searched_and_opened(cluster: Telemetry, tab: Tab) -> None:
+async def test_traces_are_listed_searched_and_opened(cluster: Telemetry, tab: TelemetryTab) -> None:
     await tab.visit(cluster.url(""))
     await tab.click("#navigation a", "Traces")
     await tab.expect("#page td a", "POST /checkout", MARKUP)
@@ -271,7 +218,7 @@ async def test_traces_are_listed_searched_and_opened(cluster: Telemetry, tab: Ta
     await tab.expect_text("#page .problem", "does not exist")
 
 
-async def test_logs_are_followed_and_filtered_by_a_click(cluster: Telemetry, tab: Tab) -> None:
+async def test_logs_are_followed_and_filtered_by_a_click(cluster: Telemetry, tab: TelemetryTab) -> None:
     bodies = ".records .body > bdi"
     await tab.open("logs")
     await tab.expect(bodies, MARKUP, "bank refused", "cart is valid")
@@ -292,7 +239,7 @@ async def test_logs_are_followed_and_filtered_by_a_click(cluster: Telemetry, tab
     await tab.assert_clean()
 
 
-async def test_large_logs_are_reached_through_older_pages(cluster: Telemetry, tab: Tab) -> None:
+async def test_large_logs_are_reached_through_older_pages(cluster: Telemetry, tab: TelemetryTab) -> None:
     cluster.export("logs", "large", *(log(str(n), n - 9000, stack="x" * 200_000) for n in range(12)))
     await tab.open("logs", service="large")
     await tab.expect(".records .body > bdi", *map(str, range(11, 0, -1)))
@@ -300,7 +247,7 @@ async def test_large_logs_are_reached_through_older_pages(cluster: Telemetry, ta
     await tab.expect(".records .body > bdi", "0")
 
 
-async def test_alerts_and_rules_are_listed(cluster: Telemetry, tab: Tab) -> None:
+async def test_alerts_and_rules_are_listed(cluster: Telemetry, tab: TelemetryTab) -> None:
     key = cluster.directory.console_key.read_text().strip()
     await tab.visit(cluster.url(f"?page=telemetry/alerts#{key}"))
     await tab.expect_text("#page section:nth-of-type(1) tr", "AlwaysFiringfiring")
@@ -326,7 +273,7 @@ def test_console_serves_only_declared_files_and_read_paths(cluster: Telemetry) -
         assert status(f"pages/{path}") == 404
 
 
-async def test_chart_marks_faults_and_pages_survive_them(cluster: Telemetry, tab: Tab) -> None:
+async def test_chart_marks_faults_and_pages_survive_them(cluster: Telemetry, tab: TelemetryTab) -> None:
     await tab.open("metrics", expr="max by (q) (last_over_time(queue_depth[1h]))", range="300")
     await tab.expect(".legend td:last-child", "42", "42")
     await tab.expect_text(".legend button", MARKUP)

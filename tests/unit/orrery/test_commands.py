@@ -267,7 +267,7 @@ def test_env_prints_client_variables(cluster: Cluster, capsys: Capture) -> None:
     capsys.readouterr()
     assert cluster.run("env") == 0
     endpoints = ",".join(f"http://127.0.0.1:{cluster.base + offset}" for offset in (0, 10, 20))
-    console = f"http://127.0.0.1:{cluster.base + CONSOLE_PORT}/#{cluster.directory.console_key.read_text()}"
+    console = f"http://127.0.0.1:{cluster.base + CONSOLE_PORT}/#{cluster.directory.console_edit_key.read_text()}"
     token = read_cluster_token(str(cluster.directory.membership_keys), FAULTS)
     expected = (
         f"export ETCDCTL_API=3\nexport ETCDCTL_ENDPOINTS={endpoints}\n"

@@ -58,7 +58,7 @@ def states(cluster: Cluster) -> dict[str, str]:
 
 def test_console_runs_from_up_until_down(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert cluster.up() == 0
-    assert f"{address(cluster)}#{key(cluster)}" in capsys.readouterr().out
+    assert f"{address(cluster)}#{cluster.directory.console_edit_key.read_text()}" in capsys.readouterr().out
     asyncio.run(until(lambda: states(cluster) == {"kv-1": "running", "kv-2": "running", "kv-3": "running"}))
     assert cluster.run("kill", "kv-1", "kv-2", "kv-3") == 0
     asyncio.run(until(lambda: set(states(cluster).values()) == {"killed"}))

@@ -1,0 +1,77 @@
+"""Authorizes and runs the calls of the services' pages (`plugin.page_calls`)."""
+
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, aclosing
+
+import msgspec
+
+from cluster.deployment.catalog import import_service_module, services_with_module
+from net.bearer import as_internal, with_token
+from net.http import ClientLimits, HttpClient, HttpError, Request, Response
+from orrery.console.access_control import AccessControl
+from plugin.page_calls import Call, CallContext, Download
+from plugin.service_api import ServiceApiClient
+from runtime.real import EventLoopNet
+
+CALLS_PATH = "/api/calls/"
+CLIENT_LIMITS = ClientLimits(connect_s_max=1.0, reply_s_max=35.0)
+"""The timeouts for the requests of pages, which include long polls and slow queries."""
+_MODULE = "operations.calls"
+
+
+def _find_call(service: str, name: str) -> Call:
+    calls: dict[str, Call] = {}
+    if service in services_with_module(_MODULE):
+        calls = import_service_module(service, _MODULE).CALLS
+    if name not in calls:
+        raise HttpError(404, "not found")
+    return calls[name]
+
+
+class PageCalls:
+    """Runs each call with the credentials of the logged-in user, or else with the operator's `token`."""
+
+    def __init__(self, access: AccessControl, token: str, tls: ssl.SSLContext | None) -> None:
+        self._access = access
+        self._token = token
+        self._tls = tls
+        self.operator_http = self._create_client(token)
+
+    def _create_client(self, token: str) -> HttpClient:
+        return HttpClient(with_token(as_internal(EventLoopNet()), token), CLIENT_LIMITS, tls=self._tls)
+
+    async def serve(self, request: Request, create_api: Callable[[str, HttpClient], ServiceApiClient]) -> Response:
+        """Handles `POST /api/calls/SERVICE/NAME` for a client that has read access. Raises HttpError."""
+        service, _, name = request.path.removeprefix(CALLS_PATH).partition("/")
+        call, access = _find_call(service, name), self._access
+        user = access.require_editor(request) if call.changes_data else access.find_user(request)
+        if call.needs_key and (user is None or not access.has_operator_key):
+            access.require_operator_key(request)
+        try:
+            parameters = msgspec.json.decode(request.body, type=call.parameters)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise HttpError(400, f"invalid parameters: {error}") from None
+        async with AsyncExitStack() as stack:
+            if user is None:
+                api = create_api(service, self.operator_http)
+                context = CallContext(api, self._token, may_read_protected_data=access.is_operator(request))
+            else:
+                assert access.users is not None
+                token, aws_credentials = access.users.delegate(user)
+                stack.callback((http := self._create_client(token)).close)
+                context = CallContext(create_api(service, http), token, user.name, aws_credentials, True)
+            try:
+                result = await call.run(context, parameters)
+            except OSError as error:
+                raise HttpError(503, f"{service} did not respond: {str(error) or type(error).__name__}") from error
+            if not isinstance(result, Download):
+                return Response(200, msgspec.json.encode(result), "application/json")
+            headers = [("content-disposition", "attachment")]
+            return Response(200, _stream(result, stack.pop_all()), "application/octet-stream", headers, result.size)
+
+
+async def _stream(download: Download, clients: AsyncExitStack) -> AsyncIterator[bytes]:
+    async with clients, aclosing(download.chunks) as chunks:
+        async for chunk in chunks:
+            yield chunk

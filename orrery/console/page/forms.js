@@ -1,0 +1,90 @@
+/** The filters, buttons and dialogs of the data pages.
+ *
+ *  A field is `{ name, label, options, ...properties of the input }`. `options` are `[value, label]` pairs of a select
+ *  element, and `rows` makes a text area. A dialog also accepts `{ name, element, read }`. */
+
+import { editProblem } from "./api.js";
+import { make } from "./dom.js";
+
+const TYPING_MS = 250;
+
+function createField({ name, label, options, element, read, ...properties }) {
+  if (element) return { name, element, read };
+  const control = options
+    ? make("select", { name }, ...options.map(([value, text]) => make("option", { value }, text)))
+    : make(properties.rows ? "textarea" : "input", { name, spellcheck: false, autocomplete: "off" });
+  Object.assign(control, properties);
+  if (options && control.selectedIndex < 0) control.selectedIndex = 0;
+  return {
+    name, control, element: make("label", { className: "field" }, make("span", {}, label), control),
+    read: () => control.type === "checkbox" ? control.checked : control.type === "file" ? [...control.files] : control.value,
+  };
+}
+
+/** Returns a form whose fields are parameters of the page's URL. It calls `onChange` after each change. */
+export function filterBar(page, definitions, onChange, ...actions) {
+  const fields = definitions.map(each => createField({
+    ...each, ...each.type === "checkbox" ? { checked: page.parameter(each.name) !== "" } : { value: page.parameter(each.name) },
+  }));
+  let timer;
+  function apply() {
+    clearTimeout(timer);
+    if (page.signal.aborted) return;
+    page.update(Object.fromEntries(fields.map(each => [each.name, each.read() || ""])), { replace: true });
+    onChange();
+  }
+  for (const { control } of fields) control.oninput = () => { clearTimeout(timer); timer = setTimeout(apply, TYPING_MS); };
+  return make("form", { className: "toolbar", role: "search", onsubmit: event => { event.preventDefault(); apply(); } },
+    ...fields.map(each => each.element), make("button", {}, "Refresh"), ...actions);
+}
+
+/** Returns a button that changes data. It is disabled, with the reason, if the credentials cannot change data. */
+export function changeButton(label, onclick) {
+  return make("button", { type: "button", onclick, disabled: editProblem !== "", title: editProblem }, label);
+}
+
+/** Shows a form until `submit(values)` succeeds or the user cancels. Resolves to whether it has succeeded.
+ *
+ *  `text` explains the change. `isDestructive` marks the button, and puts the focus on Cancel. */
+export function editDialog(title, verb, definitions, submit, { text = "", isDestructive = false } = {}) {
+  const fields = definitions.map(createField), problem = make("p", { className: "problem", role: "alert" });
+  const accept = make("button", { className: isDestructive ? "confirm" : "" }, verb);
+  const cancel = make("button", { type: "button", autofocus: isDestructive, onclick: () => dialog.close() }, "Cancel");
+  let submitted = Promise.resolve(false);
+  async function run() {
+    accept.disabled = true;
+    problem.textContent = "";
+    try {
+      await submit(Object.fromEntries(fields.map(each => [each.name, each.read()])));
+      dialog.close();
+      return true;
+    } catch (error) {
+      problem.textContent = error.message;
+      if (!dialog.open) alert(`${title}\n\n${error.message}`);
+      return false;
+    } finally {
+      accept.disabled = false;
+    }
+  }
+  const form = make("form", { onsubmit: event => { event.preventDefault(); submitted = run(); } },
+    make("h2", {}, title), text && make("p", {}, text), ...fields.map(each => each.element), problem,
+    make("div", { className: "buttons" }, cancel, accept));
+  const dialog = make("dialog", { className: `editor ${fields.length ? "wide" : ""}`, ariaLabel: title }, form);
+  const leaving = new AbortController();
+  addEventListener("popstate", () => dialog.close(), { signal: leaving.signal });
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise(done => { dialog.onclose = () => { leaving.abort(); dialog.remove(); done(submitted); }; });
+}
+
+/** Asks before a deletion or a similar change, and then runs it. Resolves to whether it has succeeded. */
+export function confirmChange(verb, question, run, text = "This cannot be undone.") {
+  return editDialog(question, verb, [], run, { text, isDestructive: true });
+}
+
+/** Saves a Blob as a file. Its type is replaced, so that the browser never displays it in the console's origin. */
+export function saveFile(name, blob) {
+  const href = URL.createObjectURL(new Blob([blob], { type: "application/octet-stream" }));
+  make("a", { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}

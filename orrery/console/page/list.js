@@ -1,0 +1,130 @@
+/** The paged list of the data pages. It loads `ListPage` parts (plugin/page_calls.py) until a page is full. */
+
+import { count, make } from "./dom.js";
+
+export const PAGE_ROWS = 50;
+const CELL_CHARACTERS_MAX = 300;
+
+/** Returns a list beside its detail view. */
+export const workspace = (list, detail) => make("div", { className: "workspace" }, list.element, detail.element);
+
+function cellContent(value) {
+  if (value instanceof Node) return value;
+  const text = String(value ?? ""), isCut = text.length > CELL_CHARACTERS_MAX;
+  return make("bdi", {}, isCut ? `${text.slice(0, CELL_CHARACTERS_MAX)}… (${count(text.length)} characters)` : text);
+}
+
+export class DataList {
+  /** The options are:
+   *  - `label`, and `empty`: the text for a list without rows, unless the URL has a filter.
+   *  - `load({ cursor, limit }, signal)`, which returns a `ListPage`. A search is called until the page is full.
+   *  - `columns`: pairs of a heading and a function of a row, which returns a text or an element.
+   *  - `href(row)`, if the first cell can be a link; else `id(row)`, the URL parameter `selection` that stores it, and `onSelect()`. */
+  constructor(page, options) {
+    Object.assign(this, { page, options, cursors: [""], rows: [], next: "" });
+    this.status = make("span", { className: "quiet status", role: "status" });
+    this.problem = make("p", { className: "problem", role: "alert" });
+    this.head = make("tr");
+    this.body = make("tbody", { onkeydown: event => this.moveFocus(event) });
+    const button = (label, onclick) => make("button", { type: "button", onclick }, label);
+    this.previous = button("Previous", () => this.turn(this.cursors.slice(0, -1)));
+    this.following = button("Next", () => this.turn([...this.cursors, this.next]));
+    this.stop = button("Stop", () => this.loading.abort());
+    this.element = make("section", { className: "data-list", ariaLabel: options.label }, this.problem,
+      make("div", { className: "rows" }, make("table", {}, make("thead", {}, this.head), this.body)),
+      make("div", { className: "toolbar" }, this.previous, this.following, this.stop, this.status));
+  }
+
+  /** Shows the first page, after a change of the filters. */
+  restart() {
+    return this.turn([""]);
+  }
+
+  /** Loads the current page again. */
+  refresh() {
+    return this.turn(this.cursors);
+  }
+
+  async turn(cursors) {
+    this.loading?.abort();
+    const loading = this.loading = new AbortController(), signal = AbortSignal.any([this.page.signal, loading.signal]);
+    const rows = [];
+    let next = cursors.at(-1), scanned = 0, note = "", problem = "";
+    this.element.ariaBusy = true;
+    try {
+      do {
+        const part = await this.options.load({ cursor: next, limit: PAGE_ROWS - rows.length }, signal);
+        signal.throwIfAborted();
+        rows.push(...part.rows);
+        [next, note, scanned] = [part.next ?? "", part.note || note, scanned + (part.scanned ?? 0)];
+        if (next && rows.length < PAGE_ROWS) this.show(cursors, rows, next, `Searching… ${count(scanned)} read`, true);
+      } while (next && rows.length < PAGE_ROWS);
+    } catch (error) {
+      if (this.loading !== loading || this.page.signal.aborted) return;
+      if (signal.aborted) note = "The search was stopped. Next continues it.";
+      else problem = error.message;
+    }
+    const none = note ? "" : this.isFiltered() ? "No matches." : cursors.length > 1 ? "There are no further rows." : this.options.empty;
+    const summary = `Page ${cursors.length}: ${count(rows.length)} ${rows.length === 1 ? "row" : "rows"}${next ? ", and more follow" : ""}.`;
+    this.show(cursors, rows, next, [rows.length ? summary : problem ? "" : none, note].join(" ").trim(), false);
+    this.problem.textContent = problem;
+    this.element.ariaBusy = false;
+  }
+
+  isFiltered() {
+    return [...this.page.element.querySelectorAll("form[role=search] input:not([type=checkbox])")].some(each => each.value);
+  }
+
+  show(cursors, rows, next, status, isSearching) {
+    Object.assign(this, { cursors, next });
+    this.previous.disabled = cursors.length === 1;
+    this.following.disabled = !next || isSearching;
+    this.stop.hidden = !isSearching;
+    this.status.textContent = status;
+    this.problem.textContent = "";
+    this.setRows([...rows]);
+  }
+
+  /** Replaces the rows, for example with those of a live view. The focus stays on its row. */
+  setRows(rows) {
+    const { columns, id } = this.options;
+    const focused = this.body.contains(document.activeElement) ? document.activeElement.closest("tr").dataset.id : undefined;
+    this.rows = rows;
+    this.head.replaceChildren(...columns.map(([heading]) => make("th", { scope: "col" }, heading)));
+    this.body.replaceChildren(...rows.map(row => this.createRow(row)));
+    if (id) this.markSelection();
+    if (focused !== undefined) [...this.body.rows].find(each => each.dataset.id === focused)?.querySelector("a, button").focus();
+  }
+
+  createRow(row) {
+    const { columns, href, id } = this.options, target = href?.(row);
+    const [first, ...others] = columns.map(([, cell]) => cellContent(cell(row)));
+    const name = target ? make("a", { href: target }, first) : id ? make("button", { type: "button", className: "name" }, first) : first;
+    const line = make("tr", {}, ...[name, ...others].map(cell => make("td", {}, cell)));
+    if (id && !target) {
+      line.dataset.id = id(row);
+      line.onclick = event => { if (name.contains(event.target) || getSelection().isCollapsed) this.select(line.dataset.id); };
+    }
+    return line;
+  }
+
+  /** Selects a row, which need not be on this page. An empty ID selects none. */
+  select(id) {
+    if (this.page.signal.aborted) return;
+    this.page.update({ [this.options.selection]: id }, { replace: true });
+    this.markSelection();
+    this.options.onSelect();
+  }
+
+  markSelection() {
+    for (const line of this.body.rows) line.ariaCurrent = line.dataset.id === this.page.parameter(this.options.selection);
+  }
+
+  moveFocus(event) {
+    const line = event.target.closest("tr");
+    const other = { ArrowDown: line.nextElementSibling, ArrowUp: line.previousElementSibling }[event.key];
+    if (!other) return;
+    event.preventDefault();
+    other.querySelector("a, button")?.focus();
+  }
+}

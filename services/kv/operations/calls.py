@@ -1,0 +1,116 @@
+"""The calls of kv's console page. They use the etcd API."""
+
+import time
+from base64 import b64decode, b64encode
+from typing import Annotated, Any
+
+from msgspec import Meta, Struct
+
+from cluster.clients.kv.ranges import prefix_end
+from net.http import HttpError
+from plugin.page_calls import PAGE_ROWS, SEARCH_S, Call, CallContext, ListPage, Value
+
+SCANNED_KEYS = 2000
+"""The keys that a search for a substring reads with one request."""
+_RANGE = "/v3/kv/range"
+
+Key = Annotated[bytes, Meta(min_length=1)]
+
+
+class _ListKeys(Struct):
+    prefix: bytes = b""
+    contains: bytes = b""
+    cursor: bytes = b""
+    limit: Annotated[int, Meta(ge=1, le=PAGE_ROWS)] = PAGE_ROWS
+
+
+class _KeyRow(Struct):
+    key: bytes
+    version: str
+    revision: str
+    has_lease: bool
+
+
+class _GetKey(Struct):
+    key: Key
+
+
+class _KeyDetails(Struct):
+    value: Value
+    version: str
+    revision: str
+    create_revision: str
+    lease: str
+    """The lease's ID in hexadecimal, as etcdctl prints it, or empty."""
+    ttl_s: int | None
+
+
+class _ChangeKey(Struct):
+    key: Key
+    revision: Annotated[str, Meta(pattern=r"\A[0-9]{1,18}\Z")]
+    """The modification revision that the user has seen, which is 0 for a new key."""
+    value: bytes = b""
+
+
+def _base64(data: bytes) -> str:
+    return b64encode(data).decode()
+
+
+async def _list_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow]:
+    start, end = max(asked.cursor, asked.prefix, b"\0"), _base64(prefix_end(asked.prefix))
+    rows, scanned, end_s = list[_KeyRow](), 0, time.monotonic() + SEARCH_S
+    while True:
+        limit = SCANNED_KEYS if asked.contains else asked.limit
+        request = {"key": _base64(start), "range_end": end, "limit": limit, "keys_only": True}
+        response = await context.api.request(_RANGE, request)
+        for each in response.get("kvs", ()):
+            key = b64decode(each["key"])
+            if len(rows) == asked.limit:
+                return ListPage(rows, each["key"], scanned)
+            start, scanned = key + b"\0", scanned + 1
+            if asked.contains in key:
+                rows.append(_KeyRow(key, each["version"], each["mod_revision"], "lease" in each))
+        if not response.get("more"):
+            return ListPage(rows, "", scanned)
+        if len(rows) == asked.limit or time.monotonic() > end_s:
+            return ListPage(rows, _base64(start), scanned)
+
+
+async def _read(context: CallContext, key: bytes) -> Any:
+    if not (found := (await context.api.request(_RANGE, {"key": _base64(key)})).get("kvs")):
+        raise HttpError(404, "the key does not exist")
+    return found[0]
+
+
+async def _get_key(context: CallContext, asked: _GetKey) -> _KeyDetails:
+    found, lease, ttl_s = await _read(context, asked.key), "", None
+    if "lease" in found:
+        lease = f"{int(found['lease']):x}"
+        ttl_s = int((await context.api.request("/v3/lease/timetolive", {"ID": found["lease"]})).get("TTL", 0))
+    value = Value.of(b64decode(found.get("value", "")))
+    return _KeyDetails(value, found["version"], found["mod_revision"], found["create_revision"], lease, ttl_s)
+
+
+async def _change_if_unmodified(context: CallContext, asked: _ChangeKey, operation: object) -> None:
+    compare = {"key": _base64(asked.key), "target": "MOD", "result": "EQUAL", "mod_revision": asked.revision}
+    if not (await context.api.request("/v3/kv/txn", {"compare": [compare], "success": [operation]})).get("succeeded"):
+        is_new = not int(asked.revision)
+        raise HttpError(409, "the key already exists" if is_new else "the key has changed; reload it and try again")
+
+
+async def _put_key(context: CallContext, asked: _ChangeKey) -> None:
+    """Creates a key, or replaces its value and keeps its lease."""
+    put = {"key": _base64(asked.key), "value": _base64(asked.value), "ignore_lease": bool(int(asked.revision))}
+    await _change_if_unmodified(context, asked, {"request_put": put})
+
+
+async def _delete_key(context: CallContext, asked: _ChangeKey) -> None:
+    await _change_if_unmodified(context, asked, {"request_delete_range": {"key": _base64(asked.key)}})
+
+
+CALLS = {
+    "list": Call(_list_keys, _ListKeys),
+    "get": Call(_get_key, _GetKey),
+    "put": Call(_put_key, _ChangeKey, changes_data=True),
+    "delete": Call(_delete_key, _ChangeKey, changes_data=True),
+}

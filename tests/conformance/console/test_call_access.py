@@ -1,0 +1,97 @@
+"""The credentials that can change data through the console."""
+
+import json
+from base64 import b64encode
+from contextlib import closing
+from functools import partial
+from itertools import count
+
+import pytest
+import urllib3
+
+from cluster.deployment.catalog import import_service_module, services_with_module
+from cluster.spec import TOKEN_VARIABLE
+from plugin.local.environment import CONSOLE_VARIABLE
+from plugin.local.state import ClusterDirectory
+from tests.conformance.clusters import OrreryCluster, wait_for
+
+NUMBERS = count()
+
+
+def call(url, name, parameters, headers):
+    return urllib3.request("POST", f"{url}/api/calls/{name}", json=parameters, headers=headers, timeout=60)
+
+
+def put(url, prefix, headers):
+    key = b64encode(f"{prefix}{next(NUMBERS)}".encode()).decode()
+    return call(url, "kv/put", {"key": key, "revision": "0"}, headers).status
+
+
+def changes():
+    calls = {
+        each: import_service_module(each, "operations.calls").CALLS for each in services_with_module("operations.calls")
+    }
+    return [f"{service}/{name}" for service, own in calls.items() for name in own if own[name].changes_data]
+
+
+def test_only_the_edit_key_changes_data_without_users(cluster, variables):
+    url, _, edit_key = variables[CONSOLE_VARIABLE].partition("/#")
+    fault_key = ClusterDirectory(str(cluster._folder)).console_key.read_text().strip()
+    assert put(url, "access/", {"x-orrery-key": edit_key}) == 200
+    for headers in (
+        {},
+        {"x-orrery-key": fault_key},
+        {"x-orrery-key": edit_key, "origin": "http://127.0.0.1:1"},
+        {"x-orrery-key": edit_key, "sec-fetch-site": "same-site"},
+    ):
+        assert {call(url, name, {}, headers).status for name in changes()} == {403}
+    assert call(url, "kv/list", {}, {}).status == 200
+    assert call(url, "kv/list", {"limit": 10**6}, {}).status == 400
+    assert call(url, "kv/missing", {}, {}).status == call(url, "missing/list", {}, {}).status == 404
+
+
+@pytest.fixture(scope="module")
+def with_users(tmp_path_factory):
+    """The variables of a cluster in which ann may write the keys `ann/...`, and her password."""
+    with closing(OrreryCluster(tmp_path_factory.mktemp("users"), options=("--profile", "small", "--users"))) as own:
+        own.command("users", "roles", "add", "ann")
+        own.command("users", "grants", "add", "ann", "console", "read")
+        own.command("users", "grants", "add", "ann", "kv", "read,write", "--prefix", "ann/")
+        password = json.loads(own.command("users", "add", "ann", "--role", "ann", "--json"))["password"]
+        yield json.loads(own.command("env", "--json")), password
+
+
+def test_calls_have_the_grants_of_the_user(with_users):
+    variables, password = with_users
+    url, _, key = variables[CONSOLE_VARIABLE].partition("/#")
+    log_in = partial(
+        urllib3.request, "POST", f"{url}/api/login", headers=urllib3.make_headers(basic_auth=f"ann:{password}")
+    )
+    wait_for("the login succeeds", lambda: log_in().status == 200, 60)
+    response = log_in()
+    cookie = {"cookie": response.headers["set-cookie"].partition(";")[0]}
+    session = cookie | {"x-orrery-edit-token": response.json()["edit_token"]}
+    wait_for("ann can write", lambda: put(url, "ann/", session) == 200, 60)
+    assert put(url, "bob/", session) == put(url, "bob/", session | {"x-orrery-key": key}) == 403
+    assert call(url, "kv/list", {}, cookie).status == 403
+    assert call(url, "kv/list", {"prefix": b64encode(b"ann/").decode()}, cookie).json()["rows"]
+    cookie_as_token = {"authorization": "Bearer " + cookie["cookie"].partition("=")[2]}
+    for headers in ({}, {"x-orrery-key": key}, cookie, cookie_as_token):
+        assert {call(url, name, {}, headers).status for name in changes()} == {401}
+    assert put(url, "bob/", {"authorization": f"Bearer {variables[TOKEN_VARIABLE]}"}) == 200
+
+
+async def test_a_user_logs_in_and_creates_a_key(with_users, blank_tab):
+    variables, password = with_users
+    await blank_tab.visit(variables[CONSOLE_VARIABLE].replace("#", "?page=kv/keys&prefix=ann/new#"))
+    await blank_tab.expect("#page form button:disabled", "New key")
+    await blank_tab.session.evaluate(f"""
+        document.getElementById("login-name").value = "ann";
+        document.getElementById("login-password").value = {json.dumps(password)};""")
+    await blank_tab.click("#account button", "Log in")
+    await blank_tab.expect("#user", "ann")
+    await blank_tab.click("#page button:enabled", "New key")
+    await blank_tab.submit("Create", key="bob/new")
+    await blank_tab.expect_text("dialog .problem", "permission denied")
+    await blank_tab.submit("Create", key="ann/new", value="text")
+    await blank_tab.expect(".value pre", "text")
