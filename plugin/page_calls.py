@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 
+from net.http import HttpError
 from net.s3.signature import Credentials
 from plugin.local.environment import client_environment, secret_env_variables
 from plugin.service_api import ServiceApiClient
@@ -71,7 +72,12 @@ class CallContext:
     """Whether the call may read data whose port requires a secret, as a call with `needs_key` does."""
 
     def aws_variables(self) -> dict[str, str]:
-        """Returns the `AWS_...` variables of `orrery env`, with the user's credentials. Raises OperatorError."""
+        """Returns the `AWS_...` variables of `orrery env`, with the user's credentials.
+
+        Raises OperatorError, or HttpError if the caller is not a user and may not use the operator's access key.
+        """
+        if self.user_aws_credentials is None and not self.may_read_protected_data:
+            raise HttpError(401, "the console key is required: open the full URL that `orrery up` prints")
         directory = self.api.directory
         state = directory.require_state()
         variables = client_environment(directory, state)

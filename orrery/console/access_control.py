@@ -13,7 +13,8 @@ The console has the operator's privileges, and any page that the user opens can 
   `write` for faults, and `admin` for logs and protected data. The host name of the redirect URL is accepted.
 - **With users**, every read requires the key, a session or a stored user. The console reads with the operator's token,
   so a stored user needs the permission both for `console` and for the whole service that a request concerns.
-  The calls of data pages use the user's own credentials instead, so the services apply its grants.
+  The calls of data pages use the user's own credentials instead, so the services apply its grants. A session
+  of a login file has no grants, so it needs the `admin` role for calls.
 - **Changes to data** require a stored user's login or, in a cluster without users, the edit key. The console key and
   the roles of a login file can only read and inject faults.
 """

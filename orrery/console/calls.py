@@ -48,6 +48,9 @@ class PageCalls:
         user = access.require_editor(request) if call.changes_data else access.find_user(request)
         if call.needs_key and (user is None or not access.has_operator_key):
             access.require_operator_key(request)
+        if user is None and access.users is not None and not access.is_operator(request):
+            # A single sign-on session has no grants, and the call would have root's.
+            raise HttpError(403, "this page requires a login with a user name and password, or the admin role")
         try:
             parameters = msgspec.json.decode(request.body, type=call.parameters)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
