@@ -273,11 +273,14 @@ async def _event_stream(name: str, first: object, rest: AsyncGenerator[object, N
 async def _stream_while(
     is_allowed: Callable[[], bool], chunks: AsyncIterator[bytes | memoryview]
 ) -> AsyncIterator[bytes | memoryview]:
-    """Yields the chunks of a response until its authorization expires or is revoked."""
+    """Yields the chunks of a response until its authorization expires or is revoked.
+
+    It then aborts the connection, because a normal end would make a part of a download look complete.
+    """
     try:
         async for chunk in chunks:
             if not is_allowed():
-                return
+                raise ConnectionAbortedError("the authorization has ended")
             yield chunk
     finally:
         if isinstance(chunks, AsyncGenerator):
