@@ -38,7 +38,9 @@ export class Detail {
       children = [make("p", { className: "problem", role: "alert" }, error.message)];
     }
     if (signal.aborted) return;
+    const focused = this.element.contains(document.activeElement) ? document.activeElement.textContent : null;
     this.element.replaceChildren(...children);
+    [...this.element.querySelectorAll("button")].find(each => each.textContent === focused)?.focus({ preventScroll: true });
     this.element.ariaBusy = false;
   }
 }

@@ -15,9 +15,12 @@ function createField({ name, label, options, element, read, ...properties }) {
     : make(properties.rows ? "textarea" : "input", { name, spellcheck: false, autocomplete: "off" });
   Object.assign(control, properties);
   if (options && control.selectedIndex < 0) control.selectedIndex = 0;
+  // A text area changes carriage returns and an input drops line breaks, so an unchanged text is returned as it was given.
+  const shown = control.value, isText = ["text", "textarea"].includes(control.type) && typeof properties.value === "string";
+  const readText = () => isText && control.value === shown ? properties.value : control.value;
   return {
     name, control, element: make("label", { className: "field" }, make("span", {}, label), control),
-    read: () => control.type === "checkbox" ? control.checked : control.type === "file" ? [...control.files] : control.value,
+    read: () => control.type === "checkbox" ? control.checked : control.type === "file" ? [...control.files] : readText(),
   };
 }
 
@@ -70,6 +73,14 @@ export function editDialog(title, verb, definitions, submit, { text = "", isDest
     make("h2", {}, title), text && make("p", {}, text), ...fields.map(each => each.element), problem,
     make("div", { className: "buttons" }, cancel, accept));
   const dialog = make("dialog", { className: `editor ${fields.length ? "wide" : ""}`, ariaLabel: title }, form);
+  let hasInput = false;
+  form.oninput = () => { hasInput = true; };
+  dialog.oncancel = event => {
+    if (!hasInput || event.target !== dialog) return;  // A file input also sends this event.
+    event.preventDefault();
+    hasInput = false;
+    problem.textContent = "Press Escape again to discard your changes.";
+  };
   const leaving = new AbortController();
   addEventListener("popstate", () => dialog.close(), { signal: leaving.signal });
   document.body.append(dialog);

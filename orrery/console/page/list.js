@@ -27,9 +27,10 @@ export class DataList {
     this.head = make("tr");
     this.body = make("tbody", { onkeydown: event => this.moveFocus(event) });
     const button = (label, onclick) => make("button", { type: "button", onclick }, label);
-    this.previous = button("Previous", () => this.turn(this.cursors.slice(0, -1)));
-    this.following = button("Next", () => this.turn([...this.cursors, this.next]));
+    this.previous = button("Previous", () => this.cursors.length > 1 && this.turn(this.cursors.slice(0, -1)));
+    this.following = button("Next", () => this.next && this.turn([...this.cursors, this.next]));
     this.stop = button("Stop", () => this.loading.abort());
+    this.previous.disabled = this.following.disabled = this.stop.hidden = true;
     this.element = make("section", { className: "data-list", ariaLabel: options.label }, this.problem,
       make("div", { className: "rows" }, make("table", {}, make("thead", {}, this.head), this.body)),
       make("div", { className: "toolbar" }, this.previous, this.following, this.stop, this.status));
@@ -48,6 +49,8 @@ export class DataList {
   async turn(cursors) {
     this.loading?.abort();
     const loading = this.loading = new AbortController(), signal = AbortSignal.any([this.page.signal, loading.signal]);
+    // Until the page has loaded, `refresh` and Next must not use the cursors of an earlier page or filter.
+    if (cursors !== this.cursors) Object.assign(this, { cursors, next: "" });
     const rows = [];
     let next = cursors.at(-1), scanned = 0, note = "", problem = "";
     this.element.ariaBusy = true;
@@ -82,18 +85,28 @@ export class DataList {
     this.stop.hidden = !isSearching;
     this.status.textContent = status;
     this.problem.textContent = "";
-    this.setRows([...rows]);
+    this.setRows(rows);
   }
 
-  /** Replaces the rows, for example with those of a live view. The focus stays on its row. */
+  /** Replaces the rows, for example with those of a live view. The focus stays on its row.
+   *  A row that is the same object and looks the same keeps its element, so that clicks and selected text are not lost. */
   setRows(rows) {
     const { columns, id } = this.options;
     const focused = this.body.contains(document.activeElement) ? document.activeElement.closest("tr").dataset.id : undefined;
-    this.rows = rows;
+    const earlier = new Map(this.rows.map((row, at) => [row, this.body.rows[at]]));
+    const lines = rows.map(row => {
+      const line = this.createRow(row), old = earlier.get(row);
+      earlier.delete(row);
+      return old?.innerHTML === line.innerHTML ? old : line;
+    });
+    this.rows = [...rows];
     this.head.replaceChildren(...columns.map(([heading]) => make("th", { scope: "col" }, heading)));
-    this.body.replaceChildren(...rows.map(row => this.createRow(row)));
+    const kept = new Set(lines);
+    for (const line of [...this.body.rows]) if (!kept.has(line)) line.remove();
+    lines.forEach((line, at) => { if (this.body.rows[at] !== line) this.body.insertBefore(line, this.body.rows[at] ?? null); });
     if (id) this.markSelection();
-    if (focused !== undefined) [...this.body.rows].find(each => each.dataset.id === focused)?.querySelector("a, button").focus();
+    if (focused === undefined || this.body.contains(document.activeElement)) return;
+    lines.find(each => each.dataset.id === focused)?.querySelector("a, button").focus({ preventScroll: true });
   }
 
   createRow(row) {

@@ -47,6 +47,7 @@ class Page {
 
   /** Changes parameters in the URL without reloading the page. An empty value removes the parameter. */
   update(changes, { replace = false } = {}) {
+    if (this.signal.aborted) return;  // A late response must not change the URL of the next page.
     const kept = Object.fromEntries([...this.parameters.keys()].map(key => [key, this.parameters.getAll(key)]));
     const query = encode({ ...kept, ...changes });
     if (query === String(this.parameters)) return;

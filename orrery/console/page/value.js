@@ -6,7 +6,7 @@ import { changeButton, editDialog } from "./forms.js";
 
 const SHOWN_CHARACTERS = 100_000, HEX_LINE_BYTES = 16, SHOWN_HEX_BYTES = 16_384, INDENTED_DEPTH_MAX = 32;
 const IMAGE_TYPES = [[/^\x89PNG/, "png"], [/^\xff\xd8\xff/, "jpeg"], [/^GIF8[79]a/, "gif"], [/^RIFF[^]{4}WEBP/, "webp"],
-  [/^[^]{4}ftypavif/, "avif"], [/^(?:\xef\xbb\xbf)?\s*(?:<[?!][^]*)?<svg[\s>]/, "svg+xml"]];
+  [/^[^]{4}ftypavif/, "avif"], [/^(?![^]*<(?:!doctype )?html)(?:\xef\xbb\xbf)?\s*(?:<[?!][^]*)?<svg[\s>]/i, "svg+xml"]];
 const IMAGE_HEAD_BYTES = 1000;
 // A text area changes carriage returns, and does not show other control characters.
 const NOT_EDITABLE = /[\0-\x08\x0b-\x1f\x7f]/;

@@ -89,6 +89,41 @@ async def test_values_are_shown_as_json_text_hex_or_an_image(tab, kv):
     await tab.expect(NAMES, shown)
 
 
+async def test_the_shared_components_lose_no_input(tab):
+    await open_keys(tab, "input/")
+    await tab.session.evaluate(r"""import("./forms.js").then(({ editDialog }) => {
+        const fields = [{ name: "line", value: "a\nb" }, { name: "text", rows: 2, value: "a\r\nb" }, { name: "typed" }];
+        editDialog("Edit", "Save", fields, values => { window.saved = values; });
+        document.querySelector("[name=typed]").focus();
+    })""")
+    await tab.press("Enter")
+    assert await tab.session.evaluate("saved") == {"line": "a\nb", "text": "a\r\nb", "typed": ""}
+    await tab.expect("dialog.editor")
+    await tab.click(".toolbar button", "New key")
+    await tab.press("ArrowDown")  # Browsers let a page keep a dialog open only after a user's action.
+    await tab.session.call("Input.insertText", text="typed")
+    await tab.press("Escape")
+    await tab.expect_text("dialog[open] .problem", "Press Escape again")
+    await tab.press("Escape")
+    await tab.expect("dialog.editor")
+
+
+async def test_a_refresh_during_a_change_of_filters_starts_at_the_first_page(tab):
+    await open_keys(tab, "")
+    cursors = await tab.session.evaluate("""import("./list.js").then(async ({ DataList }) => {
+        const cursors = [], page = { signal: new AbortController().signal, element: document.body };
+        const load = async ({ cursor }) => (cursors.push(cursor), { rows: Array(50).fill(0), next: `${cursor}+` });
+        const list = new DataList(page, { load, columns: [["Name", String]] });
+        await list.restart();
+        await list.turn(["", list.next]);
+        list.restart();
+        list.following.click();
+        await list.refresh();
+        return cursors;
+    })""")
+    assert cursors == ["", "+", "", ""]
+
+
 async def test_a_key_is_created_edited_and_deleted(tab, kv):
     await open_keys(tab, "edited/")
     await tab.expect(".data-list .status", "No matches.")
