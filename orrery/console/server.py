@@ -1,6 +1,5 @@
 """The console's HTTP handler."""
 
-import asyncio
 import html
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -17,14 +16,15 @@ from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.rest import Parameters, RestDispatcher, Route, RouteHandler
 from net.http import Handler, HttpClient, HttpError, HttpLimits, Request, Response
 from orrery.console.access_control import FRAME_HEADERS, HEADERS, AccessControl, cookie_header
-from orrery.console.actions import ActionRunner
+from orrery.console.actions import ActionOutcome, ActionRunner
 from orrery.console.calls import CALLS_PATH, PageCalls
 from orrery.console.clusters import LocalCluster
+from orrery.console.fault_rules import FaultRules
 from orrery.console.login import PERMISSIONS
 from orrery.console.logs import follow_log
 from orrery.console.observer import ClusterObserver
 from orrery.console.pages import pages_by_service
-from orrery.faults.client import local_client
+from orrery.console.request_log import RequestStreams
 from plugin.errors import OperatorError
 from plugin.service_api import ServiceApiClient
 from plugin.views import View, ViewQuery
@@ -39,6 +39,8 @@ _FILES = {f"/{file.name}": file for file in _PAGE.iterdir() if file.suffix in _T
 _JSON = "application/json"
 _VIEWS = "/api/views/"
 _LOGS = "/api/logs/"
+_REQUESTS = "/api/requests"
+_FAULT_RULES = "/api/fault-rules"
 _SERVICE_APIS = "/api/services/"
 _SERVICE_FILES = "/pages/"
 
@@ -53,6 +55,8 @@ class Console(RestDispatcher):
         self._access = access
         self.observer = ClusterObserver(cluster)
         self._actions = ActionRunner(cluster.directory)
+        self._fault_rules = FaultRules(cluster.directory)
+        self._requests = RequestStreams(cluster.directory)
         self._http = http
         self._calls = calls
         self._add_routes()
@@ -60,10 +64,14 @@ class Console(RestDispatcher):
     def _add_routes(self) -> None:
         routes: dict[str, Handler] = {
             "GET /{path...}": self._serve_file,
-            "POST /api/actions": self._run_action,
+            "POST /api/actions": self._as_action(lambda request: self._actions.run(request.body)),
+            f"POST {_FAULT_RULES}": self._as_action(lambda request: self._fault_rules.add(request.body)),
+            f"DELETE {_FAULT_RULES}/{{id}}": self._as_action(self._remove_fault_rule),
             "GET /api/picture": self._for_readers(self._serve_snapshot),
             "GET /api/pictures": self._for_readers(self._serve_snapshots),
-            "GET /api/fault-rules": self._for_readers(self._list_fault_rules),
+            f"GET {_FAULT_RULES}": self._for_readers(self._list_fault_rules),
+            "GET /api/fault-kinds": self._for_readers(self._list_fault_kinds),
+            f"GET {_REQUESTS}": self._for_readers(self._serve_requests),
             "GET /api/pages": self._for_readers(self._list_pages),
             f"POST {CALLS_PATH}{{call...}}": self._for_readers(self._run_call),
             f"GET {_LOGS}{{node...}}": self._for_readers(self._serve_log),
@@ -117,7 +125,7 @@ class Console(RestDispatcher):
     def _is_still_allowed(self, request: Request) -> bool:
         try:
             self._access.require_read_access(request)
-            if request.path.startswith(_LOGS):
+            if request.path.startswith((_LOGS, _REQUESTS)):
                 self._require_log_access(request)
         except HttpError:
             return False
@@ -145,14 +153,22 @@ class Console(RestDispatcher):
         self._access.require_read_access(request)
         raise HttpError(404, "not found")
 
-    async def _run_action(self, request: Request) -> Response:
-        self._access.require_operator_key(request, "write")
-        self._require_cluster_admin(request)
-        if len(request.body) > ACTION_BYTES_MAX:
-            raise HttpError(413, f"an action can have at most {ACTION_BYTES_MAX} bytes")
-        outcome = await self._actions.run(request.body)
-        self.observer.poll_now()
-        return _json_response(outcome)
+    def _as_action(self, run: Callable[[Request], Awaitable[ActionOutcome]]) -> Handler:
+        """Returns a handler that requires the permission to inject faults."""
+
+        async def check_and_run(request: Request) -> Response:
+            self._access.require_operator_key(request, "write")
+            self._require_cluster_admin(request)
+            if len(request.body) > ACTION_BYTES_MAX:
+                raise HttpError(413, f"an action can have at most {ACTION_BYTES_MAX} bytes")
+            outcome = await run(request)
+            self.observer.poll_now()
+            return _json_response(outcome)
+
+        return check_and_run
+
+    def _remove_fault_rule(self, request: Request) -> Awaitable[ActionOutcome]:
+        return self._fault_rules.remove(request.path.removeprefix(f"{_FAULT_RULES}/"))
 
     async def _run_call(self, request: Request) -> Response:
         return await self._calls.serve(request, self._service_api_client)
@@ -164,11 +180,18 @@ class Console(RestDispatcher):
         return Response(200, self._stream_snapshots(), content_type="text/event-stream")
 
     async def _list_fault_rules(self, request: Request) -> Response:
-        self._access.require_operator_key(request)
-        self._require_cluster_admin(request)
-        directory = self._cluster.directory
-        found = await asyncio.to_thread(lambda: local_client(directory, directory.require_state()).read())
-        return _json_response(found.rules)
+        self._require_log_access(request)
+        return _json_response(await self._fault_rules.read())
+
+    async def _list_fault_kinds(self, request: Request) -> Response:
+        self._require_log_access(request)
+        return _json_response(await self._fault_rules.operations())
+
+    async def _serve_requests(self, request: Request) -> Response:
+        self._require_log_access(request)
+        batches = self._requests.follow(request.query)
+        first = await anext(batches)
+        return Response(200, _event_stream("requests", first, batches), content_type="text/event-stream")
 
     async def _list_pages(self, _: Request) -> Response:
         return _json_response({service: dict(pages.titles) for service, pages in pages_by_service().items()})

@@ -1,4 +1,4 @@
-/** Adds the login controls, or the user's name and the logout button, to the header of a console with logins. */
+/** Adds the login controls, or the user's name and the logout button, to the status bar of a console with logins. */
 
 import { EDIT_TOKEN } from "./api.js";
 import { make } from "./dom.js";
@@ -39,5 +39,5 @@ if (login || passwords) {
   const controls = user
     ? [make("span", { id: "user" }, user), " ", make("button", { id: "logout", type: "button", onclick: logOut }, "Log out")]
     : loginControls();
-  document.querySelector("header").append(make("div", { id: "account" }, ...controls));
+  document.getElementById("status").append(make("div", { id: "account" }, ...controls));
 }

@@ -7,14 +7,14 @@ if (location.hash.length > 1) {
   localStorage.setItem(REMEMBERED, decodeURIComponent(location.hash.slice(1)));
   history.replaceState(null, "", location.pathname + location.search);  // Keeps the key out of screenshots.
 }
-const onlyShows = document.body.classList.contains("shows");  // A read-only console ignores a key that another console stored for this origin.
-const key = onlyShows ? "" : localStorage.getItem(REMEMBERED) ?? "";
-const roles = onlyShows ? [] : (document.body.dataset.roles ?? "").split(" ");
+export const isReadOnly = document.body.classList.contains("shows");  // A read-only console ignores a key that another console stored for this origin.
+const key = isReadOnly ? "" : localStorage.getItem(REMEMBERED) ?? "";
+const roles = isReadOnly ? [] : (document.body.dataset.roles ?? "").split(" ");
 export const isAdmin = key !== "" || roles.includes("admin");
 export const canWrite = isAdmin || roles.includes("write");
 const { passwords, user } = document.body.dataset, editToken = localStorage.getItem(EDIT_TOKEN) ?? "";
 /** The reason why this browser cannot change data, or "". The console and the services still check each change. */
-export const editProblem = onlyShows ? "This console is read-only."
+export const editProblem = isReadOnly ? "This console is read-only."
   : passwords ? (user && editToken ? "" : "Log in to change data.")
     : key ? "" : "Open the full URL that `orrery up` prints to change data.";
 
@@ -35,6 +35,9 @@ export const ask = async (path, body) =>
 
 /** Returns the Response to a POST request with a JSON body. */
 export const post = (path, body, signal) => request(path, { method: "POST", body: JSON.stringify(body), signal });
+
+/** Returns the JSON response to a DELETE request. */
+export const remove = async path => (await request(path, { method: "DELETE" })).json();
 
 /** Returns the JSON response to a GET request that `signal` can abort. */
 export const get = async (path, signal) => (await request(path, { signal })).json();

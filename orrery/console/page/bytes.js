@@ -36,6 +36,9 @@ const escapeBytes = data => [...data].map(byte => `\\x${hexByte(byte)}`).join(""
 /** Returns a name in which invisible characters are `\xNN`, so that no two names look equal. */
 export const displayText = text => text.replace(INVISIBLE, each => escapeBytes(new TextEncoder().encode(each)));
 
+/** Like `displayText`, for a name from the request log, in which invalid UTF-8 is already `\xNN`. */
+export const displayLogged = text => text.split("\\").map(displayText).join("\\");
+
 /** Returns Base64 bytes as `displayText` does, with `\xNN` also for invalid UTF-8. `parseBytes` is its inverse. */
 export function displayBytes(encoded) {
   const data = fromBase64(encoded), whole = decodeText(data);

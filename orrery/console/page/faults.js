@@ -2,7 +2,6 @@
 
 import { ask, canWrite } from "./api.js";
 import { make } from "./dom.js";
-import { Rules } from "./rules.js";
 
 const CONSEQUENCES = {
   kill: "The process ends immediately, as with kill -9. Its data stays on disk.",
@@ -10,6 +9,7 @@ const CONSEQUENCES = {
   stop: "The process shuts down gracefully.",
   partition: "Traffic on these links is lost until you heal them.",
 };
+const SHARED_PROCESS_EFFECTS = { kill: "stop", stop: "stop", pause: "hang" };
 
 export class Faults {
   /** `acted(outcome)` receives the result of each action. */
@@ -26,16 +26,14 @@ export class Faults {
     };
     const { kill, pause, resume, stop, start, partition, heal } = this.buttons;
     this.dialog = make("dialog");
-    this.rules = new Rules();
     element.append(make("b", {}, "Inject a fault"), this.node, kill, pause, resume, stop, start, partition,
       make("label", {}, "from ", this.peer), make("label", { title: "Drop only what the node sends" }, this.oneWay, " one way"), heal,
       canWrite ? "" : make("span", { className: "quiet" }, document.body.dataset.login ? "These require the write role." : "Open the full address that `orrery up` prints to enable these."),
-      this.rules.element, this.dialog);
+      this.dialog);
   }
 
   /** Selecting a node targets it. Selecting a service targets its leader, or else its first node. */
   show(picture, selected) {
-    if (picture !== this.picture) this.rules.show(picture);
     this.picture = picture;
     const nodes = picture.processes.map(each => each.node);
     if (nodes.join() !== this.nodes) {
@@ -82,7 +80,10 @@ export class Faults {
   confirm(label, { command, nodes: [node, peer] }) {
     const { dialog } = this;
     const question = command === "partition" ? `Partition ${node} from ${peer ?? "all other nodes"}?` : `${label} ${node}?`;
-    dialog.replaceChildren(make("h2", {}, question), make("p", {}, CONSEQUENCES[command]),
+    const { processes } = this.picture, { pid } = processes.find(each => each.node === node);
+    const effect = processes.filter(each => each.pid === pid).length > 1 && SHARED_PROCESS_EFFECTS[command];
+    const warning = effect ? make("p", { className: "problem" }, `All services will ${effect}, because they share one process in the small profile.`) : "";
+    dialog.replaceChildren(make("h2", {}, question), warning, make("p", {}, CONSEQUENCES[command]),
       make("form", { method: "dialog", className: "buttons" },
         make("button", { value: "", autofocus: true }, "Cancel"), make("button", { value: "yes", className: "confirm" }, label)));
     dialog.returnValue = "";

@@ -1,22 +1,30 @@
 /** Computes the diagram's layout. The first service, on which the others depend, is in the center. */
 
 const TURN = 2 * Math.PI;
+const CELL_WIDTH_MIN = 116;  // The width of the longest label.
+const LABEL_HEIGHT = 38, RING_WIDTH = 8, MARGIN = 4;
+const RADIUS_MIN = 8, RADIUS_MAX = 64, BODY_MIN = 10, BODY_SHARE = 0.27;
 
-/** Returns the centers and the radius of the services' orbits for a diagram of the given size. */
+/** Returns the number of services in each row. The rows nearest to the middle get the remainder. */
+function rowLengths(count, width) {
+  const rows = Math.max(count > 4 ? 3 : count > 2 ? 2 : 1, Math.ceil(count / Math.max(1, Math.floor(width / CELL_WIDTH_MIN))));
+  const fromMiddle = [...Array(rows).keys()].sort((one, other) => Math.abs(2 * one - rows + 1) - Math.abs(2 * other - rows + 1));
+  return Array.from({ length: rows }, (_, row) => Math.floor(count / rows) + (fromMiddle.indexOf(row) < count % rows));
+}
+
+/** Returns the centers and the radius of the services' orbits. Each orbit and its label stay in a cell of their own. */
 function centres(services, left, width, height) {
-  const isNarrow = width < 560;
-  // Two stacked orbits and the label between them must fit into half of the height.
-  const radius = Math.max(8, Math.min(isNarrow ? width / 9.5 : width / 14, (height / 2 - 86) / 3.85, 72));
-  const middle = { x: left + width / 2, y: height / 2 };
-  const reach = { x: width / 2 - radius - (isNarrow ? 16 : 30), y: height / 2 - 1.27 * radius - 32 };
-  const around = services.slice(1);
-  return {
-    radius,
-    places: new Map([[services[0], middle], ...around.map((service, index) => {
-      const angle = TURN * (index / around.length) - TURN / 4;
-      return [service, { x: middle.x + reach.x * Math.cos(angle), y: middle.y - 8 + reach.y * Math.sin(angle) }];
-    })]),
-  };
+  const lengths = rowLengths(services.length, width);
+  const cell = { width: width / Math.max(...lengths), height: (height - 2 * MARGIN) / lengths.length };
+  const reach = Math.min(cell.width, cell.height - LABEL_HEIGHT + RING_WIDTH) / 2 - RING_WIDTH;
+  const radius = Math.max(RADIUS_MIN, Math.min(reach - BODY_MIN, reach / (1 + BODY_SHARE), RADIUS_MAX));
+  const rows = lengths.map((length, row) => Array.from({ length }, (_, column) => ({
+    x: left + width / 2 + (column - (length - 1) / 2) * cell.width,
+    y: MARGIN + (row + 0.5) * cell.height - (LABEL_HEIGHT - RING_WIDTH) / 2,
+  })));
+  const middleRow = rows[Math.floor((rows.length - 1) / 2)], middle = middleRow[Math.floor((middleRow.length - 1) / 2)];
+  const places = [middle, ...rows.flat().filter(each => each !== middle)];
+  return { radius, places: new Map(services.map((service, index) => [service, places[index]])) };
 }
 
 /** Returns the positions of services and nodes: `{radius, body, services: Map, nodes: Map}`. The first `left` pixels stay free. */
@@ -34,7 +42,7 @@ export function arrange(processes, left, width, height) {
   }
   // The node size is limited so that adjacent nodes on the fullest orbit do not touch.
   const most = Math.max(2, ...[...members.values()].map(group => group.length));
-  const body = Math.min(Math.max(10, radius * 0.27), radius * Math.sin(TURN / 2 / most) * 0.9);
+  const body = Math.min(Math.max(BODY_MIN, radius * BODY_SHARE), radius * Math.sin(TURN / 2 / most) * 0.9);
   return { radius, body, services: places, nodes, middle: places.get([...members.keys()][0]) };
 }
 

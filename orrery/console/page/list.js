@@ -83,7 +83,7 @@ export class DataList {
     this.previous.disabled = cursors.length === 1;
     this.following.disabled = !next || isSearching;
     this.stop.hidden = !isSearching;
-    this.status.textContent = status;
+    if (this.status.textContent !== status) this.status.textContent = status;  // Screen readers announce every update.
     this.problem.textContent = "";
     this.setRows(rows);
   }

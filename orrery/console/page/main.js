@@ -2,8 +2,11 @@ import "./account.js";
 import { follow } from "./api.js";
 import { Events } from "./events.js";
 import { Faults } from "./faults.js";
+import { Navigation } from "./navigation.js";
 import { Pages } from "./pages.js";
 import { Panel } from "./panel.js";
+import { showRequests } from "./requests.js";
+import { Rules } from "./rules.js";
 import { Services } from "./services.js";
 import { Sky, STATES } from "./sky.js";
 
@@ -15,12 +18,14 @@ const NAMED_MAX = 3;
 const at = id => document.getElementById(id);
 const verdict = at("verdict"), span = at("span").querySelector("select");
 const events = new Events(at("events"));
-const panel = new Panel(at("panel"), pick);
+const navigation = new Navigation(at("navigation"), { requests: "Requests" });
+const rules = new Rules(at("rules"), acted);
 const faults = new Faults(at("faults"), acted);
 const sky = new Sky(at("sky"), pick);
 const services = new Services(at("services"), pick);
+const panel = new Panel(at("panel"), pick, navigation, services.plots);
 let picture = null, moments = [], selected = "";
-const pages = new Pages(at("navigation"), at("page"), events.faults, show);
+const pages = new Pages(navigation, at("page"), events.faults, new Map([["console/requests", page => showRequests(page, rules)]]), show);
 
 function pick(kind, name) {
   selected = name;
@@ -32,9 +37,7 @@ function acted({ command, ok, problem }) {
 }
 
 function show() {
-  if (picture === null) return;
-  pages.showNavigation(picture);
-  if (pages.isOpen) return;
+  if (picture === null || pages.isOpen) return;
   selected ||= picture.processes[0].service;
   sky.show(picture, selected);
   services.show(picture, moments, selected, Number(span.value));
@@ -86,6 +89,8 @@ function heard(name, value) {
   document.body.classList.remove("gone");
   summarize();
   events.compare(picture);
+  rules.show(picture);
+  navigation.show(picture).then(hasChanged => hasChanged && panel.showLinks());
   show();
 }
 

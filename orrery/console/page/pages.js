@@ -63,9 +63,9 @@ function encode(parameters) {
 }
 
 export class Pages {
-  /** Calls `onChange` after the user navigates. */
-  constructor(navigation, element, faults, onChange) {
-    Object.assign(this, { navigation, element, faults });
+  /** Calls `onChange` after the user navigates. `own` maps the IDs of the console's own pages to their functions. */
+  constructor(navigation, element, faults, own, onChange) {
+    Object.assign(this, { navigation, element, faults, own });
     this.styles = new Map();
     const route = () => { this.route(); onChange(); };
     addEventListener("popstate", route);
@@ -80,29 +80,6 @@ export class Pages {
     this.route();
   }
 
-  /** Lists the pages of the services in the cluster. */
-  async showNavigation(picture) {
-    const services = [...new Set(picture.processes.map(each => each.service))];
-    if (services.join() === this.listed) return;
-    this.listed = services.join();
-    try {
-      const titles = await get("api/pages");
-      const links = services.flatMap(service => Object.entries(titles[service] ?? {})
-        .map(([name, title]) => make("a", { href: `?page=${service}/${name}` }, title)));
-      this.navigation.replaceChildren(make("a", { href: "?" }, "Cluster"), ...links);
-      this.navigation.hidden = !links.length;
-      this.markCurrent();
-    } catch {
-      this.listed = undefined;  // The next snapshot retries.
-    }
-  }
-
-  markCurrent() {
-    for (const link of this.navigation.children) link.ariaCurrent = link.search === (this.isOpen ? `?page=${this.id}` : "");
-    const current = this.navigation.querySelector("[aria-current=true]");
-    document.title = this.isOpen && current ? `${current.textContent} · Orrery` : "Orrery";
-  }
-
   async route() {
     this.visit?.abort();
     const { signal } = this.visit = new AbortController();
@@ -111,18 +88,18 @@ export class Pages {
     document.body.classList.toggle("has-page", this.isOpen);
     this.element.hidden = !this.isOpen;
     this.element.replaceChildren();
-    this.markCurrent();
+    this.navigation.markCurrent();
     if (!this.isOpen) return;
     const [, service, name] = PAGE_ID.exec(this.id) ?? [];
-    const module = service && await this.load(service, name);
+    const show = this.own.get(this.id) ?? (service && await this.load(service, name))?.default;
     if (signal.aborted) return;
-    if (!module?.default) {
+    if (!show) {
       this.element.append(make("p", { className: "problem" }, `The page ${this.id} does not exist or could not be loaded.`));
       return;
     }
     const page = new Page(service, name, signal, this.faults);
     this.element.append(page.element);
-    module.default(page);
+    show(page);
   }
 
   /** Returns a page's module once its style sheet has loaded, or null if the module cannot be loaded. */

@@ -9,9 +9,10 @@ import { STATES } from "./sky.js";
 const PEERS_MAX = 6;
 
 export class Panel {
-  constructor(element, picked) {
-    this.element = element;
-    this.picked = picked;
+  /** `plots` is the element with the selected service's plots. */
+  constructor(element, picked, navigation, plots) {
+    Object.assign(this, { element, picked, navigation, plots });
+    this.links = make("nav", { className: "links", ariaLabel: "Pages of the service" });
     this.shown = "";
     this.problem = make("p", { className: "problem" });
   }
@@ -19,10 +20,16 @@ export class Panel {
   show(picture, selected) {
     const process = picture.processes.find(each => each.node === selected);
     const service = process?.service ?? selected;
+    if (service !== this.service) { this.service = service; this.showLinks(); }
     if (process) this.showProcess(process, picture);
     else if (this.shown !== service) this.showService(service, picture);
     else for (const listing of this.listings) listing.look();
     if (!process) this.showProblem(picture.degraded[service]?.message ?? "");
+  }
+
+  showLinks() {
+    const links = this.navigation.links(this.service);
+    this.links.replaceChildren(...links.length ? [make("span", { className: "quiet" }, links.length > 1 ? "Pages:" : "Page:"), ...links] : []);
   }
 
   showProblem(text) {
@@ -38,7 +45,7 @@ export class Panel {
       this.log?.close();
       this.log = new Log(process.node);
       this.element.replaceChildren(
-        make("h2", {}, process.node), this.problem, this.facts, this.peers,
+        make("h2", {}, process.node), this.links, this.problem, this.facts, this.peers,
         ...isAdmin ? [this.log.element] : [],
         make("p", {}, make("button", { type: "button", className: "link", onclick: () => this.picked("service", process.service) },
           `Show the data of ${process.service}`)),
@@ -91,7 +98,7 @@ export class Panel {
     this.listings = [];
     this.log?.close();
     const lists = make("div");
-    this.element.replaceChildren(make("h2", {}, service), this.problem, lists);
+    this.element.replaceChildren(make("h2", {}, service), this.links, this.problem, this.plots, lists);
     const page = picture.processes.find(each => each.service === service)?.endpoints[service];
     if (page?.startsWith("http")) this.element.append(make("p", {}, "Try the routes in the ", make("a", { href: page }, "API explorer"), "."));
     this.fill(lists, service);

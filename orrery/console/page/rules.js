@@ -1,35 +1,75 @@
-/** The table of active fault rules. Rules can name keys, so the console returns them only to administrators. */
+/** The active fault rules, at the bottom of every page. Rules can name keys, so the console returns them only to administrators. */
 
-import { ask, isAdmin } from "./api.js";
+import { ask, canWrite, isAdmin, remove } from "./api.js";
+import { displayLogged } from "./bytes.js";
 import { count, make, seconds, table } from "./dom.js";
 
-const HEADS = ["Fault rule", "ID", "Probability", "Matches", "Hits", "Ends in"];
+const HEADS = ["Active fault rule", "ID", "Probability", "Matches", "Hits", "Ends in", ""];
 
 export class Rules {
-  constructor() {
-    this.element = make("div", { id: "rules", hidden: true, tabIndex: 0, role: "region", ariaLabel: "Fault rules" });
-    this.isLoading = false;
+  /** `acted(outcome)` receives the result of each change. */
+  constructor(element, acted) {
+    Object.assign(this, { element, acted, lines: new Map(), loads: 0, lastLoad: 0 });
+    this.table = table(HEADS, []);
+    this.notice = make("p", { className: "problem" });
+    this.problem = make("p", { className: "problem", role: "alert" });
+    element.append(this.notice, this.problem, this.table);
+    new ResizeObserver(() => document.body.style.setProperty("--rules-height", `${element.offsetHeight}px`)).observe(element);
   }
 
-  async show(picture) {
-    this.element.hidden = !picture.has_fault_rules;
-    if (!picture.has_fault_rules) this.element.replaceChildren();
-    if (!picture.has_fault_rules || this.isLoading) return;
-    if (!isAdmin) return this.say("Fault rules are active. `orrery fault list` shows them.");
-    this.isLoading = true;
+  show(picture) {
+    this.hasRules = picture.has_fault_rules;
+    if (!isAdmin) this.draw([], this.hasRules ? "Fault rules are active. `orrery fault list` shows them." : "");
+    else if (!this.loads && (this.hasRules || !this.element.hidden)) this.load();
+  }
+
+  /** Adds a `RequestRule` of orrery/console/fault_rules.py. Throws an Error if no node has it. */
+  async add(rule) {
+    await this.report(await ask("api/fault-rules", rule));
+  }
+
+  async remove(id) {
+    await this.report(await remove(`api/fault-rules/${id}`)
+      .catch(error => ({ command: `orrery fault remove ${id}`, ok: false, problem: error.message })));
+  }
+
+  report(outcome) {
+    this.acted(outcome);
+    this.problem.replaceChildren(...outcome.ok ? [] : [`${outcome.command}: ${outcome.problem} `,
+      make("button", { type: "button", onclick: () => { this.problem.replaceChildren(); this.load(); } }, "Dismiss")]);
+    return this.load();
+  }
+
+  /** Shows the result of the latest request only, because an earlier one can predate a change. */
+  async load() {
+    const number = ++this.lastLoad;
+    let rules = [], notice = "";
+    this.loads += 1;
     try {
-      const rules = await ask("api/fault-rules");
-      const shown = table(HEADS, rules.map(each =>
-        [each.rule, each.id, each.probability, count(each.matches), count(each.hits), seconds(each.remaining_s)]));
-      // An unchanged table stays in place, so that its text can be selected.
-      if (!shown.isEqualNode(this.element.firstChild)) this.element.replaceChildren(shown);
+      rules = await ask("api/fault-rules");
     } catch (error) {
-      this.say(`Fault rules are active, but cannot be listed: ${error.message}`);
+      if (this.hasRules) notice = `Fault rules are active, but cannot be listed: ${error.message}`;
     }
-    this.isLoading = false;
+    this.loads -= 1;
+    if (number === this.lastLoad) this.draw(rules, notice);
   }
 
-  say(text) {
-    this.element.replaceChildren(make("span", { className: "problem" }, text));
+  /** Changes only the cells that differ, so that the focus, clicks and selected text are not lost. */
+  draw(rules, notice) {
+    for (const [id, line] of this.lines) {
+      if (!rules.some(each => each.id === id)) { line.remove(); this.lines.delete(id); }
+    }
+    for (const { id, rule, probability, matches, hits, remaining_s: remainingS } of rules) {
+      const texts = [displayLogged(rule), id, String(probability), count(matches), count(hits), seconds(remainingS)];
+      if (!this.lines.has(id)) {
+        const button = make("button", { type: "button", disabled: !canWrite, ariaLabel: `Remove ${texts[0]}`, onclick: () => this.remove(id) }, "Remove");
+        const line = make("tr", {}, ...texts.map(() => make("td", {}, make("bdi"))), make("td", {}, button));
+        this.lines.set(id, this.table.tBodies[0].appendChild(line));
+      }
+      this.lines.get(id).querySelectorAll("bdi").forEach((cell, at) => { if (cell.textContent !== texts[at]) cell.textContent = texts[at]; });
+    }
+    this.notice.textContent = notice;
+    this.table.hidden = !rules.length;
+    this.element.hidden = !rules.length && !notice && !this.problem.textContent;
   }
 }

@@ -1,39 +1,50 @@
-/** One row per service, with its current metrics and their recent history. */
+/** One tile per service with its current metrics, and the plots of the selected service. */
 
 import { draw, make, rate, seconds, set } from "./dom.js";
 
 const SHOWN_S_MIN = 60;  // The minimum time span of a plot. The span grows with the available data.
 const WIDTH = 300, HEIGHT = 40;
 const GAP_S = 75;  // Samples that are further apart are not connected by a line.
+const COLUMNS_MAX = 7;
+
+const perSecond = value => `${rate(value)}/s`;
 
 export class Services {
   constructor(element, picked) {
     this.element = element;
     this.picked = picked;
     this.parts = new Map();
+    this.requests = new Plot("requests", perSecond, 1);
+    this.errors = new Plot("errors", perSecond, 1);
+    this.latency = new Plot("p95", seconds, 0.001);
+    this.errors.element.classList.add("errors");
+    this.plots = make("div", { className: "plots" }, this.requests.element, this.errors.element, this.latency.element);
   }
 
   /** Shows the samples of the last `spanS` seconds. */
   show(picture, moments, selected, spanS) {
     const services = [...new Set(picture.processes.map(each => each.service))];
     if (services.join() !== [...this.parts.keys()].join()) this.build(services);
-    for (const [service, part] of this.parts) {
-      part.button.setAttribute("aria-pressed", service === selected);
-      part.requests.show(moments, moment => moment.requests[service], spanS);
-      part.errors.show(moments, moment => moment.errors?.[service], spanS);
-      part.latency.show(moments, moment => moment.latency_s[service], spanS);
+    for (const [service, { button, requests, note }] of this.parts) {
+      const errors = picture.moment.errors?.[service], latencyS = picture.moment.latency_s[service];
+      button.setAttribute("aria-pressed", service === selected);
+      requests.show(moments, moment => moment.requests[service], spanS);
+      Object.assign(note, errors ? { textContent: `${rate(errors)} err/s`, className: "bad", title: "Failed requests per second" }
+        : { textContent: latencyS === undefined ? "" : seconds(latencyS), className: "quiet", title: "95th percentile of the latency" });
     }
+    this.requests.show(moments, moment => moment.requests[selected], spanS);
+    this.errors.show(moments, moment => moment.errors?.[selected], spanS);
+    this.latency.show(moments, moment => moment.latency_s[selected], spanS);
   }
 
   build(services) {
     this.parts = new Map(services.map(service => {
-      const perSecond = value => `${rate(value)}/s`;
-      const requests = new Plot("requests", perSecond, 1), errors = new Plot("errors", perSecond, 1), latency = new Plot("p95", seconds, 0.001);
-      errors.element.classList.add("errors");
+      const requests = new Plot("requests", perSecond, 1), note = make("span");
       const button = make("button", { type: "button", className: "service", onclick: () => this.picked("service", service) },
-        make("b", {}, service), requests.element, errors.element, latency.element);
-      return [service, { button, requests, errors, latency }];
+        make("b", {}, service), make("span", { className: "figures" }, requests.now, note), requests.svg);
+      return [service, { button, requests, note }];
     }));
+    this.element.style.setProperty("--columns", Math.ceil(services.length / Math.ceil(services.length / COLUMNS_MAX)));
     this.element.replaceChildren(...[...this.parts.values()].map(part => part.button));
   }
 }
@@ -56,7 +67,7 @@ class Plot {
     this.line = draw("path", { class: "line" });
     this.area = draw("path", { class: "area" });
     this.svg = draw("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": true }, this.area, this.line);
-    this.svg.onpointermove = event => this.point(event.offsetX / this.svg.clientWidth);
+    this.svg.onpointermove = event => this.svg.parentNode === this.element && this.point(event.offsetX / this.svg.clientWidth);
     this.svg.onpointerleave = () => this.point(null);
     this.element = make("span", { className: "plot" }, make("small", {}, name), this.now,
       make("span", { className: "axis y" }, this.topLabel, make("span", {}, "0")), this.svg,

@@ -15,9 +15,9 @@ class Tab:
     def __init__(self, session: Browser) -> None:
         self.session = session
 
-    async def visit(self, url: str) -> None:
+    async def visit(self, url: str, width: int = 1280, height: int = 900) -> None:
         await self.session.evaluate("window.isOld = true")
-        await self.session.open(url)
+        await self.session.open(url, width, height)
         await until(lambda: self.session.evaluate("!window.isOld"), within_s=WITHIN_S)
 
     async def reload(self) -> None:

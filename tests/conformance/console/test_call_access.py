@@ -61,14 +61,17 @@ def with_users(tmp_path_factory):
         yield json.loads(own.command("env", "--json")), password
 
 
+def log_in(variables, password):
+    url, headers = variables[CONSOLE_VARIABLE].partition("/#")[0], urllib3.make_headers(basic_auth=f"ann:{password}")
+    send = partial(urllib3.request, "POST", f"{url}/api/login", headers=headers)
+    wait_for("the login succeeds", lambda: send().status == 200, 60)
+    return send()
+
+
 def test_calls_have_the_grants_of_the_user(with_users):
     variables, password = with_users
     url, _, key = variables[CONSOLE_VARIABLE].partition("/#")
-    log_in = partial(
-        urllib3.request, "POST", f"{url}/api/login", headers=urllib3.make_headers(basic_auth=f"ann:{password}")
-    )
-    wait_for("the login succeeds", lambda: log_in().status == 200, 60)
-    response = log_in()
+    response = log_in(variables, password)
     cookie = {"cookie": response.headers["set-cookie"].partition(";")[0]}
     session = cookie | {"x-orrery-edit-token": response.json()["edit_token"]}
     wait_for("ann can write", lambda: put(url, "ann/", session) == 200, 60)
@@ -79,6 +82,23 @@ def test_calls_have_the_grants_of_the_user(with_users):
     for headers in ({}, {"x-orrery-key": key}, cookie, cookie_as_token):
         assert {call(url, name, {}, headers).status for name in changes()} == {401}
     assert put(url, "bob/", {"authorization": f"Bearer {variables[TOKEN_VARIABLE]}"}) == 200
+
+
+def test_requests_and_fault_rules_need_the_permissions_of_logs_and_buttons(cluster, variables, with_users):
+    def statuses(url, headers):
+        requests = [("GET", "requests?unknown=1"), ("GET", "fault-rules"), ("GET", "fault-kinds")]
+        requests += [("POST", "fault-rules"), ("DELETE", "fault-rules/x")]
+        return [
+            urllib3.request(verb, f"{url}/api/{path}", headers=headers, timeout=60).status for verb, path in requests
+        ]
+
+    url = variables[CONSOLE_VARIABLE].partition("/#")[0]
+    key = {"x-orrery-key": ClusterDirectory(str(cluster._folder)).console_key.read_text().strip()}
+    assert statuses(url, key) == [400, 200, 200, 400, 400]
+    assert set(statuses(url, {})) == {401}
+    assert set(statuses(url, key | {"origin": "http://127.0.0.1:1"})) == {403}
+    url, response = with_users[0][CONSOLE_VARIABLE].partition("/#")[0], log_in(*with_users)
+    assert set(statuses(url, {"cookie": response.headers["set-cookie"].partition(";")[0]})) == {403}
 
 
 async def test_a_user_logs_in_and_creates_a_key(with_users, blank_tab):
