@@ -27,7 +27,7 @@ class RequestRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     protocol: Annotated[str, Meta(pattern=r"\A[a-z0-9]+\Z")]
     operation: Annotated[str, Meta(min_length=1)]
     fault: Annotated[str, Meta(pattern=r"\A\S+\Z")]
-    """`FAULT[=VALUE]`."""
+    """The fault with its optional value, such as `error=SlowDown`."""
     duration_s: Annotated[float, Meta(ge=1, le=DURATION_S_MAX)]
     resource: Annotated[str, Meta(min_length=1)] | None = None
     """The name of the resource, or None for all resources. No pattern matches only the empty name."""
