@@ -4,7 +4,7 @@ from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, READ, WRITE, Perm
 
 PERMISSIONS: dict[str, Permission] = {
     **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Create", "Configure", "Delete", "Purge", "Redrive")},
-    **{f"Queues/{name}": READ.on("queue", "queue") for name in ("Describe", "ListDead")},
+    **{f"Queues/{name}": READ.on("queue", "queue") for name in ("Describe", "ListDead", "ListMessages")},
     "Queues/Receive": READ.as_write().on("queue", "queue").long_polling(),
     **{
         f"Queues/{name}": READ.as_write().on("queue", "queue") for name in ("Acknowledge", "Release", "Reject", "Renew")
@@ -16,6 +16,7 @@ PERMISSIONS: dict[str, Permission] = {
     "Topics/Delete": ADMIN.on("topic", "topic"),
     "Topics/Describe": READ.on("topic", "topic"),
     "Topics/Consume": READ.on("topic", "topic"),
+    "Topics/Search": READ.on("topic", "topic"),
     "Topics/List": READ,
     # The servicer checks `write` on the topic of each record.
     "Topics/Produce": AUTHENTICATED.as_write().on("topic", "topic"),

@@ -547,6 +547,10 @@ class Queue:
             self.record.id,
         )
 
+    def plain_priority(self, number: int) -> int | None:
+        """Returns the priority of a ready message that has no `MessageRecord`, or None for any other message."""
+        return next((priority for priority, ready in self._ready.items() if number in ready.plain), None)
+
     @property
     def has_ready_message(self) -> bool:
         return self._next_ready_message() is not None

@@ -319,7 +319,7 @@ class QueueService:
 
     async def _commit_receives(self, name: str, requests: list[tuple[int, int]]) -> list[list[DeliveredMessage]]:
         results = await self.propose(ReceiveMessages(name, requests, self._node.now_ms()))
-        records = await self._read_bodies(name, chain.from_iterable(results), READ_AHEAD_BYTES)
+        records = await self.read_bodies(name, chain.from_iterable(results), READ_AHEAD_BYTES)
         return [await self._attach_bodies(name, deliveries, records) for deliveries in results]
 
     async def update_leases(self, name: str, queue_id: bytes, updates: list[LeaseUpdate]) -> list[LeaseOutcome]:
@@ -352,11 +352,9 @@ class QueueService:
         await self.propose(RestoreDeadLetters(name, queue_id, numbers, self._node.now_ms()))
 
     async def _load_bodies(self, name: str, deliveries: Sequence[Delivery]) -> list[DeliveredMessage]:
-        return await self._attach_bodies(name, deliveries, await self._read_bodies(name, deliveries, READ_AHEAD_BYTES))
+        return await self._attach_bodies(name, deliveries, await self.read_bodies(name, deliveries, READ_AHEAD_BYTES))
 
-    async def _read_bodies(
-        self, name: str, deliveries: Iterable[Delivery], enough_bytes: int
-    ) -> dict[int, KafkaRecord]:
+    async def read_bodies(self, name: str, deliveries: Iterable[Delivery], enough_bytes: int) -> dict[int, KafkaRecord]:
         """Returns about `enough_bytes` of bodies by offset, starting with the lowest. Returns none if the queue has
         been deleted and created again since the delivery.
         """
@@ -377,7 +375,7 @@ class QueueService:
             # A read omits a body below its highest offset only if that body has been deleted.
             if record is None and records and delivery.offset > max(records) and delivery.offset not in covered:
                 later = [each for each in deliveries[position:] if each.offset >= delivery.offset]
-                more = await self._read_bodies(name, later, RESPONSE_BYTES_MAX)
+                more = await self.read_bodies(name, later, RESPONSE_BYTES_MAX)
                 covered = range(delivery.offset, max(more or [each.offset for each in later]) + 1)
                 record = more.get(delivery.offset)
             if record is None:

@@ -105,7 +105,7 @@ async def _read_available(
             cursor.position = end
         aborted = partition.producers.aborted_transactions(first, partition.log.end)
         for header, start in iter_batches(data):
-            if not header.is_control and not _is_aborted(header, aborted):
+            if not header.is_control and not is_aborted(header, aborted):
                 async for record in _decode_records(partition, header, data[start : start + header.size], unpacker):
                     if record.offset >= first:
                         is_empty = False
@@ -120,7 +120,8 @@ async def _read_available(
             cursor.position = header.base_offset + header.last_offset_delta + 1
 
 
-def _is_aborted(header: BatchHeader, aborted: Sequence[AbortedTransaction]) -> bool:
+def is_aborted(header: BatchHeader, aborted: Sequence[AbortedTransaction]) -> bool:
+    """Returns whether a batch belongs to one of the aborted transactions."""
     return header.is_transactional and any(
         each.producer_id == header.producer_id and each.first_offset <= header.base_offset <= each.last_offset
         for each in aborted

@@ -1,6 +1,7 @@
 """The gRPC service `orrery.broker.v1.Groups`."""
 
 import asyncio
+from functools import partial
 
 from grpc import StatusCode
 
@@ -8,6 +9,7 @@ from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 from cluster.pb.orrery.broker.v1.broker_pb2_grpc import GroupsServicer
 from services.broker.api.grpc.errors import CallContext, GrpcStatusError, map_errors_to_status
 from services.broker.api.grpc.grants import Visibility, reject_denied_operation
+from services.broker.api.grpc.listing import select_names
 from services.broker.groups.coordinator import GroupCoordinator, GroupView
 from services.broker.node import BrokerNode
 from services.broker.security.operations import GROUP, TOPIC
@@ -23,9 +25,16 @@ class GroupServicer(GroupsServicer):
     @map_errors_to_status
     async def List(self, request: pb.ListGroupsRequest, context: CallContext) -> pb.ListGroupsResponse:  # noqa: N802
         await asyncio.gather(*(shard.read_barrier() for shard in self._node.shards))
-        names = [name for shard in self._node.shards for name in shard.groups.groups if name.startswith(request.prefix)]
         visibility = Visibility(context)
-        return pb.ListGroupsResponse(groups=sorted(name for name in names if visibility.may_describe(GROUP, name)))
+        if request.topic and not visibility.may_describe(TOPIC, request.topic):
+            return pb.ListGroupsResponse()
+        names = (
+            name
+            for shard in self._node.shards
+            for name, record in shard.groups.groups.items()
+            if not request.topic or request.topic in record.offsets
+        )
+        return pb.ListGroupsResponse(groups=select_names(names, request, partial(visibility.may_describe, GROUP)))
 
     @map_errors_to_status
     async def Describe(self, request: pb.GroupRequest, context: CallContext) -> pb.Group:  # noqa: N802

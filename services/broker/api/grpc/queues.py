@@ -13,7 +13,9 @@ from cluster.replica.commands import CommandRefused
 from services.broker.api.grpc import sqs_rules
 from services.broker.api.grpc.errors import CallContext, GrpcStatusError, invalid_argument, map_errors_to_status
 from services.broker.api.grpc.grants import require_queue_grant, require_source_grants
-from services.broker.api.sqs.attributes import allows_redrive_from
+from services.broker.api.grpc.listing import select_names
+from services.broker.api.grpc.message_search import search_messages
+from services.broker.api.sqs.attributes import allows_redrive_from, is_fifo
 from services.broker.node import BrokerNode
 from services.broker.queues import commands
 from services.broker.queues.commands import ReceiptHandle
@@ -122,11 +124,12 @@ class QueueServicer(QueuesServicer):
     @map_errors_to_status
     async def List(self, request: pb.ListQueuesRequest, context: CallContext) -> pb.ListQueuesResponse:  # noqa: N802
         queues = await self._queues.list_queues()
-        return pb.ListQueuesResponse(
-            queues=[
-                self._queue_to_proto(name, queue) for name, queue in queues.items() if name.startswith(request.prefix)
-            ]
-        )
+        names = select_names(queues, request)
+        return pb.ListQueuesResponse(queues=[self._queue_to_proto(name, queues[name]) for name in names])
+
+    @map_errors_to_status
+    async def ListMessages(self, request: pb.ListMessagesRequest, context: CallContext) -> pb.ListMessagesResponse:  # noqa: N802
+        return await search_messages(self._queues, request, self._node.now_ms())
 
     @map_errors_to_status
     async def Send(self, request: pb.SendRequest, context: CallContext) -> pb.SendResponse:  # noqa: N802
@@ -275,6 +278,7 @@ class QueueServicer(QueuesServicer):
             tags=queue.record.tags,
             move_tasks=map(_task_to_proto, queue.record.move_tasks),
             created_ms=queue.record.created_ms,
+            fifo=is_fifo(queue.record.attributes),
             ready=now.ready,
             leased=now.leased,
             delayed=now.delayed,

@@ -4,6 +4,7 @@ import asyncio
 import zlib
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from functools import partial
 
 from grpc import StatusCode
 
@@ -20,6 +21,8 @@ from services.broker.api.grpc.errors import (
     report_corruption,
 )
 from services.broker.api.grpc.grants import Visibility, reject_denied_operation, require_grant
+from services.broker.api.grpc.listing import select_names
+from services.broker.api.grpc.record_search import search_records
 from services.broker.catalog import DeleteTopic, Topic
 from services.broker.errors import ErrorCode, KafkaApiError
 from services.broker.node import BrokerNode
@@ -81,11 +84,11 @@ class TopicServicer(TopicsServicer):
     async def List(self, request: pb.ListTopicsRequest, context: CallContext) -> pb.ListTopicsResponse:  # noqa: N802
         await self._node.refresh_catalog()
         response, visibility = pb.ListTopicsResponse(), Visibility(context)
-        for name, topic in sorted(self._node.catalog.topics.items()):
-            if name.startswith(request.prefix) and visibility.may_describe(TOPIC, name):
-                response.topics.append(self._topic_to_proto(topic, visibility))
-                # Yield to other clients, because there may be thousands of topics.
-                await asyncio.sleep(0)
+        topics = dict(self._node.catalog.topics)
+        for name in select_names(topics, request, partial(visibility.may_describe, TOPIC)):
+            response.topics.append(self._topic_to_proto(topics[name], visibility))
+            # Yield to other clients, because there may be thousands of topics.
+            await asyncio.sleep(0)
         return response
 
     async def Produce(  # noqa: N802
@@ -165,6 +168,10 @@ class TopicServicer(TopicsServicer):
             await context.abort(refusal.code, refusal.message)
         except LogCorrupted as damage:
             await context.abort(*report_corruption(damage))
+
+    @map_errors_to_status
+    async def Search(self, request: pb.SearchRecordsRequest, context: CallContext) -> pb.SearchRecordsResponse:  # noqa: N802
+        return await search_records(self._node, request, self._unpacker)
 
     def _topic_to_proto(self, topic: Topic, visibility: Visibility) -> pb.Topic:
         response = pb.Topic(name=topic.name, configs={} if visibility.hides_configs(topic.name) else topic.configs)

@@ -74,8 +74,9 @@ async def broker() -> AsyncIterator[LocalBroker]:
 
 
 def test_every_method_for_topics_and_groups_is_tested() -> None:
-    # Kafka's Produce and Fetch need only `write` and `read`, which are also the permissions of these two.
-    methods = {name for name in PERMISSIONS if not name.startswith("Queues/")} - {"Topics/Produce", "Topics/Consume"}
+    # Kafka's Produce and Fetch need only `write` and `read`, which are also the permissions of these methods.
+    for_records = {"Topics/Produce", "Topics/Consume", "Topics/Search"}
+    methods = {name for name in PERMISSIONS if not name.startswith("Queues/")} - for_records
     assert methods == REQUESTS.keys()
 
 
@@ -139,5 +140,5 @@ def test_redrive_allow_policy_applies_to_a_new_dead_letter_queue(method: str) ->
 
 def test_only_methods_that_change_nothing_are_reads() -> None:
     reads = {name.partition("/")[2] for name, permission in PERMISSIONS.items() if not permission.is_write}
-    assert reads == {"Consume", "Describe", "List", "ListDead"}
+    assert reads == {"Consume", "Describe", "List", "ListDead", "ListMessages", "Search"}
     assert PERMISSIONS["Topics/Produce"].resource(pb.ProduceRequest(topic="t")) == "t"

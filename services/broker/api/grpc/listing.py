@@ -1,0 +1,65 @@
+"""The paging and size limits of the gRPC methods that list names, records and messages."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import islice
+
+from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
+
+SEARCH_S = 0.4
+"""The time after which a search starts no further read."""
+DEFAULT_LIMIT, LIMIT_MAX = 100, 1000
+DEFAULT_EXCERPT_BYTES, EXCERPT_BYTES_MAX = 1024, 2 << 20
+HEADERS_MAX = 1000
+HEADER_OVERHEAD_BYTES = 16
+"""The bytes that each header counts in addition to its name and value, so that empty ones are limited too."""
+
+Headers = Sequence[tuple[str, bytes | None]]
+
+
+def select_names(
+    names: Iterable[str],
+    request: pb.ListTopicsRequest | pb.ListGroupsRequest | pb.ListQueuesRequest,
+    is_visible: Callable[[str], bool] = lambda name: True,
+) -> list[str]:
+    """Returns the names that a request selects, in order."""
+    prefix, contains, after = request.prefix, request.contains, request.after if request.HasField("after") else None
+    found = (name for name in names if name.startswith(prefix) and contains in name and (after is None or name > after))
+    return list(islice(filter(is_visible, sorted(found)), request.limit or None))
+
+
+def response_limits(request: pb.SearchRecordsRequest | pb.ListMessagesRequest) -> tuple[int, int]:
+    """Returns the maximum number of results, and the maximum bytes of an excerpt."""
+    excerpt_bytes = min(request.excerpt_bytes or DEFAULT_EXCERPT_BYTES, EXCERPT_BYTES_MAX)
+    return min(
+        request.limit or DEFAULT_LIMIT, LIMIT_MAX, max(1, EXCERPT_BYTES_MAX // 2 // excerpt_bytes)
+    ), excerpt_bytes
+
+
+def excerpt(data: bytes | memoryview | None, bytes_max: int) -> pb.Excerpt | None:
+    """Returns the first bytes of a value, or None for a null value."""
+    return None if data is None else pb.Excerpt(data=bytes(data[:bytes_max]), size=len(data))
+
+
+def header_excerpts(
+    headers: Headers, bytes_max: int, data_types: Mapping[str, str] | None = None
+) -> list[pb.HeaderExcerpt]:
+    """Returns the first headers, with about `bytes_max` bytes in total."""
+    found = []
+    for name, value in headers[:HEADERS_MAX]:
+        if bytes_max <= 0:
+            break
+        encoded = name.encode()
+        found.append(
+            pb.HeaderExcerpt(
+                name=excerpt(encoded, bytes_max),
+                value=excerpt(value, max(0, bytes_max - len(encoded))),
+                data_type=data_types.get(name) if data_types else None,
+            )
+        )
+        bytes_max -= HEADER_OVERHEAD_BYTES + len(encoded) + len(value or b"")
+    return found
+
+
+def any_header_contains(headers: Headers, part: bytes) -> bool:
+    """Returns whether a header contains `part` when it is written as `NAME=VALUE`."""
+    return any(part in b"%b=%b" % (name.encode(), value or b"") for name, value in headers)

@@ -1,0 +1,285 @@
+"""`Topics.Search`: merges the matching records of a topic's partitions by timestamp, from this broker's replicas.
+
+A call keeps no state. Each partition has a range of offsets that remain to be examined, which shrinks from its start
+or, for `newest_first`, from its end. The response returns that side of each range as a position.
+"""
+
+import asyncio
+import heapq
+from collections import deque
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+
+from grpc import StatusCode
+
+from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
+from cluster.replica import ReplicaError
+from runtime.pacing import CooperativeYielder
+from services.broker.api.grpc.consuming import READ_BYTES, find_topic, is_aborted
+from services.broker.api.grpc.errors import GrpcStatusError, invalid_argument
+from services.broker.api.grpc.listing import SEARCH_S, any_header_contains, excerpt, header_excerpts, response_limits
+from services.broker.catalog import Topic
+from services.broker.node import CATALOG_REFRESH_TIMEOUT_S, BrokerNode
+from services.broker.shard.partitions import Partition
+from services.broker.shard.timestamp_lookup import find_by_timestamp
+from services.broker.wire.batch import BatchHeader, ChecksumMismatch, iter_batches, verified_record_bytes
+from services.broker.wire.codec import MalformedMessage
+from services.broker.wire.compression import BatchDecompressor, Compression
+from services.broker.wire.records import RecordSpan, decode_headers, iter_record_spans, record_timestamp
+from storage.log import OffsetOutOfRange
+
+BUFFERED_BYTES_MAX = 8 << 20
+"""The bytes of values that wait to be merged. Keys and headers can each take as many."""
+BUFFERED_RECORD_BYTES_MIN = 256
+WINDOW_BYTES_MAX = 1 << 20
+"""The estimated size of the largest range that is read at once in a backward search."""
+SKIPPED_RECORDS_MAX = 100_000
+"""The records of a batch that are skipped without yielding."""
+RECORD_US, RESULT_US, READ_US = 3, 20, 100
+"""The estimated times to examine a record or header, to convert a record, and to start a read."""
+_COMMIT_MARKER_KEY = b"\0\0\0\1"
+_COMPRESSION_NAMES = {each.value: each.name.lower() for each in Compression}
+
+
+class _Matcher:
+    """Finds and converts the matching records of batches."""
+
+    def __init__(self, request: pb.SearchRecordsRequest, unpacker: BatchDecompressor, excerpt_bytes: int) -> None:
+        self._key, self._value, self._header = request.key_contains, request.value_contains, request.header_contains
+        self._required = {self._key, self._value, *self._header.split(b"=")} - {b""}
+        """The byte strings that a batch must contain. Most batches of a search are rejected without being parsed."""
+        self._unpacker = unpacker
+        self._excerpt_bytes = excerpt_bytes
+        self.yielder = CooperativeYielder()
+
+    async def find(
+        self, partition: Partition, header: BatchHeader, batch: memoryview, offsets: range
+    ) -> AsyncGenerator[pb.StoredRecord, None]:
+        """Yields the matches of a batch that are at `offsets`. Raises GrpcStatusError."""
+        try:
+            payload = await self._unpacker.decompress(header.compression, verified_record_bytes(batch, header))
+            await self.yielder.record_work(RECORD_US + len(payload) // 100)
+            if not all(each in payload for each in self._required):
+                return
+            # A record's position in the batch follows from its offset, unless compaction has removed records.
+            is_dense = header.record_count == header.last_offset_delta + 1
+            skipped = min(max(0, offsets.start - header.base_offset), SKIPPED_RECORDS_MAX) if is_dense else 0
+            transaction = _transaction_state(partition, header)
+            for span in iter_record_spans(payload, header, skipped):
+                offset, cost_us = header.base_offset + span.offset_delta, RECORD_US
+                if offset >= offsets.stop:
+                    return
+                if offset >= offsets.start and self._matches_key_and_value(payload, span):
+                    headers = decode_headers(payload, span)
+                    cost_us += RECORD_US * len(headers)
+                    if not self._header or any_header_contains(headers, self._header):
+                        cost_us += RESULT_US
+                        record = self._convert(partition.key[1], header, payload, span, transaction)
+                        record.headers.extend(header_excerpts(headers, self._excerpt_bytes))
+                        record.header_count = len(headers)
+                        yield record
+                if self.yielder.should_yield(cost_us):
+                    await asyncio.sleep(0)
+        except ChecksumMismatch as error:
+            raise GrpcStatusError(StatusCode.UNAVAILABLE, f"offset {header.base_offset}: {error}") from error
+        except MalformedMessage as error:
+            last = header.base_offset + header.last_offset_delta
+            if last in offsets:
+                message = f"cannot decode offsets {header.base_offset} to {last}: {error}"
+                yield pb.StoredRecord(partition=partition.key[1], offset=last, error=message)
+
+    def _matches_key_and_value(self, payload: bytes, span: RecordSpan) -> bool:
+        value_end = span.value_start + max(0, span.value_bytes)
+        return self._key in (span.key or b"") and payload.find(self._value, span.value_start, value_end) >= 0
+
+    def _convert(
+        self, number: int, header: BatchHeader, payload: bytes, span: RecordSpan, transaction: str
+    ) -> pb.StoredRecord:
+        value = memoryview(payload)[span.value_start : span.value_start + span.value_bytes]
+        if header.is_control:
+            transaction = "committed" if span.key == _COMMIT_MARKER_KEY else "aborted"
+        return pb.StoredRecord(
+            partition=number,
+            offset=header.base_offset + span.offset_delta,
+            timestamp_ms=max(-1, record_timestamp(header, span)),
+            key=excerpt(span.key, self._excerpt_bytes),
+            value=excerpt(value if span.value_bytes >= 0 else None, self._excerpt_bytes),
+            compression=_COMPRESSION_NAMES[header.compression],
+            producer_id=header.producer_id,
+            transaction=transaction,
+            control=header.is_control,
+        )
+
+
+def _transaction_state(partition: Partition, header: BatchHeader) -> str:
+    if not header.is_transactional:
+        return ""
+    producers, offset = partition.producers, header.base_offset
+    if producers.transactions.get(header.producer_id, offset + 1) <= offset:
+        return "open"
+    return "aborted" if is_aborted(header, producers.aborted_transactions(offset, offset)) else "committed"
+
+
+class _PartitionReader:
+    """Reads the range of one partition in steps, and buffers up to `capacity` matches."""
+
+    def __init__(self, partition: Partition, offsets: range, capacity: int, *, newest_first: bool) -> None:
+        self.number = partition.key[1]
+        self.unread = offsets
+        self.matches: deque[pb.StoredRecord] = deque(maxlen=capacity)
+        """The matches before `unread`, in the order of the search."""
+        self._partition = partition
+        self._newest_first = newest_first
+        self._window = capacity
+        """The number of offsets of the next backward read."""
+        self._reached_ms = 0
+        """The timestamp at the edge of `unread`."""
+
+    @property
+    def merge_key(self) -> tuple[int, int]:
+        """The rank of the next match or, if there is none, of the next read."""
+        timestamp_ms = self.matches[0].timestamp_ms if self.matches else self._reached_ms
+        return (-timestamp_ms, -self.number) if self._newest_first else (timestamp_ms, self.number)
+
+    @property
+    def position(self) -> int:
+        """The edge of the offsets whose matches have not been taken from `matches`."""
+        if self._newest_first:
+            return self.matches[0].offset + 1 if self.matches else self.unread.stop
+        return self.matches[0].offset if self.matches else self.unread.start
+
+    async def read(self, matcher: _Matcher) -> None:
+        """Examines the next part of `unread`. `matches` must be empty. Raises GrpcStatusError and LogCorrupted."""
+        await matcher.yielder.record_work(READ_US)
+        try:
+            await (self._read_backward if self._newest_first else self._read_forward)(matcher)
+        except OffsetOutOfRange:  # Retention has deleted records.
+            self.matches.clear()
+            self.unread = range(max(self.unread.start, self._partition.log.start), self.unread.stop)
+
+    async def _read_forward(self, matcher: _Matcher) -> None:
+        offsets, following = self.unread, self.unread.stop
+        for header, batch in await self._read_batches(offsets):
+            following = header.base_offset + header.last_offset_delta + 1
+            self._reached_ms = header.max_timestamp
+            async with aclosing(matcher.find(self._partition, header, batch, offsets)) as records:
+                async for record in records:
+                    self.matches.append(record)
+                    if len(self.matches) == self.matches.maxlen:
+                        self.unread, self._reached_ms = range(record.offset + 1, offsets.stop), record.timestamp_ms
+                        return
+        self.unread = range(following, offsets.stop)
+
+    async def _read_backward(self, matcher: _Matcher) -> None:
+        log, end = self._partition.log, self.unread.stop
+        window = max(1, min(self._window, WINDOW_BYTES_MAX * (log.end - log.start) // max(1, log.size_bytes)))
+        first = position = max(self.unread.start, end - window)
+        while position < end and (batches := await self._read_batches(range(position, end))):
+            if position == first:
+                self._reached_ms = batches[0][0].base_timestamp
+            for header, batch in batches:
+                async for record in matcher.find(self._partition, header, batch, range(first, end)):
+                    self.matches.appendleft(record)  # A full buffer drops its oldest match.
+                position = header.base_offset + header.last_offset_delta + 1
+        if len(self.matches) == self.matches.maxlen:
+            first, self._reached_ms = self.matches[-1].offset, self.matches[-1].timestamp_ms
+        else:
+            self._window = 4 * window
+        self.unread = range(self.unread.start, first)
+
+    async def _read_batches(self, offsets: range) -> list[tuple[BatchHeader, memoryview]]:
+        """Returns the first batches that overlap `offsets`, or none if compaction has removed them all."""
+        log = self._partition.log
+        # The first read omits a batch that extends past the range; the second returns just that batch.
+        buffers = await log.read(offsets.start, READ_BYTES, offsets.stop) or await log.read(offsets.start, 1, log.end)
+        data = memoryview(b"".join(buffers))
+        return [(each, data[at : at + each.size]) for each, at in iter_batches(data) if each.base_offset < offsets.stop]
+
+
+async def search_records(
+    node: BrokerNode, request: pb.SearchRecordsRequest, unpacker: BatchDecompressor
+) -> pb.SearchRecordsResponse:
+    """Returns the next matches of a search. Raises GrpcStatusError and LogCorrupted."""
+    if request.timestamp_ms < 0:
+        raise invalid_argument("the time must not be before 1970")
+    await node.refresh_catalog()
+    topic, response = find_topic(node, request.topic), pb.SearchRecordsResponse()
+    await _catch_up(node, topic)
+    ranges = await _find_ranges(node, topic, request, response)
+    limit, excerpt_bytes = response_limits(request)
+    share_bytes = max(BUFFERED_RECORD_BYTES_MIN, BUFFERED_BYTES_MAX // max(1, len(ranges)))
+    capacity = max(1, min(limit, share_bytes // max(excerpt_bytes, BUFFERED_RECORD_BYTES_MIN)))
+    readers = {
+        each.key[1]: _PartitionReader(each, offsets, capacity, newest_first=request.newest_first)
+        for each, offsets in ranges
+    }
+    response.records.extend(await _merge(readers, _Matcher(request, unpacker, min(excerpt_bytes, share_bytes)), limit))
+    for (_, offsets), reader in zip(ranges, readers.values(), strict=True):
+        response.positions[reader.number] = reader.position
+        response.scanned += abs(reader.position - (offsets.stop if request.newest_first else offsets.start))
+    if not any(each.matches or each.unread for each in readers.values()):
+        response.positions.clear()
+    return response
+
+
+async def _catch_up(node: BrokerNode, topic: Topic) -> None:
+    """Waits until this broker has the acknowledged records. Without a leader, it serves the records that it has."""
+    shards = [node.shards[number] for number in set(topic.shards) if node.shards[number].leadership.leader]
+    with suppress(ReplicaError):
+        await asyncio.gather(*(each.replica.read_barrier(timeout_s=CATALOG_REFRESH_TIMEOUT_S) for each in shards))
+
+
+async def _find_ranges(
+    node: BrokerNode, topic: Topic, request: pb.SearchRecordsRequest, response: pb.SearchRecordsResponse
+) -> list[tuple[Partition, range]]:
+    """Returns the partitions that have offsets to examine. Sets `end_offsets` and the initial `positions`."""
+    ranges, yielder = [], CooperativeYielder()
+    for number in dict.fromkeys(request.partitions) or range(len(topic.shards)):
+        if number >= len(topic.shards):
+            raise GrpcStatusError(StatusCode.NOT_FOUND, f"{topic.name} has no partition {number}")
+        await yielder.record_work(RESULT_US)
+        if (partition := node.shards[topic.shards[number]].partitions.get(topic.id, number)) is None:
+            continue
+        start, end = max(partition.log.start, request.start_offsets.get(number, 0)), partition.log.end
+        response.end_offsets[number] = max(start, end)
+        if (position := await _first_position(partition, request)) is not None:
+            start, end = (start, min(end, position)) if request.newest_first else (max(start, position), end)
+        response.positions[number] = end if request.newest_first else start
+        if start < end:
+            ranges.append((partition, range(start, end)))
+    return ranges
+
+
+async def _first_position(partition: Partition, request: pb.SearchRecordsRequest) -> int | None:
+    """Returns the edge at which the search begins. That of a backward search is after its first record."""
+    if (position := request.positions.get(partition.key[1])) is not None:
+        return position
+    match request.WhichOneof("from"):
+        case "offset":
+            return request.offset + request.newest_first
+        case "timestamp_ms":
+            _, offset = await find_by_timestamp(partition.log, request.timestamp_ms + request.newest_first)
+            return offset if offset >= 0 else partition.log.end
+        case _:
+            return None
+
+
+async def _merge(readers: dict[int, _PartitionReader], matcher: _Matcher, limit: int) -> list[pb.StoredRecord]:
+    """Takes up to `limit` matches. Each partition is read at least once, so that every call makes progress."""
+    loop, records = asyncio.get_running_loop(), list[pb.StoredRecord]()
+    until_s = loop.time() + SEARCH_S
+    for reader in readers.values():
+        await reader.read(matcher)
+    heap = [(each.merge_key, each.number) for each in readers.values() if each.matches or each.unread]
+    heapq.heapify(heap)
+    while heap and len(records) < limit:
+        reader = readers[heapq.heappop(heap)[1]]
+        if reader.matches:
+            records.append(reader.matches.popleft())
+        elif loop.time() < until_s:
+            await reader.read(matcher)
+        else:
+            break
+        if reader.matches or reader.unread:
+            heapq.heappush(heap, (reader.merge_key, reader.number))
+    return records

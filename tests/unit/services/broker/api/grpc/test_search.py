@@ -1,0 +1,132 @@
+"""Tests `Topics.Search` and `Queues.ListMessages` against a broker without consensus."""
+
+import random
+
+import pytest
+from kafka.partitioner import murmur2
+
+from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
+from services.broker.api.grpc import message_search, record_search
+from services.broker.api.grpc.listing import HEADERS_MAX, header_excerpts, select_names
+from services.broker.queues.commands import RelocateMessageBodies
+from services.broker.shard.appender import Appender
+from services.broker.transactions.records import ProducerEpoch
+from services.broker.wire.compression import BatchDecompressor, Compression
+from services.broker.wire.partitioner import murmur2_partition
+from services.broker.wire.records import KafkaRecord, encode_batch
+from tests.unit.services.broker.local_broker import LocalBroker
+from tests.unit.services.broker.queue_server import serving_queues
+
+
+@pytest.fixture
+async def broker():
+    async with LocalBroker.running() as broker:
+        yield broker
+
+
+async def append(broker, partition, records, compression=Compression.NONE):
+    topic = broker.node.catalog.topics["t"]
+    appender = Appender(broker.node.shards[topic.shards[partition]], broker.node.now_ms)
+    await appender.append((topic.id, partition), memoryview(encode_batch(records, compression=compression)))
+
+
+async def search_all(broker, **fields):
+    records, positions = [], {}
+    while True:
+        request = pb.SearchRecordsRequest(topic="t", positions=positions, **fields)
+        response = await record_search.search_records(broker.node, request, BatchDecompressor())
+        assert len(response.records) <= (request.limit or 100)
+        records += response.records
+        if not (positions := dict(response.positions)):
+            return records
+
+
+@pytest.mark.parametrize("search_s", [0, 10])
+@pytest.mark.parametrize("newest_first", [False, True])
+async def test_pages_have_each_match_once_and_in_order(broker, monkeypatch, newest_first, search_s):
+    monkeypatch.setattr(record_search, "SEARCH_S", search_s)
+    monkeypatch.setattr(record_search, "READ_BYTES", 500)
+    chance, times, start_ms = random.Random(1), [], broker.node.now_ms()
+    for _ in range(40):
+        batch = range(start_ms + len(times), start_ms + len(times) + chance.choice([1, 2, 30]))
+        records = [KafkaRecord(b"k%d" % (at % 7), b"v%d" % (at % 50), at, [("h", b"%d" % (at % 9))]) for at in batch]
+        await append(broker, chance.randrange(2), records, chance.choice(list(Compression)))
+        times += batch
+    middle = times[len(times) // 2]
+    for fields, matches in (
+        ({}, lambda at: True),
+        ({"key_contains": b"k3"}, lambda at: at % 7 == 3),
+        ({"value_contains": b"v49"}, lambda at: at % 50 == 49),
+        ({"value_contains": b"k3"}, lambda at: False),
+        ({"header_contains": b"h=2", "key_contains": b"1"}, lambda at: at % 9 == 2 and at % 7 == 1),
+        ({"timestamp_ms": middle}, lambda at: at <= middle if newest_first else at >= middle),
+    ):
+        for limit in (1, 7, 100):
+            found = await search_all(broker, newest_first=newest_first, limit=limit, **fields)
+            assert [each.timestamp_ms for each in found] == sorted(filter(matches, times), reverse=newest_first)
+
+
+@pytest.mark.parametrize("newest_first", [False, True])
+async def test_undecodable_batch_is_reported_and_passed(broker, newest_first):
+    await broker.write(0, ProducerEpoch(-1, -1), -1, attributes=0)
+    await append(broker, 0, [KafkaRecord(None, b"value", broker.node.now_ms())])
+    found = await search_all(broker, newest_first=newest_first, limit=1, excerpt_bytes=2)
+    damaged, intact = sorted(found, key=lambda each: each.offset)
+    assert damaged.error.startswith("cannot decode offsets 0 to 0")
+    assert (intact.value, intact.HasField("key")) == (pb.Excerpt(data=b"va", size=5), False)
+    assert await search_all(broker, newest_first=newest_first, start_offsets={0: 1}, excerpt_bytes=2) == [intact]
+
+
+async def test_messages_are_listed_in_every_state_without_a_change(monkeypatch):
+    monkeypatch.setattr(message_search, "SCANNED_MESSAGES_MAX", 3)
+
+    async def list_all(**fields):
+        messages, request = [], pb.ListMessagesRequest(queue="jobs", limit=2, **fields)
+        while True:
+            response = await served.queues.stub.ListMessages(request)
+            messages += [(each.body.data, each.state, each.group, each.deliveries) for each in response.messages]
+            if not response.HasField("next_id"):
+                return messages
+            request.first_id = response.next_id
+
+    async with serving_queues() as served:
+        await served.jobs.send(b"deleted", b"leased", b"copied")
+        await served.service.receive("jobs", 1, acknowledge=True)
+        await served.service.receive("jobs", 1)
+        copy = memoryview(encode_batch([KafkaRecord(None, b"copied", 1)]))
+        await served.service.propose(RelocateMessageBodies("jobs", copy, [2], served.node.now_ms()))
+        await served.jobs.send(b"g1", b"g2", b"g3", group="g")
+        await served.jobs.send(b"late", delay_s=900)
+        record = (await served.service.get_queue("jobs")).record
+        before = repr(record)
+        expected = [
+            (b"leased", "leased", "", 1),
+            (b"copied", "ready", "", 0),
+            (b"g1", "ready", "g", 0),
+            (b"g2", "behind", "g", 0),
+            (b"g3", "behind", "g", 0),
+            (b"late", "delayed", "", 0),
+        ]
+        assert await list_all() == expected
+        assert await list_all(state="behind") == expected[3:5]
+        assert await list_all(contains=b"late") == expected[5:]
+        assert repr(record) == before
+
+
+def test_names_are_paged_after_filtering():
+    names = ["", "b1", "a1", "c", "hidden1", "z1"]
+    assert select_names(names, pb.ListGroupsRequest(limit=1)) == [""]
+    assert select_names(names, pb.ListGroupsRequest(limit=1, after="")) == ["a1"]
+    request = pb.ListGroupsRequest(contains="1", after="a1", limit=2)
+    assert select_names(names, request, lambda name: name != "hidden1") == ["b1", "z1"]
+
+
+def test_headers_are_limited_by_size_and_count():
+    assert len(header_excerpts([("", None)] * 5000, 1 << 20)) == HEADERS_MAX
+    (first,) = header_excerpts([("name", bytes(500)), ("other", b"")], 100)
+    assert first.value == pb.Excerpt(data=bytes(96), size=500)
+
+
+def test_murmur2_agrees_with_kafka_python():
+    for key in map(random.Random(1).randbytes, range(50)):
+        assert murmur2_partition(key, 1 << 31) == murmur2(key) & 0x7FFFFFFF
