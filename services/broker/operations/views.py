@@ -44,7 +44,8 @@ def _format_message(message: Any) -> str:
 
 def _preview_text(encoded: str) -> str:
     data = b64decode(encoded)
-    return data[:SHOWN_BYTES_MAX].decode(errors="backslashreplace") + ("…" if len(data) > SHOWN_BYTES_MAX else "")
+    text = data[:SHOWN_BYTES_MAX].decode(errors="backslashreplace")
+    return f"{text}… (cut: the first {SHOWN_BYTES_MAX} of {len(data):,} bytes)" if len(data) > SHOWN_BYTES_MAX else text
 
 
 VIEWS = (
