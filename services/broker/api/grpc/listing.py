@@ -53,7 +53,7 @@ def header_excerpts(
             pb.HeaderExcerpt(
                 name=excerpt(encoded, bytes_max),
                 value=excerpt(value, max(0, bytes_max - len(encoded))),
-                data_type=data_types.get(name) if data_types else None,
+                data_type=data_types.get(name, "") if data_types else "",
             )
         )
         bytes_max -= HEADER_OVERHEAD_BYTES + len(encoded) + len(value or b"")

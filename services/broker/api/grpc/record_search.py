@@ -35,7 +35,7 @@ WINDOW_BYTES_MAX = 1 << 20
 """The estimated size of the largest range that is read at once in a backward search."""
 SKIPPED_RECORDS_MAX = 100_000
 """The records of a batch that are skipped without yielding."""
-RECORD_US, RESULT_US, READ_US = 3, 20, 100
+RECORD_US, RESULT_US, READ_US = 3, 50, 100
 """The estimated times to examine a record or header, to convert a record, and to start a read."""
 _COMMIT_MARKER_KEY = b"\0\0\0\1"
 _COMPRESSION_NAMES = {each.value: each.name.lower() for each in Compression}
@@ -121,16 +121,20 @@ def _transaction_state(partition: Partition, header: BatchHeader) -> str:
 
 
 class _PartitionReader:
-    """Reads the range of one partition in steps, and buffers up to `capacity` matches."""
+    """Reads the range of one partition in steps. Each step may buffer twice as many matches as the previous one."""
 
-    def __init__(self, partition: Partition, offsets: range, capacity: int, *, newest_first: bool) -> None:
+    def __init__(
+        self, partition: Partition, offsets: range, capacity: int, capacity_max: int, *, newest_first: bool
+    ) -> None:
         self.number = partition.key[1]
         self.unread = offsets
-        self.matches: deque[pb.StoredRecord] = deque(maxlen=capacity)
+        self.matches: deque[pb.StoredRecord] = deque()
         """The matches before `unread`, in the order of the search."""
         self._partition = partition
         self._newest_first = newest_first
-        self._window = capacity
+        self._capacity = min(capacity, capacity_max)
+        self._capacity_max = capacity_max
+        self._window = self._capacity
         """The number of offsets of the next backward read."""
         self._reached_ms = 0
         """The timestamp at the edge of `unread`."""
@@ -151,6 +155,8 @@ class _PartitionReader:
     async def read(self, matcher: _Matcher) -> None:
         """Examines the next part of `unread`. `matches` must be empty. Raises GrpcStatusError and LogCorrupted."""
         await matcher.yielder.record_work(READ_US)
+        self.matches = deque(maxlen=self._capacity)
+        self._capacity = min(2 * self._capacity, self._capacity_max)
         try:
             await (self._read_backward if self._newest_first else self._read_forward)(matcher)
         except OffsetOutOfRange:  # Retention has deleted records.
@@ -183,6 +189,7 @@ class _PartitionReader:
                 position = header.base_offset + header.last_offset_delta + 1
         if len(self.matches) == self.matches.maxlen:
             first, self._reached_ms = self.matches[-1].offset, self.matches[-1].timestamp_ms
+            self._window = max(window, self._capacity)
         else:
             self._window = 4 * window
         self.unread = range(self.unread.start, first)
@@ -208,9 +215,10 @@ async def search_records(
     ranges = await _find_ranges(node, topic, request, response)
     limit, excerpt_bytes = response_limits(request)
     share_bytes = max(BUFFERED_RECORD_BYTES_MIN, BUFFERED_BYTES_MAX // max(1, len(ranges)))
-    capacity = max(1, min(limit, share_bytes // max(excerpt_bytes, BUFFERED_RECORD_BYTES_MIN)))
+    capacity = 1 + limit // max(1, len(ranges))
+    capacity_max = max(1, min(limit, share_bytes // max(excerpt_bytes, BUFFERED_RECORD_BYTES_MIN)))
     readers = {
-        each.key[1]: _PartitionReader(each, offsets, capacity, newest_first=request.newest_first)
+        each.key[1]: _PartitionReader(each, offsets, capacity, capacity_max, newest_first=request.newest_first)
         for each, offsets in ranges
     }
     response.records.extend(await _merge(readers, _Matcher(request, unpacker, min(excerpt_bytes, share_bytes)), limit))
