@@ -79,7 +79,7 @@ async def test_messages_are_shown_without_being_received_and_purged(tab, sqs):
     await tab.expect(f"{STATES}, {RECEIVES}, {BODIES}", "In flight", "1", bodies[0])
     following = receive(sqs, url)
     assert (following["Body"], following["Attributes"]["ApproximateReceiveCount"]) == (bodies[1], "1")
-    await tab.click(".toolbar button", "Purge")
+    await tab.click(".toolbar button:not([hidden])", "Purge")
     await tab.expect("dialog h2", "Delete all messages of viewed?")
     await tab.submit("Purge")
     await tab.expect_text(".summary", "Ready: 0. In flight: 0. Delayed: 0.")

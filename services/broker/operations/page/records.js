@@ -91,11 +91,11 @@ function produceDialog(page, onProduced) {
 /** Keeps the newest matches in the list until `signal` aborts. Each poll searches back to the end of the previous one. */
 async function follow(page, list, signal) {
   let rows = [], startOffsets = {}, isCut = false;
-  const showRows = status => list.show([""], rows, "", status, false);
+  const showRows = (status, shown = rows) => list.show([""], shown, "", status, false);
   showRows("Following…");
   while (!signal.aborted) {
     try {
-      const search = { ...searchParameters(page), start_offsets: startOffsets }, older = rows, found = [];
+      const search = { ...searchParameters(page), start_offsets: startOffsets }, found = [];
       let cursor = "", endOffsets, scanned = 0;
       do {
         const part = await page.call("records", { ...search, cursor, limit: PAGE_ROWS - found.length }, signal);
@@ -104,10 +104,10 @@ async function follow(page, list, signal) {
         endOffsets ??= part.end_offsets;
         cursor = part.next;
         scanned += part.scanned;
-        if (cursor && found.length < PAGE_ROWS) list.status.textContent = `Searching… ${count(scanned)} read`;
+        if (cursor && found.length < PAGE_ROWS) showRows(`Searching… ${count(scanned)} read`, found.length ? found : rows);
       } while (cursor && found.length < PAGE_ROWS);
       // A partition that got its first record during the search is also in the next one.
-      const ids = new Set(found.map(recordId)), all = [...found, ...older.filter(row => !ids.has(recordId(row)))];
+      const ids = new Set(found.map(recordId)), all = [...found, ...rows.filter(row => !ids.has(recordId(row)))];
       isCut ||= cursor !== "" || all.length > PAGE_ROWS;
       rows = all.slice(0, PAGE_ROWS);
       startOffsets = { ...startOffsets, ...endOffsets };
