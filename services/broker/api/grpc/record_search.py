@@ -25,20 +25,24 @@ from services.broker.shard.timestamp_lookup import find_by_timestamp
 from services.broker.wire.batch import BatchHeader, ChecksumMismatch, iter_batches, verified_record_bytes
 from services.broker.wire.codec import MalformedMessage
 from services.broker.wire.compression import BatchDecompressor, Compression
-from services.broker.wire.records import RecordSpan, decode_headers, iter_record_spans, record_timestamp
+from services.broker.wire.records import RecordSpan, decode_headers, iter_record_spans, record_timestamp, skip_records
 from storage.log import OffsetOutOfRange
 
 BUFFERED_BYTES_MAX = 8 << 20
 """The bytes of values that wait to be merged. Keys and headers can each take as many."""
 BUFFERED_RECORD_BYTES_MIN = 256
+READ_BYTES_MIN = 4096
 WINDOW_BYTES_MAX = 1 << 20
-"""The estimated size of the largest range that is read at once in a backward search."""
-SKIPPED_RECORDS_MAX = 100_000
+"""The size of the batches that a backward search holds at once, to which one read can add."""
+SKIPPED_RECORDS_MAX = 25_000
 """The records of a batch that are skipped without yielding."""
 RECORD_US, RESULT_US, READ_US = 3, 50, 100
-"""The estimated times to examine a record or header, to convert a record, and to start a read."""
+"""The estimated times to examine a record, header or batch, to convert a record, and to start a read."""
+_TIMESTAMP_MS_MAX = (1 << 63) - 1
 _COMMIT_MARKER_KEY = b"\0\0\0\1"
 _COMPRESSION_NAMES = {each.value: each.name.lower() for each in Compression}
+
+_Batch = tuple[BatchHeader, memoryview]
 
 
 class _Matcher:
@@ -51,6 +55,14 @@ class _Matcher:
         self._unpacker = unpacker
         self._excerpt_bytes = excerpt_bytes
         self.yielder = CooperativeYielder()
+        self._until_s = asyncio.get_running_loop().time() + SEARCH_S
+
+    @property
+    def is_overdue(self) -> bool:
+        return asyncio.get_running_loop().time() >= self._until_s
+
+    def extend_deadline(self, remaining_s_min: float) -> None:
+        self._until_s = max(self._until_s, asyncio.get_running_loop().time() + remaining_s_min)
 
     async def find(
         self, partition: Partition, header: BatchHeader, batch: memoryview, offsets: range
@@ -61,11 +73,9 @@ class _Matcher:
             await self.yielder.record_work(RECORD_US + len(payload) // 100)
             if not all(each in payload for each in self._required):
                 return
-            # A record's position in the batch follows from its offset, unless compaction has removed records.
-            is_dense = header.record_count == header.last_offset_delta + 1
-            skipped = min(max(0, offsets.start - header.base_offset), SKIPPED_RECORDS_MAX) if is_dense else 0
+            payload, remaining = await self._skip_to(offsets.start, header, payload)
             transaction = _transaction_state(partition, header)
-            for span in iter_record_spans(payload, header, skipped):
+            for span in iter_record_spans(payload, header._replace(record_count=remaining)):
                 offset, cost_us = header.base_offset + span.offset_delta, RECORD_US
                 if offset >= offsets.stop:
                     return
@@ -86,7 +96,20 @@ class _Matcher:
             last = header.base_offset + header.last_offset_delta
             if last in offsets:
                 message = f"cannot decode offsets {header.base_offset} to {last}: {error}"
-                yield pb.StoredRecord(partition=partition.key[1], offset=last, error=message)
+                yield pb.StoredRecord(
+                    partition=partition.key[1], offset=last, timestamp_ms=header.max_timestamp, error=message
+                )
+
+    async def _skip_to(self, offset: int, header: BatchHeader, payload: bytes) -> tuple[bytes, int]:
+        """Returns records that include all from `offset` on, and their number. Raises MalformedMessage."""
+        # A record's position in the batch follows from its offset, unless compaction has removed records.
+        is_dense = header.record_count == header.last_offset_delta + 1
+        skipped, position = max(0, offset - header.base_offset) if is_dense else 0, 0
+        for done in range(0, skipped, SKIPPED_RECORDS_MAX):
+            count = min(SKIPPED_RECORDS_MAX, skipped - done)
+            position = skip_records(payload, position, count)
+            await self.yielder.record_work(count // 5)
+        return payload[position:], header.record_count - skipped
 
     def _matches_key_and_value(self, payload: bytes, span: RecordSpan) -> bool:
         value_end = span.value_start + max(0, span.value_bytes)
@@ -124,7 +147,14 @@ class _PartitionReader:
     """Reads the range of one partition in steps. Each step may buffer twice as many matches as the previous one."""
 
     def __init__(
-        self, partition: Partition, offsets: range, capacity: int, capacity_max: int, *, newest_first: bool
+        self,
+        partition: Partition,
+        offsets: range,
+        capacity: int,
+        capacity_max: int,
+        read_bytes: int,
+        *,
+        newest_first: bool,
     ) -> None:
         self.number = partition.key[1]
         self.unread = offsets
@@ -134,10 +164,11 @@ class _PartitionReader:
         self._newest_first = newest_first
         self._capacity = min(capacity, capacity_max)
         self._capacity_max = capacity_max
+        self._read_bytes = read_bytes
         self._window = self._capacity
         """The number of offsets of the next backward read."""
-        self._reached_ms = 0
-        """The timestamp at the edge of `unread`."""
+        self._reached_ms = _TIMESTAMP_MS_MAX if newest_first else 0
+        """The bound of the timestamps in `unread`, provided that the partition's timestamps increase."""
 
     @property
     def merge_key(self) -> tuple[int, int]:
@@ -153,54 +184,75 @@ class _PartitionReader:
         return self.matches[0].offset if self.matches else self.unread.start
 
     async def read(self, matcher: _Matcher) -> None:
-        """Examines the next part of `unread`. `matches` must be empty. Raises GrpcStatusError and LogCorrupted."""
-        await matcher.yielder.record_work(READ_US)
-        self.matches = deque(maxlen=self._capacity)
-        self._capacity = min(2 * self._capacity, self._capacity_max)
+        """Examines the next part of `unread`, which is a single batch if the search is overdue.
+
+        `matches` must be empty. Raises GrpcStatusError and LogCorrupted.
+        """
         try:
             await (self._read_backward if self._newest_first else self._read_forward)(matcher)
         except OffsetOutOfRange:  # Retention has deleted records.
-            self.matches.clear()
             self.unread = range(max(self.unread.start, self._partition.log.start), self.unread.stop)
+        self._capacity = min(2 * self._capacity, self._capacity_max)
 
     async def _read_forward(self, matcher: _Matcher) -> None:
-        offsets, following = self.unread, self.unread.stop
-        for header, batch in await self._read_batches(offsets):
-            following = header.base_offset + header.last_offset_delta + 1
-            self._reached_ms = header.max_timestamp
+        offsets = self.unread
+        if not (batches := await self._read_batches(offsets, matcher.yielder)):
+            self.unread = range(offsets.stop, offsets.stop)
+        for header, batch in batches:
             async with aclosing(matcher.find(self._partition, header, batch, offsets)) as records:
                 async for record in records:
                     self.matches.append(record)
-                    if len(self.matches) == self.matches.maxlen:
+                    if len(self.matches) == self._capacity:
                         self.unread, self._reached_ms = range(record.offset + 1, offsets.stop), record.timestamp_ms
                         return
-        self.unread = range(following, offsets.stop)
+            self.unread, self._reached_ms = range(_end_offset(header), offsets.stop), header.max_timestamp
+            if matcher.is_overdue:
+                return
 
     async def _read_backward(self, matcher: _Matcher) -> None:
-        log, end = self._partition.log, self.unread.stop
-        window = max(1, min(self._window, WINDOW_BYTES_MAX * (log.end - log.start) // max(1, log.size_bytes)))
-        first = position = max(self.unread.start, end - window)
-        while position < end and (batches := await self._read_batches(range(position, end))):
-            if position == first:
-                self._reached_ms = batches[0][0].base_timestamp
-            for header, batch in batches:
-                async for record in matcher.find(self._partition, header, batch, range(first, end)):
-                    self.matches.appendleft(record)  # A full buffer drops its oldest match.
-                position = header.base_offset + header.last_offset_delta + 1
-        if len(self.matches) == self.matches.maxlen:
-            first, self._reached_ms = self.matches[-1].offset, self.matches[-1].timestamp_ms
-            self._window = max(window, self._capacity)
-        else:
-            self._window = 4 * window
-        self.unread = range(self.unread.start, first)
+        start = self.unread.start
+        window, batches = await self._read_window(matcher.yielder)
+        for header, batch in reversed(batches):
+            newest = deque[pb.StoredRecord](maxlen=self._capacity - len(self.matches))
+            async for record in matcher.find(self._partition, header, batch, window):
+                newest.appendleft(record)  # A full buffer drops its oldest match.
+            self.matches += newest
+            if len(self.matches) == self._capacity:
+                self.unread, self._reached_ms = range(start, self.matches[-1].offset), self.matches[-1].timestamp_ms
+                self._window = max(len(window), 2 * self._capacity)
+                return
+            self.unread, self._reached_ms = range(start, max(window.start, header.base_offset)), header.max_timestamp
+            if matcher.is_overdue:
+                return
+        self.unread, self._window = range(start, window.start), 4 * len(window)
 
-    async def _read_batches(self, offsets: range) -> list[tuple[BatchHeader, memoryview]]:
+    async def _read_window(self, yielder: CooperativeYielder) -> tuple[range, list[_Batch]]:
+        """Returns the last offsets of `unread`, at least one, and their batches. A log can be read only forward."""
+        log, end = self._partition.log, self.unread.stop
+        estimate = WINDOW_BYTES_MAX * (log.end - log.start) // max(1, log.size_bytes)
+        first = position = max(self.unread.start, end - max(1, min(self._window, estimate)))
+        batches, size = list[_Batch](), 0
+        while position < end and (more := await self._read_batches(range(position, end), yielder)):
+            batches += more
+            size += sum(len(batch) for _, batch in more)
+            position = _end_offset(more[-1][0])
+            if size > WINDOW_BYTES_MAX and position < end:  # These records are larger than the average.
+                first = position = max(position, end - max(1, (position - first) // 2))
+                batches, size = [], 0
+        return range(first, end), batches
+
+    async def _read_batches(self, offsets: range, yielder: CooperativeYielder) -> list[_Batch]:
         """Returns the first batches that overlap `offsets`, or none if compaction has removed them all."""
-        log = self._partition.log
+        log, start, end = self._partition.log, offsets.start, offsets.stop
         # The first read omits a batch that extends past the range; the second returns just that batch.
-        buffers = await log.read(offsets.start, READ_BYTES, offsets.stop) or await log.read(offsets.start, 1, log.end)
-        data = memoryview(b"".join(buffers))
-        return [(each, data[at : at + each.size]) for each, at in iter_batches(data) if each.base_offset < offsets.stop]
+        data = memoryview(b"".join(await log.read(start, self._read_bytes, end) or await log.read(start, 1, log.end)))
+        batches = [(each, data[at : at + each.size]) for each, at in iter_batches(data) if each.base_offset < end]
+        await yielder.record_work(READ_US + RECORD_US * len(batches))
+        return batches
+
+
+def _end_offset(header: BatchHeader) -> int:
+    return header.base_offset + header.last_offset_delta + 1
 
 
 async def search_records(
@@ -217,8 +269,11 @@ async def search_records(
     share_bytes = max(BUFFERED_RECORD_BYTES_MIN, BUFFERED_BYTES_MAX // max(1, len(ranges)))
     capacity = 1 + limit // max(1, len(ranges))
     capacity_max = max(1, min(limit, share_bytes // max(excerpt_bytes, BUFFERED_RECORD_BYTES_MIN)))
+    read_bytes = min(READ_BYTES, max(READ_BYTES_MIN, share_bytes))
     readers = {
-        each.key[1]: _PartitionReader(each, offsets, capacity, capacity_max, newest_first=request.newest_first)
+        each.key[1]: _PartitionReader(
+            each, offsets, capacity, capacity_max, read_bytes, newest_first=request.newest_first
+        )
         for each, offsets in ranges
     }
     response.records.extend(await _merge(readers, _Matcher(request, unpacker, min(excerpt_bytes, share_bytes)), limit))
@@ -266,6 +321,7 @@ async def _first_position(partition: Partition, request: pb.SearchRecordsRequest
         case "offset":
             return request.offset + request.newest_first
         case "timestamp_ms":
+            await asyncio.sleep(0)  # A lookup decompresses a batch on the event loop.
             _, offset = await find_by_timestamp(partition.log, request.timestamp_ms + request.newest_first)
             return offset if offset >= 0 else partition.log.end
         case _:
@@ -274,17 +330,17 @@ async def _first_position(partition: Partition, request: pb.SearchRecordsRequest
 
 async def _merge(readers: dict[int, _PartitionReader], matcher: _Matcher, limit: int) -> list[pb.StoredRecord]:
     """Takes up to `limit` matches. Each partition is read at least once, so that every call makes progress."""
-    loop, records = asyncio.get_running_loop(), list[pb.StoredRecord]()
-    until_s = loop.time() + SEARCH_S
+    records: list[pb.StoredRecord] = []
     for reader in readers.values():
         await reader.read(matcher)
+    matcher.extend_deadline(SEARCH_S / 2)  # With many partitions, the first reads alone can take all of the time.
     heap = [(each.merge_key, each.number) for each in readers.values() if each.matches or each.unread]
     heapq.heapify(heap)
     while heap and len(records) < limit:
         reader = readers[heapq.heappop(heap)[1]]
         if reader.matches:
             records.append(reader.matches.popleft())
-        elif loop.time() < until_s:
+        elif not matcher.is_overdue:
             await reader.read(matcher)
         else:
             break

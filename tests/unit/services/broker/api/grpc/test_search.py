@@ -1,6 +1,7 @@
 """Tests `Topics.Search` and `Queues.ListMessages` against a broker without consensus."""
 
 import random
+from unittest.mock import AsyncMock
 
 import pytest
 from kafka.partitioner import murmur2
@@ -75,6 +76,47 @@ async def test_undecodable_batch_is_reported_and_passed(broker, newest_first):
     assert damaged.error.startswith("cannot decode offsets 0 to 0")
     assert (intact.value, intact.HasField("key")) == (pb.Excerpt(data=b"va", size=5), False)
     assert await search_all(broker, newest_first=newest_first, start_offsets={0: 1}, excerpt_bytes=2) == [intact]
+
+
+@pytest.mark.parametrize("newest_first", [False, True])
+async def test_search_stops_between_batches_at_its_deadline(broker, monkeypatch, newest_first):
+    """A small read can contain many batches that each take long to decompress."""
+    monkeypatch.setattr(record_search, "SEARCH_S", 0)
+    for _ in range(20):
+        await append(broker, 0, [KafkaRecord(None, bytes(100_000), broker.node.now_ms())], Compression.ZSTD)
+    request = pb.SearchRecordsRequest(topic="t", value_contains=b"absent", newest_first=newest_first)
+    response = await record_search.search_records(broker.node, request, BatchDecompressor())
+    assert (response.scanned, response.positions[0]) == (1, 19 if newest_first else 1)
+
+
+async def test_backward_search_limits_its_reads_if_the_newest_records_are_large(broker, monkeypatch):
+    monkeypatch.setattr(record_search, "READ_BYTES", 1000)
+    monkeypatch.setattr(record_search, "WINDOW_BYTES_MAX", 5000)
+    now_ms = broker.node.now_ms()
+    await append(broker, 0, [KafkaRecord(None, b"", now_ms)] * 5000)
+    for _ in range(100):
+        await append(broker, 0, [KafkaRecord(b"large", bytes(1000), now_ms)])
+    found = await search_all(broker, newest_first=True, key_contains=b"large")
+    assert [each.offset for each in found] == list(range(5099, 4999, -1))
+    monkeypatch.setattr(record_search, "SEARCH_S", 0)
+    log = broker.partition(0).log
+    monkeypatch.setattr(log, "read", read := AsyncMock(wraps=log.read))
+    request = pb.SearchRecordsRequest(topic="t", newest_first=True)
+    assert (await record_search.search_records(broker.node, request, BatchDecompressor())).records
+    assert read.await_count < 10
+
+
+@pytest.mark.parametrize("newest_first", [False, True])
+async def test_matches_of_overlapping_batches_are_merged_by_time(broker, monkeypatch, newest_first):
+    monkeypatch.setattr(record_search, "SEARCH_S", 60)
+    monkeypatch.setattr(record_search, "SKIPPED_RECORDS_MAX", 7)
+    times = range(broker.node.now_ms(), broker.node.now_ms() + 1000)
+    matches = [times[300], times[601], times[800], times[999]]
+    for partition in (0, 1):
+        records = [KafkaRecord(None, b"match" if at in matches else b"", at) for at in times[partition::2]]
+        await append(broker, partition, records)
+    found = await search_all(broker, newest_first=newest_first, value_contains=b"match", limit=2)
+    assert [each.timestamp_ms for each in found] == sorted(matches, reverse=newest_first)
 
 
 async def test_messages_are_listed_in_every_state_without_a_change(monkeypatch):
