@@ -17,7 +17,14 @@ from cluster.replica import ReplicaError
 from runtime.pacing import CooperativeYielder
 from services.broker.api.grpc.consuming import READ_BYTES, find_topic, is_aborted
 from services.broker.api.grpc.errors import GrpcStatusError, invalid_argument
-from services.broker.api.grpc.listing import SEARCH_S, any_header_contains, excerpt, header_excerpts, response_limits
+from services.broker.api.grpc.listing import (
+    SEARCH_S,
+    Headers,
+    any_header_contains,
+    excerpt,
+    header_excerpts,
+    response_limits,
+)
 from services.broker.catalog import Topic
 from services.broker.node import CATALOG_REFRESH_TIMEOUT_S, BrokerNode
 from services.broker.shard.partitions import Partition
@@ -80,13 +87,13 @@ class _Matcher:
                 if offset >= offsets.stop:
                     return
                 if offset >= offsets.start and self._matches_key_and_value(payload, span):
-                    headers = decode_headers(payload, span)
+                    headers, problem = _try_decode_headers(payload, span)
                     cost_us += RECORD_US * len(headers)
                     if not self._header or any_header_contains(headers, self._header):
                         cost_us += RESULT_US
                         record = self._convert(partition.key[1], header, payload, span, transaction)
                         record.headers.extend(header_excerpts(headers, self._excerpt_bytes))
-                        record.header_count = len(headers)
+                        record.header_count, record.error = len(headers), problem
                         yield record
                 if self.yielder.should_yield(cost_us):
                     await asyncio.sleep(0)
@@ -132,6 +139,14 @@ class _Matcher:
             transaction=transaction,
             control=header.is_control,
         )
+
+
+def _try_decode_headers(payload: bytes, span: RecordSpan) -> tuple[Headers, str]:
+    """Returns a record's headers, or none and an error message. Producers can store names that are not UTF-8."""
+    try:
+        return decode_headers(payload, span), ""
+    except MalformedMessage as error:
+        return [], f"cannot decode the record: {error}"
 
 
 def _transaction_state(partition: Partition, header: BatchHeader) -> str:

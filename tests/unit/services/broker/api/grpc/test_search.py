@@ -12,9 +12,10 @@ from services.broker.api.grpc.listing import HEADERS_MAX, header_excerpts, selec
 from services.broker.queues.commands import RelocateMessageBodies
 from services.broker.shard.appender import Appender
 from services.broker.transactions.records import ProducerEpoch
+from services.broker.wire.batch import HEADER_BYTES, parse_batch_header
 from services.broker.wire.compression import BatchDecompressor, Compression
 from services.broker.wire.partitioner import murmur2_partition
-from services.broker.wire.records import KafkaRecord, encode_batch
+from services.broker.wire.records import KafkaRecord, build_batch, encode_batch
 from tests.unit.services.broker.local_broker import LocalBroker
 from tests.unit.services.broker.queue_server import serving_queues
 
@@ -117,6 +118,17 @@ async def test_matches_of_overlapping_batches_are_merged_by_time(broker, monkeyp
         await append(broker, partition, records)
     found = await search_all(broker, newest_first=newest_first, value_contains=b"match", limit=2)
     assert [each.timestamp_ms for each in found] == sorted(matches, reverse=newest_first)
+
+
+@pytest.mark.parametrize("newest_first", [False, True])
+async def test_undecodable_header_hides_no_other_record(broker, newest_first):
+    records = [KafkaRecord(None, b"v", broker.node.now_ms(), [("bad" if at == 3 else "h", b"")]) for at in range(10)]
+    batch = encode_batch(records)
+    batch = build_batch(parse_batch_header(batch), batch[HEADER_BYTES:].replace(b"bad", b"\xff\xff\xff"))
+    await Appender(broker.node.shards[0], broker.node.now_ms).append((b"t" * 16, 0), memoryview(batch))
+    found = await search_all(broker, newest_first=newest_first, limit=4)
+    assert [each.offset for each in found] == sorted(range(10), reverse=newest_first)
+    assert [each.offset for each in found if each.error] == [3]
 
 
 async def test_messages_are_listed_in_every_state_without_a_change(monkeypatch):
