@@ -1,6 +1,7 @@
 """The gRPC service `orrery.broker.v1.Groups`."""
 
 import asyncio
+from collections.abc import Iterator
 from functools import partial
 
 from grpc import StatusCode
@@ -10,6 +11,7 @@ from cluster.pb.orrery.broker.v1.broker_pb2_grpc import GroupsServicer
 from services.broker.api.grpc.errors import CallContext, GrpcStatusError, map_errors_to_status
 from services.broker.api.grpc.grants import Visibility, reject_denied_operation
 from services.broker.api.grpc.listing import select_names
+from services.broker.groups.consumer_protocol import CONSUMER, assigned_partitions
 from services.broker.groups.coordinator import GroupCoordinator, GroupView
 from services.broker.node import BrokerNode
 from services.broker.security.operations import GROUP, TOPIC
@@ -66,17 +68,29 @@ class GroupServicer(GroupsServicer):
                 for each in record.rebalances
             ],
         )
-        for topic, offsets in sorted(record.offsets.items()):
-            if not visibility.may_describe(TOPIC, topic):
-                continue
-            for number, offset in sorted(offsets.partitions.items()):
-                response.offsets.append(
-                    pb.GroupOffset(
-                        topic=topic,
-                        partition=number,
-                        offset=offset.offset,
-                        lag=max(0, self._node.log_end_offset(topic, number) - offset.offset),
-                        committed_ms=offset.committed_ms,
-                    )
-                )
+        offsets = dict.fromkeys(self._assigned_partitions(view), (-1, 0))
+        for topic, committed in record.offsets.items():
+            for number, each in committed.partitions.items():
+                offsets[topic, number] = each.offset, each.committed_ms
+        visible = {topic for topic in {topic for topic, _ in offsets} if visibility.may_describe(TOPIC, topic)}
+        for (topic, number), (offset, committed_ms) in sorted(offsets.items()):
+            if topic in visible:
+                lag = self._lag(topic, number, offset)
+                response.offsets.add(topic=topic, partition=number, offset=offset, lag=lag, committed_ms=committed_ms)
         return response
+
+    def _assigned_partitions(self, view: GroupView) -> Iterator[tuple[str, int]]:
+        """Yields the partitions of the members. Clients write the assignments, which can name missing partitions."""
+        for member in view.group.members if view.group.protocol_type == CONSUMER else ():
+            for name, numbers in (assigned_partitions(member.assignment) or {}).items():
+                if (topic := self._node.catalog.topics.get(name)) is not None:
+                    yield from ((name, number) for number in set(numbers) if 0 <= number < len(topic.shards))
+
+    def _lag(self, topic: str, number: int, offset: int) -> int:
+        if offset >= 0:
+            return max(0, self._node.log_end_offset(topic, number) - offset)
+        found = self._node.catalog.topics.get(topic)
+        if found is None or not 0 <= number < len(found.shards):
+            return 0
+        partition = self._node.shards[found.shards[number]].partitions.get(found.id, number)
+        return 0 if partition is None else partition.log.end - partition.log.start

@@ -30,6 +30,8 @@ from services.broker.shard.partitions import EndTransaction, OpenTransaction
 from services.broker.transactions.records import ProducerEpoch
 from storage.log import Log
 from tests.unit.free_ports import free_port
+from tests.unit.services.broker.api.grpc.test_grants import READ, context_of
+from tests.unit.services.broker.groups.local_coordinator import running_coordinator
 from tests.unit.services.broker.local_broker import LocalBroker
 
 if TYPE_CHECKING:
@@ -205,6 +207,18 @@ async def test_describe_group_reports_lag(
     group = await groups.Describe(pb.GroupRequest(group="g"))
     assert [(each.topic, each.partition, each.offset, each.lag) for each in group.offsets] == [("t", 0, 2, 3)]
     assert group.state == "Empty"
+
+
+async def test_lag_includes_assigned_partitions_without_a_committed_offset() -> None:
+    async with running_coordinator() as served:
+        member = await served.join_and_sync()
+        for number in (0, 0, 0, 1, 1, 2):
+            await served.broker.write(number, ProducerEpoch(-1, -1), -1, attributes=0)
+        assert await served.commit(2, member) == 0
+        servicer, request = GroupServicer(served.node, served.coordinator), pb.GroupRequest(group="g")
+        group = await servicer.Describe(request, context_of(READ))
+        assert [(each.partition, each.offset, each.lag) for each in group.offsets] == [(0, 2, 1), (1, -1, 2)]
+        assert not (await servicer.Describe(request, context_of(READ.for_name(b"g")))).offsets
 
 
 async def test_produce_rejects_too_many_headers(topics: "TopicsAsyncStub") -> None:
