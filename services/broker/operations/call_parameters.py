@@ -15,6 +15,7 @@ OptionalNumber = Annotated[str, Meta(pattern=r"\A[0-9]{0,18}\Z")]
 Limit = Annotated[int, Meta(ge=1, le=PAGE_ROWS)]
 _AFTER = ">"
 """The first character of a cursor of names, which distinguishes the empty name from the end of the list."""
+_NO_ROUTE_ERRORS = ((404, "Not Found"), (405, "Method Not Allowed"))
 
 
 class Header(Struct):
@@ -33,8 +34,18 @@ class ListNames(Struct):
 
 
 def resource_path(collection: str, name: str) -> str:
-    """Returns the URL path of a topic or queue."""
+    """Returns the URL path of a topic, group or queue."""
     return f"/v1/broker/{collection}/{quote(name, safe='')}"
+
+
+async def request_search(context: CallContext, target: str, body: object = None) -> Any:
+    """Calls a search method, for which a broker of the previous release has no route. Raises HttpError."""
+    try:
+        return await context.api.request(target, body)
+    except HttpError as error:
+        if (error.status, error.message) not in _NO_ROUTE_ERRORS:
+            raise
+        raise HttpError(501, "this page is available once all brokers are upgraded") from None
 
 
 async def list_by_name(
@@ -50,10 +61,11 @@ async def list_by_name(
         if error.status != 403:
             raise
         return await _find_without_listing(collection, asked.contains, describe)
-    rows = items[: asked.limit]
-    if len(items) == len(rows):
-        return ListPage(rows)
-    return ListPage(rows, _AFTER + (rows[-1] if isinstance(rows[-1], str) else rows[-1]["name"]))
+    # A broker of the previous release ignores the query, and returns all items.
+    by_name = {each if isinstance(each, str) else each["name"]: each for each in items}
+    names = sorted(name for name in by_name if asked.contains in name and _AFTER + name > asked.cursor)
+    cursor = _AFTER + names[asked.limit - 1] if len(names) > asked.limit else ""
+    return ListPage([by_name[name] for name in names[: asked.limit]], cursor)
 
 
 async def _find_without_listing(collection: str, name: str, describe: Callable[[str], Awaitable[Any]]) -> ListPage[Any]:

@@ -18,6 +18,7 @@ from services.broker.operations.call_parameters import (
     Number,
     OptionalNumber,
     list_by_name,
+    request_search,
     resource_path,
 )
 
@@ -69,7 +70,9 @@ async def _describe(context: CallContext, asked: _Queue) -> Any:
 
 
 async def _find_messages(context: CallContext, queue: str, **query: object) -> Any:
-    return await _request(context, queue, f"/messages?{urlencode(query, quote_via=quote)}")
+    return await request_search(
+        context, f"{resource_path('queues', queue)}/messages?{urlencode(query, quote_via=quote)}"
+    )
 
 
 async def _list_messages(context: CallContext, asked: _ListMessages) -> ListPage[Any]:

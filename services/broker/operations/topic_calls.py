@@ -3,7 +3,6 @@
 import asyncio
 from functools import partial
 from typing import Annotated, Any, Literal
-from urllib.parse import quote
 
 import msgspec
 from msgspec import Meta, Struct
@@ -20,6 +19,7 @@ from services.broker.operations.call_parameters import (
     OptionalNumber,
     list_by_name,
     page_of,
+    request_search,
     resource_path,
 )
 from services.broker.wire.partitioner import murmur2_partition
@@ -104,7 +104,7 @@ async def _list_partitions(context: CallContext, asked: _ListPartitions) -> List
 
 
 async def _search(context: CallContext, topic: str, request: dict[str, object]) -> Any:
-    return await context.api.request(resource_path("topics", topic) + "/search", request)
+    return await request_search(context, resource_path("topics", topic) + "/search", request)
 
 
 async def _list_records(context: CallContext, asked: _ListRecords) -> _RecordPage:
@@ -159,7 +159,7 @@ async def _produce(context: CallContext, asked: _Produce) -> Any:
 
 
 async def _describe_group(context: CallContext, name: str) -> Any:
-    return await context.api.request(f"/v1/broker/groups:describe?group={quote(name, safe='')}")
+    return await context.api.request(resource_path("groups", name) if name else "/v1/broker/groups:describe")
 
 
 async def _list_groups(context: CallContext, asked: _ListGroups) -> ListPage[Any]:
@@ -175,6 +175,8 @@ async def _list_groups(context: CallContext, asked: _ListGroups) -> ListPage[Any
                 raise
             return None  # The group has been deleted, or the user may only see its name.
         offsets = [each for each in group["offsets"] if asked.topic in ("", each["topic"])]
+        if asked.topic and not offsets:
+            return None
         return {
             "name": name,
             "state": group["state"],
