@@ -109,6 +109,12 @@ async def test_group_shows_only_describable_topics(broker: LocalBroker, grants: 
     assert [each.topic for each in group.offsets] == topics
 
 
+async def test_groups_of_a_hidden_topic_are_not_listed(broker: LocalBroker) -> None:
+    request = pb.ListGroupsRequest(topic=SECRET)
+    assert (await call(broker, "Groups/List", READ, request=request)).groups == ["g", SECRET]
+    assert not (await call(broker, "Groups/List", READ, denial("describe", "topic"), request=request)).groups
+
+
 @pytest.mark.parametrize("method", ["Topics/Describe", "Topics/List"])
 async def test_denial_of_describe_configs_hides_the_configs(broker: LocalBroker, method: str) -> None:
     assert "retention.ms" in str(await call(broker, method, READ))
