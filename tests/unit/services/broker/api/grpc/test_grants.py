@@ -74,8 +74,9 @@ async def broker() -> AsyncIterator[LocalBroker]:
 
 
 def test_every_method_for_topics_and_groups_is_tested() -> None:
-    # Kafka's Produce and Fetch need only `write` and `read`, which are also the permissions of these two.
-    methods = {name for name in PERMISSIONS if not name.startswith("Queues/")} - {"Topics/Produce", "Topics/Consume"}
+    # Kafka's Produce and Fetch need only `write` and `read`, which are also the permissions of these methods.
+    for_records = {"Topics/Produce", "Topics/Consume", "Topics/Search"}
+    methods = {name for name in PERMISSIONS if not name.startswith("Queues/")} - for_records
     assert methods == REQUESTS.keys()
 
 
@@ -106,6 +107,12 @@ async def test_denial_of_the_kafka_operation_applies(broker: LocalBroker, method
 async def test_group_shows_only_describable_topics(broker: LocalBroker, grants: list[Grant], topics: list[str]) -> None:
     group = await call(broker, "Groups/Describe", *grants, request=pb.GroupRequest(group="g"))
     assert [each.topic for each in group.offsets] == topics
+
+
+async def test_groups_of_a_hidden_topic_are_not_listed(broker: LocalBroker) -> None:
+    request = pb.ListGroupsRequest(topic=SECRET)
+    assert (await call(broker, "Groups/List", READ, request=request)).groups == ["g", SECRET]
+    assert not (await call(broker, "Groups/List", READ, denial("describe", "topic"), request=request)).groups
 
 
 @pytest.mark.parametrize("method", ["Topics/Describe", "Topics/List"])
@@ -139,5 +146,5 @@ def test_redrive_allow_policy_applies_to_a_new_dead_letter_queue(method: str) ->
 
 def test_only_methods_that_change_nothing_are_reads() -> None:
     reads = {name.partition("/")[2] for name, permission in PERMISSIONS.items() if not permission.is_write}
-    assert reads == {"Consume", "Describe", "List", "ListDead"}
+    assert reads == {"Consume", "Describe", "List", "ListDead", "ListMessages", "Search"}
     assert PERMISSIONS["Topics/Produce"].resource(pb.ProduceRequest(topic="t")) == "t"

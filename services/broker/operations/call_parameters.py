@@ -1,0 +1,84 @@
+"""The parameters that the calls for topics and queues share, and the paging of their lists."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Annotated, Any
+from urllib.parse import quote, urlencode
+
+from msgspec import Meta, Struct
+
+from net.http import HttpError
+from plugin.page_calls import PAGE_ROWS, CallContext, ListPage
+
+Name = Annotated[str, Meta(min_length=1)]
+Number = Annotated[str, Meta(pattern=r"\A[0-9]{1,18}\Z")]
+OptionalNumber = Annotated[str, Meta(pattern=r"\A[0-9]{0,18}\Z")]
+Limit = Annotated[int, Meta(ge=1, le=PAGE_ROWS)]
+_AFTER = ">"
+"""The first character of a cursor of names, which distinguishes the empty name from the end of the list."""
+_NO_ROUTE_ERRORS = ((404, "Not Found"), (405, "Method Not Allowed"))
+
+
+class Header(Struct):
+    """A header of a new record or message."""
+
+    name: str
+    value: bytes
+
+
+class ListNames(Struct):
+    """A request for a part of the topics, groups or queues."""
+
+    contains: str = ""
+    cursor: str = ""
+    limit: Limit = PAGE_ROWS
+
+
+def resource_path(collection: str, name: str) -> str:
+    """Returns the URL path of a topic, group or queue."""
+    return f"/v1/broker/{collection}/{quote(name, safe='')}"
+
+
+async def request_search(context: CallContext, target: str, body: object = None) -> Any:
+    """Calls a search method, for which a broker of the previous release has no route. Raises HttpError."""
+    try:
+        return await context.api.request(target, body)
+    except HttpError as error:
+        if (error.status, error.message) not in _NO_ROUTE_ERRORS:
+            raise
+        raise HttpError(501, "this page is available once all brokers are upgraded") from None
+
+
+async def list_by_name(
+    context: CallContext, collection: str, asked: ListNames, describe: Callable[[str], Awaitable[Any]], **filters: str
+) -> ListPage[Any]:
+    """Returns a part of a collection. A user who may not list it gets the item whose name is `asked.contains`."""
+    query = {"contains": asked.contains, "limit": asked.limit + 1, **filters}
+    if asked.cursor:
+        query["after"] = asked.cursor.removeprefix(_AFTER)
+    try:
+        items = (await context.api.request(f"/v1/broker/{collection}?{urlencode(query, quote_via=quote)}"))[collection]
+    except HttpError as error:
+        if error.status != 403:
+            raise
+        return await _find_without_listing(collection, asked.contains, describe)
+    # A broker of the previous release ignores the query, and returns all items.
+    by_name = {each if isinstance(each, str) else each["name"]: each for each in items}
+    names = sorted(name for name in by_name if asked.contains in name and _AFTER + name > asked.cursor)
+    cursor = _AFTER + names[asked.limit - 1] if len(names) > asked.limit else ""
+    return ListPage([by_name[name] for name in names[: asked.limit]], cursor)
+
+
+async def _find_without_listing(collection: str, name: str, describe: Callable[[str], Awaitable[Any]]) -> ListPage[Any]:
+    note = f"Listing {collection} needs a read grant on the whole broker. Enter a full name to find one."
+    try:
+        return ListPage([await describe(name)] if name else [], note=note)
+    except HttpError as error:
+        if error.status not in (403, 404):
+            raise
+        return ListPage([], note=note)
+
+
+def page_of(rows: Sequence[Any], cursor: str, limit: int, note: str = "") -> ListPage[Any]:
+    """Returns a part of a list that the API returns whole. The cursor is an index."""
+    start = int(cursor or 0)
+    return ListPage(rows[start : start + limit], str(start + limit) if start + limit < len(rows) else "", note=note)
