@@ -1,0 +1,1 @@
+"""Reads and changes keys for the console's page and view."""

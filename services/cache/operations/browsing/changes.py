@@ -1,0 +1,212 @@
+"""The calls that change keys. Each checks its precondition under WATCH, so it cannot overwrite a concurrent change."""
+
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Literal
+from uuid import uuid4
+
+from msgspec import Meta, Struct
+
+from net.http import HttpError
+from plugin.page_calls import VALUE_BYTES_MAX, CallContext
+from services.cache.arguments import parse_float
+from services.cache.operations.browsing.connection import Command, Connection, raise_first_error
+from services.cache.operations.browsing.reads import (
+    CollectionType,
+    GetElement,
+    InDatabase,
+    OfKey,
+    open_database,
+    version_of,
+)
+from services.cache.operations.browsing.search import id_of, resolve
+from services.cache.operations.browsing.sources import Collection, Keys, digest_of
+from services.cache.reply import CommandError
+
+ATTEMPTS_MAX = 5
+"""The attempts of a transaction. WATCH also aborts it when another element of the key changes."""
+
+_Ttl = Annotated[int, Meta(ge=1, le=10**12)] | None
+
+
+class Content(Struct):
+    """The content of a string or an element. Each type uses some of the fields."""
+
+    name: bytes = b""
+    """The field of a hash, or the member of a set or a sorted set."""
+    value: bytes = b""
+    score: str = "0"
+    fields: tuple[tuple[bytes, bytes], ...] = ()
+    at_head: bool = False
+
+
+class CreateKey(InDatabase):
+    """A new key with its value or first element."""
+
+    name: bytes
+    type: CollectionType | Literal["string"]
+    content: Content
+    ttl_s: _Ttl = None
+
+
+class SetString(OfKey):
+    """A new value for a string."""
+
+    version: str
+    value: bytes
+
+
+class SetTtl(OfKey):
+    """A new TTL, or None to remove it."""
+
+    ttl_s: _Ttl
+
+
+class AddElement(OfKey):
+    """A new element of an existing collection."""
+
+    type: CollectionType
+    content: Content
+
+
+class ChangeElement(GetElement):
+    """The new content of an element, or None to delete it."""
+
+    version: str
+    content: Content | None
+
+
+async def _transact(
+    connection: Connection, key: bytes, kind: str, plan: Callable[[], Awaitable[list[Command]]]
+) -> None:
+    """Runs the commands that `plan` returns, if the key has the type `kind` and has not changed since `plan` began."""
+    for _ in range(ATTEMPTS_MAX):
+        found = (await connection.run_all([("WATCH", key), ("TYPE", key)]))[1].decode()
+        if found != kind:
+            problem = "already exists" if kind == "none" else "does not exist" if found == "none" else f"is a {found}"
+            raise HttpError(409, f"the key {problem}")
+        replies = (await connection.run_all([("MULTI",), *await plan(), ("EXEC",)]))[-1]
+        if replies is not None:
+            raise_first_error(replies)
+            return
+    raise HttpError(409, "other clients keep changing the key; try again")
+
+
+def _add_command(key: bytes, kind: str, content: Content) -> Command:
+    match kind:
+        case "string":
+            return "SET", key, content.value
+        case "list":
+            return "LPUSH" if content.at_head else "RPUSH", key, content.value
+        case "hash":
+            return "HSET", key, content.name, content.value
+        case "set":
+            return "SADD", key, content.name
+        case "zset":
+            return "ZADD", key, content.score, content.name
+    return "XADD", key, "*", *(word for pair in content.fields for word in pair)
+
+
+async def _require_absent(source: Collection, name: bytes) -> None:
+    if source.type in ("hash", "set", "zset") and await source.find(name) is not None:
+        raise HttpError(409, f"the {'field' if source.type == 'hash' else 'member'} already exists")
+
+
+async def create_key(context: CallContext, asked: CreateKey) -> str:
+    """Creates a key, and returns its ID."""
+
+    async def plan() -> list[Command]:
+        expire = [("EXPIRE", asked.name, asked.ttl_s)] if asked.ttl_s else []
+        return [_add_command(asked.name, asked.type, asked.content), *expire]
+
+    async with open_database(context, asked) as connection:
+        await _transact(connection, asked.name, "none", plan)
+    return id_of(asked.name)
+
+
+async def set_string(context: CallContext, asked: SetString) -> None:
+    """Replaces a string and keeps its TTL."""
+
+    async def plan() -> list[Command]:
+        # This is one byte more than the viewer gets, so the version of a cut value never matches.
+        if digest_of(await connection.run("GETRANGE", key, 0, VALUE_BYTES_MAX)) != asked.version:
+            raise HttpError(409, "the value has changed; reload it and try again")
+        return [("SET", key, asked.value, "KEEPTTL")]
+
+    async with open_database(context, asked) as connection:
+        key = await resolve(Keys(connection), asked.key)
+        await _transact(connection, key, "string", plan)
+
+
+async def set_ttl(context: CallContext, asked: SetTtl) -> None:
+    """Sets or removes a key's TTL."""
+    async with open_database(context, asked) as connection:
+        key = await resolve(Keys(connection), asked.key)
+        change: Command = ("EXPIRE", key, asked.ttl_s) if asked.ttl_s else ("PERSIST", key)
+        if not await connection.run(*change) and not await connection.run("EXISTS", key):
+            raise HttpError(404, "the key does not exist")
+
+
+async def delete_key(context: CallContext, asked: OfKey) -> None:
+    """Deletes a key of any type."""
+    async with open_database(context, asked) as connection:
+        await connection.run("UNLINK", await resolve(Keys(connection), asked.key))
+
+
+async def add_element(context: CallContext, asked: AddElement) -> None:
+    """Adds an element, unless a field or member has its name."""
+
+    async def plan() -> list[Command]:
+        await _require_absent(source, asked.content.name)
+        return [_add_command(source.key, source.type, asked.content)]
+
+    async with open_database(context, asked) as connection:
+        source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
+        await _transact(connection, source.key, source.type, plan)
+
+
+def _delete_commands(source: Collection, name: bytes) -> list[Command]:
+    if source.type == "list":  # No command deletes by index.
+        marker = uuid4().hex
+        return [("LSET", source.key, name, marker), ("LREM", source.key, 1, marker)]
+    return [({"hash": "HDEL", "set": "SREM", "zset": "ZREM", "stream": "XDEL"}[source.type], source.key, name)]
+
+
+async def _replace_commands(source: Collection, name: bytes, content: Content) -> list[Command]:
+    match source.type:
+        case "list":
+            return [("LSET", source.key, name, content.value)]
+        case "hash":
+            return [("HSETEX", source.key, "KEEPTTL", "FIELDS", 1, name, content.value)]
+        case "stream":
+            raise HttpError(400, "a stream entry cannot be changed")
+    add = _add_command(source.key, source.type, content)
+    if content.name == name:
+        return [add]
+    await _require_absent(source, content.name)
+    return [add, *_delete_commands(source, name)]  # In the other order, an emptied key would lose its TTL.
+
+
+def _require_valid_score(content: Content) -> None:
+    """Rejects a score that ZADD would reject, because the rest of its transaction would still run."""
+    try:
+        parse_float(content.score.encode())
+    except CommandError:
+        raise HttpError(400, "the score is not a number") from None
+
+
+async def change_element(context: CallContext, asked: ChangeElement) -> str:
+    """Replaces or deletes an element. Returns its ID, or an empty string after a deletion."""
+    content = asked.content
+
+    async def plan() -> list[Command]:
+        if (element := await source.find(name)) is None or version_of(element) != asked.version:
+            raise HttpError(409, "the element has changed; reload it and try again")
+        return _delete_commands(source, name) if content is None else await _replace_commands(source, name, content)
+
+    if content is not None:
+        _require_valid_score(content)
+    async with open_database(context, asked) as connection:
+        source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
+        name = await resolve(source, asked.element)
+        await _transact(connection, source.key, source.type, plan)
+    return "" if content is None else id_of(content.name if source.type in ("set", "zset") else name)

@@ -1,0 +1,184 @@
+"""The calls that read databases, keys and elements."""
+
+import re
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from net.http import HttpError
+from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, VALUE_BYTES_MAX, CallContext, ListPage, Value
+from services.cache.operations.browsing.connection import Connection, configured_password, connect, raise_first_error
+from services.cache.operations.browsing.search import id_of, resolve, search
+from services.cache.operations.browsing.sources import LENGTH_COMMANDS, Collection, Element, Keys, digest_of
+
+PATTERN_BYTES_MAX = 4096
+ROW_VALUES_MAX, ELEMENT_VALUES_MAX = 8, 1000
+"""The most fields and values of a stream entry in a row, and in the detail view."""
+_GLOB = re.compile(rb"[*?[\\]")
+
+CollectionType = Literal["list", "hash", "set", "zset", "stream"]
+_Limit = Annotated[int, Meta(ge=1, le=PAGE_ROWS)]
+
+
+class InDatabase(Struct, kw_only=True):
+    """The parameters of every call."""
+
+    database: Annotated[int, Meta(ge=0)] = 0
+
+
+class OfKey(InDatabase, kw_only=True):
+    """The parameters of a call for one key."""
+
+    key: str
+    """The key's ID."""
+
+
+class ListKeys(InDatabase):
+    """A search for keys."""
+
+    pattern: Annotated[bytes, Meta(max_length=PATTERN_BYTES_MAX)] = b""
+    type: CollectionType | Literal["", "string"] = ""
+    cursor: str = ""
+    limit: _Limit = PAGE_ROWS
+
+
+class ListElements(OfKey):
+    """A search in a collection."""
+
+    type: CollectionType
+    contains: bytes = b""
+    cursor: str = ""
+    limit: _Limit = PAGE_ROWS
+
+
+class GetElement(OfKey):
+    """A request for one element."""
+
+    type: CollectionType
+    element: str
+
+
+class KeyRow(Struct):
+    """The description of a key."""
+
+    id: str
+    name: Value
+    type: str
+    length: int
+    """The bytes of a string, or the elements of a collection."""
+    ttl_ms: str
+    """The remaining time, or empty if the key does not expire."""
+    value: Value | None = None
+    version: str = ""
+    """The digest of `value`, which an edit must present."""
+
+
+class ElementRow(Struct):
+    """The first bytes of an element."""
+
+    id: str
+    name: Value
+    values: list[Value]
+    value_count: int
+    version: str = ""
+    ttl_ms: str = ""
+
+
+def open_database(context: CallContext, asked: InDatabase) -> AbstractAsyncContextManager[Connection]:
+    """Connects with the caller's credentials. An anonymous visitor does not get the cache's password."""
+    secret = context.token or (configured_password(context.api) if context.may_read_protected_data else "")
+    return connect(context.api, secret, asked.database)
+
+
+def version_of(element: Element) -> str:
+    """Returns a text that changes with an element's values."""
+    return digest_of("".join(map(digest_of, element.values)).encode())
+
+
+def _format_ttl(ttl_ms: int) -> str:
+    return str(ttl_ms) if ttl_ms >= 0 else ""
+
+
+async def describe_keys(connection: Connection, names: Sequence[bytes]) -> list[KeyRow]:
+    """Returns the rows of those keys that exist."""
+    types = await connection.run_all([("TYPE", name) for name in names])
+    found = [(name, kind.decode()) for name, kind in zip(names, types, strict=True) if kind != b"none"]
+    commands = [(command, name) for name, kind in found for command in (LENGTH_COMMANDS[kind], "PTTL")]
+    replies = await connection.run_all(commands)
+    return [
+        KeyRow(id_of(name), Value.of(name, PREVIEW_BYTES), kind, length, _format_ttl(ttl_ms))
+        for (name, kind), length, ttl_ms in zip(found, replies[::2], replies[1::2], strict=True)
+    ]
+
+
+async def list_databases(context: CallContext, _: InDatabase) -> list[tuple[int, int]]:
+    """Returns the number and the key count of each database that has keys."""
+    async with open_database(context, InDatabase()) as connection:
+        text = await connection.run("INFO", "keyspace")
+    return [(int(number), int(keys)) for number, keys in re.findall(rb"db(\d+):keys=(\d+)", text)]
+
+
+async def list_keys(context: CallContext, asked: ListKeys) -> ListPage[KeyRow]:
+    """Searches a database. A pattern without wildcards is looked up, which needs no grant for other keys."""
+    async with open_database(context, asked) as connection:
+        if asked.pattern and not _GLOB.search(asked.pattern):
+            rows = [row for row in await describe_keys(connection, [asked.pattern]) if asked.type in ("", row.type)]
+            return ListPage(rows, note="" if rows else "No matches. Use * to match a part of a key.")
+        try:
+            found = await search(Keys(connection, asked.pattern or b"*", asked.type), asked.cursor, asked.limit)
+        except HttpError as error:
+            if error.status != 403:
+                raise
+            hint = "Searching needs `read` on all keys. To open one key, enter its name as the pattern."
+            raise HttpError(403, f"{error.message}. {hint}") from error
+        return ListPage(await describe_keys(connection, [each.name for each in found.rows]), found.next, found.scanned)
+
+
+async def get_key(context: CallContext, asked: OfKey) -> KeyRow:
+    """Describes a key, and returns its value if it is a string."""
+    async with open_database(context, asked) as connection:
+        key = await resolve(Keys(connection), asked.key)
+        if not (rows := await describe_keys(connection, [key])):
+            raise HttpError(404, "the key does not exist")
+        if (row := rows[0]).type == "string":
+            read = [("MULTI",), ("GETRANGE", key, 0, VALUE_BYTES_MAX - 1), ("STRLEN", key), ("EXEC",)]
+            data, row.length = replies = (await connection.run_all(read))[-1]
+            raise_first_error(replies)
+            row.value, row.version = Value(data, row.length), digest_of(data)
+        return row
+
+
+def contains(part: bytes, kind: str, element: Element) -> bool:
+    """Returns whether a search for `part` finds an element. The index of a list's element is not searched."""
+    return (kind != "list" and part in element.name) or any(part in value for value in element.values)
+
+
+def _element_row(element: Element, values_max: int, bytes_max: int) -> ElementRow:
+    values = [Value.of(each, bytes_max) for each in element.values[:values_max]]
+    return ElementRow(id_of(element.name), Value.of(element.name, bytes_max), values, len(element.values))
+
+
+async def list_elements(context: CallContext, asked: ListElements) -> ListPage[ElementRow]:
+    """Searches the names and values of a collection."""
+    async with open_database(context, asked) as connection:
+        source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
+        found = await search(source, asked.cursor, asked.limit, partial(contains, asked.contains, asked.type))
+    rows = [_element_row(each, ROW_VALUES_MAX, PREVIEW_BYTES) for each in found.rows]
+    return ListPage(rows, found.next, found.scanned)
+
+
+async def get_element(context: CallContext, asked: GetElement) -> ElementRow:
+    """Returns one element. The fields of a stream entry share twice the limit of a value."""
+    async with open_database(context, asked) as connection:
+        source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
+        if (element := await source.find(await resolve(source, asked.element))) is None:
+            raise HttpError(404, "the element does not exist")
+        shares = max(1, min(len(element.values), ELEMENT_VALUES_MAX) // 2)
+        row = _element_row(element, ELEMENT_VALUES_MAX, VALUE_BYTES_MAX // shares)
+        row.version = version_of(element)
+        if asked.type == "hash":
+            row.ttl_ms = _format_ttl((await connection.run("HPTTL", source.key, "FIELDS", 1, element.name))[0])
+        return row

@@ -1,0 +1,80 @@
+"""Turns the batches of a source, whose sizes vary, into pages with a limited number of rows."""
+
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+
+from net.http import HttpError
+from plugin.page_calls import SEARCH_S, ListPage
+from services.cache.operations.browsing.sources import START, Collection, Element, Keys, digest_of
+
+FIRST_COUNT, COUNT_GROWTH, COUNT_MAX = 4, 4, 2000
+BATCH_BYTES = 1 << 20
+"""The reply size that batches aim for. They start small, because the size of the elements is unknown."""
+ID_BYTES_MAX = 1024
+"""The length above which an ID has the digest of a name, so that it fits into a URL."""
+RESOLVE_S_MAX = 20.0
+_SORTED_BYTES = 64
+
+
+def _sort_key(element: Element) -> str:
+    """Returns a short text that is unique and sorts like the name."""
+    name = element.name
+    return name[:_SORTED_BYTES].hex() + (digest_of(name) if len(name) > _SORTED_BYTES else "")
+
+
+async def search(
+    source: Keys | Collection,
+    position: str,
+    limit: int,
+    matches: Callable[[Element], bool] = lambda _: True,
+    within_s: float = SEARCH_S,
+) -> ListPage[Element]:
+    """Returns up to `limit` matches from `position` on. As with SCAN, concurrent changes can repeat an element.
+
+    A batch with too many matches is read again with a lower count. If even the smallest batch is too large, the
+    position is `CURSOR/NEXT_CURSOR/SORT_KEY`, and the next page skips the part of that batch up to the sort key.
+    """
+    cursor, _, partial_batch = (position or START).partition("/")
+    count = 1 if partial_batch else FIRST_COUNT
+    rows, scanned, end_s = list[Element](), 0, time.monotonic() + within_s
+    while True:
+        following, batch = await source.read(cursor, count)
+        found, room = list(filter(matches, batch)), limit - len(rows)
+        if len(found) > room and count > 1:
+            count = max(1, count * room // len(found))
+            continue
+        if partial_batch.startswith(f"{following}/"):
+            found = [each for each in found if _sort_key(each) > partial_batch.partition("/")[2]]
+        if len(found) > room:
+            rows += sorted(found, key=_sort_key)[:room]
+            position = f"{cursor}/{following}/{_sort_key(rows[-1])}"
+            break
+        rows += found
+        cursor, partial_batch, scanned = following, "", scanned + count
+        position = "" if cursor == START else cursor
+        if not position or len(rows) == limit or time.monotonic() > end_s:
+            break
+        fitting = count * BATCH_BYTES // source.connection.reply_bytes
+        count = max(1, min(count * COUNT_GROWTH, fitting, COUNT_MAX))
+    return ListPage(rows if source.is_ordered else sorted(rows), position, scanned)
+
+
+def id_of(name: bytes) -> str:
+    """Returns the text that identifies a key or an element in URLs and calls. It is never empty."""
+    return f"b{b64encode(name).decode()}" if len(name) <= ID_BYTES_MAX else f"d{digest_of(name)}"
+
+
+async def resolve(source: Keys | Collection, identifier: str) -> bytes:
+    """Returns the name that `id_of` has encoded. A digest requires a search. Raises HttpError."""
+    if identifier.startswith("d"):
+        found = await search(source, "", 1, lambda each: id_of(each.name) == identifier, RESOLVE_S_MAX)
+        if found.rows:
+            return found.rows[0].name
+        if found.next:
+            raise HttpError(504, f"a name of more than {ID_BYTES_MAX} bytes was not found in time; use redis-cli")
+        raise HttpError(404, "the key or element does not exist")
+    try:
+        return b64decode(identifier[1:], validate=True)
+    except ValueError:
+        raise HttpError(400, "the ID of the key or element is invalid") from None

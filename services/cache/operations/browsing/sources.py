@@ -1,0 +1,97 @@
+"""Reads keys, and the elements of each type of collection, in batches."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Any, NamedTuple
+
+from net.http import HttpError
+from services.cache.operations.browsing.connection import Connection
+
+START = "0"
+"""The cursor before the first batch, and after the last one."""
+LENGTH_COMMANDS = {
+    "string": "STRLEN",
+    "list": "LLEN",
+    "hash": "HLEN",
+    "set": "SCARD",
+    "zset": "ZCARD",
+    "stream": "XLEN",
+}
+
+
+def digest_of(data: bytes) -> str:
+    """Returns the SHA-256 digest in hexadecimal."""
+    return sha256(data).hexdigest()
+
+
+class Element(NamedTuple):
+    """A key, or an element of a collection."""
+
+    name: bytes
+    """The key, list index, hash field, member or stream ID."""
+    values: Sequence[bytes] = ()
+    """The value of a list element or a hash field, a member's score, or a stream entry's fields and values."""
+
+
+@dataclass(frozen=True, slots=True)
+class Keys:
+    """The keys of a database that match a glob pattern and, unless it is empty, a type."""
+
+    connection: Connection
+    pattern: bytes = b"*"
+    type: str = ""
+    is_ordered = False
+
+    async def read(self, cursor: str, count: int) -> tuple[str, list[Element]]:
+        """Returns the next cursor, and the matches among about `count` keys."""
+        options = ("TYPE", self.type) if self.type else ()
+        following, names = await self.connection.run("SCAN", cursor, "MATCH", self.pattern, "COUNT", count, *options)
+        return following.decode(), list(map(Element, names))
+
+
+@dataclass(frozen=True, slots=True)
+class Collection:
+    """The elements of a key that is not a string. A stream starts with its newest entry."""
+
+    connection: Connection
+    key: bytes
+    type: str
+
+    @property
+    def is_ordered(self) -> bool:
+        return self.type not in ("hash", "set")
+
+    async def read(self, cursor: str, count: int) -> tuple[str, list[Element]]:
+        """Returns the next cursor and about `count` elements, or at most that many if they are ordered."""
+        run, key = self.connection.run, self.key
+        if not self.is_ordered:
+            following, words = await run("HSCAN" if self.type == "hash" else "SSCAN", key, cursor, "COUNT", count)
+            return following.decode(), _pairs(words) if self.type == "hash" else list(map(Element, words))
+        if self.type == "stream":
+            entries = await run("XREVRANGE", key, "+" if cursor == START else cursor, "-", "COUNT", count + 1)
+            return entries[count][0].decode() if entries[count:] else START, [Element(*e) for e in entries[:count]]
+        if not cursor.isdecimal():
+            raise HttpError(400, "the cursor is invalid")
+        start, end = int(cursor), int(cursor) + count
+        read = ("LRANGE", key, start, end - 1) if self.type == "list" else ("ZRANGE", key, start, end - 1, "WITHSCORES")
+        words, length = await self.connection.run_all([read, (LENGTH_COMMANDS[self.type], key)])
+        if self.type == "list":
+            found = [Element(b"%d" % index, (word,)) for index, word in enumerate(words, start)]
+        else:
+            found = _pairs(words)
+        return str(end) if end < length else START, found
+
+    async def find(self, name: bytes) -> Element | None:
+        """Returns the element with this name, or None."""
+        run, key = self.connection.run, self.key
+        if self.type == "set":
+            return Element(name) if await run("SISMEMBER", key, name) else None
+        if self.type == "stream":
+            return next((Element(*entry) for entry in await run("XRANGE", key, name, name, "COUNT", 1)), None)
+        value = await run({"list": "LINDEX", "hash": "HGET", "zset": "ZSCORE"}[self.type], key, name)
+        return None if value is None else Element(name, (value,))
+
+
+def _pairs(words: list[Any]) -> list[Element]:
+    return [Element(name, (value,)) for name, value in zip(words[::2], words[1::2], strict=True)]
