@@ -1,12 +1,13 @@
 """Signed S3 requests with retries. Errors indicate whether the request may have taken effect."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from typing import NamedTuple
 from urllib.parse import quote
 
 from cluster.clients.objects.failures import S3Failure, S3OutcomeUnknown, parse_error_response
 from net.http import BadResponse, BodyStream, Headers, HttpClient, Url
+from net.http.client_connection import StreamedResponse
 from net.s3.signature import Credentials, canonical_query, signing_headers
 from net.s3.xml_documents import Element, MalformedXml, parse
 from runtime import Clock
@@ -93,6 +94,36 @@ class S3Client:
                     raise
                 attempt += 1
 
+    async def stream(
+        self, bucket: str, key: str, query: Mapping[str, str], headers: Mapping[str, str]
+    ) -> AsyncGenerator[bytes, None]:
+        """Yields the content of an object with one request, which is not retried. Raises S3Failure and OSError."""
+        async with await self._start_request("GET", bucket, key, query, headers) as reply:
+            if reply.status >= 300:
+                content = await _read_body(reply.stream, DOCUMENT_BYTES_MAX)
+                raise parse_error_response(reply.status, reply.headers, bytes(content))
+            while chunk := await reply.stream.read(CHUNK_BYTES):
+                yield chunk
+
+    async def _start_request(
+        self,
+        method: str,
+        bucket: str,
+        key: str,
+        query: Mapping[str, str],
+        headers: Mapping[str, str],
+        body: bytes | memoryview = b"",
+        service: str = "s3",
+    ) -> StreamedResponse:
+        path = quote(f"/{bucket}/{key}" if key else f"/{bucket}", safe="/~")
+        sent = {"host": self.endpoint.authority, **headers}
+        if self._credentials is not None:
+            now_s = self._clock.wall_s()
+            sent |= signing_headers(self._credentials, self._region, method, path, query, sent, now_s, service=service)
+        url = self.endpoint._replace(target=f"{path}?{canonical_query(query)}" if query else path)
+        data = body if isinstance(body, bytes) else _iter_chunks(body)
+        return await self._http.request(method, url, list(sent.items()), data, length=len(body))
+
     async def _send_once(
         self,
         method: str,
@@ -104,15 +135,8 @@ class S3Client:
         bytes_max: int,
         service: str,
     ) -> S3Reply:
-        path = quote(f"/{bucket}/{key}" if key else f"/{bucket}", safe="/~")
-        sent = {"host": self.endpoint.authority, **headers}
-        if self._credentials is not None:
-            now_s = self._clock.wall_s()
-            sent |= signing_headers(self._credentials, self._region, method, path, query, sent, now_s, service=service)
-        url = self.endpoint._replace(target=f"{path}?{canonical_query(query)}" if query else path)
         try:
-            data = body if isinstance(body, bytes) else _iter_chunks(body)
-            reply = await self._http.request(method, url, list(sent.items()), data, length=len(body))
+            reply = await self._start_request(method, bucket, key, query, headers, body, service)
             async with reply:
                 content = await _read_body(reply.stream, bytes_max)
         except OSError as error:  # Includes timeouts and malformed responses.

@@ -7,8 +7,7 @@ from urllib.parse import unquote_plus
 
 import grpc.aio
 
-from cluster.clients.objects import S3Client, S3Failure
-from cluster.clients.objects.environment import s3_client
+from cluster.clients.objects import S3Client
 from cluster.deployment.topology import client_certificate
 from cluster.pb.orrery.objects.v1.objects_pb2 import DrivesRequest
 from cluster.pb.orrery.objects.v1.objects_pb2_grpc import AdminStub
@@ -18,9 +17,10 @@ from plugin.connection import create_authenticated_net, create_client_net
 from plugin.local.environment import client_environment, secret_env_variables
 from plugin.service_api import ServiceApiClient
 from plugin.views import PAGE, Row, RowPage, View, ViewQuery
-from runtime.real import SystemClock, SystemRandomness
+from runtime.real import SystemRandomness
 from runtime.terminal import format_size
 from services.objects.operations.actions import drive_rows, format_degraded_objects
+from services.objects.operations.browsing.connection import connect
 
 RPC_TIMEOUT_S = 4.0
 
@@ -39,13 +39,8 @@ class BucketsView(View):
         variables = client_environment(api.directory, state) | secret_env_variables(api.directory, state)
         if "objects" not in state.services:
             raise HttpError(404, "this cluster has no object store")
-        if not any(api.live_nodes()):  # Another cluster may have its standard port.
-            raise HttpError(503, "no object store process is running")
-        s3 = s3_client(variables, api.http, SystemClock(), attempts_max=2)
-        try:
+        with connect(api, variables) as s3:
             return await (_list_folder(s3, asked) if asked.folder else _list_buckets(s3, asked))
-        except S3Failure as failure:
-            raise HttpError(failure.status if 400 <= failure.status < 500 else 502, str(failure)) from failure
 
 
 async def _list_buckets(s3: S3Client, asked: ViewQuery) -> RowPage:

@@ -1,0 +1,127 @@
+"""The calls that list buckets, objects and versions."""
+
+import time
+from typing import Annotated
+from urllib.parse import unquote_plus
+
+from msgspec import Meta, Struct
+
+from cluster.clients.objects import S3Client
+from net.s3.xml_documents import Element
+from plugin.page_calls import PAGE_ROWS, SEARCH_S, CallContext, ListPage
+from services.objects.operations.browsing.connection import OfBucket, OfObject, open_store
+
+SCANNED_NAMES = 1000
+"""The names that a search for a substring reads with one request."""
+
+_Limit = Annotated[int, Meta(ge=1, le=PAGE_ROWS)]
+
+
+class ListBuckets(Struct):
+    """A search for buckets."""
+
+    contains: str = ""
+    cursor: str = ""
+    limit: _Limit = PAGE_ROWS
+
+
+class ListObjects(OfBucket):
+    """A request for one level of folders and objects or, with `contains`, for a search in all levels."""
+
+    prefix: str = ""
+    contains: str = ""
+    with_deleted: bool = False
+    """Whether to include the keys whose current version is a delete marker."""
+    cursor: str = ""
+    limit: _Limit = PAGE_ROWS
+
+
+class ListVersions(OfObject):
+    """A request for the versions of an object, newest first."""
+
+    cursor: str = ""
+    limit: _Limit = PAGE_ROWS
+
+
+class BucketRow(Struct):
+    """A bucket."""
+
+    name: str
+    created: str
+
+
+class Entry(Struct):
+    """A folder, an object, or a version of an object."""
+
+    key: str
+    kind: str
+    """`folder`, `object` or `marker`."""
+    size: int = 0
+    modified: str = ""
+    version: str = ""
+    is_latest: bool = True
+
+
+_KINDS = {"CommonPrefixes": "folder", "Contents": "object", "Version": "object", "DeleteMarker": "marker"}
+
+
+def _parse_entry(element: Element) -> Entry:
+    text = element.child_text
+    key, kind = unquote_plus(text("Key") or text("Prefix") or ""), _KINDS[element.name]
+    size, modified, version = int(text("Size") or 0), text("LastModified") or "", text("VersionId") or ""
+    return Entry(key, kind, size, modified, version, text("IsLatest") != "false")
+
+
+async def _read_entries(s3: S3Client, bucket: str, query: dict[str, str]) -> tuple[list[Entry], bool]:
+    """Returns a page of a listing in the order of its keys, and whether more follow."""
+    reply = await s3("GET", bucket, query=query | {"encoding-type": "url"})
+    page = reply.document("ListVersionsResult" if "versions" in query else "ListBucketResult")
+    entries = [_parse_entry(each) for each in page.children if each.name in _KINDS]
+    return sorted(entries, key=lambda each: each.key), page.child_text("IsTruncated") == "true"
+
+
+async def list_buckets(context: CallContext, asked: ListBuckets) -> ListPage[BucketRow]:
+    """Returns the matches among the next SCANNED_NAMES buckets."""
+    query = {"max-buckets": str(SCANNED_NAMES)} | ({"continuation-token": asked.cursor} if asked.cursor else {})
+    with open_store(context) as s3:
+        page = (await s3("GET", query=query)).document("ListAllMyBucketsResult")
+    buckets = (page.find("Buckets") or Element("Buckets")).children
+    names = ((each.child_text("Name") or "", each.child_text("CreationDate") or "") for each in buckets)
+    rows = [BucketRow(name, created) for name, created in names if asked.contains in name]
+    # The store's token is the name of the last bucket.
+    following = rows[asked.limit - 1].name if rows[asked.limit :] else page.child_text("ContinuationToken") or ""
+    return ListPage(rows[: asked.limit], following, len(buckets))
+
+
+async def list_objects(context: CallContext, asked: ListObjects) -> ListPage[Entry]:
+    """Lists or searches a bucket. The cursor is the last key that was read."""
+    query = {"prefix": asked.prefix, "max-keys": str(SCANNED_NAMES if asked.contains else asked.limit)}
+    query |= ({} if asked.contains else {"delimiter": "/"}) | ({"versions": ""} if asked.with_deleted else {})
+    marker = "key-marker" if asked.with_deleted else "marker"
+    rows, after, scanned, end_s = list[Entry](), asked.cursor, 0, time.monotonic() + SEARCH_S
+    with open_store(context) as s3:
+        while True:
+            entries, has_more = await _read_entries(s3, asked.bucket, query | ({marker: after} if after else {}))
+            for entry in (each for each in entries if each.is_latest):
+                if len(rows) == asked.limit:
+                    return ListPage(rows, after, scanned)
+                after, scanned = entry.key, scanned + 1
+                if asked.contains in entry.key:
+                    rows.append(entry)
+            if not has_more:
+                return ListPage(rows, "", scanned)
+            if after and (len(rows) == asked.limit or time.monotonic() > end_s):
+                return ListPage(rows, after, scanned)
+
+
+async def list_versions(context: CallContext, asked: ListVersions) -> ListPage[Entry]:
+    """Lists the versions and delete markers of one key. The cursor is the last version's ID."""
+    query = {"versions": "", "prefix": asked.key, "max-keys": str(asked.limit + 1)}
+    if asked.cursor:
+        query |= {"key-marker": asked.key, "version-id-marker": asked.cursor}
+    with open_store(context) as s3:
+        entries, has_more = await _read_entries(s3, asked.bucket, query)
+    own = [each for each in entries if each.key == asked.key]
+    rows = own[: asked.limit]
+    is_complete = not rows or (rows == own and (not has_more or own != entries))
+    return ListPage(rows, "" if is_complete else rows[-1].version)

@@ -1,0 +1,65 @@
+/** Uploads files. A file that does not fit into one call becomes a multipart upload, which is aborted if it fails. */
+
+import { displayText, toBase64 } from "../../bytes.js";
+import { bytes, make } from "../../dom.js";
+import { changeButton, editDialog } from "../../forms.js";
+
+const PART_BYTES = 8 << 20, PARTS_MAX = 10_000;
+
+const readPart = async (file, start) => toBase64(new Uint8Array(await file.slice(start, start + PART_BYTES).arrayBuffer()));
+
+/** `report(sentBytes)` is called before each part and before the completion. It throws to cancel the upload. */
+async function uploadFile(page, object, file, report) {
+  report(0);
+  if (file.size <= PART_BYTES) return page.call("put", { ...object, data: await readPart(file, 0) });
+  if (file.size > PART_BYTES * PARTS_MAX) throw new Error(`The console uploads at most ${bytes(PART_BYTES * PARTS_MAX)}; use \`aws s3 cp\`.`);
+  const upload = { ...object, upload: await page.call("start_upload", object) }, etags = [];
+  try {
+    for (let start = 0; start < file.size; start += PART_BYTES) {
+      report(start);
+      etags.push(await page.call("upload_part", { ...upload, number: etags.length + 1, data: await readPart(file, start) }));
+    }
+    report(file.size);
+    await page.call("complete_upload", { ...upload, etags });
+  } catch (error) {
+    await page.call("abort_upload", upload).catch(failure => {
+      throw new Error(`${error.message}. The upload ${upload.upload} could not be aborted: ${failure.message}`);
+    });
+    throw error;
+  }
+}
+
+/** Returns the button that uploads files to a folder. `onChange` is called after each attempt. */
+export function uploadButton(page, bucket, folder, onChange) {
+  return changeButton("Upload", () => {
+    const progress = make("p", { className: "quiet", role: "status" }), cancelled = new Error("The upload was cancelled");
+    const fields = [
+      { name: "files", label: "Files", type: "file", multiple: true, required: true },
+      { name: "subfolder", label: "Subfolder (optional)" },
+      { name: "replace", label: "Replace existing objects", type: "checkbox" },
+      { name: "progress", element: progress, read: () => "" },
+    ];
+    const uploaded = new Map();  // The key of each stored file, so that another attempt skips it.
+    editDialog(`Upload to ${bucket}/${displayText(folder)}`, "Upload", fields, async ({ files, subfolder, replace }) => {
+      const running = new AbortController();
+      addEventListener("beforeunload", event => event.preventDefault(), { signal: running.signal });
+      try {
+        for (const [at, file] of files.entries()) {
+          const key = folder + subfolder.replace(/[^/]$/, "$&/") + file.name;
+          if (uploaded.get(file) === key) continue;
+          await uploadFile(page, { bucket, key, content_type: file.type, may_replace: replace }, file, sentBytes => {
+            if (!progress.isConnected) throw cancelled;
+            progress.textContent = `File ${at + 1} of ${files.length}, ${file.name}: ${bytes(sentBytes)} of ${bytes(file.size)}`;
+          }).catch(error => { throw error === cancelled ? error : new Error(`${file.name}: ${error.message}`); });
+          uploaded.set(file, key);
+        }
+      } catch (error) {
+        if (error !== cancelled) throw error;
+      } finally {
+        running.abort();
+        progress.textContent = "";
+        onChange();
+      }
+    });
+  });
+}
