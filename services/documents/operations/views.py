@@ -1,37 +1,19 @@
 """The console's views of tables, items and shards."""
 
 import json
+import time
 from typing import Any
 from urllib.parse import urlencode
 
 from net.http import HttpError
 from plugin.service_api import ServiceApiClient
 from plugin.views import PAGE, ApiTable, ApiView, Row, RowDetails, RowPage, View, ViewQuery
+from services.documents.operations.browsing.notation import format_value, summarize
 
-SUMMARY_CHARACTERS_MAX = 200
+SEARCH_S_MAX = 10.0
 FILTERED_PAGE_ITEMS = 1000
-"""The number of items that one page examines if there is a condition."""
+"""The number of items that one request examines if there is a condition."""
 NO_TABLES = "There are no tables. `aws dynamodb create-table` creates one."
-
-
-def format_value(value: dict[str, Any]) -> str:
-    """Formats an attribute value in the notation of PartiQL. Binary values are shown in Base64."""
-    [(kind, content)] = value.items()
-    match kind:
-        case "S":
-            return "'" + str(content).replace("'", "''") + "'"
-        case "N":
-            return str(content)
-        case "B":
-            return f"base64({content})"
-        case "L":
-            return "[" + ", ".join(map(format_value, content)) + "]"
-        case "M":
-            pairs = (f"{format_value({'S': name})}: {format_value(each)}" for name, each in content.items())
-            return "{" + ", ".join(pairs) + "}"
-        case "SS" | "NS" | "BS":
-            return "<<" + ", ".join(format_value({kind[0]: each}) for each in content) + ">>"
-    return "NULL" if kind == "NULL" else str(content).upper()
 
 
 class ItemsView(View):
@@ -60,7 +42,7 @@ class ItemsView(View):
         query = {"table": table, "index": index, "condition": asked.prefix, "limit": limit, "page_token": asked.start}
         rows, details = [Row("..", [""], folder="")], None
         try:
-            page = await api.request(f"/v1/documents/items?{urlencode(query)}")
+            page = await _find_items(api, query)
         except HttpError as error:
             if error.status not in (400, 403, 404):
                 raise
@@ -68,14 +50,23 @@ class ItemsView(View):
         keys = page["key_attributes"]
         for item in map(json.loads, page["items"]):
             name = ", ".join(format_value(item[key]) for key in keys)
-            summary = format_value({"M": {key: value for key, value in item.items() if key not in keys}})
-            if len(summary) > SUMMARY_CHARACTERS_MAX:
-                summary = summary[:SUMMARY_CHARACTERS_MAX] + "…"
-            rows.append(Row(name, [summary]))
+            rows.append(Row(name, [summarize(item, keys)]))
             if name == asked.opened:
                 details = RowDetails(text=json.dumps(item, indent=2, ensure_ascii=False))
         note = f"{asked.folder}: the filter is a PartiQL condition, such as \"{keys[0]}\" = 'value'"
+        if page["next_page_token"] and not page["items"]:
+            note = f"{asked.folder}: the search is incomplete, and continues on the next page"
         return RowPage(rows, page["next_page_token"], note, details)
+
+
+async def _find_items(api: ServiceApiClient, query: dict[str, object]) -> Any:
+    """Returns the first page that has items, or the last page that was read within SEARCH_S_MAX."""
+    end_s = time.monotonic() + SEARCH_S_MAX
+    while True:
+        page = await api.request(f"/v1/documents/items?{urlencode(query)}")
+        if page["items"] or not page["next_page_token"] or time.monotonic() > end_s:
+            return page
+        query = query | {"page_token": page["next_page_token"]}
 
 
 _SIZES = {"Items": lambda each: int(each["item_count"]), "Bytes": lambda each: int(each["size_bytes"])}

@@ -1,7 +1,7 @@
 """The permissions of the administration API, and the console's notation for attribute values."""
 
 from cluster.pb.orrery.documents.v1 import documents_pb2 as pb
-from services.documents.operations.views import format_value
+from services.documents.operations.browsing.notation import format_value
 from services.documents.permissions import PERMISSIONS
 
 

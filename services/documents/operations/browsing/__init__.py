@@ -1,0 +1,1 @@
+"""Reads and changes tables and items for the console."""

@@ -1,0 +1,108 @@
+"""The call that queries or scans a table or an index. It uses PartiQL, so that a filter can contain its values."""
+
+import json
+import time
+from typing import Annotated, Any, Literal
+
+from msgspec import Meta, Struct
+
+from net.http import HttpError
+from plugin.page_calls import PAGE_ROWS, SEARCH_S, CallContext, ListPage
+from services.documents.operations.browsing.client import DynamoDb
+from services.documents.operations.browsing.notation import format_value, shorten, summarize
+from services.documents.operations.browsing.tables import Index, OfTable, read_indexes
+
+SCANNED_ITEMS = 1000
+"""The most items that one request examines. The service also ends a response at 1 MB."""
+
+
+class ListItems(OfTable):
+    """A query, or a scan if `partition` is empty. The values of keys are texts, numbers or Base64."""
+
+    index: str = ""
+    partition: tuple[str, ...] = ()
+    operator: Literal["=", "<", "<=", ">", ">=", "between", "begins_with"] = "="
+    sort: str = ""
+    """The operand of the condition on the first attribute of the sort key, or empty for no condition."""
+    sort_end: str = ""
+    is_descending: bool = False
+    filter: str = ""
+    cursor: str = ""
+    limit: Annotated[int, Meta(ge=1, le=PAGE_ROWS)] = PAGE_ROWS
+
+
+class _ItemRow(Struct):
+    id: str
+    """The item's primary key in DynamoDB JSON."""
+    keys: list[str]
+    """The values of the index's key attributes, followed by those of the table's other key attributes."""
+    summary: str
+
+
+def _quote(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _key_conditions(asked: ListItems, index: Index) -> tuple[list[str], list[dict[str, str]]]:
+    """Returns the conditions of a query, and the values of their parameters."""
+    if len(asked.partition) != len(index.partition_key) or not all(asked.partition):
+        raise HttpError(400, "a query needs a value for each attribute of the partition key")
+    conditions = [f"{_quote(each.name)} = ?" for each in index.partition_key]
+    values = [{each.type: text} for each, text in zip(index.partition_key, asked.partition, strict=True)]
+    if asked.sort and index.sort_key:
+        name, kind = _quote(index.sort_key[0].name), index.sort_key[0].type
+        forms = {"between": f"{name} BETWEEN ? AND ?", "begins_with": f"begins_with({name}, ?)"}
+        conditions.append(forms.get(asked.operator, f"{name} {asked.operator} ?"))
+        values.append({kind: asked.sort})
+        if asked.operator == "between":
+            if not asked.sort_end:
+                raise HttpError(400, "the condition `between` needs an upper bound")
+            values.append({kind: asked.sort_end})
+    return conditions, values
+
+
+def _select(asked: ListItems, index: Index) -> dict[str, object]:
+    """Returns the fields of ExecuteStatement."""
+    if not asked.partition and (asked.sort or asked.is_descending):
+        raise HttpError(400, "a condition on the sort key and a descending order need a value for the partition key")
+    conditions, values = _key_conditions(asked, index) if asked.partition else ([], [])
+    if asked.filter.strip():
+        conditions.append(f"({asked.filter}\n)")  # The line break ends a comment.
+    statement = "SELECT * FROM " + ".".join(map(_quote, filter(None, (asked.table, asked.index))))  # noqa: S608 - quoted
+    if conditions:
+        statement += " WHERE " + " AND ".join(conditions)
+    if asked.is_descending and index.sort_key:
+        statement += f" ORDER BY {_quote(index.sort_key[0].name)} DESC"
+    fields: dict[str, object] = {"Statement": statement, "ConsistentRead": index.kind != "global index"}
+    return fields | ({"Parameters": values} if values else {})
+
+
+def item_id(item: dict[str, Any], table: Index) -> str:
+    """Returns the text that identifies an item in URLs and calls."""
+    return json.dumps({name: item[name] for name in table.key_names}, ensure_ascii=False, separators=(",", ":"))
+
+
+def _item_row(item: dict[str, Any], table: Index, index: Index) -> _ItemRow:
+    names = dict.fromkeys(index.key_names + table.key_names)
+    return _ItemRow(item_id(item, table), [shorten(format_value(item[name])) for name in names], summarize(item, names))
+
+
+async def list_items(context: CallContext, asked: ListItems) -> ListPage[_ItemRow]:
+    """Returns matching items. A response with too many is requested again, because a token cannot point into it."""
+    client = DynamoDb(context)
+    indexes = await read_indexes(client, asked.table)
+    if (index := next((each for each in indexes if each.name == asked.index), None)) is None:
+        raise HttpError(404, "the index does not exist")
+    fields, token, count = _select(asked, index), asked.cursor, asked.limit
+    rows, scanned, end_s = list[_ItemRow](), 0, time.monotonic() + SEARCH_S
+    while True:
+        page = await client.request("ExecuteStatement", **fields, Limit=count, **{"NextToken": token} if token else {})
+        items, room = page["Items"], asked.limit - len(rows)
+        if len(items) > room:
+            count = max(room, count * room // len(items))
+            continue
+        rows += [_item_row(item, indexes[0], index) for item in items]
+        token, scanned = page.get("NextToken", ""), scanned + count
+        if not token or len(rows) == asked.limit or time.monotonic() > end_s:
+            return ListPage(rows, token, scanned)
+        count = min(4 * count, SCANNED_ITEMS)
