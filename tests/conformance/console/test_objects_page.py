@@ -158,8 +158,9 @@ async def test_a_failed_upload_is_aborted(tab, s3, tmp_path):
 
 async def test_versions_and_delete_markers_are_shown_and_deleted(tab, s3):
     s3.create_bucket(Bucket="versioned")
+    s3.put_object(Bucket="versioned", Key="note", Body="old")
     s3.put_bucket_versioning(Bucket="versioned", VersioningConfiguration={"Status": "Enabled"})
-    old, new = (s3.put_object(Bucket="versioned", Key="note", Body=body)["VersionId"] for body in ("old", "new"))
+    new = s3.put_object(Bucket="versioned", Key="note", Body="new")["VersionId"]
     await open_bucket(tab, "versioned")
     await tab.click(NAMES, "note")
     await tab.expect(VALUE, "new")
@@ -169,7 +170,7 @@ async def test_versions_and_delete_markers_are_shown_and_deleted(tab, s3):
     await tab.expect(NAMES)
     await tab.session.evaluate("document.querySelector('[name=deleted]').click()")
     await tab.click(NAMES, "note")
-    await tab.click(VERSIONS, old)
+    await tab.click(VERSIONS, "null")
     await tab.expect(VALUE, "old")
     await tab.click(BUTTONS, "Delete version")
     await tab.submit("Delete")

@@ -11,6 +11,8 @@ from services.cache.operations.browsing.sources import START, Collection, Elemen
 FIRST_COUNT, COUNT_GROWTH, COUNT_MAX = 4, 4, 2000
 BATCH_BYTES = 1 << 20
 """The reply size that batches aim for. They start small, because the size of the elements is unknown."""
+PAGE_BYTES = 8 << 20
+"""The size of the replies with matches after which a search returns, to limit the memory of its rows."""
 ID_BYTES_MAX = 1024
 """The length above which an ID has the digest of a name, so that it fits into a URL."""
 RESOLVE_S_MAX = 20.0
@@ -36,7 +38,7 @@ async def search(
     position is `CURSOR/NEXT_CURSOR/SORT_KEY`, and the next page skips the part of that batch up to the sort key.
     """
     cursor, _, partial_batch = (position or START).partition("/")
-    count = 1 if partial_batch else FIRST_COUNT
+    count, held_bytes = 1 if partial_batch else FIRST_COUNT, 0
     rows, scanned, end_s = list[Element](), 0, time.monotonic() + within_s
     while True:
         following, batch = await source.read(cursor, count)
@@ -51,9 +53,10 @@ async def search(
             position = f"{cursor}/{following}/{_sort_key(rows[-1])}"
             break
         rows += found
+        held_bytes += source.connection.reply_bytes if found else 0
         cursor, partial_batch, scanned = following, "", scanned + count
         position = "" if cursor == START else cursor
-        if not position or len(rows) == limit or time.monotonic() > end_s:
+        if not position or len(rows) == limit or held_bytes > PAGE_BYTES or time.monotonic() > end_s:
             break
         fitting = count * BATCH_BYTES // source.connection.reply_bytes
         count = max(1, min(count * COUNT_GROWTH, fitting, COUNT_MAX))

@@ -2,7 +2,7 @@
 
 import { parseBytes } from "../../bytes.js";
 import { Detail } from "../../detail.js";
-import { bytes, count, make } from "../../dom.js";
+import { bytes, count, make, seconds } from "../../dom.js";
 import { changeButton, confirmChange, editDialog, filterBar } from "../../forms.js";
 import { DataList, workspace } from "../../list.js";
 import { editValueButton, valueViewer } from "../../value.js";
@@ -23,7 +23,7 @@ export default function show(page) {
     empty: "There are no keys. Create one with New key, or with `redis-cli -u $REDIS_URL set greeting hello`.",
     load: (part, signal) => call("list", { ...part, pattern: parseBytes(page.parameter("pattern")), type: page.parameter("type") }, signal),
     columns: [["Key", row => displayName(row.name)], ["Type", row => TYPES[row.type].label], ["Size", formatLength],
-      ["TTL", row => row.ttl_ms && formatTtl(row.ttl_ms)]],
+      ["TTL", row => row.ttl_ms && seconds(row.ttl_ms / 1000)]],
     id: row => row.id,
     selection: "key",
     onSelect() {

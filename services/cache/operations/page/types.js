@@ -9,7 +9,12 @@ export const isCut = value => atob(value.data).length < value.size;
 /** Returns a key, field or member as text. */
 export const displayName = name => name.size === 0 ? "(empty)" : displayBytes(name.data) + (isCut(name) ? `… (${bytes(name.size)})` : "");
 
-export const formatTtl = ttlMs => ttlMs === "" ? "none" : seconds(ttlMs / 1000);
+/** Returns the remaining time, followed by its seconds if it is rounded to a larger unit. */
+export function formatTtl(ttlMs) {
+  if (ttlMs === "") return "none";
+  const rounded = seconds(ttlMs / 1000);
+  return rounded.endsWith("s") ? rounded : `${rounded} (${count(ttlMs / 1000)} s)`;
+}
 
 export const pairsOf = words => words.flatMap((word, at) => at % 2 ? [] : [[word, words[at + 1]]]);
 

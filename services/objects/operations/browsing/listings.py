@@ -44,7 +44,7 @@ class ListVersions(OfObject):
 
 
 class BucketRow(Struct):
-    """A bucket."""
+    """The name and the creation time of a bucket."""
 
     name: str
     created: str

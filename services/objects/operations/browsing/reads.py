@@ -26,7 +26,7 @@ class ObjectDetails(Struct):
     etag: str
     modified: str
     version: str
-    """The version's ID, or empty in a bucket that has never had versioning."""
+    """The version's ID, or empty for the null version, which is written without versioning."""
     headers: list[tuple[str, str]]
     tags: list[tuple[str, str]]
 

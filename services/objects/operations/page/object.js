@@ -59,7 +59,7 @@ export function objectDetail(page, bucket, objects) {
     const name = displayText(key), etag = version ? "" : object?.etag ?? "";
     const label = !version ? "Delete" : isMarker ? "Remove delete marker" : "Delete version";
     const question = version ? `Permanently delete the ${isMarker ? "delete marker" : "version"} ${version} of ${name}?` : `Delete ${name}?`;
-    const keepsVersion = !version && object?.version && object.version !== "null";
+    const keepsVersion = !version && object?.version;
     const text = isMarker ? "If it is the current version, the previous version becomes current."
       : keepsVersion ? "This adds a delete marker. The object's versions remain." : undefined;
     return changeButton(label, async () => {
@@ -70,7 +70,7 @@ export function objectDetail(page, bucket, objects) {
   }
 
   const detail = new Detail(page, "key", async (key, signal) => {
-    const version = page.parameter("version"), target = { bucket, key, version }, keepsVersions = isChoosingVersion;
+    const version = page.parameter("version"), target = { bucket, key, version }, keepsList = isChoosingVersion;
     const problem = make("p", { className: "problem", role: "alert" });
     isChoosingVersion = false;
     let object, status;
@@ -82,14 +82,13 @@ export function objectDetail(page, bucket, objects) {
       problem.textContent = status === DELETE_MARKER ? "This version is a delete marker."
         : status === NOT_FOUND && !version ? "The object does not exist, or its current version is a delete marker." : error.message;
     }
-    const hasVersions = !object || object.version !== "";
-    if (hasVersions && !keepsVersions) versions = versionList(page, bucket, key, chooseVersion);
+    if (!keepsList) versions = versionList(page, bucket, key, chooseVersion);
     return {
       title: displayText(key),
       facts: object ? factsOf(object) : [],
       actions: [...object ? [downloadButton(page, target, problem)] : [],
         ...status === NOT_FOUND ? [] : [deleteButton(key, version, object, status === DELETE_MARKER)]],
-      content: [problem, ...object ? [valueViewer(object.value)] : [], ...hasVersions ? [versions] : []],
+      content: [problem, ...object ? [valueViewer(object.value)] : [], versions],
     };
   });
   return detail;
