@@ -1,6 +1,8 @@
 """Client for the JSON APIs of a local cluster's services. It tries each running process in turn."""
 
 import asyncio
+import socket
+import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -24,6 +26,8 @@ T = TypeVar("T")
 CHUNK_BYTES = 64 * 1024
 STREAM_BYTES_MAX = 4 << 20
 FORWARDED_BYTES_MAX = 32 << 20
+_CONNECT_ERRORS = (ConnectionRefusedError, socket.gaierror, ssl.SSLCertVerificationError)
+"""The errors that occur only while a connection is opened. A timeout can also occur after a request was sent."""
 
 
 async def request_json(http: HttpClient, url: Url, body: object = None, method: str = "") -> Any:
@@ -89,6 +93,10 @@ class ServiceApiClient:
         call = partial(request_json, body=body, method=method)
         return await self._call_any_node(target, call, is_read=body is None and method in ("", "GET"))
 
+    async def query(self, target: str, body: object) -> Any:
+        """Sends a POST that changes no data, and that can therefore be repeated on another node. Raises HttpError."""
+        return await self._call_any_node(target, partial(request_json, body=body))
+
     async def stream(self, target: str) -> list[Any]:
         """Returns the messages of a streaming method that ends by itself. Raises HttpError."""
         return await self._call_any_node(target, fetch_stream_messages)
@@ -101,8 +109,8 @@ class ServiceApiClient:
     async def _call_any_node(
         self, target: str, call: Callable[[HttpClient, Url], Awaitable[T]], *, is_read: bool = True
     ) -> T:
-        """Repeats a read on the next node after the status 503. A write may then have taken effect, so it is sent to
-        a ready node and is not repeated.
+        """Repeats a read on the next node after a network error or the status 503. A write may then have taken effect,
+        so it is sent to a ready node, and is repeated only if the connection could not be opened.
         """
         why = f"no process of {self.service} is running"
         nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
@@ -115,7 +123,10 @@ class ServiceApiClient:
             try:
                 return await call(self.http, url)
             except OSError as error:
-                why = f"{node.name}: {error}"
+                why = f"{node.name}: {str(error) or type(error).__name__}"
+                if not is_read and not isinstance(error, _CONNECT_ERRORS):
+                    advice = "check whether it took effect before you repeat it"
+                    raise HttpError(503, f"the outcome of the request is unknown ({why}); {advice}") from error
             except HttpError as error:
                 if error.status != 503 or not is_read:
                     raise

@@ -9,10 +9,10 @@ from msgspec import Meta, Struct
 from cluster.clients.kv.ranges import prefix_end
 from net.http import HttpError
 from plugin.page_calls import PAGE_ROWS, SEARCH_S, Call, CallContext, ListPage, Value
+from services.kv.operations.views import read_range
 
 SCANNED_KEYS = 2000
 """The keys that a search for a substring reads with one request."""
-_RANGE = "/v3/kv/range"
 
 Key = Annotated[bytes, Meta(min_length=1)]
 
@@ -62,7 +62,7 @@ async def _list_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow
     while True:
         limit = SCANNED_KEYS if asked.contains else asked.limit
         request = {"key": _base64(start), "range_end": end, "limit": limit, "keys_only": True}
-        response = await context.api.request(_RANGE, request)
+        response = await read_range(context.api, request)
         for each in response.get("kvs", ()):
             key = b64decode(each["key"])
             if len(rows) == asked.limit:
@@ -77,7 +77,7 @@ async def _list_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow
 
 
 async def _read(context: CallContext, key: bytes) -> Any:
-    if not (found := (await context.api.request(_RANGE, {"key": _base64(key)})).get("kvs")):
+    if not (found := (await read_range(context.api, {"key": _base64(key)})).get("kvs")):
         raise HttpError(404, "the key does not exist")
     return found[0]
 
@@ -86,7 +86,7 @@ async def _get_key(context: CallContext, asked: _GetKey) -> _KeyDetails:
     found, lease, ttl_s = await _read(context, asked.key), "", None
     if "lease" in found:
         lease = f"{int(found['lease']):x}"
-        ttl_s = int((await context.api.request("/v3/lease/timetolive", {"ID": found["lease"]})).get("TTL", 0))
+        ttl_s = int((await context.api.query("/v3/lease/timetolive", {"ID": found["lease"]})).get("TTL", 0))
     value = Value.of(b64decode(found.get("value", "")))
     return _KeyDetails(value, found["version"], found["mod_revision"], found["create_revision"], lease, ttl_s)
 

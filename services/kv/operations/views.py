@@ -1,6 +1,7 @@
 """The console's view of kv: its keys, read through the etcd API."""
 
 from base64 import b64decode, b64encode
+from typing import Any
 
 from cluster.clients.kv.ranges import prefix_end
 from plugin.service_api import ServiceApiClient
@@ -8,7 +9,12 @@ from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
 
 SHOWN_BYTES = 4000
-RANGE = "/v3/kv/range"
+
+
+async def read_range(api: ServiceApiClient, request: object) -> Any:
+    """Returns the response to a Range request. A node without a quorum would respond only after a timeout."""
+    api.reads_from_ready_node = True
+    return await api.query("/v3/kv/range", request)
 
 
 class KeysView(View):
@@ -23,7 +29,7 @@ class KeysView(View):
         prefix = asked.prefix.encode()
         begin, end = _to_base64(prefix or b"\0"), _to_base64(prefix_end(prefix))
         request = {"key": asked.start or begin, "range_end": end, "limit": PAGE, "keys_only": True}
-        answer = await api.request(RANGE, request)
+        answer = await read_range(api, request)
         keys = {_to_display_text(b64decode(each["key"])): each for each in answer.get("kvs", ())}
         last = b64decode(next(reversed(keys.values()))["key"]) if keys else b""
         return RowPage(
@@ -35,7 +41,7 @@ class KeysView(View):
 
 
 async def _value_details(api: ServiceApiClient, key: str) -> RowDetails:
-    found = (await api.request(RANGE, {"key": key})).get("kvs")
+    found = (await read_range(api, {"key": key})).get("kvs")
     if not found:
         return RowDetails(note="The key was deleted.")
     value = b64decode(found[0].get("value", ""))
