@@ -77,6 +77,13 @@ class View(ABC):
     reads_admin_port: bool = False
     """Whether the data comes from an admin port, which requires the `admin` grant."""
 
+    def requires_key(self, api: ServiceApiClient) -> bool:
+        """Returns whether the service's port requires a secret, so that anonymous visitors must not see the rows.
+
+        A view overrides it if the result depends on the cluster's configuration.
+        """
+        return self.needs_key
+
     @abstractmethod
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
         """Returns one page of rows. Raises HttpError."""

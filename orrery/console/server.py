@@ -241,22 +241,23 @@ class Console(RestDispatcher):
         service, _, number = request.path.removeprefix(_VIEWS).partition("/")
         has_views = service in services_with_module("operations.views")
         views: Sequence[View] = import_service_module(service, "operations.views").VIEWS if has_views else ()
+        api = self._service_api_client(service, self._http)
         if not self._access.has_operator_key:
-            views = [view for view in views if not view.needs_key]
+            views = [view for view in views if not view.requires_key(api)]
         if not number:
             fields = ("title", "heads", "none", "has_details", "filter_label")
             return _json_response([{name: getattr(view, name) for name in fields} for view in views])
         if number not in map(str, range(len(views))):
             raise HttpError(404, f"{service} has no list {number}")
         view = views[int(number)]
-        if view.needs_key:
+        if requires_key := view.requires_key(api):
             self._access.require_operator_key(request)
         self._access.require_grant(request, "read", service)
-        if view.needs_key or view.reads_admin_port:
+        if requires_key or view.reads_admin_port:
             self._access.require_grant(request, "admin", service)
         try:
             asked = msgspec.convert(dict(parse_qsl(request.query)), ViewQuery)
-            return _json_response(await view.read(self._service_api_client(service, self._http), asked))
+            return _json_response(await view.read(api, asked))
         except ValueError as error:
             raise HttpError(400, str(error)) from error
 
