@@ -46,7 +46,9 @@ class PageCalls:
         service, _, name = request.path.removeprefix(CALLS_PATH).partition("/")
         call, access = _find_call(service, name), self._access
         user = access.require_editor(request) if call.changes_data else access.find_user(request)
-        if call.needs_key and (user is None or not access.has_operator_key):
+        if call.needs_key and not access.has_operator_key:
+            raise HttpError(403, f"this data needs the secret key of {service}, which `orrery console` does not have")
+        if call.needs_key and user is None:
             access.require_operator_key(request)
         if user is None and access.users is not None and not access.is_operator(request):
             # A single sign-on session has no grants, and the call would have root's.

@@ -25,3 +25,10 @@ async def test_single_sign_on_needs_the_admin_role_in_a_cluster_with_users(role,
     with pytest.raises(HttpError) as error:
         await PageCalls(access, "root", None).serve(request, None)
     assert error.value.status == status
+
+
+@pytest.mark.parametrize(("call", "message"), [("get", "needs the secret key of documents"), ("delete", "read-only")])
+async def test_a_console_without_a_key_names_the_cause(call, message):
+    request = Request("POST", f"{CALLS_PATH}documents/{call}", Headers([]), b"{}", "1.1")
+    with pytest.raises(HttpError, match=message):
+        await PageCalls(AccessControl(None, is_open=True), "", None).serve(request, None)
