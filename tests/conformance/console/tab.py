@@ -16,9 +16,10 @@ class Tab:
         self.session = session
 
     async def visit(self, url: str, width: int = 1280, height: int = 900) -> None:
+        """Opens a URL, and waits until the page has stored the key in its fragment."""
         await self.session.evaluate("window.isOld = true")
         await self.session.open(url, width, height)
-        await until(lambda: self.session.evaluate("!window.isOld"), within_s=WITHIN_S)
+        await until(lambda: self.session.evaluate("!window.isOld && !location.hash"), within_s=WITHIN_S)
 
     async def reload(self) -> None:
         await self.visit(await self.session.evaluate("location.href"))
