@@ -16,7 +16,8 @@ function cellContent(value) {
 
 export class DataList {
   /** The options are:
-   *  - `label`, and `empty`: the text for a list without rows, unless the URL has a filter.
+   *  - `label`, and `empty`: the text for a list without rows, unless it is filtered.
+   *  - `isFiltered()`, optionally. By default, a list is filtered if a text field of the page's filter bar has a value.
    *  - `load({ cursor, limit }, signal)`, which returns a `ListPage`. A search is called until the page is full.
    *  - `columns`: pairs of a heading and a function of a row, which returns a text or an element.
    *  - `href(row)`, if the first cell can be a link; else `id(row)`, the URL parameter `selection` that stores it, and `onSelect()`. */
@@ -44,6 +45,14 @@ export class DataList {
   /** Loads the current page again. */
   refresh() {
     return this.turn(this.cursors);
+  }
+
+  /** Ends the current load without showing its rows, so that the page can show others. */
+  cancel() {
+    this.loading?.abort();
+    this.loading = undefined;
+    this.stop.hidden = true;
+    this.element.ariaBusy = false;
   }
 
   async turn(cursors) {
@@ -75,6 +84,7 @@ export class DataList {
   }
 
   isFiltered() {
+    if (this.options.isFiltered) return this.options.isFiltered();
     return [...this.page.element.querySelectorAll("form[role=search] input:not([type=checkbox])")].some(each => each.value);
   }
 

@@ -60,6 +60,7 @@ class RequestsPage {
     this.list = new DataList(page, {
       label: "Requests",
       empty: "No requests yet. Run your application with `orrery run`, or with the variables of `orrery env`.",
+      isFiltered: () => ["pattern", "contains", "errors"].some(name => page.parameter(name)),
       load: part => this.part(part),
       columns: [["Time", row => formatTime(timeOf(row))], ["Request", row => `${row.protocol}:${row.operation}`], ["Resources", resourcesCell],
         ["Outcome", outcomeCell], ["Duration", row => seconds(row.duration_s)], ["Node", row => row.node],
@@ -78,8 +79,7 @@ class RequestsPage {
   part({ cursor, limit }) {
     if (cursor) this.setPaused(true);
     const start = Number(cursor), end = start + limit;
-    const note = this.isCut ? `Only the latest ${count(this.shown.length)} are kept; a filter finds earlier ones.`
-      : !this.shown.length && this.page.parameter("errors") ? "No matches." : "";
+    const note = this.isCut ? `Only the latest ${count(this.shown.length)} are kept; a filter finds earlier ones.` : "";
     return { rows: this.shown.slice(start, end), next: end < this.shown.length ? String(end) : "", note };
   }
 

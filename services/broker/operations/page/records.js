@@ -144,8 +144,7 @@ export default function show(page) {
     following?.abort();
     for (const name of SEEK_FIELDS) filters.elements[name].disabled = isFollowing;
     if (!isFollowing) return list.restart();
-    list.loading?.abort();
-    Object.assign(list, { loading: undefined }).element.ariaBusy = false;  // The aborted load must not show its rows.
+    list.cancel();
     following = new AbortController();
     return follow(page, list, AbortSignal.any([page.signal, following.signal]));
   }
