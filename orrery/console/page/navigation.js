@@ -8,7 +8,7 @@ const GROUP_PAGES_MIN = 3;
 export class Navigation {
   /** `ownTitles` has the title of each of the console's own pages, by name. */
   constructor(element, ownTitles) {
-    Object.assign(this, { element, titles: { console: ownTitles }, services: [] });
+    Object.assign(this, { element, titles: { console: ownTitles }, services: [], currentId: null });
     this.draw();
   }
 
@@ -38,11 +38,12 @@ export class Navigation {
     const groups = [[make("a", { href: "?" }, "Cluster"), ...this.links("console")],
       links.filter(own => own.length < GROUP_PAGES_MIN).flat(), ...links.filter(own => own.length >= GROUP_PAGES_MIN)];
     this.element.replaceChildren(...groups.filter(own => own.length).map(own => make("div", {}, ...own)));
-    this.markCurrent();
+    this.markCurrent(this.currentId);
   }
 
-  markCurrent() {
-    const id = new URLSearchParams(location.search).get("page");
+  /** Marks the link to a page, or to the overview if `id` is null. */
+  markCurrent(id) {
+    this.currentId = id;
     for (const link of this.element.querySelectorAll("a")) link.ariaCurrent = link.search === (id === null ? "" : `?page=${id}`);
     const current = this.element.querySelector("[aria-current=true]");
     document.title = id !== null && current ? `${current.textContent} · Orrery` : "Orrery";

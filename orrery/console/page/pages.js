@@ -2,7 +2,8 @@
  *
  *  The URL of a page is `?page=SERVICE/NAME`, followed by the page's own parameters. The default export of its module is
  *  a function that takes a `Page` and fills `page.element`. Data pages are built from list.js, detail.js, value.js and
- *  forms.js, as services/kv/operations/page/keys.js is. */
+ *  forms.js, as services/kv/operations/page/keys.js is. A page that is not in the navigation bar exports `parent`, the
+ *  name of the page whose link is marked instead. */
 
 import { get, getBlob, post } from "./api.js";
 import { make } from "./dom.js";
@@ -88,11 +89,13 @@ export class Pages {
     document.body.classList.toggle("has-page", this.isOpen);
     this.element.hidden = !this.isOpen;
     this.element.replaceChildren();
-    this.navigation.markCurrent();
+    this.navigation.markCurrent(this.id);
     if (!this.isOpen) return;
     const [, service, name] = PAGE_ID.exec(this.id) ?? [];
-    const show = this.own.get(this.id) ?? (service && await this.load(service, name))?.default;
+    const module = service && !this.own.has(this.id) ? await this.load(service, name) : null;
     if (signal.aborted) return;
+    if (module?.parent) this.navigation.markCurrent(`${service}/${module.parent}`);
+    const show = this.own.get(this.id) ?? module?.default;
     if (!show) {
       this.element.append(make("p", { className: "problem" }, `The page ${this.id} does not exist or could not be loaded.`));
       return;

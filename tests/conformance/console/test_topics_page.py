@@ -101,6 +101,7 @@ async def test_tombstones_long_values_and_transactions_are_followed(tab, kafka):
     kafka.create("followed")
     await open_topic(tab, "followed")
     await tab.expect_text(".data-list .status", "There are no records.")
+    await tab.expect("#navigation [aria-current=true]", "Topics")
     await check(tab, "follow")
     await tab.expect_text(".data-list .status", "Following.")
     headers = [(MARKUP, b"\xff"), ("twice", None), ("twice", b"")]

@@ -5,6 +5,8 @@ import { count } from "../../dom.js";
 import { DataList } from "../../list.js";
 import { groupName, showSearchableList, timeText } from "./parts.js";
 
+export const parent = "topics";
+
 export default function show(page) {
   const group = page.parameter("group");
   showSearchableList(page, breadcrumbs(["Consumer groups", page.url("groups")], [groupName(group)]), "Topic contains", new DataList(page, {

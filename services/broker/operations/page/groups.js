@@ -4,6 +4,8 @@ import { count } from "../../dom.js";
 import { DataList } from "../../list.js";
 import { clusterHeading, groupName, showSearchableList, topicHeading } from "./parts.js";
 
+export const parent = "topics";
+
 export default function show(page) {
   const topic = page.parameter("topic");
   showSearchableList(page, topic ? topicHeading(page) : clusterHeading(page), "Name contains", new DataList(page, {

@@ -8,6 +8,8 @@ import { DataList, workspace } from "../../list.js";
 import { previewValue, valueField, valueViewer } from "../../value.js";
 import { headerSection, headersField, parseHeaders, presentFacts, STATES, timeText } from "./parts.js";
 
+export const parent = "queues";
+
 const MOVE_POLL_MS = 500;
 const DEADLINES = { ready: "Expires", leased: "In flight until", delayed: "Delayed until", behind: "Delayed until", dead: "Retained until" };
 const MOVE_FAILURES = {

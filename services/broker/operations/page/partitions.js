@@ -5,6 +5,8 @@ import { filterBar } from "../../forms.js";
 import { DataList } from "../../list.js";
 import { topicHeading } from "./parts.js";
 
+export const parent = "topics";
+
 export default function show(page) {
   const topic = page.parameter("topic");
   const list = new DataList(page, {

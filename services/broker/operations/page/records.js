@@ -8,6 +8,8 @@ import { DataList, PAGE_ROWS, workspace } from "../../list.js";
 import { previewValue, valueField, valueViewer } from "../../value.js";
 import { headerSection, headersField, parseHeaders, pause, presentFacts, quiet, timeText, topicHeading } from "./parts.js";
 
+export const parent = "topics";
+
 const FOLLOW_MS = 1000;
 const FILTERS = [
   { name: "partition", label: "Partition", type: "number", min: 0, placeholder: "all" },
