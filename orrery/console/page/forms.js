@@ -1,15 +1,17 @@
 /** The filters, buttons and dialogs of the data pages.
  *
  *  A field is `{ name, label, options, ...properties of the input }`. `options` are `[value, label]` pairs of a select
- *  element, and `rows` makes a text area. A dialog also accepts `{ name, element, read }`. */
+ *  element, and `rows` makes a text area. A dialog also accepts `{ name, element, read }`, with an optional
+ *  `control` that gets the focus if the field is the first. */
 
 import { editProblem } from "./api.js";
 import { make } from "./dom.js";
 
 const TYPING_MS = 250;
 
-function createField({ name, label, options, element, read, ...properties }) {
-  if (element) return { name, element, read };
+function createField(definition) {
+  if (definition.element) return definition;
+  const { name, label, options, ...properties } = definition;
   const control = options
     ? make("select", { name }, ...options.map(([value, text]) => make("option", { value }, text)))
     : make(properties.rows ? "textarea" : "input", { name, spellcheck: false, autocomplete: "off" });
@@ -85,6 +87,7 @@ export function editDialog(title, verb, definitions, submit, { text = "", isDest
   addEventListener("popstate", () => dialog.close(), { signal: leaving.signal });
   document.body.append(dialog);
   dialog.showModal();
+  if (!isDestructive) fields[0]?.control?.focus();
   return new Promise(done => { dialog.onclose = () => { leaving.abort(); dialog.remove(); done(submitted); }; });
 }
 

@@ -116,7 +116,7 @@ export function valueField(encoded = "", { name = "value", label = "Value" } = {
     }
   };
   write(fromBase64(encoded));
-  return { name, element: make("div", { className: "field" }, make("span", {}, label, " ", format, " ", problem), area), read: () => toBase64(read()) };
+  return { name, control: area, element: make("div", { className: "field" }, make("span", {}, label, " ", format, " ", problem), area), read: () => toBase64(read()) };
 }
 
 /** Returns the button that edits a value. `save` receives the Base64 bytes. A cut value cannot be edited. */

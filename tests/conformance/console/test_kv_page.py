@@ -150,3 +150,11 @@ async def test_a_key_is_created_edited_and_deleted(tab, kv):
     await tab.submit("Delete")
     await tab.expect(NAMES)
     assert kv.get(b"edited/a") is None
+
+
+async def test_the_editor_of_a_value_starts_in_its_text_area(tab, kv):
+    kv.put({b"focused/a": b"1"})
+    await open_keys(tab, "focused/")
+    await tab.click(NAMES, "focused/a")
+    await tab.click(".data-detail button", "Edit")
+    await tab.expect("dialog[open] textarea:focus", "")
