@@ -18,6 +18,11 @@ export const editProblem = isReadOnly ? "This console is read-only."
   : passwords ? (user && editToken ? "" : "Log in to change data.")
     : key ? "" : "Open the full URL that `orrery up` prints to change data.";
 
+// A page in the back/forward cache would keep its event streams, and a browser has only six connections per origin.
+const leaving = new AbortController();
+addEventListener("pagehide", () => leaving.abort());
+addEventListener("pageshow", event => { if (event.persisted) location.reload(); });
+
 /** Throws an Error with the console's message if the request fails. */
 async function request(path, options = {}) {
   const reply = await fetch(path, { ...options, headers: { "x-orrery-key": key, "x-orrery-edit-token": editToken } });
@@ -47,7 +52,8 @@ export const getBlob = async (path, signal) => (await request(path, { signal }))
 
 /** Calls `heard(name, value)` for each event until the connection or `signal` ends. EventSource cannot send the key. */
 export async function follow(path, heard, signal) {
-  const reader = (await request(path, { signal })).body.pipeThrough(new TextDecoderStream()).getReader();
+  const response = await request(path, { signal: AbortSignal.any([leaving.signal, signal]) });
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let rest = ""; ;) {
     const { done, value } = await reader.read();
     if (done) return;

@@ -52,10 +52,13 @@ async def test_requests_are_followed_filtered_paused_and_opened(blank_tab, varia
 
     await tab.click(".toolbar button", "Pause")
     send("live/late")
-    await tab.session.evaluate("""import("./api.js").then(({ follow }) => new Promise(done => {
+    batches = await tab.session.evaluate("""import("./api.js").then(async ({ follow }) => {
+        const following = new AbortController();
         let batches = 0;
-        follow("api/requests", () => ++batches === 3 && done());
-    }))""")
+        await follow("api/requests", () => ++batches === 3 && following.abort(), following.signal).catch(() => {});
+        return batches;
+    })""")
+    assert batches >= 3
     assert "live/late" not in await tab.texts(RESOURCES)
     await tab.click(".toolbar button", "Resume")
     await tab.expect_text(RESOURCES, "live/late")
@@ -135,3 +138,12 @@ async def test_a_visitor_without_the_key_sees_only_that_rules_are_active(blank_t
     await blank_tab.expect_text("#page .problem", "requires the console key")
     await blank_tab.expect_text("#rules .problem", "Fault rules are active")
     assert "secret/name" not in (await blank_tab.texts("body"))[0]
+
+
+async def test_streams_end_when_the_user_leaves(blank_tab, variables):
+    """Four visits open eight streams, and a browser has six connections per origin."""
+    for number in range(4):
+        await open_requests(blank_tab, variables, contains=f"visit/{number}")
+    await blank_tab.session.evaluate("dispatchEvent(new Event('pagehide'))")
+    await blank_tab.expect_text("body.gone h1", "Orrery")
+    await blank_tab.expect(".state", "")
