@@ -10,6 +10,7 @@ import { RequestFaults } from "./request_faults.js";
 
 const KEPT_MAX = 1000;
 const RETRY_MS = 1000;
+const HIDDEN_MINUTES_MAX = 10;  // Recording slows the nodes down, so a forgotten tab must not continue it.
 const POINTER_HOLD_MS = 1500;  // The rows stay in place after the pointer has moved, so that a click hits the intended one.
 const PREVIEW_CHARACTERS_MAX = 120;
 const NAMED_NODES_MAX = 4;
@@ -73,6 +74,19 @@ class RequestsPage {
     this.detail = new Detail(page, "request", id => this.details(id));
     this.pause = make("button", { type: "button", onclick: () => this.setPaused(!this.isPaused) }, "Pause");
     page.element.append(filterBar(page, FILTERS, () => this.follow(), this.pause), this.problem, this.ruleProblem, this.state, workspace(this.list, this.detail));
+    document.addEventListener("visibilitychange", () => this.limitHiddenTime(), { signal: page.signal });
+    this.limitHiddenTime();
+  }
+
+  /** Stops reading after the tab has been hidden for HIDDEN_MINUTES_MAX, and continues once it is visible. */
+  limitHiddenTime() {
+    clearTimeout(this.hiddenTimer);
+    if (document.hidden) {
+      this.hiddenTimer = setTimeout(() => this.following.abort(), HIDDEN_MINUTES_MAX * 60_000);
+    } else if (this.following?.signal.aborted) {
+      this.wasInterrupted = true;
+      this.follow();
+    }
   }
 
   /** Returns a `ListPage`. Paging pauses the list, because new entries would move the rows between the pages. */
@@ -113,6 +127,7 @@ class RequestsPage {
     this.state.textContent = [
       this.isPaused ? "The list is paused, and the nodes still record." : "The nodes record while this page is open, which turns off their fast paths.",
       missing.length && `The requests of ${missing.length > NAMED_NODES_MAX ? `${missing.length} nodes` : missing.join(", ")} are missing: down or not responding.`,
+      this.wasInterrupted && `Requests can be missing, because the recording stopped after this tab was hidden for ${HIDDEN_MINUTES_MAX} minutes.`,
       this.overwritten && `${count(this.overwritten)} requests were overwritten before they were read.`,
     ].filter(Boolean).join(" ");
   }

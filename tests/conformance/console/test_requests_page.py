@@ -147,3 +147,22 @@ async def test_streams_end_when_the_user_leaves(blank_tab, variables):
     await blank_tab.session.evaluate("dispatchEvent(new Event('pagehide'))")
     await blank_tab.expect_text("body.gone h1", "Orrery")
     await blank_tab.expect(".state", "")
+
+
+async def test_a_hidden_tab_stops_the_recording(blank_tab, variables, send):
+    tab = blank_tab
+    await open_requests(tab, variables, contains="hidden/")
+    await tab.session.evaluate("""{
+        const setHidden = value => {
+            Object.defineProperty(document, "hidden", { value, configurable: true });
+            document.dispatchEvent(new Event("visibilitychange"));
+        };
+        const real = setTimeout;
+        setTimeout = run => run();
+        setHidden(true);
+        setTimeout = real;
+        setHidden(false);
+    }""")
+    await tab.expect_text(".state", "the recording stopped")
+    send("hidden/a")
+    await tab.expect(RESOURCES, "hidden/a")
