@@ -62,7 +62,7 @@ class FaultRules:
         return (await self._call(FaultClient.operations))[0]
 
     async def add(self, body: bytes) -> ActionOutcome:
-        """Adds the JSON-encoded RequestRule in `body`. The outcome names the nodes that took no part."""
+        """Adds the JSON-encoded RequestRule in `body`. The outcome names the nodes that do not have it."""
         try:
             rule = msgspec.json.decode(body, type=RequestRule)
         except DECODE_ERRORS as error:
@@ -75,7 +75,7 @@ class FaultRules:
         return _outcome(rule.command_line, "the rule does not apply to the requests of", added.failures)
 
     async def remove(self, rule_id: str) -> ActionOutcome:
-        """Removes a rule. It is no error if the rule has already ended."""
+        """Removes a rule. It succeeds if the rule has already ended."""
         if not re.fullmatch("[0-9a-f]{1,32}", rule_id):
             raise HttpError(400, f"{rule_id!r} is not the ID of a rule")
         removed = await self._call(lambda client: client.remove(rule_id))

@@ -299,7 +299,7 @@ async def _stream_while(
 ) -> AsyncIterator[bytes | memoryview]:
     """Yields the chunks of a response until its authorization expires or is revoked.
 
-    It then aborts the connection, because a normal end would make a part of a download look complete.
+    It then aborts the connection, because a normal end would make a partial download look complete.
     """
     try:
         async for chunk in chunks:

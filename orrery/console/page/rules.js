@@ -1,6 +1,6 @@
 /** The active fault rules, at the bottom of every page. Rules can name keys, so the console returns them only to administrators. */
 
-import { ask, canWrite, isAdmin, remove } from "./api.js";
+import { ask, isAdmin, remove } from "./api.js";
 import { displayLogged } from "./bytes.js";
 import { count, make, seconds, table } from "./dom.js";
 
@@ -62,7 +62,7 @@ export class Rules {
     for (const { id, rule, probability, matches, hits, remaining_s: remainingS } of rules) {
       const texts = [displayLogged(rule), id, String(probability), count(matches), count(hits), seconds(remainingS)];
       if (!this.lines.has(id)) {
-        const button = make("button", { type: "button", disabled: !canWrite, ariaLabel: `Remove ${texts[0]}`, onclick: () => this.remove(id) }, "Remove");
+        const button = make("button", { type: "button", ariaLabel: `Remove ${texts[0]}`, onclick: () => this.remove(id) }, "Remove");
         const line = make("tr", {}, ...texts.map(() => make("td", {}, make("bdi"))), make("td", {}, button));
         this.lines.set(id, this.table.tBodies[0].appendChild(line));
       }

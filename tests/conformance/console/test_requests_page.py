@@ -95,10 +95,8 @@ async def test_one_click_fails_exactly_that_resource_until_the_rule_is_removed(b
     await tab.click(".actions button", "Fail")
     shown = r"etcd:Put:click/[*][[]a][?]\xff[\x0a]<img[ ]src=x><b>bold</b>[ ][#]1 error"
     await tab.expect(RULES, shown)
-    assert [send(key), send(key.replace("*", "x")), send(key.replace("?", "x")), send(key, "range")] == [
-        503,
-        *[200] * 3,
-    ]
+    assert send(key) == 503
+    assert [send(key.replace("*", "x")), send(key.replace("?", "x")), send(key, "range")] == [200] * 3
     assert 0 < rules()[0]["remaining_s"] <= 60
     await tab.expect_text(".data-list .injected", "injected error")
     assert await tab.texts("#rules :is(img, b)") == []
