@@ -81,7 +81,7 @@ export class Faults {
     const { dialog } = this;
     const question = command === "partition" ? `Partition ${node} from ${peer ?? "all other nodes"}?` : `${label} ${node}?`;
     const { processes } = this.picture, { pid } = processes.find(each => each.node === node);
-    const effect = processes.filter(each => each.pid === pid).length > 1 && SHARED_PROCESS_EFFECTS[command];
+    const effect = pid !== null && processes.filter(each => each.pid === pid).length > 1 && SHARED_PROCESS_EFFECTS[command];
     const warning = effect ? make("p", { className: "problem" }, `All services will ${effect}, because they share one process in the small profile.`) : "";
     dialog.replaceChildren(make("h2", {}, question), warning, make("p", {}, CONSEQUENCES[command]),
       make("form", { method: "dialog", className: "buttons" },

@@ -119,3 +119,15 @@ async def test_the_small_profile_warns_that_all_services_stop(overview):
     await overview.click("#faults > button", "Partition")
     await overview.expect_text("dialog[open] h2", "Partition")
     assert await overview.texts("dialog .problem") == []
+
+
+async def test_stopped_nodes_do_not_count_as_sharing_a_process(blank_tab, variables, picture):
+    picture["processes"] = [each | {"pid": None, "state": "killed"} for each in picture["processes"]]
+    responses = {"api/pictures": f"event: picture\ndata: {json.dumps(picture)}\n\n"}
+    script = f"{REPLACE_RESPONSES}({json.dumps(responses)})"
+    await blank_tab.session.call("Page.addScriptToEvaluateOnNewDocument", source=script)
+    await blank_tab.visit(variables[CONSOLE_VARIABLE])
+    await blank_tab.expect_text("#verdict", "No process is running")
+    await blank_tab.click("#faults > button", "Stop")
+    await blank_tab.expect_text("dialog[open] h2", "Stop")
+    assert await blank_tab.texts("dialog .problem") == []
