@@ -321,6 +321,7 @@ bench-list: ## list the individual benchmarks (make bench-NAME), and the targets
 
 bench-broker: clients kafka-peer ## compare three brokers with Apache Kafka
 bench-cache: ## compare the cache with redis-server (needs redis-server)
+bench-console: ## measure the console's pages with a million keys and records, and 100,000 objects (needs chromium)
 bench-documents: $(if $(ITEMS),,dynalite-peer) ## compare the documents service with dynalite, or measure its memory (ITEMS=5000000)
 bench-explore: ## measure the overhead of one rerun of orrery explore
 bench-fixture: ## measure how long the test fixture takes to start and to reset a cluster

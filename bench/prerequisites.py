@@ -38,6 +38,7 @@ class Prerequisite:
         return f"{self.name} {match[0]}" if match else None
 
 
+CHROMIUM = Prerequisite("Chromium", "chromium", "apt-get install chromium", "--version")
 CLIENTS = Prerequisite("the Python client environment", "build/clients/bin/python", "make clients")
 DNSMASQ = Prerequisite("dnsmasq", "dnsmasq", "apt-get install dnsmasq-base", "--version")
 DNSPERF = Prerequisite("dnsperf", "dnsperf", "apt-get install dnsperf")
