@@ -2,10 +2,11 @@
 
 import re
 
+from net.http import HttpError
 from plugin.service_api import ServiceApiClient
 from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
-from services.cache.operations.browsing.connection import Connection, configured_password, connect
+from services.cache.operations.browsing.connection import Connection, connect
 from services.cache.operations.browsing.search import search
 from services.cache.operations.browsing.sources import LENGTH_COMMANDS, Collection, Keys
 
@@ -24,8 +25,16 @@ class KeysView(View):
     has_details = True
 
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
-        token = next((node.token for node in api.live_nodes()), "")
-        async with connect(api, token or configured_password(api)) as connection:
+        try:
+            return await self._read_keys(api, asked)
+        except HttpError as error:
+            if error.status != 401:
+                raise
+            raise HttpError(403, "the cache has a password: use the Cache page") from error
+
+    async def _read_keys(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
+        """Reads without `cache.password`, because anonymous visitors can request a view."""
+        async with connect(api, next((node.token for node in api.live_nodes()), "")) as connection:
             pattern = re.sub(rb"[*?[\]\\]", rb"\\\g<0>", asked.prefix.encode()) + b"*"
             found = await search(Keys(connection, pattern), asked.start, PAGE, within_s=SEARCH_S_MAX)
             rows, details = [], None

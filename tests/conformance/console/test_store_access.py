@@ -9,7 +9,7 @@ import urllib3
 
 from plugin.local.environment import CONSOLE_VARIABLE
 from tests.conformance.clusters import OrreryCluster, wait_for
-from tests.conformance.console.stores import aws_client
+from tests.conformance.console.stores import aws_client, console_request
 
 GRANTS = (
     "console read",
@@ -81,3 +81,14 @@ def test_document_calls_have_the_grants_of_the_user(ann):
     assert ann("documents/delete", table="bob", key=item, original=item).status == 403
     assert [ann("documents/list", table=table).status for table in ("ann", "bob", "eve")] == [200, 200, 403]
     assert [row["name"] for row in ann("documents/tables").json()["rows"]] == ["ann", "bob"]
+
+
+def test_an_anonymous_visitor_cannot_read_a_cache_that_has_a_password(tmp_path):
+    options = ("--profile", "small", "--set", "cache.password=private")
+    with closing(OrreryCluster(tmp_path, services="cache", options=options)) as cluster:
+        variables = json.loads(cluster.command("env", "--json"))
+        wait_for("the operator can read", lambda: console_request(variables, "calls/cache/list", {}).status == 200, 60)
+        assert console_request(variables, "calls/cache/list", {}, has_key=False).status == 401
+        view = console_request(variables, "views/cache/0", has_key=False)
+        assert view.status == 403
+        assert b"use the Cache page" in view.data
