@@ -119,6 +119,23 @@ async def test_a_string_is_created_edited_and_deleted(tab, redis):
     assert redis("EXISTS", "string:a") == 0
 
 
+async def test_a_dialog_deletes_from_the_database_that_it_names(tab, redis):
+    for database in (13, 0):
+        redis("SELECT", database)
+        redis("SET", "twice", "x")
+    await open_keys(tab, "twice")
+    await tab.expect(KEYS, "twice")
+    await open_key(tab, "twice")
+    await tab.click(BUTTONS, "Delete key")
+    await tab.enter("database", "13")
+    await tab.expect_text(".databases [aria-current=true]", "Database 13")
+    await tab.submit("Delete")
+    await tab.expect("dialog[open]")
+    assert redis("EXISTS", "twice") == 0
+    redis("SELECT", 13)
+    assert redis("EXISTS", "twice") == 1
+
+
 async def test_each_collection_is_created_and_edited(tab, redis):
     await open_keys(tab, "edited:*")
     for kind, first, second, change, cells in (

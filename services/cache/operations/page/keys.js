@@ -17,11 +17,13 @@ const formatLength = ({ type, length }) => type === "string" ? bytes(length) : `
 
 export default function show(page) {
   const database = () => Number(page.parameter("database"));
-  const call = (name, parameters, signal) => page.call(name, { database: database(), ...parameters }, signal);
+  // A dialog keeps the database that it names, because the filter is applied with a delay.
+  const callIn = number => (name, parameters, signal) => page.call(name, { database: number, ...parameters }, signal);
   const list = new DataList(page, {
     label: "Keys",
     empty: "There are no keys. Create one with New key, or with `redis-cli -u $REDIS_URL set greeting hello`.",
-    load: (part, signal) => call("list", { ...part, pattern: parseBytes(page.parameter("pattern")), type: page.parameter("type") }, signal),
+    load: (part, signal) =>
+      callIn(database())("list", { ...part, pattern: parseBytes(page.parameter("pattern")), type: page.parameter("type") }, signal),
     columns: [["Key", row => displayName(row.name)], ["Type", row => TYPES[row.type].label], ["Size", formatLength],
       ["TTL", row => row.ttl_ms && seconds(row.ttl_ms / 1000)]],
     id: row => row.id,
@@ -34,7 +36,7 @@ export default function show(page) {
 
   const databases = make("p", { className: "quiet databases" });
   async function showDatabases() {
-    const found = await call("databases", {}, page.signal).catch(() => []);  // The list reports the error.
+    const found = await page.call("databases", {}, page.signal).catch(() => []);  // The list reports the error.
     databases.replaceChildren(...found.map(([number, keys]) =>
       make("a", { href: page.url("keys", { database: number || "" }), ariaCurrent: number === database() },
         `Database ${number}: ${count(keys)} ${keys === 1 ? "key" : "keys"}`)));
@@ -48,13 +50,14 @@ export default function show(page) {
   }
 
   const detail = new Detail(page, "key", async (id, signal) => {
+    const number = database(), call = callIn(number);
     const key = await call("get", { key: id }, signal), name = displayName(key.name);
     const setTtl = changeButton("Set TTL", async () => {
       const field = { ...TTL_FIELD, value: key.ttl_ms && Math.ceil(key.ttl_ms / 1000) };
       if (await editDialog(`TTL of ${name}`, "Save", [field], ({ ttl }) => call("set_ttl", { key: id, ttl_s: parseTtl(ttl) }))) refresh();
     });
     const remove = changeButton("Delete key", async () => {
-      const question = `Delete the key ${name} from database ${database()}?`;
+      const question = `Delete the key ${name} from database ${number}?`;
       if (await confirmChange("Delete", question, () => call("delete", { key: id }))) refresh({ isLast: true });
     });
     const save = value => call("set_string", { key: id, version: key.version, value });
@@ -67,6 +70,7 @@ export default function show(page) {
   });
 
   const create = changeButton("New key", async () => {
+    const call = callIn(database());
     let chosen;
     const first = [{ name: "key", label: "Key", required: true }, { name: "type", label: "Type", options: TYPE_OPTIONS }, TTL_FIELD];
     if (!await editDialog(`New key in database ${database()}`, "Continue", first, values => { chosen = values; })) return;
