@@ -180,3 +180,15 @@ async def test_versions_and_delete_markers_are_shown_and_deleted(tab, s3):
     await tab.submit("Delete")
     await tab.expect(VALUE, "new")
     assert [each["VersionId"] for each in s3.list_object_versions(Bucket="versioned")["Versions"]] == [new]
+
+
+async def test_a_replaced_null_version_is_not_deleted(tab, s3):
+    fill(s3, "replaced", ["note"])
+    await open_bucket(tab, "replaced")
+    await tab.click(NAMES, "note")
+    await tab.click(VERSIONS, "null")
+    await tab.click(BUTTONS, "Delete version")
+    s3.put_object(Bucket="replaced", Key="note", Body="new")
+    await tab.submit("Delete")
+    await tab.expect_text(PROBLEM, "the object has changed")
+    assert s3.get_object(Bucket="replaced", Key="note")["Body"].read() == b"new"

@@ -56,12 +56,12 @@ export function objectDetail(page, bucket, objects) {
   }
 
   function deleteButton(key, version, object, isMarker) {
-    const name = displayText(key), etag = version ? "" : object?.etag ?? "";
+    const name = displayText(key), etag = object?.etag ?? "";  // A write can replace the null version.
     const label = !version ? "Delete" : isMarker ? "Remove delete marker" : "Delete version";
     const question = version ? `Permanently delete the ${isMarker ? "delete marker" : "version"} ${version} of ${name}?` : `Delete ${name}?`;
     const keepsVersion = !version && object?.version;
     const text = isMarker ? "If it is the current version, the previous version becomes current."
-      : keepsVersion ? "This adds a delete marker. The object's versions remain." : undefined;
+      : keepsVersion ? "This adds a delete marker. The versions remain, except for the null version if versioning is suspended." : undefined;
     return changeButton(label, async () => {
       if (!await confirmChange("Delete", question, () => page.call("delete", { bucket, key, version, etag }), text)) return;
       objects.select(version ? key : "");
