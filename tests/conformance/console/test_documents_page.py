@@ -99,6 +99,16 @@ def test_queries_accept_any_key(variables, dynamodb):
     assert console_request(variables, "calls/documents/list", query, has_key=False).status == 401
 
 
+def test_a_filter_can_be_in_parentheses(variables, dynamodb):
+    items = [{"id": {"S": name}, "n": {"N": str(n)}, "v": {"N": str(n)}} for name in "ab" for n in range(3)]
+    create_table(dynamodb, "grouped", {"id": "S", "n": "N"}, items)
+    for condition in ("(v = 0 OR v = 2)", "v = 0 OR v = 2", "NOT v = 1"):
+        query = {"table": "grouped", "filter": condition}
+        assert len(all_rows(variables, "documents/list", **query)) == 4
+        rows = all_rows(variables, "documents/list", **query, partition=["a"])
+        assert [row["keys"] for row in rows] == [["'a'", "0"], ["'a'", "2"]]
+
+
 def test_a_search_reads_the_whole_table(variables, dynamodb):
     items = [{"id": {"N": str(n)}, "v": {"N": str(n)}, "text": {"S": "x" * 300}} for n in range(1200)]
     create_table(dynamodb, "searched", {"id": "N"}, items)

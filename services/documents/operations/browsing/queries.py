@@ -67,7 +67,8 @@ def _select(asked: ListItems, index: Index) -> dict[str, object]:
         raise HttpError(400, "a condition on the sort key and a descending order need a value for the partition key")
     conditions, values = _key_conditions(asked, index) if asked.partition else ([], [])
     if asked.filter.strip():
-        conditions.append(f"({asked.filter}\n)")  # The line break ends a comment.
+        # The line break ends a comment. The last term is always true; it prevents `((...))`, which DynamoDB rejects.
+        conditions.append(f"({asked.filter}\nAND {_quote(index.key_names[0])} IS NOT MISSING)")
     statement = "SELECT * FROM " + ".".join(map(_quote, filter(None, (asked.table, asked.index))))  # noqa: S608 - quoted
     if conditions:
         statement += " WHERE " + " AND ".join(conditions)
