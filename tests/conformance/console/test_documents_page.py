@@ -161,3 +161,14 @@ async def test_an_item_is_created_edited_and_deleted(tab, dynamodb):
     await tab.submit("Delete")
     await tab.expect(FIRST)
     assert stored() is None
+
+
+def test_an_item_with_many_attributes_is_deleted_unless_it_has_changed(variables, dynamodb):
+    item = (key := {"id": {"S": "a"}}) | {f"a{n}": {"N": "1"} for n in range(1100)}
+    create_table(dynamodb, "wide", {"id": "S"}, [item])
+    target = {"table": "wide", "key": json.dumps(key)}
+    target["original"] = console_request(variables, "calls/documents/get", target).json()["text"]
+    for stored, status in ((item | {"a0": {"N": "2"}}, 409), (item, 200)):
+        dynamodb.put_item(TableName="wide", Item=stored)
+        assert console_request(variables, "calls/documents/delete", target).status == status
+    assert "Item" not in dynamodb.get_item(TableName="wide", Key=key, ConsistentRead=True)

@@ -14,6 +14,8 @@ from services.documents.operations.browsing.tables import OfTable, read_indexes
 
 ATTRIBUTES_MAX = 200
 """The most attributes in the summary of an item. Its JSON has all of them."""
+EXPECTED_ATTRIBUTES_MAX = 1000
+"""The service's limit on the entries of `Expected`."""
 _CHANGED = "the item has changed; reload it and try again"
 
 
@@ -115,7 +117,8 @@ async def update_item(context: CallContext, asked: UpdateItem) -> None:
 
 
 async def delete_item(context: CallContext, asked: DeleteItem) -> None:
-    """Deletes an item if the attributes that the user has seen are unchanged."""
-    expected = {name: {"Value": value} for name, value in _parse(asked.original).items()}
+    """Deletes an item if the attributes that the user has seen are unchanged, as far as one condition can list them."""
+    seen = list(_parse(asked.original).items())[:EXPECTED_ATTRIBUTES_MAX]
+    expected = {name: {"Value": value} for name, value in seen}
     fields = {"TableName": asked.table, "Key": _parse(asked.key), "Expected": expected}
     await _write_if_expected(DynamoDb(context), "DeleteItem", _CHANGED, **fields)
