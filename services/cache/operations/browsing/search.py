@@ -8,9 +8,9 @@ from net.http import HttpError
 from plugin.page_calls import SEARCH_S, ListPage
 from services.cache.operations.browsing.sources import START, Collection, Element, Keys, digest_of
 
-FIRST_COUNT, COUNT_GROWTH, COUNT_MAX = 4, 4, 2000
+COUNT_GROWTH, COUNT_MAX = 4, 2000
 BATCH_BYTES = 1 << 20
-"""The reply size that batches aim for. They start small, because the size of the elements is unknown."""
+"""The reply size that batches aim for. The first has one element, because the size of the elements is unknown."""
 PAGE_BYTES = 8 << 20
 """The size of the replies with matches after which a search returns, to limit the memory of its rows."""
 ID_BYTES_MAX = 1024
@@ -32,13 +32,16 @@ async def search(
     matches: Callable[[Element], bool] = lambda _: True,
     within_s: float = SEARCH_S,
 ) -> ListPage[Element]:
-    """Returns up to `limit` matches from `position` on. As with SCAN, concurrent changes can repeat an element.
+    """Returns up to `limit` matches from `position` on.
+
+    As with SCAN, concurrent changes can repeat an element. Lists and sorted sets are read by index, so a deletion
+    before the position also skips one.
 
     A batch with too many matches is read again with a lower count. If even the smallest batch is too large, the
     position is `CURSOR/NEXT_CURSOR/SORT_KEY`, and the next page skips the part of that batch up to the sort key.
     """
     cursor, _, partial_batch = (position or START).partition("/")
-    count, held_bytes = 1 if partial_batch else FIRST_COUNT, 0
+    count, held_bytes = 1, 0
     rows, scanned, end_s = list[Element](), 0, time.monotonic() + within_s
     while True:
         following, batch = await source.read(cursor, count)
