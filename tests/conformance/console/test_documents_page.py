@@ -99,6 +99,16 @@ def test_queries_accept_any_key(variables, dynamodb):
     assert console_request(variables, "calls/documents/list", query, has_key=False).status == 401
 
 
+def test_a_filter_can_be_in_parentheses(variables, dynamodb):
+    items = [{"id": {"S": name}, "n": {"N": str(n)}, "v": {"N": str(n)}} for name in "ab" for n in range(3)]
+    create_table(dynamodb, "grouped", {"id": "S", "n": "N"}, items)
+    for condition in ("(v = 0 OR v = 2)", "v = 0 OR v = 2", "NOT v = 1"):
+        query = {"table": "grouped", "filter": condition}
+        assert len(all_rows(variables, "documents/list", **query)) == 4
+        rows = all_rows(variables, "documents/list", **query, partition=["a"])
+        assert [row["keys"] for row in rows] == [["'a'", "0"], ["'a'", "2"]]
+
+
 def test_a_search_reads_the_whole_table(variables, dynamodb):
     items = [{"id": {"N": str(n)}, "v": {"N": str(n)}, "text": {"S": "x" * 300}} for n in range(1200)]
     create_table(dynamodb, "searched", {"id": "N"}, items)
@@ -151,3 +161,14 @@ async def test_an_item_is_created_edited_and_deleted(tab, dynamodb):
     await tab.submit("Delete")
     await tab.expect(FIRST)
     assert stored() is None
+
+
+def test_an_item_with_many_attributes_is_deleted_unless_it_has_changed(variables, dynamodb):
+    item = (key := {"id": {"S": "a"}}) | {f"a{n}": {"N": "1"} for n in range(1100)}
+    create_table(dynamodb, "wide", {"id": "S"}, [item])
+    target = {"table": "wide", "key": json.dumps(key)}
+    target["original"] = console_request(variables, "calls/documents/get", target).json()["text"]
+    for stored, status in ((item | {"a0": {"N": "2"}}, 409), (item, 200)):
+        dynamodb.put_item(TableName="wide", Item=stored)
+        assert console_request(variables, "calls/documents/delete", target).status == status
+    assert "Item" not in dynamodb.get_item(TableName="wide", Key=key, ConsistentRead=True)
