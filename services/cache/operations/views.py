@@ -2,11 +2,10 @@
 
 import re
 
-from net.http import HttpError
 from plugin.service_api import ServiceApiClient
 from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
-from services.cache.operations.browsing.connection import Connection, connect
+from services.cache.operations.browsing.connection import Connection, configured_password, connect
 from services.cache.operations.browsing.search import search
 from services.cache.operations.browsing.sources import LENGTH_COMMANDS, Collection, Keys
 
@@ -24,17 +23,12 @@ class KeysView(View):
     heads = ("Key", "Type", "TTL", "Memory")
     has_details = True
 
-    async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
-        try:
-            return await self._read_keys(api, asked)
-        except HttpError as error:
-            if error.status != 401:
-                raise
-            raise HttpError(403, "the cache has a password: use the Cache page") from error
+    def requires_key(self, api: ServiceApiClient) -> bool:
+        return bool(configured_password(api))
 
-    async def _read_keys(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
-        """Reads without `cache.password`, because anonymous visitors can request a view."""
-        async with connect(api, next((node.token for node in api.live_nodes()), "")) as connection:
+    async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
+        token = next((node.token for node in api.live_nodes()), "")
+        async with connect(api, token or configured_password(api)) as connection:
             pattern = re.sub(rb"[*?[\]\\]", rb"\\\g<0>", asked.prefix.encode()) + b"*"
             found = await search(Keys(connection, pattern), asked.start, PAGE, within_s=SEARCH_S_MAX)
             rows, details = [], None

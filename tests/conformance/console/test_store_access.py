@@ -89,6 +89,5 @@ def test_an_anonymous_visitor_cannot_read_a_cache_that_has_a_password(tmp_path):
         variables = json.loads(cluster.command("env", "--json"))
         wait_for("the operator can read", lambda: console_request(variables, "calls/cache/list", {}).status == 200, 60)
         assert console_request(variables, "calls/cache/list", {}, has_key=False).status == 401
-        view = console_request(variables, "views/cache/0", has_key=False)
-        assert view.status == 403
-        assert b"use the Cache page" in view.data
+        assert console_request(variables, "views/cache/0", has_key=False).status == 401
+        assert console_request(variables, "views/cache/0").status == 200
