@@ -41,7 +41,7 @@ def resource_path(collection: str, name: str) -> str:
 async def request_search(context: CallContext, target: str, body: object = None) -> Any:
     """Calls a search method, for which a broker of the previous release has no route. Raises HttpError."""
     try:
-        return await context.api.request(target, body)
+        return await (context.api.request(target) if body is None else context.api.query(target, body))
     except HttpError as error:
         if (error.status, error.message) not in _NO_ROUTE_ERRORS:
             raise
