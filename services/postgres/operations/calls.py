@@ -1,0 +1,219 @@
+"""The calls of the postgres service's console page. Each opens a session at the client port, with the user's login.
+
+Both `read` and `write` count as changes. A read-only transaction prevents mistakes, but it is no security boundary:
+`pg_terminate_backend`, `dblink_exec` and `COPY TO PROGRAM` all work in one.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta, Struct
+
+from net.http import HttpError
+from net.security.tls import TlsFiles, TlsSection
+from plugin.page_calls import PAGE_ROWS, Call, CallContext, ListPage, Value
+from services.postgres.operations.text_client import Login, Result, ServerError, TextClient
+
+SESSIONS_MAX = 8
+CATALOG_TIMEOUT_S = 10
+GRACE_S = 5
+"""The time, beyond a statement's limit, for the login and for the server's own report of the timeout."""
+LOGIN_CHARACTERS_MAX = 1000
+_NEEDS_CONFIRMATION = ("25006", "25001", "2D000")
+"""The SQLSTATEs of a statement that writes, that cannot run in a transaction block, or that commits."""
+_LIST_RELATIONS = """
+    SELECT c.oid, nspname, relname, CASE relkind WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view'
+        WHEN 'f' THEN 'foreign table' WHEN 'p' THEN 'partitioned table' ELSE 'table' END
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^pg_' AND nspname <> 'information_schema'
+        AND (nspname, relname) >= ($1::name, $2::name) AND strpos(lower(nspname || '.' || relname), lower($3)) > 0
+    ORDER BY nspname, relname LIMIT $4
+"""
+_DESCRIBE_RELATION = """
+    SELECT nspname, relname, pg_get_userbyid(relowner), CASE WHEN reltuples >= 0 THEN reltuples::bigint END
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = $1
+"""
+_PARTS = {
+    "columns": """
+        SELECT attname, format_type(atttypid, atttypmod), concat_ws(' ', CASE WHEN attnotnull THEN 'NOT NULL' END,
+            CASE WHEN attidentity <> '' THEN 'IDENTITY' END,
+            CASE WHEN attgenerated <> '' THEN 'GENERATED AS ' ELSE 'DEFAULT ' END || pg_get_expr(adbin, adrelid))
+        FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+        WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped ORDER BY attnum
+    """,
+    "constraints": "SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = $1 ORDER BY 1",
+    "indexes": "SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = $1 ORDER BY 1",
+}
+_NAME_TYPES = "SELECT pg_catalog.format_type(id, modifier) FROM unnest($1::oid[], $2::int[]) AS types (id, modifier)"
+
+_sessions: dict[object, TextClient] = {}
+"""The open sessions, by the random ID with which a page cancels its statement."""
+
+Text = Annotated[str, Meta(pattern=r"\A[^\x00]*+\Z", max_length=1 << 20)]
+
+
+class _ListRelations(Struct):
+    login: Login
+    contains: Text = ""
+    cursor: str = ""
+    limit: Annotated[int, Meta(ge=1, le=PAGE_ROWS)] = PAGE_ROWS
+
+
+class _Relation(Struct):
+    oid: str
+    schema: str
+    name: str
+    kind: str
+
+
+class _DescribeRelation(Struct):
+    login: Login
+    oid: Annotated[str, Meta(pattern=r"\A[0-9]{1,10}\Z")]
+
+
+class _Cancel(Struct):
+    id: Annotated[str, Meta(min_length=16, max_length=64)]
+
+
+class _Statement(_Cancel):
+    login: Login
+    sql: Text
+    timeout_s: Annotated[int, Meta(ge=1, le=120)] = 30
+
+
+class _Column(Struct):
+    name: str
+    type: str
+
+
+class _StatementResult(Struct):
+    """The result that `orrery/console/page/query.js` displays."""
+
+    columns: list[_Column] = []
+    rows: list[list[Value | None]] = []
+    summary: str = ""
+    is_cut: bool = False
+    notices: list[str] = []
+    is_write: bool = False
+    """Whether the statement changes data. `read` has then discarded its effects."""
+
+
+async def _choose_client(context: CallContext) -> tuple[TextClient, TlsSection | None]:
+    """Returns a client for the primary's node, or for any node during a failover. It needs `read` on the service."""
+    members = (await context.api.request("/v1/postgres/members"))["members"]
+    primary = next((each["name"] for each in members if each.get("role") == "primary"), "")
+    if (node := min(context.api.live_nodes(), key=lambda each: each.name != primary, default=None)) is None:
+        raise HttpError(503, "no process of postgres is running")
+    files = node.client_certificate
+    return TextClient(node.host, node.ports["client"]), files and TlsSection(files.certificate, files.key, files.ca)
+
+
+@asynccontextmanager
+async def _session(
+    context: CallContext, login: Login, timeout_s: int = CATALOG_TIMEOUT_S, statement_id: str = ""
+) -> AsyncIterator[TextClient]:
+    """Yields a session, and converts its errors to HttpError."""
+    if not all(0 < len(each) <= LOGIN_CHARACTERS_MAX and "\0" not in each for each in msgspec.structs.astuple(login)):
+        raise HttpError(
+            400, f"the user, the password and the database must have 1 to {LOGIN_CHARACTERS_MAX} characters"
+        )
+    (client, tls), key = await _choose_client(context), statement_id or object()
+    if len(_sessions) >= SESSIONS_MAX or key in _sessions:
+        raise HttpError(429, f"the console runs at most {SESSIONS_MAX} statements at a time; try again later")
+    _sessions[key] = client
+    try:
+        async with asyncio.timeout(timeout_s + GRACE_S):
+            await client.connect(login, tls and TlsFiles(tls).new_context("postgresql", is_server=False), timeout_s)
+            yield client
+    except ServerError as error:
+        raise HttpError(403 if error.sqlstate.startswith(("28", "42501")) else 400, str(error)) from None
+    except EOFError:
+        raise HttpError(503, "the server closed the connection; a change may or may not have been committed") from None
+    except TimeoutError:
+        await client.cancel()
+        raise HttpError(504, f"no result within {timeout_s} s; a change may or may not have been committed") from None
+    except asyncio.CancelledError:
+        await client.cancel()
+        raise
+    finally:
+        del _sessions[key]
+        client.close()
+
+
+@asynccontextmanager
+async def _catalog_session(context: CallContext, login: Login) -> AsyncIterator[TextClient]:
+    """Yields a session in which no name resolves to a function or operator that another role has defined."""
+    async with _session(context, login) as client:
+        await client.execute("SET search_path = pg_catalog")
+        yield client
+
+
+async def _list_relations(context: CallContext, asked: _ListRelations) -> ListPage[_Relation]:
+    schema, _, name = asked.cursor.partition("\0")
+    async with _catalog_session(context, asked.login) as client:
+        found = await client.execute(_LIST_RELATIONS, (schema, name, asked.contains, str(asked.limit + 1)))
+    rows = [_Relation(*each) for each in found.texts()]
+    return ListPage(rows[: asked.limit], f"{rows[-1].schema}\0{rows[-1].name}" if len(rows) > asked.limit else "")
+
+
+async def _describe_relation(context: CallContext, asked: _DescribeRelation) -> dict[str, object]:
+    async with _catalog_session(context, asked.login) as client:
+        if not (found := (await client.execute(_DESCRIBE_RELATION, [asked.oid])).texts()):
+            raise HttpError(404, "the table does not exist in this database")
+        parts = {name: await client.execute(sql, [asked.oid]) for name, sql in _PARTS.items()}
+    cells = [cell for part in parts.values() for row in part.rows for cell in row if cell]
+    return {
+        **dict(zip(("schema", "name", "owner", "estimated_rows"), found[0], strict=True)),
+        **{name: part.texts() for name, part in parts.items()},
+        "is_cut": any(part.is_cut for part in parts.values()) or any(len(each.data) < each.size for each in cells),
+    }
+
+
+async def _name_columns(client: TextClient, result: Result) -> list[_Column]:
+    types = list({(oid, modifier) for _, oid, modifier in result.columns})
+    arrays = ["{" + ",".join(str(each[at]) for each in types) + "}" for at in range(2)]
+    names = dict(zip(types, (await client.execute(_NAME_TYPES, arrays)).texts(), strict=False))
+    return [_Column(name, names.get((oid, modifier), [""])[0]) for name, oid, modifier in result.columns]
+
+
+async def _read(context: CallContext, asked: _Statement) -> _StatementResult:
+    """Runs a statement in a read-only transaction that is never committed."""
+    async with _session(context, asked.login, asked.timeout_s, asked.id) as client:
+        await client.execute("BEGIN READ ONLY")
+        try:
+            result = await client.execute(asked.sql)
+        except ServerError as error:
+            if error.sqlstate in _NEEDS_CONFIRMATION:
+                return _StatementResult(summary=str(error), is_write=True)
+            raise
+        # A read-only transaction permits some changes, such as ANALYZE, which the rollback would discard silently.
+        assigned = await client.execute("SELECT pg_catalog.pg_current_xact_id_if_assigned()")
+        if assigned.rows[0][0] is not None or result.tag == "NOTIFY":
+            return _StatementResult(summary="the statement needs a commit", is_write=True)
+        columns = await _name_columns(client, result)
+        return _StatementResult(columns, result.rows, "" if columns else result.tag, result.is_cut, result.notices)
+
+
+async def _write(context: CallContext, asked: _Statement) -> _StatementResult:
+    """Runs and commits a statement. No other follows it, so that an error always concerns this one."""
+    async with _session(context, asked.login, asked.timeout_s, asked.id) as client:
+        result = await client.execute(asked.sql, to_completion=True)
+    columns = [_Column(name, "") for name, _, _ in result.columns]
+    return _StatementResult(columns, result.rows, result.tag, result.is_cut, result.notices, is_write=True)
+
+
+async def _cancel(_: CallContext, asked: _Cancel) -> None:
+    if (client := _sessions.get(asked.id)) is not None:
+        await client.cancel()
+
+
+CALLS = {
+    "list": Call(_list_relations, _ListRelations),
+    "describe": Call(_describe_relation, _DescribeRelation),
+    "read": Call(_read, _Statement, changes_data=True),
+    "write": Call(_write, _Statement, changes_data=True),
+    "cancel": Call(_cancel, _Cancel, changes_data=True),
+}

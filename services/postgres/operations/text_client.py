@@ -1,0 +1,249 @@
+"""A PostgreSQL client for the console. It returns values in the server's text format, and uses bounded memory.
+
+asyncpg is no alternative. It buffers whole rows, which can have a gigabyte, converts values to Python types that lose
+precision, and falls back to the passwords in the environment and in `~/.pgpass`.
+"""
+
+import asyncio
+import hashlib
+import hmac
+import secrets
+import ssl
+import stringprep
+import struct
+import unicodedata
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+
+from msgspec import Struct
+
+from net.bearer import INTERNAL_CLIENT
+from plugin.page_calls import Value
+from services.postgres.proxy import messages as m
+from services.postgres.proxy.messages import encode_message
+
+ROWS_MAX = 1000
+CELL_BYTES_MAX = 256 << 10
+RESULT_BYTES_MAX = 4 << 20
+CELL_OVERHEAD_BYTES = 32
+"""The size with which an empty value counts towards RESULT_BYTES_MAX."""
+NOTICES_MAX, NOTICE_CHARACTERS_MAX = 20, 1000
+CANCEL_TIMEOUT_S = 2.0
+SCRAM_ITERATIONS_MAX = 1_000_000
+_PROTOCOL_VERSION = (3 << 16).to_bytes(4)
+_AUTHENTICATED, _MD5, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 5, 10, 11, 12
+_COLUMN = struct.Struct(">IhIhih")
+
+
+class Login(Struct, frozen=True):
+    """The database login that the user has entered."""
+
+    user: str
+    password: str
+    database: str
+
+
+class ServerError(Exception):
+    """An ErrorResponse."""
+
+    def __init__(self, body: bytes) -> None:
+        fields = _parse_fields(body)
+        self.sqlstate = fields.get("C", "")
+        labels = {"D": "DETAIL", "H": "HINT", "P": "POSITION"}
+        details = (f"{label}: {fields[code]}" for code, label in labels.items() if code in fields)
+        super().__init__("\n".join([f"{fields.get('M', '')} (SQLSTATE {self.sqlstate})", *details]))
+
+
+@dataclass(slots=True)
+class Result:
+    """The first rows of a statement's result."""
+
+    columns: list[tuple[str, int, int]] = field(default_factory=list)
+    """The name, type OID and type modifier of each column."""
+    rows: list[list[Value | None]] = field(default_factory=list)
+    tag: str = ""
+    """The command tag, such as `DELETE 3`. It is empty if the statement was suspended."""
+    is_cut: bool = False
+    size_bytes: int = 0
+    notices: list[str] = field(default_factory=list)
+
+    def add_notice(self, fields: dict[str, str]) -> None:
+        text = f"{fields.get('S', '')}: {fields.get('M', '')}"
+        if len(self.notices) < NOTICES_MAX:
+            self.notices.append(text[:NOTICE_CHARACTERS_MAX] + "…" * (len(text) > NOTICE_CHARACTERS_MAX))
+        else:
+            self.notices[NOTICES_MAX:] = ["Further notices are omitted."]
+
+    def texts(self) -> list[list[str]]:
+        return [[each.data.decode(errors="replace") if each else "" for each in row] for row in self.rows]
+
+
+class TextClient:
+    """One session. Its methods raise ServerError, OSError and EOFError."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self._address = host, port
+        self._writer: asyncio.StreamWriter | None = None
+        self._cancel_key = b""
+
+    async def connect(self, login: Login, tls: ssl.SSLContext | None, timeout_s: float) -> None:
+        """Starts a session in which each statement can run for `timeout_s`."""
+        self._reader, self._writer = await asyncio.open_connection(*self._address)
+        if tls is not None:
+            self._send(b"", m.SSL_REQUEST)
+            if await self._reader.read(2) != b"S":
+                raise ConnectionError("the server declined TLS")
+            await self._writer.start_tls(tls, server_hostname=self._address[0])
+        settings = {"user": login.user, "database": login.database, "application_name": INTERNAL_CLIENT}
+        settings |= {"client_encoding": "UTF8", "statement_timeout": str(round(timeout_s * 1000))}
+        pairs = "".join(f"{name}\0{value}\0" for name, value in settings.items())
+        self._send(b"", _PROTOCOL_VERSION + pairs.encode() + b"\0")
+        await self._authenticate(login)
+        await self._read_result()
+
+    def close(self) -> None:
+        if self._writer is not None:
+            self._send(b"X")
+            self._writer.close()
+
+    async def cancel(self) -> None:
+        """Asks the server to cancel the running statement, if there is one."""
+        if self._cancel_key:
+            with suppress(OSError):
+                async with asyncio.timeout(CANCEL_TIMEOUT_S):
+                    reader, writer = await asyncio.open_connection(*self._address)
+                    with closing(writer):
+                        writer.write(encode_message(b"", m.CANCEL_REQUEST + self._cancel_key))
+                        await reader.read(1)
+
+    async def execute(self, sql: str, parameters: Sequence[str] = (), *, to_completion: bool = False) -> Result:
+        """Runs one statement. Unless `to_completion` is set, the server suspends it once it exceeds ROWS_MAX."""
+        values = b"".join(len(data).to_bytes(4) + data for data in map(str.encode, parameters))
+        self._send(b"P", b"\0" + sql.encode() + b"\0" + bytes(2))
+        self._send(b"B", bytes(4) + len(parameters).to_bytes(2) + values + bytes(2))
+        self._send(b"D", b"P\0")
+        self._send(b"E", b"\0" + (0 if to_completion else ROWS_MAX + 1).to_bytes(4))
+        self._send(b"S")
+        return await self._read_result()
+
+    def _send(self, kind: bytes, body: bytes = b"") -> None:
+        assert self._writer is not None
+        self._writer.write(encode_message(kind, body))
+
+    async def _read_head(self, size: int, kept_bytes_max: int = CELL_BYTES_MAX) -> bytes:
+        """Reads `size` bytes, and returns the first of them."""
+        head = await self._reader.readexactly(min(size, kept_bytes_max))
+        for start in range(len(head), size, CELL_BYTES_MAX):
+            await self._reader.readexactly(min(CELL_BYTES_MAX, size - start))
+        return head
+
+    async def _read_result(self) -> Result:
+        """Reads messages up to ReadyForQuery. It discards the rows that exceed the limits."""
+        result = Result()
+        while True:
+            kind, length = m.read_header(await self._reader.readexactly(5))
+            if kind in b"Dd":
+                await self._read_row(result, length - 4, is_copy=kind in b"d")
+                continue
+            body = await self._read_head(length - 4)
+            match chr(kind):
+                case "T":
+                    result.columns = _parse_columns(body)
+                case "H":
+                    result.columns = [("COPY data", 0, -1)]
+                case "G":
+                    raise ServerError(b"C0A000\0MCOPY FROM STDIN is not supported in the console; use psql")
+                case "C":
+                    result.tag = body[:-1].decode()
+                case "N":
+                    result.add_notice(_parse_fields(body))
+                case "K":
+                    self._cancel_key = body
+                case "E":
+                    raise ServerError(body)
+                case "Z":
+                    return result
+
+    async def _read_row(self, result: Result, size: int, *, is_copy: bool) -> None:
+        result.is_cut = len(result.rows) == ROWS_MAX or result.size_bytes >= RESULT_BYTES_MAX
+        if result.is_cut:
+            await self._read_head(size, 0)
+            return
+        row: list[Value | None] = []
+        cells = 1 if is_copy else int.from_bytes(await self._reader.readexactly(2))
+        for _ in range(cells):
+            if not is_copy:
+                size = int.from_bytes(await self._reader.readexactly(4), signed=True)
+            data = await self._read_head(max(size, 0), min(CELL_BYTES_MAX, RESULT_BYTES_MAX // cells))
+            row.append(None if size < 0 else Value(data, size))
+            result.size_bytes += CELL_OVERHEAD_BYTES + len(data)
+        result.rows.append(row)
+
+    async def _read_authentication(self, *expected: int) -> tuple[int, bytes]:
+        kind, length = m.read_header(await self._reader.readexactly(5))
+        body = await self._read_head(length - 4)
+        if kind == m.ERROR_RESPONSE:
+            raise ServerError(body)
+        if kind not in b"R" or (code := int.from_bytes(body[:4])) not in expected:
+            raise ConnectionError("the server does not verify the password with SCRAM or MD5")
+        return code, body[4:]
+
+    async def _authenticate(self, login: Login) -> None:
+        """Rejects a server that admits the session without a password, because it would trust any visitor."""
+        code, salt = await self._read_authentication(_MD5, _SASL)
+        if code == _MD5:
+            stored = hashlib.md5((login.password + login.user).encode()).hexdigest()  # noqa: S324
+            self._send(b"p", b"md5%b\0" % hashlib.md5(stored.encode() + salt).hexdigest().encode())  # noqa: S324
+        else:
+            await self._exchange_scram(login.password)
+        await self._read_authentication(_AUTHENTICATED)
+
+    async def _exchange_scram(self, password: str) -> None:
+        """Runs the client's side of SCRAM-SHA-256 (RFC 5802), without channel binding."""
+        nonce = secrets.token_hex(18).encode()
+        first = b"n=,r=" + nonce
+        self._send(b"p", b"SCRAM-SHA-256\0" + (3 + len(first)).to_bytes(4) + b"n,," + first)
+        _, challenge = await self._read_authentication(_SASL_CONTINUE)
+        fields = {each[:1]: each[2:] for each in challenge.split(b",")}
+        if not fields[b"r"].startswith(nonce) or (iterations := int(fields[b"i"])) > SCRAM_ITERATIONS_MAX:
+            raise ConnectionError("the server's SCRAM challenge has a wrong nonce or too many iterations")
+        prepared, salt = _saslprep(password).encode(), b64decode(fields[b"s"])
+        salted = await asyncio.to_thread(hashlib.pbkdf2_hmac, "sha256", prepared, salt, iterations)
+        final = b"c=biws,r=" + fields[b"r"]
+        transcript, key = b",".join((first, challenge, final)), hmac.digest(salted, b"Client Key", "sha256")
+        signature = hmac.digest(hashlib.sha256(key).digest(), transcript, "sha256")
+        self._send(b"p", final + b",p=" + b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True))))
+        expected = hmac.digest(hmac.digest(salted, b"Server Key", "sha256"), transcript, "sha256")
+        if not hmac.compare_digest((await self._read_authentication(_SASL_FINAL))[1], b"v=" + b64encode(expected)):
+            raise ConnectionError("the server's SCRAM signature is wrong")
+
+
+def _parse_fields(body: bytes) -> dict[str, str]:
+    """Returns the fields of an ErrorResponse or NoticeResponse, by their codes."""
+    return {each[:1]: each[1:] for each in body.decode(errors="replace").split("\0")}
+
+
+def _parse_columns(body: bytes) -> list[tuple[str, int, int]]:
+    columns, start = [], 2
+    for _ in range(int.from_bytes(body[:2])):
+        end = body.index(0, start)
+        _, _, type_oid, _, modifier, _ = _COLUMN.unpack_from(body, end + 1)
+        columns.append((body[start:end].decode(errors="replace"), type_oid, modifier))
+        start = end + 1 + _COLUMN.size
+    return columns
+
+
+def _saslprep(password: str) -> str:
+    """Normalizes a password (RFC 4013). As in PostgreSQL, a password that the profile prohibits is used unchanged."""
+    s = stringprep
+    mapped = "".join(" " if s.in_table_c12(each) else "" if s.in_table_b1(each) else each for each in password)
+    prohibited = (s.in_table_a1, s.in_table_c21_c22, s.in_table_c3, s.in_table_c4, s.in_table_c5, s.in_table_c6)
+    prohibited_tables = (*prohibited, s.in_table_c7, s.in_table_c8, s.in_table_c9)
+    if not mapped or any(contains(each) for each in mapped for contains in prohibited_tables):
+        return password
+    is_right_to_left = list(map(s.in_table_d1, mapped))
+    if any(is_right_to_left) and (any(map(s.in_table_d2, mapped)) or not (is_right_to_left[0] & is_right_to_left[-1])):
+        return password
+    return unicodedata.normalize("NFKC", mapped)

@@ -1,0 +1,165 @@
+"""The postgres page, and with it the shared query editor. `all` does not include the service."""
+
+import json
+import secrets
+from base64 import b64decode
+from contextlib import closing
+
+import psycopg
+import pytest
+import urllib3
+
+from plugin.local.state import ClusterDirectory
+from services.postgres.operations.text_client import CELL_BYTES_MAX, ROWS_MAX
+from services.postgres.server.installation import find_installation
+from tests.conformance.clusters import OrreryCluster
+from tests.conformance.console.tab import MARKUP
+from tests.waiting import until
+
+CELLS, ERROR = ".result td:not(:first-child)", ".result .problem"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    try:
+        find_installation()
+    except ValueError as error:
+        pytest.skip(str(error))
+    with closing(OrreryCluster(tmp_path_factory.mktemp("sql"), "orrery", "postgres", ("--profile", "small"))) as own:
+        yield own
+
+
+@pytest.fixture(scope="module")
+def variables(cluster):
+    return json.loads(cluster.command("env", "--json"))
+
+
+@pytest.fixture
+def database(variables):
+    with psycopg.connect(variables["DATABASE_URL"], autocommit=True) as connection:
+        yield connection
+
+
+def call(variables, name, sql="", key=None, **login):
+    url, _, edit_key = variables["ORRERY_CONSOLE_URL"].partition("/#")
+    login = {"user": "postgres", "password": variables["PGPASSWORD"], "database": "postgres"} | login
+    body, headers = (
+        {"login": login, "sql": sql, "id": secrets.token_hex(16)},
+        {"x-orrery-key": edit_key if key is None else key},
+    )
+    return urllib3.request("POST", f"{url}/api/calls/postgres/{name}", json=body, headers=headers, timeout=60)
+
+
+async def connect(tab, password):
+    await tab.click("#navigation a", "PostgreSQL")
+    await tab.enter("password", password)
+    await tab.click(".login button", "Connect")
+
+
+async def run(tab, sql):
+    await tab.enter("sql", sql)
+    await tab.click(".query button:not([aria-disabled=true])", "Run")
+
+
+async def test_the_schema_and_rows_are_shown_after_a_login(tab, variables, database):
+    database.execute(f"""CREATE SCHEMA shown; CREATE TABLE shown."{MARKUP}""x" (id bigint PRIMARY KEY, note text);
+        INSERT INTO shown."{MARKUP}""x" VALUES (9007199254740993, '{MARKUP}'), (9007199254740995, NULL)""")
+    names = [f"shown.t{number:02}" for number in range(55)]
+    database.execute(";".join(f"CREATE VIEW {name} AS SELECT 1" for name in names))
+    await connect(tab, "wrong")
+    await tab.expect_text(".login .problem", "password authentication failed")
+    await connect(tab, variables["PGPASSWORD"])
+    await tab.enter("contains", "shown.t")
+    await tab.expect(".schema td:first-child", *names[:50])
+    await tab.click(".schema button", "Next")
+    await tab.expect(".schema td:first-child", *names[50:])
+    await tab.enter("contains", "<img")
+    await tab.click(".schema td", MARKUP)
+    await tab.reload()
+    await tab.expect_text(".data-detail tr", "idbigintNOT NULL")
+    await tab.expect_text(".data-detail td", "PRIMARY KEY (id)")
+    await tab.click(".data-detail button", "Select rows")
+    await tab.expect(CELLS, "9007199254740993", MARKUP, "9007199254740995", "NULL")
+    await tab.click(CELLS, MARKUP)
+    await tab.expect(".result h3", "id bigint", "note text")
+    await tab.assert_clean()
+    stored = await tab.session.evaluate("decodeURIComponent(location.href) + JSON.stringify(localStorage)")
+    assert variables["PGPASSWORD"] not in stored
+    await tab.click(".session button", "Disconnect")
+    assert await tab.session.evaluate("sessionStorage.length") == 0
+
+
+async def test_a_change_is_committed_only_after_a_confirmation(tab, variables, database):
+    database.execute("CREATE TABLE changed AS SELECT generate_series(1, 3) AS n")
+    await connect(tab, variables["PGPASSWORD"])
+    await run(tab, "DELETE FROM changed")
+    await tab.expect("dialog p:not(.problem)", "DELETE FROM changed")
+    await tab.submit("Cancel")
+    await tab.expect_text(ERROR, "Nothing was committed")
+    await run(tab, "DELETE FROM changed WHERE n = 2 RETURNING n")
+    await tab.submit("Run and commit")
+    await tab.expect_text(".query .summary", "DELETE 1")
+    await tab.expect(CELLS, "2")
+    assert database.execute("SELECT n FROM changed ORDER BY n").fetchall() == [(1,), (3,)]
+    assert "DELETE" not in await tab.session.evaluate("location.href")
+
+
+async def test_a_query_is_cut_canceled_or_stopped_at_its_time_limit(tab, variables, database):
+    def count_sleeping():
+        return database.execute("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'").fetchone()[0]
+
+    await connect(tab, variables["PGPASSWORD"])
+    await run(tab, "SELECT generate_series(1001, 1e12)")
+    await tab.expect_text(".result .cut", "cut after 1,000 rows")
+    await tab.click(".result button", "Next")
+    await tab.expect(CELLS, *map(str, range(1051, 1101)))
+    await run(tab, "SELECT pg_sleep(100)")
+    await until(count_sleeping)
+    await tab.click(".query button", "Cancel query")
+    await tab.expect_text(ERROR, "due to user request")
+    assert count_sleeping() == 0
+    await tab.enter("timeout", "1")
+    await run(tab, "SELECT pg_sleep(100)")
+    await tab.expect_text(ERROR, "due to statement timeout")
+
+
+def test_results_are_bounded(variables, database):
+    result = call(variables, "read", "SELECT repeat('x', 1000000) FROM generate_series(1, 30)").json()
+    assert result["is_cut"]
+    assert {(len(b64decode(cell["data"])), cell["size"]) for (cell,) in result["rows"]} == {(CELL_BYTES_MAX, 10**6)}
+    database.execute("CREATE TABLE bounded (n int)")
+    result = call(variables, "write", "INSERT INTO bounded SELECT generate_series(1, 2000) RETURNING n").json()
+    assert (result["summary"], result["is_cut"], len(result["rows"])) == ("INSERT 0 2000", True, ROWS_MAX)
+    assert len(call(variables, "read", "COPY bounded TO STDOUT").json()["rows"]) == ROWS_MAX
+    noisy = "DO $$ BEGIN FOR n IN 1..99 LOOP RAISE NOTICE '%', n; END LOOP; END $$"
+    assert call(variables, "read", noisy).json()["notices"][-2:] == ["NOTICE: 20", "Further notices are omitted."]
+    assert "not supported" in call(variables, "write", "COPY bounded FROM STDIN").data.decode()
+
+
+def test_an_unconfirmed_statement_commits_nothing(variables, database):
+    database.execute("CREATE TABLE kept AS SELECT 1 AS n")
+    for sql in (
+        "WITH gone AS (DELETE FROM kept RETURNING n) SELECT * FROM gone",
+        "DO $$ BEGIN COMMIT; DELETE FROM kept; END $$",
+        "DROP TABLE kept",
+        "VACUUM kept",
+        "ANALYZE kept",
+    ):
+        assert call(variables, "read", sql).json()["is_write"], sql
+    assert call(variables, "read", "COMMIT; DELETE FROM kept").status == 400
+    assert database.execute("SELECT n FROM kept").fetchall() == [(1,)]
+
+
+def test_every_session_needs_a_password_and_sql_needs_the_edit_key(cluster, variables, database):
+    database.execute("""CREATE ROLE no_password LOGIN; CREATE ROLE normalized LOGIN PASSWORD '\ufb01\u00a0é';
+        SET password_encryption = md5; CREATE ROLE legacy LOGIN PASSWORD 'old'""")
+    assert call(variables, "list", password="").status == call(variables, "list", user="a\0b").status == 400
+    assert call(variables, "list", user="no_password").status == 403
+    assert call(variables, "list", user="normalized", password="\ufb01\u00a0é").status == 200
+    assert call(variables, "read", "SELECT 1", user="legacy", password="old").status == 200
+    assert call(variables, "write", "CREATE ROLE other", user="legacy", password="old").status == 403
+    for key in ("", ClusterDirectory(str(cluster._folder)).console_key.read_text().strip()):
+        assert call(variables, "list", key=key).status == 200
+        assert (
+            call(variables, "read", "SELECT 1", key).status == call(variables, "write", "SELECT 1", key).status == 403
+        )
