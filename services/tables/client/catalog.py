@@ -70,6 +70,7 @@ class CatalogClient(RestCatalog):
             S3FileSystem(
                 access_key=connection.access_key,
                 secret_key=connection.secret_key,
+                session_token=connection.session_token or None,
                 region=connection.region,
                 scheme=scheme,
                 endpoint_override=endpoint,

@@ -14,6 +14,7 @@ class Connection(Struct, frozen=True, kw_only=True):
     s3_urls: tuple[str, ...]
     access_key: str
     secret_key: str
+    session_token: str = ""
     region: str
     brokers: tuple[str, ...] = ()
     token: str = ""

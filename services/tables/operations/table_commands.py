@@ -1,12 +1,9 @@
 """The subcommands of `orrery tables` that read a table's files, and therefore need the `tables` extra."""
 
-import json
-import math
 import sys
 import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
-from datetime import timedelta
 from tempfile import TemporaryDirectory
 from typing import Any
 
@@ -35,6 +32,7 @@ from services.tables.names import split_full_name
 from services.tables.query.dataset import ScanReport
 from services.tables.query.description import describe_table
 from services.tables.query.engine import QueryError, find_table, run_query, select_version
+from services.tables.query.values import format_value, python_values, replace_non_finite
 
 LISTED_ROWS_MAX = 20
 _encoder = msgspec.json.Encoder(enc_hook=str)
@@ -122,16 +120,16 @@ def _query(catalog: CatalogClient, limit_mib: int, sql: str, as_of: str, *, expl
 
 
 def _print_result(result: pa.Table, reports: list[ScanReport], *, explain: bool, as_json: bool) -> None:
-    rows = list(zip(*map(_python_values, result.columns), strict=True))
+    rows = list(zip(*map(python_values, result.columns), strict=True))
     if as_json:
         names = [
             f"{name}_{at}" if name in result.column_names[:at] else name for at, name in enumerate(result.column_names)
         ]
-        objects = [dict(zip(names, map(_replace_non_finite, row), strict=True)) for row in rows]
+        objects = [dict(zip(names, map(replace_non_finite, row), strict=True)) for row in rows]
         print(_encoder.encode({"rows": objects, "scans": reports} if explain else objects).decode())
         return
     print_rows(
-        [dict(zip(map(str, range(len(row))), map(_format_value, row), strict=True)) for row in rows],
+        [dict(zip(map(str, range(len(row))), map(format_value, row), strict=True)) for row in rows],
         as_json=False,
         heads=result.column_names,
     )
@@ -145,39 +143,6 @@ def _print_result(result: pa.Table, reports: list[ScanReport], *, explain: bool,
             f"  bytes       {format_size(each.bytes)} of {format_size(each.bytes_total)}",
         ]
         print("", *map(escape_unprintable, lines), sep="\n")
-
-
-def _python_values(column: pa.ChunkedArray) -> list[Any]:
-    if pa.types.is_decimal(column.type) and column.type.scale == 0:  # DuckDB's sums of integers have this type.
-        return [None if value is None else int(value) for value in column.to_pylist()]
-    if pa.types.is_interval(column.type):
-        return [
-            value
-            and (f"{value.months} months " if value.months else "")
-            + str(timedelta(value.days, 0, value.nanoseconds // 1000))
-            for value in column.to_pylist()
-        ]
-    try:
-        return list(column.to_pylist())
-    except (OverflowError, ValueError):  # Python cannot represent nanoseconds, or years after 9999.
-        return list(column.cast(pa.string()).to_pylist())
-
-
-def _replace_non_finite(value: object) -> object:
-    """Converts NaN and infinities to strings, as PostgreSQL does. JSON has no such numbers, and null would be wrong."""
-    if isinstance(value, dict):
-        return {name: _replace_non_finite(each) for name, each in value.items()}
-    if isinstance(value, list | tuple):
-        return [_replace_non_finite(each) for each in value]
-    return json.dumps(value) if isinstance(value, float) and not math.isfinite(value) else value
-
-
-def _format_value(value: object) -> str:
-    if isinstance(value, list | dict):
-        return _encoder.encode(_replace_non_finite(value)).decode()
-    return (
-        "NULL" if value is None else value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
-    )
 
 
 def _print_description(description: dict[str, Any]) -> None:

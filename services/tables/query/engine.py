@@ -24,6 +24,8 @@ _SETTINGS: dict[str, Any] = {
     "python_enable_replacements": False,
 }
 _RESERVED_SCHEMAS = ("information_schema", "memory", "pg_catalog", "system", "temp")
+_PURE_TABLE_FUNCTIONS = ("generate_series", "json_each", "json_tree", "range", "unnest")
+"""Others, such as `enable_logging` and `query`, can change settings or run SQL that was not checked."""
 
 
 class QueryError(Exception):
@@ -37,11 +39,15 @@ def run_query(
     as_of: str = "",
     reports: list[ScanReport] | None = None,
     spill_bytes: int = 0,
+    *,
+    rows_max: int | None = None,
+    is_trusted: bool = True,
 ) -> pa.Table:
     """Returns the result of a query whose tables are named `NAMESPACE.TABLE`. Raises QueryError.
 
     `as_of` selects a version of every table, as `select_version` describes. `reports` receives one entry per scan.
     `spill_bytes` replaces DuckDB's default limit on its own memory, above which it writes to `spill_dir`.
+    If that is empty, the query fails instead. An untrusted query can call only table functions without side effects.
     """
     settings = {"temp_directory": spill_dir} | ({"memory_limit": f"{spill_bytes}B"} if spill_bytes else {})
     datasets: list[TableDataset] = []
@@ -53,6 +59,8 @@ def run_query(
                 raise QueryError(tree["error_message"])
             if tree["error"] or len(tree["statements"]) != 1:
                 raise QueryError("the query must be one SELECT statement")
+            if not is_trusted:
+                _reject_table_functions(tree)
             references, is_rewritten = list(_table_references(tree)), False
             names = [(each["schema_name"], each["table_name"]) for each in references]
             folded = Counter((namespace.lower(), name.lower()) for namespace, name in set(names))
@@ -76,7 +84,8 @@ def run_query(
                 is_rewritten = True
             if is_rewritten:
                 ((sql,),) = database.execute("SELECT json_deserialize_sql(?)", [json.dumps(tree)]).fetchall()
-            return database.sql(sql).to_arrow_table()
+            relation = database.sql(sql)
+            return (relation if rows_max is None else relation.limit(rows_max)).to_arrow_table()
     except duckdb.Error as error:
         failure = next((dataset.failure for dataset in datasets if dataset.failure), "")
         raise QueryError(failure or str(error).partition("\n\nAt:")[0]) from error
@@ -134,6 +143,17 @@ def _table_references(node: object) -> Iterator[dict[str, Any]]:
     elif isinstance(node, dict | list):
         for child in node.values() if isinstance(node, dict) else node:
             yield from _table_references(child)
+
+
+def _reject_table_functions(node: object) -> None:
+    if isinstance(node, dict) and node.get("type") == "TABLE_FUNCTION":
+        name = node["function"].get("function_name", "")
+        if name.lower() not in _PURE_TABLE_FUNCTIONS:
+            allowed = ", ".join(_PURE_TABLE_FUNCTIONS)
+            raise QueryError(f"the table function {name} is not allowed; the allowed ones are {allowed}")
+    if isinstance(node, dict | list):
+        for child in node.values() if isinstance(node, dict) else node:
+            _reject_table_functions(child)
 
 
 def _quote(identifier: str) -> str:

@@ -1,0 +1,46 @@
+"""Converts the values of a query's result to Python objects and to text."""
+
+import json
+import math
+from datetime import timedelta
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+
+_encoder = msgspec.json.Encoder(enc_hook=str)
+
+
+def python_values(column: pa.ChunkedArray) -> list[Any]:
+    """Returns the values of a column, as text if Python has no exact type for them."""
+    if pa.types.is_decimal(column.type) and column.type.scale == 0:  # DuckDB's sums of integers have this type.
+        return [None if value is None else int(value) for value in column.to_pylist()]
+    if pa.types.is_interval(column.type):
+        return [
+            value
+            and (f"{value.months} months " if value.months else "")
+            + str(timedelta(value.days, 0, value.nanoseconds // 1000))
+            for value in column.to_pylist()
+        ]
+    try:
+        return list(column.to_pylist())
+    except (OverflowError, ValueError):  # Python cannot represent nanoseconds, or years after 9999.
+        return list(column.cast(pa.string()).to_pylist())
+
+
+def replace_non_finite(value: object) -> object:
+    """Converts NaN and infinities to strings, as PostgreSQL does. JSON has no such numbers, and null would be wrong."""
+    if isinstance(value, dict):
+        return {name: replace_non_finite(each) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [replace_non_finite(each) for each in value]
+    return json.dumps(value) if isinstance(value, float) and not math.isfinite(value) else value
+
+
+def format_value(value: object) -> str:
+    """Returns the text of a cell. A list or struct is JSON."""
+    if isinstance(value, list | dict):
+        return _encoder.encode(replace_non_finite(value)).decode()
+    return (
+        "NULL" if value is None else value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
+    )
