@@ -1,95 +1,110 @@
 /** Searches the indexes. Documents and highlights are inserted as text, never as markup. */
 
-import { count, make } from "../../dom.js";
+import { decodeText, displayText, fromBase64 } from "../../bytes.js";
+import { Detail } from "../../detail.js";
+import { count, make, table } from "../../dom.js";
+import { filterBar } from "../../forms.js";
+import { DataList, workspace } from "../../list.js";
+import { previewValue, valueViewer } from "../../value.js";
 
-const PAGE_HITS = 20, WINDOW_HITS = 10000, TYPING_MS = 250, VALUE_CHARACTERS_MAX = 400, FIELDS_MAX = 30;
 const ENTITIES = { "&amp;": "&", "&lt;": "<", "&gt;": ">", "&quot;": '"', "&#x27;": "'" };
+const MAPPING = "mapping";
+
+const textOf = value => decodeText(fromBase64(value.data), true) ?? "";
+const isCut = value => atob(value.data).length < value.size;
 
 /** Returns the nodes of a fragment. The service escapes the text, so each <em> tag is a highlight. */
-function highlighted(fragment) {
-  return fragment.split(/<\/?em>/).map((part, at) => {
+function highlighted(value) {
+  return `${textOf(value)}${isCut(value) ? "…" : ""}`.split(/<\/?em>/).map((part, at) => {
     const text = part.replace(/&(?:amp|lt|gt|quot|#x27);/g, entity => ENTITIES[entity]);
     return at % 2 ? make("mark", {}, text) : text;
   });
 }
 
-/** Returns `[dotted name, value]` for each field of an object. */
-function flatten(object, prefix = "") {
-  return Object.entries(object).flatMap(([name, value]) =>
-    value && typeof value === "object" && !Array.isArray(value) ? flatten(value, `${prefix}${name}.`) : [[prefix + name, value]]);
+function previewHit(hit) {
+  const fields = new Map(hit.fields.map(([name, value]) => [name, [previewValue(value)]])), highlights = new Map(hit.highlights);
+  for (const [name, value] of highlights) {
+    const parent = name.replace(/\.keyword$/, "");
+    if (parent === name || !highlights.has(parent)) fields.set(parent, highlighted(value));
+  }
+  return make("div", { className: "fields" },
+    ...[...fields].map(([name, nodes]) => make("span", {}, make("bdi", { className: "quiet" }, name), " ", make("bdi", {}, ...nodes))),
+    hit.has_more_fields ? make("span", { className: "quiet" }, "and more fields") : "");
 }
 
-function renderHit(hit) {
-  const fields = new Map(flatten(hit._source ?? {}).slice(0, FIELDS_MAX).map(([name, value]) => {
-    const text = typeof value === "string" ? value : JSON.stringify(value);
-    return [name, [text.length > VALUE_CHARACTERS_MAX ? `${text.slice(0, VALUE_CHARACTERS_MAX)}…` : text]];
-  }));
-  const highlights = new Map(Object.entries(hit.highlight ?? {}));
-  for (const [name, fragments] of highlights) {
-    const parent = name.replace(/\.keyword$/, "");
-    if (parent === name || !highlights.has(parent)) fields.set(parent, highlighted(fragments.join(" … ")));
-  }
-  return make("article", {},
-    make("h3", {}, make("bdi", {}, hit._id), make("small", {}, `${hit._index} · score ${hit._score?.toFixed(2) ?? "–"}`)),
-    make("dl", {}, ...[...fields].flatMap(([name, nodes]) => [make("dt", {}, name), make("dd", { dir: "auto" }, ...nodes)])),
-    make("details", {}, make("summary", {}, "Source"), make("pre", {}, JSON.stringify(hit._source, null, 2))));
+/** Returns the dotted name and the type of each field and subfield of a mapping. */
+function mappedFields({ properties, fields }, prefix = "") {
+  return Object.entries({ ...properties, ...fields })
+    .flatMap(([name, field]) => [[prefix + name, field.type ?? "object"], ...mappedFields(field, `${prefix}${name}.`)]);
 }
 
 export default function show(page) {
-  const parameter = name => page.parameters.get(name) ?? "";
-  const index = make("select", { name: "index", ariaLabel: "Index" }, make("option", { value: "" }, "All indexes"));
-  const query = make("input", { name: "q", type: "search", ariaLabel: "Query", value: parameter("q"), maxLength: 500,
-    placeholder: 'dune, "desert planet", title:dune AND year:<1970', spellcheck: false, autocomplete: "off" });
-  const problem = make("p", { className: "problem", role: "status" }), results = make("div");
-  const form = make("form", {}, index, query, make("button", {}, "Search"));
-  page.element.append(form, problem, results);
-  let current, timer;
+  const summary = make("p", { className: "summary quiet" }), warning = make("p", { className: "problem", role: "status" });
+  const parts = make("div", { className: "parts" });
+  const idOf = hit => JSON.stringify([hit.index, hit.id]);
+  const list = new DataList(page, {
+    label: "Hits",
+    empty: "No documents match.",
+    async load(part, signal) {
+      if (!part.cursor) for (const each of [summary, warning, parts]) each.replaceChildren();
+      const found = await page.call("search", { ...part, index: page.parameter("index"), query: page.parameter("q") }, signal);
+      const { total } = found, hits = total ? `${total.relation === "eq" ? "" : "At least "}${count(total.value)} ${total.value === 1 ? "hit" : "hits"}` : "Searched";
+      [summary.textContent, warning.textContent] = [`${hits} in ${found.took_ms} ms`, found.warning];
+      parts.append(...Object.entries(found.parts).flatMap(([title, value]) => [make("h3", {}, title), valueViewer(value)]));
+      return found.rows.length || await hasIndexes ? found : { ...found, note: "There are no indexes. `orrery search load INDEX FILE` creates one." };
+    },
+    columns: [["ID", hit => displayText(hit.id)], ["Index", hit => hit.index], ["Score", hit => hit.score?.toFixed(2) ?? "–"], ["Document", previewHit]],
+    id: idOf,
+    selection: "item",
+    onSelect: () => detail.refresh(),
+  });
 
-  async function search() {
-    current?.abort();
-    const signal = AbortSignal.any([page.signal, (current = new AbortController()).signal]);
-    const text = parameter("q").trim(), name = parameter("index");
-    const from = Math.min(Math.max(parseInt(parameter("from"), 10) || 0, 0), WINDOW_HITS - PAGE_HITS);
-    const body = { from, size: PAGE_HITS, track_total_hits: true, query: text ? { query_string: { query: text } } : { match_all: {} },
-      highlight: { encoder: "html", fragment_size: 200, number_of_fragments: 3, fields: { "*": {} } } };
-    try {
-      const { indexes } = await page.get("/v1/search/indexes", {}, signal);
-      const labels = new Map([["", "All indexes"], [name, name || "All indexes"],
-        ...indexes.map(each => [each.name, `${each.name} (${count(each.documents)})`])]);
-      index.replaceChildren(...[...labels].map(([value, label]) => make("option", { value, selected: value === name }, label)));
-      if (!indexes.length) {
-        problem.textContent = "";
-        results.replaceChildren(make("p", {}, "There are no indexes. ", make("code", {}, "orrery search load INDEX FILE"), " creates one."));
-        return;
-      }
-      const source = `${JSON.stringify({ index: name || "*" })}\n${JSON.stringify(body)}\n`;
-      const { responses: [response] } = await page.get("/_msearch", { source }, signal);
-      if (response.error) throw new Error((response.error.root_cause?.[0] ?? response.error).reason);
-      const { hits: { hits, total }, _shards: shards, took } = response;
-      const link = (label, start) => make("a", { href: page.url("search", { index: name, q: text, from: start || "" }) }, label);
-      problem.textContent = shards.failed ? `The results are incomplete: ${shards.failed} of ${shards.total} shards failed.` : "";
-      results.replaceChildren(
-        make("p", { className: "summary" }, `${count(total.value)} ${total.value === 1 ? "hit" : "hits"} in ${took} ms`),
-        ...hits.map(renderHit),
-        make("p", { className: "paging" }, from ? link("Previous", Math.max(from - PAGE_HITS, 0)) : "",
-          from + PAGE_HITS < Math.min(total.value, WINDOW_HITS) ? link("Next", from + PAGE_HITS) : ""));
-    } catch (error) {
-      if (signal.aborted) return;
-      problem.textContent = error.message;
-      results.replaceChildren();
-    }
+  const close = () => make("button", { type: "button", onclick: () => list.select("") }, "Close");
+  const detail = new Detail(page, "item", async (item, signal) => {
+    if (item === MAPPING) return loadMapping(page.parameter("index"), signal);
+    const [index, id] = JSON.parse(item), source = await page.call("document", { index, id }, signal);
+    const details = list.rows.find(hit => idOf(hit) === item)?.details;
+    return {
+      title: displayText(id), facts: { Index: index }, actions: [close()],
+      content: [valueViewer(source), ...details ? [make("h3", {}, "Other members of the hit"), valueViewer(details)] : []],
+    };
+  });
+
+  async function loadMapping(index, signal) {
+    if (!index) return { title: "Mapping", actions: [close()], content: [make("p", {}, "Select an index to see its mapping.")] };
+    const mapping = await page.call("mapping", { index }, signal);
+    const fields = isCut(mapping) ? [] : Object.values(JSON.parse(textOf(mapping))).flatMap(each => mappedFields(each.mappings));
+    return { title: `Mapping of ${index}`, actions: [close()], content: [fields.length ? table(["Field", "Type"], fields) : "", valueViewer(mapping)] };
   }
 
-  function submit() {
-    clearTimeout(timer);
-    if (page.signal.aborted) return;
-    page.update({ index: index.value, q: query.value, from: "" }, { replace: true });
-    search();
-  }
+  const filters = filterBar(page, [
+    { name: "index", label: "Index", options: [...new Set(["", page.parameter("index")])].map(name => [name, name || "All indexes"]) },
+    { name: "q", label: "Query string or JSON body", rows: 1, placeholder: 'title:dune AND year:<1970, or {"query": …, "aggs": …}' },
+  ], () => {
+    list.restart();
+    if (page.parameter("item") === MAPPING) detail.refresh();
+  }, make("button", { type: "button", onclick: () => list.select(MAPPING) }, "Mapping"));
+  const { index: select, q: query } = filters.elements;
+  query.onkeydown = event => {
+    if (event.key !== "Enter" || (query.value.trimStart().startsWith("{") && !event.ctrlKey && !event.metaKey)) return;
+    event.preventDefault();
+    filters.requestSubmit();
+  };
 
-  form.onsubmit = event => { event.preventDefault(); submit(); };
-  index.onchange = submit;
-  query.oninput = () => { clearTimeout(timer); timer = setTimeout(submit, TYPING_MS); };
+  /** Fills the selector, and resolves to whether an index may exist. The search reports errors. */
+  async function loadIndexes() {
+    const indexes = await page.call("indexes", {}, page.signal).catch(() => null), name = select.value;
+    const labels = new Map([["", "All indexes"], [name, name || "All indexes"],
+      ...(indexes ?? []).map(each => [each.index, `${each.index} (${count(each["docs.count"])})`])]);
+    select.replaceChildren(...[...labels].map(([value, label]) => make("option", { value, selected: value === name }, label)));
+    return indexes?.length !== 0;
+  }
+  let hasIndexes = loadIndexes();
+  filters.addEventListener("submit", () => { hasIndexes = loadIndexes(); });
+
+  list.element.prepend(warning, summary, parts);
+  page.element.append(filters, workspace(list, detail));
   query.focus();
-  search();
+  list.restart();
+  detail.refresh();
 }
