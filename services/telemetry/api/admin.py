@@ -153,7 +153,7 @@ class TelemetryApi:
         default_start_ns = (request.end_ns or int(self._clock.wall_s() * 1e9)) - DEPENDENCY_WINDOW_S * 10**9
         async with self._traces.query() as scanner:
             start_ns = request.start_ns or max(0, default_start_ns)
-            found = await find_dependencies(scanner, start_ns, request.end_ns or TIME_NS_MAX)
+            found = await find_dependencies(scanner, start_ns, request.end_ns or TIME_NS_MAX, with_backends=True)
             return pb.ListDependenciesResponse(dependencies=found, warnings=scanner.warnings)
 
     async def list_dropped(self, request: pb.ListDroppedRequest) -> pb.ListDroppedResponse:

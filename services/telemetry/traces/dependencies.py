@@ -8,14 +8,17 @@ from numpy.typing import NDArray
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
 from cluster.pb.orrery.telemetry.v1 import telemetry_pb2 as pb
-from services.telemetry.records.batch import Rows, hash_rows
+from services.telemetry.records.batch import Batch, Rows, hash_rows
 from services.telemetry.records.filters import Filter
 from services.telemetry.records.scanning import BatchScanner
 from services.telemetry.records.values import ERROR_STATUS
+from services.telemetry.traces.backends import KINDS, find_backend, may_use_backend
 
 SPANS_MAX = 500_000
 BATCHES_MAX = 20_000
 DEPENDENCIES_MAX = 5000
+PARSED_SPANS_MAX = 50_000
+"""The most spans that a query parses to find their databases and queues."""
 PARTITION_SPANS = 25_000
 """Approximate number of spans per partition of the parent-child join. The join yields between partitions."""
 
@@ -25,21 +28,31 @@ _SPAN = np.dtype(
         ("parent_key", "u8"),
         ("time_ns", "u8"),
         ("service", "u4"),
+        ("backend", "i4"),
+        ("is_from_backend", "?"),
         ("side", "u1"),
         ("partition", "u1"),
         ("is_error", "?"),
     ]
 )
+_NO_BACKEND = -1
 _CLIENT_SIDE, _NO_SIDE, _SERVER_SIDE = range(3)
 _SIDES: dict[int, int] = {Span.SPAN_KIND_CLIENT: _CLIENT_SIDE, Span.SPAN_KIND_SERVER: _SERVER_SIDE}
 _SERVICE_MULTIPLIER = np.uint64(0x9E3779B97F4A7C15)
 """An odd constant that spreads a service's number over all bits of a key."""
 
 
-async def find_dependencies(scanner: BatchScanner, start_ns: int, end_ns: int) -> list[pb.Dependency]:
-    """Returns the service-to-service calls whose two spans started in the time range, most frequent first."""
+async def find_dependencies(
+    scanner: BatchScanner, start_ns: int, end_ns: int, *, with_backends: bool = False
+) -> list[pb.Dependency]:
+    """Returns the service-to-service calls whose two spans started in the time range, most frequent first.
+
+    `with_backends` adds the calls of databases and queues. A consumer is then the child of its queue only.
+    """
     services: dict[str, int] = {}
-    spans = await _load_spans(scanner, Filter(start_ns=start_ns, end_ns=end_ns), services)
+    spans = await _load_spans(
+        scanner, Filter(start_ns=start_ns, end_ns=end_ns), services, PARSED_SPANS_MAX * with_backends
+    )
     calls, errors = Counter[int](), Counter[int]()
     partitions = len(spans) // PARTITION_SPANS + 1
     partition_numbers = spans["partition"] % partitions
@@ -47,8 +60,15 @@ async def find_dependencies(scanner: BatchScanner, start_ns: int, end_ns: int) -
         part = _sort_distinct_spans(spans[partition_numbers == partition])
         parents, is_call = _find_parent_spans(part)
         edges = part["service"][parents].astype(np.int64) << 32 | part["service"]
-        calls.update(edges[is_call].tolist())
-        errors.update(edges[is_call & part["is_error"]].tolist())
+        own, backends, is_inbound = (
+            part["service"].astype(np.int64),
+            part["backend"].astype(np.int64),
+            part["is_from_backend"],
+        )
+        backend_edges = np.where(is_inbound, backends << 32 | own, own << 32 | backends)
+        for found, exists in ((edges, is_call & ~is_inbound), (backend_edges, backends != _NO_BACKEND)):
+            calls.update(found[exists].tolist())
+            errors.update(found[exists & part["is_error"]].tolist())
         await scanner.pacer.record_work(len(part))
         if len(calls) > DEPENDENCIES_MAX:
             scanner.add_warning(
@@ -92,9 +112,10 @@ def _find_parent_spans(spans: Rows) -> tuple[NDArray[np.intp], NDArray[np.bool_]
     return parents, is_call & (services[parents] != services)
 
 
-async def _load_spans(scanner: BatchScanner, where: Filter, services: dict[str, int]) -> Rows:
+async def _load_spans(scanner: BatchScanner, where: Filter, services: dict[str, int], parsed_spans_max: int) -> Rows:
     """Returns the newest matching spans as `_SPAN` rows. Adds new service names to `services` with their index."""
     spans, count, batch_count = np.empty(SPANS_MAX, _SPAN), 0, 0
+    parsed = 0
     async with aclosing(scanner.batches(where)) as batches:
         async for batch, numbers in batches:
             batch_count += 1
@@ -109,5 +130,29 @@ async def _load_spans(scanner: BatchScanner, where: Filter, services: dict[str, 
             sides = np.array([_SIDES.get(kind, _NO_SIDE) for _, _, kind in batch.header.operations])
             part["side"], part["time_ns"] = sides[rows["operation"]], rows["time_ns"]
             part["is_error"] = rows["level"] == ERROR_STATUS
+            part["backend"], part["is_from_backend"] = _NO_BACKEND, False
+            if parsed < parsed_spans_max:
+                parsed += await _mark_backends(scanner, batch, rows, part, services)
+                if parsed >= parsed_spans_max:
+                    scanner.add_warning(f"only the newest {parsed} calls of databases and queues were counted")
             count += len(rows)
     return spans[:count]
+
+
+async def _mark_backends(scanner: BatchScanner, batch: Batch, rows: Rows, spans: Rows, services: dict[str, int]) -> int:
+    """Sets the backends of `spans`, and adds their names to `services`. Returns the number of parsed spans."""
+    is_candidate = np.array([kind in KINDS for _, _, kind in batch.header.operations])
+    if not len(candidates := np.flatnonzero(is_candidate[rows["operation"]])):
+        return 0
+    data, parsed = batch.payload[1], 0
+    await scanner.pacer.record_work(len(data) // 300)
+    if not may_use_backend(data):
+        return 0
+    for at, (start, size) in zip(candidates.tolist(), rows[candidates][["offset", "size"]].tolist(), strict=True):
+        if may_use_backend(encoded := data[start : start + size]):
+            parsed += 1
+            if backend := find_backend(Span.FromString(encoded)):
+                spans["backend"][at] = services.setdefault(backend.name, len(services))
+                spans["is_from_backend"][at] = backend.is_source
+        await scanner.pacer.record_work(10 + size // 20)
+    return parsed

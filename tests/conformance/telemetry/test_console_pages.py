@@ -179,7 +179,7 @@ async def test_traces_are_listed_searched_and_opened(cluster: Telemetry, tab: Te
     await tab.assert_clean()
     await tab.enter("q", "no such text")
     await tab.expect(".empty", "No traces match these filters.")
-    await tab.enter("q", f"card={MARKUP}")
+    await tab.enter("q", f'card="{MARKUP}"')
     await tab.expect("#page td a", "POST /checkout")
     await tab.reload()
     await tab.expect("#page td a", "POST /checkout")

@@ -1,6 +1,7 @@
 /** Formatting of times, services and attributes. Text from applications only ever becomes a text node. */
 
 import { make } from "../../dom.js";
+import { isStackTrace, stackTrace } from "./stack.js";
 
 export const COLORS = ["#2f8fb5", "#c98a1b", "#3f9d66", "#9a6fd0", "#d0699b", "#2aa6a0", "#8a9a2b", "#6481e0", "#a9795a", "#7d8b99"];
 const colorByService = new Map();
@@ -39,7 +40,7 @@ export const severityClass = log => log.severity_number >= 17 ? "bad" : log.seve
 /** Returns a definition list. `render(key, value)` returns the node for a value. */
 export function attributeList(attributes, render = (key, value) => text(value)) {
   return make("dl", {}, ...Object.entries(attributes).sort(([one], [other]) => one.localeCompare(other))
-    .flatMap(([key, value]) => [make("dt", {}, text(key)), make("dd", {}, render(key, value))]));
+    .flatMap(([key, value]) => [make("dt", {}, text(key)), make("dd", {}, isStackTrace(key, value) ? stackTrace(value) : render(key, value))]));
 }
 
 export const setupHint = signal => empty(`No ${signal} in this time range. To send some, run `, make("code", {}, 'eval "$(orrery env)"'),

@@ -1,7 +1,7 @@
 /** Live logs, newest first. A click on a value filters by it. */
 
 import { make } from "../../dom.js";
-import { Filters } from "./controls.js";
+import { Filters, parseSearch } from "./controls.js";
 import { attributeList, empty, serviceTag, setupHint, severityClass, text, time } from "./format.js";
 import { after, Poller } from "./poller.js";
 
@@ -12,18 +12,22 @@ const SEVERITIES = ["trace", "debug", "info", "warn", "error", "fatal"];
 export default function show(page) {
   const filters = new Filters(page, search), poller = new Poller(page);
   const list = make("ol", { className: "records" }), footer = make("div", {}, empty("Loading…"));
-  filters.text("q", "Search", "Text in the body or an attribute");
+  filters.text("q", "Search", 'Text, key=value or key="two words"');
   filters.service();
   filters.select("severity", "Minimum severity", [["", "Any"], ...SEVERITIES.map(each => [each, each])]);
+  filters.range(0);
+  filters.until();
   filters.live();
   page.element.append(filters.element, filters.chips, poller.element, list, footer);
   search();
 
   /** Shows the newest records, or those before the cursor in the URL. Only the newest are followed. */
   function search() {
+    const { text: words, attributes } = parseSearch(filters.value("q"));
     const request = {
-      text: filters.value("q").trim(), service: filters.value("service"), min_severity: filters.value("severity"),
-      trace_id: filters.value("trace"), attributes: filters.attributes, before: filters.value("before"),
+      text: words, service: filters.value("service"), min_severity: filters.value("severity"),
+      trace_id: filters.value("trace"), attributes: [...filters.attributes, ...attributes], before: filters.value("before"),
+      start_ns: filters.startNs, end_ns: filters.endNs,
     };
     const isFiltered = Object.values(request).flat().some(Boolean);
     const pageButton = (label, before) => make("button", { type: "button", onclick: () => { filters.set({ before: before() }); scrollTo(0, 0); } }, label);
@@ -55,7 +59,7 @@ export default function show(page) {
     const filterButton = (onclick, ...children) => make("button", { type: "button", className: "value", title: "Filter by this value", onclick }, ...children);
     const attribute = (key, value, label = value) => filterButton(() => filters.addAttribute(`${key}=${value}`), text(label));
     const severity = text(log.severity, `severity ${severityClass(log)}`);
-    const inline = Object.entries(log.attributes).filter(([, value]) => value.length <= INLINE_CHARACTERS_MAX).slice(0, INLINE_ATTRIBUTES_MAX);
+    const inline = Object.entries(log.attributes).filter(([, value]) => value.length <= INLINE_CHARACTERS_MAX && !value.includes("\n")).slice(0, INLINE_ATTRIBUTES_MAX);
     const details = make("div", { className: "details", hidden: true });
     const toggle = make("button", { type: "button", className: "name", ariaExpanded: false }, time(log.time_ns));
     toggle.onclick = () => {

@@ -1,4 +1,4 @@
-/** The service map: callers on the left, and the services that they call on the right. */
+/** The service map: callers on the left, and the services, databases and queues that they call on the right. */
 
 import { draw, make, table } from "../../dom.js";
 import { Filters } from "./controls.js";
@@ -8,6 +8,7 @@ import { Poller } from "./poller.js";
 const POLL_MS = 5000;
 const WIDTH = 150, HEIGHT = 44, COLUMN = 270, ROW = 88, MARGIN = 56;
 const EDGES_MAX = 200, NAME_MAX = 18;
+const BACKEND = /^(database|queue):([^/]+)\/?(.*)$/s;
 
 export default function show(page) {
   const filters = new Filters(page, load), poller = new Poller(page), results = make("div", {}, empty("Loading…"));
@@ -53,12 +54,24 @@ function drawGraph(page, edges) {
   const places = new Map(columns.flatMap((column, level) => column.map((name, index) =>
     [name, { x: 2 + level * COLUMN, y: MARGIN + (index + (rows - column.length) / 2) * ROW + HEIGHT / 2 }])));
   const width = (columns.length - 1) * COLUMN + WIDTH + 4, height = (rows - 1) * ROW + HEIGHT + 2 * MARGIN;
-  const nodes = [...places].map(([name, { x, y }]) => colored(
-    draw("a", { href: page.url("traces", { service: name, range: page.parameters.get("range") }) }, draw("title", {}, `Traces of ${name}`),
-      draw("rect", { x, y: y - HEIGHT / 2, width: WIDTH, height: HEIGHT, rx: 8 }),
-      draw("text", { x: x + WIDTH / 2, y: y + 5 }, name.length > NAME_MAX ? `${name.slice(0, NAME_MAX - 1)}…` : name)), name));
+  const nodes = [...places].map(([name, place]) => colored(drawNode(page, name, place), name));
   return draw("svg", { width, height, viewBox: `0 0 ${width} ${height}`, "aria-label": "Calls between services" },
     ...edges.map(edge => drawEdge(edge, places.get(edge.parent), places.get(edge.child))), ...nodes);
+}
+
+/** A service is a box, a database is a cylinder, and a queue is an arrow. Each is a link to its traces. */
+function drawNode(page, name, { x, y }) {
+  const [, kind, system, resource] = BACKEND.exec(name) ?? [], top = y - HEIGHT / 2, rim = `a${WIDTH / 2} 6 0 0`;
+  const label = (text, shift, attributes) =>
+    draw("text", { x: x + WIDTH / 2, y: y + shift, ...attributes }, text.length > NAME_MAX ? `${text.slice(0, NAME_MAX - 1)}…` : text);
+  const outline = kind === "database"
+    ? `M${x} ${top}${rim} 1 ${WIDTH} 0v${HEIGHT}${rim} 1 ${-WIDTH} 0zM${x + WIDTH} ${top}${rim} 1 ${-WIDTH} 0`
+    : `M${x} ${top}h${WIDTH - 14}l14 ${HEIGHT / 2}l-14 ${HEIGHT / 2}H${x}z`;
+  const shapes = kind
+    ? [draw("path", { d: outline }), label(resource || system, kind === "database" ? 3 : -1), label(resource ? system : kind, kind === "database" ? 19 : 15, { class: "system" })]
+    : [draw("rect", { x, y: top, width: WIDTH, height: HEIGHT, rx: 8 }), label(name, 5)];
+  const filter = kind ? { q: `"${resource || system}"` } : { service: name };
+  return draw("a", { class: kind ?? "", href: page.url("traces", { ...filter, range: page.parameter("range") }) }, draw("title", {}, `Traces of ${name}`), ...shapes);
 }
 
 /** An edge that skips columns curves above them, and one that leads back curves below them. */

@@ -1,6 +1,8 @@
-/** The PromQL query page. */
+/** The list of metrics, and the chart of one metric or of a PromQL expression. */
 
 import { clock, make } from "../../dom.js";
+import { breadcrumbs } from "../../detail.js";
+import { BUILDER_PARAMETERS, buildExpression, expressionBuilder, metricList } from "./browser.js";
 import { Chart } from "./chart.js";
 import { Filters } from "./controls.js";
 import { COLORS, empty, text } from "./format.js";
@@ -8,7 +10,7 @@ import { Poller } from "./poller.js";
 
 const POINTS = 300, SERIES_MAX = 50, SUGGESTIONS_MAX = 12;
 const POLL_MS_MIN = 2000, POLL_MS_MAX = 60_000;
-const EXAMPLES = ["up", "sum by (service) (rate(process_cpu_seconds_total[1m]))", "sum by (service) (process_resident_memory_bytes)"];
+const EXAMPLE = "sum by (service) (rate(process_cpu_seconds_total[1m]))";
 
 const number = value => Number.isFinite(Number(value)) ? String(Number(Number(value).toPrecision(6))) : value;
 
@@ -20,30 +22,37 @@ function seriesName({ __name__: name = "", ...labels }) {
 export default function show(page) {
   const filters = new Filters(page, run), poller = new Poller(page), hidden = new Set();
   const input = filters.add("PromQL expression", make("input", {
-    name: "expr", type: "search", value: filters.value("expr"), spellcheck: false, autocomplete: "off", placeholder: EXAMPLES[1],
+    name: "expr", type: "search", value: filters.value("expr"), spellcheck: false, autocomplete: "off", placeholder: EXAMPLE,
   }), "wide");
   filters.range(900);
   const now = make("button", { type: "button", onclick: () => filters.set({ end: "", range: "900" }) }, "Reset zoom");
   filters.element.append(make("button", { type: "submit" }, "Run"), now);
-  filters.element.addEventListener("submit", () => filters.set({ expr: input.value.trim() }));
+  const expression = () => page.parameter("metric") ? buildExpression(page) : filters.value("expr");
+  filters.element.addEventListener("submit", () => {
+    const expr = input.value.trim();
+    filters.set(expr === expression() ? {} : { expr, ...Object.fromEntries(BUILDER_PARAMETERS.map(name => [name, ""])) });
+  });
+  const path = make("div"), builder = page.parameter("metric") ? expressionBuilder(page, run) : make("div");
   const message = make("div"), faultList = make("p", { className: "summary faults" }), legend = make("tbody"), valueHead = make("th", { scope: "col" });
   const chart = new Chart(page.signal, showValues, (startS, endS) =>
     filters.set({ end: String(Math.ceil(endS)), range: String(Math.max(1, Math.ceil(endS - startS))) }));
   const results = make("div", { hidden: true }, chart.element, faultList,
     make("table", { className: "legend" }, make("thead", {}, make("tr", {}, make("th", { scope: "col" }, "Series"), valueHead)), legend));
-  page.element.append(filters.element, suggestions(page, input), poller.element, message, results);
+  page.element.append(path, builder, filters.element, suggestions(page, input), poller.element, message, results);
   let timesS = [], series = [], hovered = null;
   run();
 
   function run() {
-    const query = filters.value("expr"), fixedEndS = Number(filters.value("end")) || null;
+    const query = expression(), metric = page.parameter("metric"), fixedEndS = Number(filters.value("end")) || null;
+    if (metric) input.value = query;
+    builder.hidden = !metric;
+    path.replaceChildren(query ? breadcrumbs(["Metrics", page.url("metrics")], [metric || "Expression"]) : "");
     now.hidden = fixedEndS === null;
     poller.stop();
     poller.report("");
     if (!query) {
       results.hidden = true;
-      message.replaceChildren(empty("Enter an expression, or start with an example:",
-        ...EXAMPLES.map(expr => make("a", { href: page.url("metrics", { expr }) }, make("code", {}, expr)))));
+      message.replaceChildren(metricList(page));
       return;
     }
     message.replaceChildren(results.hidden ? empty("Loading…") : "");

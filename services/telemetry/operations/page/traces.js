@@ -1,7 +1,7 @@
 /** The live, searchable list of traces. */
 
 import { make } from "../../dom.js";
-import { Filters } from "./controls.js";
+import { Filters, parseSearch } from "./controls.js";
 import { colored, compareNs, duration, empty, serviceTag, setupHint, text, time } from "./format.js";
 import { after, Poller } from "./poller.js";
 
@@ -9,30 +9,32 @@ const TRACES_MAX = 100, SERVICES_MAX = 5;
 const POLL_MS = 400;
 const RELOAD_MS = 15_000;  // A full search removes expired traces and counts late spans that do not match the filters.
 const TRACE_ID = /^[0-9a-f]{32}$/i;
-const DURATIONS = [["", "Any"], ["10", "10 ms"], ["100", "100 ms"], ["500", "500 ms"], ["1000", "1 s"], ["5000", "5 s"]];
 
 export default function show(page) {
   const filters = new Filters(page, search), poller = new Poller(page), results = make("div", { className: "listing" }, empty("Loading…"));
   filters.text("q", "Search", "Text, key=value or a trace ID");
-  filters.service();
+  filters.service({ withOperation: true });
   filters.select("status", "Status", [["", "Any"], ["error", "Error"]]);
-  filters.select("min_ms", "Minimum duration", DURATIONS);
+  for (const [name, label] of [["min_ms", "Min. duration (ms)"], ["max_ms", "Max. duration (ms)"]]) {
+    Object.assign(filters.text(name, label, "", "number"), { type: "number", min: 0, step: "any" });
+  }
   filters.range(3600);
+  filters.until();
   filters.live();
   page.element.append(filters.element, filters.chips, poller.element, results);
   search();
 
   function search() {
-    const query = filters.value("q").trim(), isPair = /^[\w.-]+=/.test(query);
+    const query = filters.value("q").trim(), { text: words, attributes } = parseSearch(query);
     if (TRACE_ID.test(query)) {
       poller.stop();
       results.replaceChildren(empty(make("a", { href: page.url("trace", { id: query.toLowerCase() }) }, `Open trace ${query}`)));
       return;
     }
     const request = {
-      service: filters.value("service"), status: filters.value("status"), text: isPair ? "" : query,
-      attributes: [...filters.attributes, ...isPair ? [query] : []],
-      min_duration_ns: Math.round(filters.value("min_ms") * 1e6) || "",
+      service: filters.value("service"), operation: filters.value("operation"), status: filters.value("status"), text: words,
+      attributes: [...filters.attributes, ...attributes], end_ns: filters.endNs,
+      min_duration_ns: Math.round(filters.value("min_ms") * 1e6) || "", max_duration_ns: Math.round(filters.value("max_ms") * 1e6) || "",
     };
     const isFiltered = Object.values(request).flat().some(Boolean);
     let traces = [], cursor = "", loadedMs = 0, drawn = "";
@@ -47,7 +49,7 @@ export default function show(page) {
       if (drawn !== (drawn = JSON.stringify(traces))) {
         const focused = results.contains(document.activeElement) && document.activeElement.href;
         results.replaceChildren(traces.length ? traceTable(page, traces) : isFiltered ? empty("No traces match these filters.") : setupHint("traces"));
-        if (traces.length === TRACES_MAX) results.append(empty(`These are the newest ${TRACES_MAX} traces. Add a filter to find older ones.`));
+        if (traces.length === TRACES_MAX) results.append(empty(`These are the newest ${TRACES_MAX} traces. Set "Until" or add a filter to find older ones.`));
         if (focused) [...results.querySelectorAll("a")].find(link => link.href === focused)?.focus({ preventScroll: true });
       }
       return { warnings: found.warnings, delayMs: filters.isLive ? POLL_MS : undefined };

@@ -1,0 +1,118 @@
+"""The searches of the telemetry pages. tests/conformance/telemetry has the tests that need three nodes."""
+
+import time
+from urllib.parse import urlencode
+
+import urllib3
+
+from tests.conformance.console.tab import MARKUP
+from tests.conformance.telemetry.test_console_pages import attributes, log, span, start_ns
+
+BODIES, TRACES = ".records .body > bdi", "#page td a"
+CLIENT, PRODUCER, CONSUMER = 3, 4, 5
+STACK = f"""Traceback (most recent call last):
+  File "/app/shop.py", line 7, in pay
+    charge(card)
+  File "/venv/site-packages/bank.py", line 9, in charge
+    raise ValueError(card)
+ValueError: {MARKUP}"""
+
+
+def export(variables, signal, service, *items):
+    name, field = {"traces": ("Spans", "spans"), "logs": ("Logs", "logRecords")}.get(signal, ("Metrics", "metrics"))
+    resource = {"resource": {"attributes": attributes({"service.name": service})}, f"scope{name}": [{field: items}]}
+    url = f"{variables['OTEL_EXPORTER_OTLP_ENDPOINT']}/v1/{signal}"
+    assert urllib3.request("POST", url, json={f"resource{name}": [resource]}, timeout=60).status == 200
+
+
+async def open_page(tab, variables, name, **parameters):
+    await tab.visit(variables["ORRERY_CONSOLE_URL"].replace("#", f"?page=telemetry/{name}&{urlencode(parameters)}#"))
+
+
+async def test_logs_are_searched_by_attribute_and_time(blank_tab, variables):
+    tab, failed = blank_tab, log("payment failed", 2, user="ada l", **{"exception.stacktrace": STACK})
+    old = log("old payment", -7_200_000, user="ada l")
+    export(variables, "logs", "till", old, log("a=b", 0, user="ada l"), log("payment made", 1, user="bob"), failed)
+    await open_page(tab, variables, "logs", service="till")
+    await tab.enter("q", '"a=b"')
+    await tab.expect(BODIES, "a=b")
+    await tab.enter("q", 'user="ada l" payment')
+    await tab.expect(BODIES, "payment failed", "old payment")
+    await tab.enter("range", "3600")
+    await tab.expect(BODIES, "payment failed")
+    await tab.click(".records button.name", "")
+    await tab.expect(".stack", STACK)
+    await tab.expect(".stack .message", "Traceback (most recent call last):\n", f"ValueError: {MARKUP}")
+    await tab.expect(".stack .quiet", *STACK.splitlines(keepends=True)[3:5])
+    await tab.assert_clean()
+    await tab.enter("until", time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(start_ns() // 10**9 - 7000)))
+    await tab.reload()
+    await tab.expect(BODIES, "old payment")
+
+
+async def test_traces_are_searched_by_operation_and_duration(blank_tab, variables):
+    tab, event = blank_tab, {"name": "exception", "attributes": attributes({"exception.stacktrace": STACK})}
+    spans = ("1" * 32, "quick", 5), ("2" * 32, "slow", 700), ("3" * 32, "medium", 70)
+    export(variables, "traces", "timed", *(span(each, 1, 0, name, 0, ms, events=[event]) for each, name, ms in spans))
+    await open_page(tab, variables, "traces", service="timed", range="86400")
+    await tab.expect("[name=operation] option", "All", "medium", "quick", "slow")
+    await tab.enter("operation", "slow")
+    await tab.expect(TRACES, "slow")
+    await tab.enter("operation", "")
+    await tab.enter("min_ms", "5.5")
+    await tab.enter("max_ms", "100")
+    await tab.expect(TRACES, "medium")
+    await tab.click(TRACES, "medium")
+    await tab.expect("aside .stack", STACK)
+
+
+async def test_the_map_has_databases_and_queues(tab, variables):
+    trace, queue = "4" * 32, attributes({"messaging.system": "kafka", "messaging.destination.name": "invoices"})
+    select = span(
+        trace, 2, 1, "SELECT", 1, 2, kind=CLIENT, attributes=attributes({"db.system": "mysql", "db.name": "crm"})
+    )
+    send = span(trace, 3, 1, "send", 2, 3, kind=PRODUCER, attributes=queue)
+    export(variables, "traces", "front", span(trace, 1, 0, "POST /invoice", 0, 9), select, select, send)
+    process = span(trace, 4, 3, "process", 4, 5, kind=CONSUMER, attributes=queue, status={"code": 2})
+    export(variables, "traces", "mailer", process)
+    await open_page(tab, variables, "map", range="86400")
+    await tab.expect_text(".graph .queue", "invoiceskafka")
+    assert {row for row in await tab.texts("#page tbody tr") if "front" in row or "mailer" in row} == {
+        "frontdatabase:mysql/crm10",
+        "frontqueue:kafka/invoices10",
+        "queue:kafka/invoicesmailer11",
+    }
+    await tab.click(".graph .database", "crm")
+    await tab.expect(TRACES, "POST /invoice")
+
+
+async def test_a_metric_is_charted_without_promql(tab, variables):
+    points = [
+        {
+            "timeUnixNano": str(time.time_ns() - 10**10),
+            "asInt": value,
+            "attributes": attributes({"site": site, "bay": bay}),
+        }
+        for site, bay, value in (("north", "a", 1), ("north", '"b"', 2), ("south", "a", 4))
+    ]
+    export(
+        variables,
+        "metrics",
+        "depot",
+        {"name": "parcels", "description": "Waiting boxes.", "gauge": {"dataPoints": points}},
+    )
+    await tab.click("#navigation a", "Metrics")
+    await tab.enter("find", "waiting BOXES")
+    await tab.expect(".browser td", "parcels", "gauge", "Waiting boxes.")
+    await tab.click(".browser a", "parcels")
+    await tab.expect_text("[name=by] option", "site")
+    await tab.enter("by", "site")
+    await tab.expect(".legend td", '{site="north"}', "3", '{site="south"}', "4")
+    await tab.enter("label", "bay")
+    await tab.expect("[name=value] option", "Any", '"b"', "a")
+    await tab.enter("value", '"b"')
+    await tab.reload()
+    await tab.expect(".legend td", '{site="north"}', "2")
+    await tab.enter("expr", "sum(parcels)")
+    await tab.click("#page button", "Run")
+    await tab.expect(".legend td", "{}", "7")
