@@ -7,6 +7,7 @@ Both `read` and `write` count as changes. A read-only transaction prevents mista
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from ssl import SSLContext
 from typing import Annotated
 
 import msgspec
@@ -101,14 +102,16 @@ class _StatementResult(Struct):
     """Whether the statement changes data. `read` has then discarded its effects."""
 
 
-async def _choose_client(context: CallContext) -> tuple[TextClient, TlsSection | None]:
+async def _choose_client(context: CallContext) -> tuple[TextClient, SSLContext | None]:
     """Returns a client for the primary's node, or for any node during a failover. It needs `read` on the service."""
     members = (await context.api.request("/v1/postgres/members"))["members"]
     primary = next((each["name"] for each in members if each.get("role") == "primary"), "")
     if (node := min(context.api.live_nodes(), key=lambda each: each.name != primary, default=None)) is None:
         raise HttpError(503, "no process of postgres is running")
-    files = node.client_certificate
-    return TextClient(node.host, node.ports["client"]), files and TlsSection(files.certificate, files.key, files.ca)
+    tls = None
+    if files := node.client_certificate:
+        tls = TlsFiles(TlsSection(files.certificate, files.key, files.ca)).new_context("postgresql", is_server=False)
+    return TextClient(node.host, node.ports["client"]), tls
 
 
 @asynccontextmanager
@@ -126,7 +129,7 @@ async def _session(
     _sessions[key] = client
     try:
         async with asyncio.timeout(timeout_s + GRACE_S):
-            await client.connect(login, tls and TlsFiles(tls).new_context("postgresql", is_server=False), timeout_s)
+            await client.connect(login, tls, timeout_s)
             yield client
     except ServerError as error:
         raise HttpError(403 if error.sqlstate.startswith(("28", "42501")) else 400, str(error)) from None

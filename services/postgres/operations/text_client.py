@@ -46,7 +46,7 @@ class Login(Struct, frozen=True):
 
 
 class ServerError(Exception):
-    """An ErrorResponse."""
+    """The server has rejected a login or a statement."""
 
     def __init__(self, body: bytes) -> None:
         fields = _parse_fields(body)

@@ -197,6 +197,19 @@ def _describe_gaps(response: _Response) -> str:
     return ""
 
 
+async def _fetch_page(
+    context: CallContext, index: str, body: dict[str, object], limit: int, remaining: int
+) -> tuple[_Response, int]:
+    """Requests one hit more than `limit`, which it lowers until the response fits. Returns both."""
+    while True:
+        try:
+            return await _run_search(context, index, body | {"size": min(limit + 1, remaining)}), limit
+        except HttpError as error:
+            if error.status != 502 or limit == 1:  # The status of a response that is too large.
+                raise
+            limit = max(1, limit // 8)
+
+
 async def _search(context: CallContext, asked: _Search) -> dict[str, object]:
     """Returns a `ListPage` of hits, with the other parts of the response. A body's `size` limits all pages together."""
     body, paging = _parse_query(asked.query)
@@ -206,15 +219,7 @@ async def _search(context: CallContext, asked: _Search) -> dict[str, object]:
         raise HttpError(400, "the cursor is invalid") from None
     body = _page_body(body, paging, cursor)
     remaining = asked.limit + 1 if paging.size is None else max(0, paging.size - cursor.seen)
-    limit = asked.limit
-    while True:
-        try:
-            response = await _run_search(context, asked.index, body | {"size": min(limit + 1, remaining)})
-            break
-        except HttpError as error:
-            if error.status != 502 or limit == 1:  # The status of a response that is too large.
-                raise
-            limit = max(1, limit // 8)
+    response, limit = await _fetch_page(context, asked.index, body, asked.limit, remaining)
     hits, following = response.hits.hits[:limit], ""
     if len(response.hits.hits) > limit:
         after = msgspec.json.decode(hits[-1].get("sort", b"[]"), type=list[Raw])
