@@ -29,7 +29,7 @@ CELL_OVERHEAD_BYTES = 32
 MESSAGE_CHARACTERS_MAX = 2000
 
 
-def _encode_result(result: pa.Table) -> bytes:  # type: ignore[no-any-unimported]
+def _encode_result(result: pa.Table) -> bytes:
     cell_bytes_max, size_bytes = min(CELL_BYTES_MAX, RESULT_BYTES_MAX // result.num_columns), 0
     rows: list[list[Value | None]] = []
     for values in zip(*map(python_values, result.columns), strict=True):
