@@ -152,8 +152,8 @@ class TelemetryApi:
     async def list_dependencies(self, request: pb.ListDependenciesRequest) -> pb.ListDependenciesResponse:
         default_start_ns = (request.end_ns or int(self._clock.wall_s() * 1e9)) - DEPENDENCY_WINDOW_S * 10**9
         async with self._traces.query() as scanner:
-            start_ns = request.start_ns or max(0, default_start_ns)
-            found = await find_dependencies(scanner, start_ns, request.end_ns or TIME_NS_MAX, with_backends=True)
+            start_ns, end_ns = request.start_ns or max(0, default_start_ns), request.end_ns or TIME_NS_MAX
+            found = await find_dependencies(scanner, start_ns, end_ns, with_backends=request.include_backends)
             return pb.ListDependenciesResponse(dependencies=found, warnings=scanner.warnings)
 
     async def list_dropped(self, request: pb.ListDroppedRequest) -> pb.ListDroppedResponse:

@@ -19,7 +19,7 @@ export default function show(page) {
   function load() {
     let drawn = "";
     poller.start(async signal => {
-      const { dependencies, warnings } = await page.get("/v1/telemetry/dependencies", { start_ns: filters.startNs }, signal);
+      const { dependencies, warnings } = await page.get("/v1/telemetry/dependencies", { start_ns: filters.startNs, include_backends: true }, signal);
       const edges = dependencies.sort((one, other) => other.call_count - one.call_count).slice(0, EDGES_MAX);
       if (drawn !== (drawn = JSON.stringify(edges))) {
         results.replaceChildren(...edges.length ? [

@@ -86,6 +86,24 @@ async def test_an_empty_store_has_no_dependencies():
         assert not (await stores.api.list_dependencies(pb.ListDependenciesRequest())).dependencies
 
 
+async def test_databases_and_queues_are_listed_only_on_request():
+    async def edges(**options):
+        response = await stores.api.list_dependencies(pb.ListDependenciesRequest(**options))
+        return {(each.parent, each.child) for each in response.dependencies}
+
+    queue = {"messaging.system": "kafka", "messaging.destination.name": "mail"}
+    async with local_stores() as stores:
+        await stores.add_spans("web", span(7, 1, kind="SPAN_KIND_PRODUCER", tags=queue))
+        await stores.add_spans("mailer", span(7, 2, 1, kind="SPAN_KIND_CONSUMER", tags=queue))
+        await stores.add_spans("mailer", span(7, 3, 2, kind="SPAN_KIND_CLIENT", tags={"db.system.name": "redis"}))
+        assert await edges() == {("web", "mailer")}
+        assert await edges(include_backends=True) == {
+            ("web", "queue:kafka/mail"),
+            ("queue:kafka/mail", "mailer"),
+            ("mailer", "database:redis"),
+        }
+
+
 async def test_searches_agree_with_a_linear_scan():
     rng = random.Random(1)
     values = {"GET": "GET", "POST": "POST", "500": 500, "-1": -1, "true": True, "1.5": 1.5, "YWJj": b"abc", "": ""}
