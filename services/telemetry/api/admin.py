@@ -17,7 +17,13 @@ from services.telemetry.records.scanning import parse_cursor
 from services.telemetry.records.store import STALE_WARNING, QueryTimeout, RecordStore
 from services.telemetry.records.values import SEVERITIES, STATUSES
 from services.telemetry.traces.dependencies import find_dependencies
-from services.telemetry.traces.queries import add_spans, find_trace_ids, load_traces, summarize_trace
+from services.telemetry.traces.queries import (
+    add_spans,
+    find_later_trace_ids,
+    find_trace_ids,
+    load_traces,
+    summarize_trace,
+)
 
 DEFAULT_TRACES, DEFAULT_LOGS, LIMIT_MAX = 20, 100, 1000
 WAIT_MS_MAX = 30_000
@@ -68,11 +74,16 @@ class TelemetryApi:
             attributes=_parse_attributes(request.attributes),
             text=request.text,
         )
+        before = _parse_before(request.before, request.after)
         limit, response = _check_limit(request.limit) or DEFAULT_TRACES, pb.SearchTracesResponse()
 
         async def search(after: int | None) -> tuple[bool, int]:
             async with self._traces.query() as scanner:
-                trace_ids, position = await find_trace_ids(scanner, where, limit, after)
+                if after is None:
+                    trace_ids, older = await find_trace_ids(scanner, where, limit, before)
+                    position, response.older_cursor = scanner.last_position, "" if older is None else str(older)
+                else:
+                    trace_ids, position = await find_later_trace_ids(scanner, where, limit, after)
                 for spans in await load_traces(scanner, trace_ids, with_data=False):
                     response.traces.append(summarize_trace(spans))
                     await scanner.pacer.record_work(10 + len(spans))
@@ -94,9 +105,7 @@ class TelemetryApi:
             attributes=_parse_attributes(request.attributes),
             text=request.text,
         )
-        if request.before and request.after:
-            raise InvalidQuery("before and after cannot be combined")
-        before = parse_cursor(request.before) if request.before else None
+        before = _parse_before(request.before, request.after)
         limit, response = _check_limit(request.limit) or DEFAULT_LOGS, pb.SearchLogsResponse()
 
         async def search(after: int | None) -> tuple[bool, int]:
@@ -174,6 +183,12 @@ def _check_limit(limit: int) -> int:
     if limit > LIMIT_MAX:
         raise InvalidQuery(f"limit may be at most {LIMIT_MAX}")
     return limit
+
+
+def _parse_before(before: str, after: str) -> int | None:
+    if before and after:
+        raise InvalidQuery("before and after cannot be combined")
+    return parse_cursor(before) if before else None
 
 
 def _parse_choice(name: str, text: str, choices: Sequence[str]) -> int | None:

@@ -6,6 +6,7 @@ content, resource or scope are all returned: Zipkin's clients use one ID for the
 
 from collections.abc import Sequence
 from contextlib import aclosing
+from dataclasses import replace
 
 from opentelemetry.proto.common.v1.common_pb2 import InstrumentationScope
 from opentelemetry.proto.resource.v1.resource_pb2 import Resource
@@ -23,19 +24,53 @@ QUERY_BYTES_MAX = 8 << 20
 
 
 async def find_trace_ids(
-    scanner: BatchScanner, where: Filter, limit: int, after: int | None = None
-) -> tuple[list[bytes], int]:
-    """Returns the IDs of the traces with a matching span, and the position at which a later search continues."""
+    scanner: BatchScanner, where: Filter, limit: int, before: int | None = None
+) -> tuple[list[bytes], int | None]:
+    """Returns the IDs of the newest traces whose matching spans all precede the position `before`.
+
+    If there are `limit` of them, it also returns the value of `before` for the next page.
+    """
+    found: dict[bytes, int] = {}
+    end = before
+    while len(found) < limit:
+        candidates = await _find_last_positions(scanner, where, limit, end)
+        is_exhausted, end = len(candidates) < limit, min(candidates.values(), default=0)
+        if before is not None and candidates:
+            # A trace with a later matching span is on an earlier page.
+            later = replace(where, trace_ids=list(candidates))
+            for trace_id in (await find_later_trace_ids(scanner, later, limit, before - 1))[0]:
+                del candidates[trace_id]
+        for trace_id, position in candidates.items():
+            found.setdefault(trace_id, position)
+        if is_exhausted:
+            break
+    page = list(found)[:limit]
+    return page, found[page[-1]] if len(page) == limit else None
+
+
+async def _find_last_positions(
+    scanner: BatchScanner, where: Filter, limit: int, before: int | None
+) -> dict[bytes, int]:
+    """Returns the position of the last matching span of up to `limit` traces, newest first."""
+    found: dict[bytes, int] = {}
+    async with aclosing(scanner.records(where, before=before, with_data=False)) as records:
+        async for record in records:
+            found.setdefault(record.trace_id.to_bytes(16, "big"), record.position)
+            if len(found) == limit:
+                break
+    return found
+
+
+async def find_later_trace_ids(scanner: BatchScanner, where: Filter, limit: int, after: int) -> tuple[list[bytes], int]:
+    """Returns the IDs of the traces with a matching span after a position, and the position at which to continue."""
     found: dict[int, None] = {}
-    position = max(scanner.last_position, after or 0)
+    position = max(scanner.last_position, after)
     async with aclosing(scanner.records(where, after, with_data=False)) as records:
         async for record in records:
             if len(found) == limit and record.trace_id not in found:
-                position = position if after is None else record.position - 1
+                position = record.position - 1
                 break
             found[record.trace_id] = None
-            if len(found) == limit and after is None:
-                break
     return [each.to_bytes(16, "big") for each in found], position
 
 

@@ -66,6 +66,26 @@ async def test_traces_are_searched_by_operation_and_duration(blank_tab, variable
     await tab.expect("aside .stack", STACK)
 
 
+async def test_traces_are_paged(blank_tab, variables):
+    tab, names = blank_tab, [str(number) for number in range(210)]
+    spans = [span(f"5{number:031x}", 1, 0, name, number, number + 1) for number, name in enumerate(names)]
+    export(variables, "traces", "paged", *spans[:205])
+    await open_page(tab, variables, "traces", service="paged", range="86400")
+    await tab.expect(TRACES, *names[204:104:-1])
+    export(variables, "traces", "paged", *spans[205:])
+    await tab.expect(TRACES, *names[:109:-1])
+    for expected in (names[109:9:-1], names[9::-1]):
+        await tab.click(".pages button:enabled", "Next")
+        await tab.expect(TRACES, *expected)
+    await tab.reload()
+    await tab.expect(TRACES, *names[9::-1])
+    await tab.expect(".pages button:enabled", "Previous")
+    await tab.click(".pages button", "Previous")
+    await tab.expect(TRACES, *names[109:9:-1])
+    await tab.enter("status", "")
+    await tab.expect(TRACES, *names[:109:-1])
+
+
 async def test_the_map_has_databases_and_queues(tab, variables):
     trace, queue = "4" * 32, attributes({"messaging.system": "kafka", "messaging.destination.name": "invoices"})
     select = span(

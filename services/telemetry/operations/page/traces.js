@@ -12,6 +12,7 @@ const TRACE_ID = /^[0-9a-f]{32}$/i;
 
 export default function show(page) {
   const filters = new Filters(page, search), poller = new Poller(page), results = make("div", { className: "listing" }, empty("Loading…"));
+  const pages = make("p", { className: "pages" });
   filters.text("q", "Search", "Text, key=value or a trace ID");
   filters.service({ withOperation: true });
   filters.select("status", "Status", [["", "Any"], ["error", "Error"]]);
@@ -21,10 +22,12 @@ export default function show(page) {
   filters.range(3600);
   filters.until();
   filters.live();
-  page.element.append(filters.element, filters.chips, poller.element, results);
+  page.element.append(filters.element, filters.chips, poller.element, results, pages);
   search();
 
+  /** Shows the newest traces, or an older page. The URL has the cursor of each page up to that one. */
   function search() {
+    pages.replaceChildren();
     const query = filters.value("q").trim(), { text: words, attributes } = parseSearch(query);
     if (TRACE_ID.test(query)) {
       poller.stop();
@@ -37,10 +40,26 @@ export default function show(page) {
       min_duration_ns: Math.round(filters.value("min_ms") * 1e6) || "", max_duration_ns: Math.round(filters.value("max_ms") * 1e6) || "",
     };
     const isFiltered = Object.values(request).flat().some(Boolean);
-    let traces = [], cursor = "", loadedMs = 0, drawn = "";
+    const cursors = page.parameters.getAll("before"), before = cursors.at(-1);
+    const load = (position, signal) => page.get("/v1/telemetry/traces", { ...request, start_ns: filters.startNs, limit: TRACES_MAX, ...position }, signal);
+    let traces = [], cursor = "", olderCursor = "", loadedMs = 0, drawn = "";
+    const turn = chosen => { filters.set({ before: chosen }); results.scrollTop = 0; };
+    const previous = make("button", { type: "button", disabled: !before, onclick: () => turn(cursors.slice(0, -1)) }, "Previous");
+    const next = make("button", { type: "button", disabled: true }, "Next");
+    next.onclick = async () => {
+      try {
+        // The first page has no cursor after new traces have moved its end.
+        const older = olderCursor || (await load({})).older_cursor;
+        if (older && next.isConnected) turn([...cursors, older]);
+      } catch (error) {
+        poller.report(error.message);
+      }
+    };
+    if (before) pages.append(previous, " ", next);
     poller.start(async signal => {
       if (performance.now() - loadedMs > RELOAD_MS) cursor = "";
-      const found = await page.get("/v1/telemetry/traces", { ...request, start_ns: filters.startNs, limit: TRACES_MAX, ...after(cursor) }, signal);
+      const found = await load({ before, ...after(cursor) }, signal);
+      if (!cursor || found.traces.length) olderCursor = found.older_cursor;
       if (!cursor) [traces, loadedMs] = [[], performance.now()];
       // A full response means that the list has fallen behind, so the next request starts at the newest traces.
       cursor = cursor && found.traces.length >= TRACES_MAX ? "" : found.cursor;
@@ -48,11 +67,13 @@ export default function show(page) {
         .sort((one, other) => compareNs(other.start_ns, one.start_ns)).slice(0, TRACES_MAX);
       if (drawn !== (drawn = JSON.stringify(traces))) {
         const focused = results.contains(document.activeElement) && document.activeElement.href;
-        results.replaceChildren(traces.length ? traceTable(page, traces) : isFiltered ? empty("No traces match these filters.") : setupHint("traces"));
-        if (traces.length === TRACES_MAX) results.append(empty(`These are the newest ${TRACES_MAX} traces. Set "Until" or add a filter to find older ones.`));
+        results.replaceChildren(traces.length ? traceTable(page, traces) : before ? empty("There are no older traces.")
+          : isFiltered ? empty("No traces match these filters.") : setupHint("traces"));
         if (focused) [...results.querySelectorAll("a")].find(link => link.href === focused)?.focus({ preventScroll: true });
       }
-      return { warnings: found.warnings, delayMs: filters.isLive ? POLL_MS : undefined };
+      next.disabled = !olderCursor && traces.length < TRACES_MAX;
+      if (!next.disabled && !next.isConnected) pages.append(previous, " ", next);
+      return { warnings: found.warnings, delayMs: filters.isLive && !before ? POLL_MS : undefined };
     }, () => results.replaceChildren());
   }
 }

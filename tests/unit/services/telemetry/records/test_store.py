@@ -104,6 +104,28 @@ async def test_databases_and_queues_are_listed_only_on_request():
         }
 
 
+@pytest.mark.parametrize("limit", [1, 7, 40])
+async def test_each_trace_is_on_exactly_one_page(limit):
+    rng, last_matches = random.Random(limit), {}
+    async with local_stores() as stores:
+        for number in range(1, 31):
+            service, traces = rng.choice(["web", "web", "db"]), rng.sample(range(1, 41), 4)
+            await stores.add_spans(service, *(span(trace, number) for trace in traces))
+            last_matches |= dict.fromkeys(traces if service == "web" else (), number)
+        pages, before = [], ""
+        while before or not pages:
+            response = await stores.api.search_traces(pb.SearchTracesRequest(service="web", limit=limit, before=before))
+            pages.append([int(each.trace_id, 16) for each in response.traces])
+            before = response.older_cursor
+        assert sorted(trace for page in pages for trace in page) == sorted(last_matches)
+        assert all(len(page) == limit for page in pages[:-1])
+        arrivals = [number for page in pages for number in sorted(map(last_matches.get, page), reverse=True)]
+        assert arrivals == sorted(arrivals, reverse=True)
+        assert not await found(stores, before="0")
+        with pytest.raises(InvalidQuery, match="cannot be combined"):
+            await found(stores, before="1", after="1")
+
+
 async def test_searches_agree_with_a_linear_scan():
     rng = random.Random(1)
     values = {"GET": "GET", "POST": "POST", "500": 500, "-1": -1, "true": True, "1.5": 1.5, "YWJj": b"abc", "": ""}
