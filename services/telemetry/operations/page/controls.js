@@ -5,16 +5,17 @@ import { make } from "../../dom.js";
 const TYPING_MS = 300;
 const RANGES = { 300: "5 minutes", 900: "15 minutes", 3600: "1 hour", 21600: "6 hours", 86400: "1 day", 604800: "7 days" };
 
-const TERM = /([\w.-]+)=(?:"([^"]*)"|(\S*))|"([^"]*)"|\S+/g;
+const TERM = /([\w.-]+)=(?:"([^"]*)"(?!\S)|(.*?)(?=\s+[\w.-]+=|$))|"([^"]*)"(?!\S)|\S+/gs;
 
-/** Splits a search into its `key=value` terms and the remaining text. Quotes protect spaces and equals signs. */
+/** Splits a search into its `key=value` terms and the remaining text. A value without quotes extends to the next term.
+ *  A search without terms is one text, including its spaces and inner quotes. */
 export function parseSearch(query) {
   const attributes = [], words = [];
-  for (const [term, key, quoted, plain, phrase] of query.matchAll(TERM)) {
+  for (const [term, key, quoted, plain, phrase] of query.trim().matchAll(TERM)) {
     if (key) attributes.push(`${key}=${quoted ?? plain}`);
     else words.push(phrase ?? term);
   }
-  return { attributes, text: words.join(" ") };
+  return { attributes, text: attributes.length || words.length === 1 ? words.join(" ") : query.trim() };
 }
 
 /** A row of filters. It calls `onChange` after it has updated the URL. */

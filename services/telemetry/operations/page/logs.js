@@ -12,7 +12,7 @@ const SEVERITIES = ["trace", "debug", "info", "warn", "error", "fatal"];
 export default function show(page) {
   const filters = new Filters(page, search), poller = new Poller(page);
   const list = make("ol", { className: "records" }), footer = make("div", {}, empty("Loading…"));
-  filters.text("q", "Search", 'Text, key=value or key="two words"');
+  filters.text("q", "Search", "Text, followed by key=value terms");
   filters.service();
   filters.select("severity", "Minimum severity", [["", "Any"], ...SEVERITIES.map(each => [each, each])]);
   filters.range(0);
