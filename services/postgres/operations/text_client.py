@@ -13,8 +13,8 @@ import stringprep
 import struct
 import unicodedata
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
-from contextlib import closing, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from msgspec import Struct
@@ -100,8 +100,9 @@ class TextClient:
         settings |= {"client_encoding": "UTF8", "statement_timeout": str(round(timeout_s * 1000))}
         pairs = "".join(f"{name}\0{value}\0" for name, value in settings.items())
         self._send(b"", _PROTOCOL_VERSION + pairs.encode() + b"\0")
-        await self._authenticate(login)
-        await self._read_result()
+        with _reject_malformed():
+            await self._authenticate(login)
+            await self._read_result()
 
     def close(self) -> None:
         if self._writer is not None:
@@ -126,11 +127,19 @@ class TextClient:
         self._send(b"D", b"P\0")
         self._send(b"E", b"\0" + (0 if to_completion else ROWS_MAX + 1).to_bytes(4))
         self._send(b"S")
-        return await self._read_result()
+        with _reject_malformed():
+            return await self._read_result()
 
     def _send(self, kind: bytes, body: bytes = b"") -> None:
         assert self._writer is not None
         self._writer.write(encode_message(kind, body))
+
+    async def _read_header(self) -> tuple[int, int]:
+        """Returns the type of the next message, and the size of its body."""
+        kind, length = m.read_header(await self._reader.readexactly(5))
+        if length < 4:
+            raise ValueError("its length is less than 4")
+        return kind, length - 4
 
     async def _read_head(self, size: int, kept_bytes_max: int = CELL_BYTES_MAX) -> bytes:
         """Reads `size` bytes, and returns the first of them."""
@@ -143,11 +152,11 @@ class TextClient:
         """Reads messages up to ReadyForQuery. It discards the rows that exceed the limits."""
         result = Result()
         while True:
-            kind, length = m.read_header(await self._reader.readexactly(5))
+            kind, size = await self._read_header()
             if kind in b"Dd":
-                await self._read_row(result, length - 4, is_copy=kind in b"d")
+                await self._read_row(result, size, is_copy=kind in b"d")
                 continue
-            body = await self._read_head(length - 4)
+            body = await self._read_head(size)
             match chr(kind):
                 case "T":
                     result.columns = _parse_columns(body)
@@ -173,17 +182,23 @@ class TextClient:
             return
         row: list[Value | None] = []
         cells = 1 if is_copy else int.from_bytes(await self._reader.readexactly(2))
+        unread = size if is_copy else size - 2
         for _ in range(cells):
             if not is_copy:
                 size = int.from_bytes(await self._reader.readexactly(4), signed=True)
+                unread -= 4
+            if (unread := unread - max(size, 0)) < 0:
+                break
             data = await self._read_head(max(size, 0), min(CELL_BYTES_MAX, RESULT_BYTES_MAX // cells))
             row.append(None if size < 0 else Value(data, size))
             result.size_bytes += CELL_OVERHEAD_BYTES + len(data)
+        if unread or len(row) != len(result.columns):
+            raise ValueError("a row does not match its length or the columns")
         result.rows.append(row)
 
     async def _read_authentication(self, *expected: int) -> tuple[int, bytes]:
-        kind, length = m.read_header(await self._reader.readexactly(5))
-        body = await self._read_head(length - 4)
+        kind, size = await self._read_header()
+        body = await self._read_head(size)
         if kind == m.ERROR_RESPONSE:
             raise ServerError(body)
         if kind not in b"R" or (code := int.from_bytes(body[:4])) not in expected:
@@ -218,6 +233,15 @@ class TextClient:
         expected = hmac.digest(hmac.digest(salted, b"Server Key", "sha256"), transcript, "sha256")
         if not hmac.compare_digest((await self._read_authentication(_SASL_FINAL))[1], b"v=" + b64encode(expected)):
             raise ConnectionError("the server's SCRAM signature is wrong")
+
+
+@contextmanager
+def _reject_malformed() -> Iterator[None]:
+    """Converts the errors of parsing to ConnectionError."""
+    try:
+        yield
+    except (ValueError, KeyError, struct.error) as error:
+        raise ConnectionError(f"the server sent a malformed message: {error!r:.200}") from error
 
 
 def _parse_fields(body: bytes) -> dict[str, str]:
