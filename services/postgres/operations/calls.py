@@ -1,7 +1,7 @@
 """The calls of the postgres service's console page. Each opens a session at the client port, with the user's login.
 
 Both `read` and `write` count as changes. A read-only transaction prevents mistakes, but it is no security boundary:
-`pg_terminate_backend`, `dblink_exec` and `COPY TO PROGRAM` all work in one.
+functions such as `pg_terminate_backend` and `dblink_exec` work in one.
 """
 
 import asyncio
@@ -99,7 +99,7 @@ class _StatementResult(Struct):
     is_cut: bool = False
     notices: list[str] = []
     is_write: bool = False
-    """Whether the statement changes data. `read` has then discarded its effects."""
+    """Whether the statement can change data. `read` has then not run it, or has discarded its effects."""
 
 
 async def _choose_client(context: CallContext) -> tuple[TextClient, SSLContext | None]:
@@ -183,21 +183,24 @@ async def _name_columns(client: TextClient, result: Result) -> list[_Column]:
 
 
 async def _read(context: CallContext, asked: _Statement) -> _StatementResult:
-    """Runs a statement in a read-only transaction that is never committed."""
+    """Runs a query in a read-only transaction that is never committed."""
     async with _session(context, asked.login, asked.timeout_s, asked.id) as client:
         await client.execute("BEGIN READ ONLY")
+        # A read-only transaction does not stop COPY TO a file or program, and a DO block can catch its errors.
+        if not await client.returns_rows(asked.sql):
+            return _StatementResult(summary="the statement is not a query", is_write=True)
         try:
             result = await client.execute(asked.sql)
         except ServerError as error:
             if error.sqlstate in _NEEDS_CONFIRMATION:
                 return _StatementResult(summary=str(error), is_write=True)
             raise
-        # A read-only transaction permits some changes, such as ANALYZE, which the rollback would discard silently.
+        # A read-only transaction permits some changes, which the rollback would discard silently.
         assigned = await client.execute("SELECT pg_catalog.pg_current_xact_id_if_assigned()")
-        if assigned.rows[0][0] is not None or result.tag == "NOTIFY":
+        if assigned.rows[0][0] is not None or "pg_notify" in asked.sql.lower():
             return _StatementResult(summary="the statement needs a commit", is_write=True)
         columns = await _name_columns(client, result)
-        return _StatementResult(columns, result.rows, "" if columns else result.tag, result.is_cut, result.notices)
+        return _StatementResult(columns, result.rows, "", result.is_cut, result.notices)
 
 
 async def _write(context: CallContext, asked: _Statement) -> _StatementResult:

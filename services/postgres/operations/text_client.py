@@ -130,6 +130,14 @@ class TextClient:
         with _reject_malformed():
             return await self._read_result()
 
+    async def returns_rows(self, sql: str) -> bool:
+        """Returns whether a statement has result columns, without running it."""
+        self._send(b"P", b"\0" + sql.encode() + b"\0" + bytes(2))
+        self._send(b"D", b"S\0")
+        self._send(b"S")
+        with _reject_malformed():
+            return bool((await self._read_result()).columns)
+
     def _send(self, kind: bytes, body: bytes = b"") -> None:
         assert self._writer is not None
         self._writer.write(encode_message(kind, body))

@@ -130,9 +130,9 @@ def test_results_are_bounded(variables, database):
     database.execute("CREATE TABLE bounded (n int)")
     result = call(variables, "write", "INSERT INTO bounded SELECT generate_series(1, 2000) RETURNING n").json()
     assert (result["summary"], result["is_cut"], len(result["rows"])) == ("INSERT 0 2000", True, ROWS_MAX)
-    assert len(call(variables, "read", "COPY bounded TO STDOUT").json()["rows"]) == ROWS_MAX
+    assert len(call(variables, "write", "COPY bounded TO STDOUT").json()["rows"]) == ROWS_MAX
     noisy = "DO $$ BEGIN FOR n IN 1..99 LOOP RAISE NOTICE '%', n; END LOOP; END $$"
-    assert call(variables, "read", noisy).json()["notices"][-2:] == ["NOTICE: 20", "Further notices are omitted."]
+    assert call(variables, "write", noisy).json()["notices"][-2:] == ["NOTICE: 20", "Further notices are omitted."]
     assert "not supported" in call(variables, "write", "COPY bounded FROM STDIN").data.decode()
 
 
@@ -141,6 +141,9 @@ def test_an_unconfirmed_statement_commits_nothing(variables, database):
     for sql in (
         "WITH gone AS (DELETE FROM kept RETURNING n) SELECT * FROM gone",
         "DO $$ BEGIN COMMIT; DELETE FROM kept; END $$",
+        "DO $$ BEGIN DELETE FROM kept; EXCEPTION WHEN others THEN NULL; END $$",
+        "COPY kept TO PROGRAM 'cat > kept.copy'",
+        "SELECT pg_notify('kept', '')",
         "DROP TABLE kept",
         "VACUUM kept",
         "ANALYZE kept",
@@ -148,6 +151,7 @@ def test_an_unconfirmed_statement_commits_nothing(variables, database):
         assert call(variables, "read", sql).json()["is_write"], sql
     assert call(variables, "read", "COMMIT; DELETE FROM kept").status == 400
     assert database.execute("SELECT n FROM kept").fetchall() == [(1,)]
+    assert database.execute("SELECT (pg_stat_file('kept.copy', true)).size").fetchone() == (None,)
 
 
 def test_every_session_needs_a_password_and_sql_needs_the_edit_key(cluster, variables, database):
