@@ -58,6 +58,8 @@ export class QueryEditor {
   constructor(page, { execute, schema, placeholder, problem = "" }) {
     Object.assign(this, { page, execute });
     this.input = make("textarea", { name: "sql", rows: 4, spellcheck: false, placeholder, value: page.parameter("sql") });
+    // A link from another site can fill the editor, so no line may be hidden below a harmless beginning.
+    this.input.rows = Math.max(this.input.rows, this.input.value.split("\n").length);
     this.input.onkeydown = event => {
       if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
       event.preventDefault();
@@ -92,8 +94,7 @@ export class QueryEditor {
     this.isBusy = this.start.ariaDisabled = true;
     this.output.replaceChildren();
     try {
-      const result = await this.execute(sql, (call, parameters) => this.send(call, { ...parameters, sql }));
-      if (!this.page.signal.aborted) this.show(sql, result);
+      this.show(sql, await this.execute(sql, (call, parameters) => this.send(call, { ...parameters, sql })));
     } catch (error) {
       this.status.textContent = "";
       this.output.replaceChildren(make("pre", { className: "problem", role: "alert" }, error.message));
@@ -106,7 +107,9 @@ export class QueryEditor {
     const id = this.runningId = crypto.getRandomValues(new BigUint64Array(2)).join("-"), startMs = performance.now();
     [this.stop.hidden, this.status.textContent] = [false, "Running…"];
     try {
-      return await this.page.call(call, { ...parameters, id, timeout_s: Number(this.timeLimit.value) });
+      const result = await this.page.call(call, { ...parameters, id, timeout_s: Number(this.timeLimit.value) });
+      this.page.signal.throwIfAborted();  // Prevents a confirmation dialog on another page.
+      return result;
     } finally {
       if (document.activeElement === this.stop) this.start.focus();
       [this.runningId, this.stop.hidden, this.status.textContent] = ["", true, ""];

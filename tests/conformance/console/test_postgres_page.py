@@ -4,6 +4,7 @@ import json
 import secrets
 from base64 import b64decode
 from contextlib import closing
+from urllib.parse import quote
 
 import psycopg
 import pytest
@@ -102,6 +103,17 @@ async def test_a_change_is_committed_only_after_a_confirmation(tab, variables, d
     await tab.expect(CELLS, "2")
     assert database.execute("SELECT n FROM changed ORDER BY n").fetchall() == [(1,), (3,)]
     assert "DELETE" not in await tab.session.evaluate("location.href")
+
+
+async def test_a_link_shows_all_lines_of_its_statement_and_does_not_run_it(tab, variables):
+    await connect(tab, variables["PGPASSWORD"])
+    await tab.expect_text(".session", "postgres@postgres")
+    sql = "SELECT 1" + "\n" * 20 + ", pg_sleep(100)"
+    await tab.visit(variables["ORRERY_CONSOLE_URL"].replace("#", f"?page=postgres/sql&sql={quote(sql)}#"))
+    await tab.expect(".schema [aria-busy=false] th", "Name", "Kind")
+    assert await tab.texts(".query .summary, .result") == ["", ""]
+    script = "[...document.querySelectorAll('[name=sql]')].map(e => [e.value, e.scrollHeight - e.clientHeight < 5])"
+    assert await tab.session.evaluate(script) == [[sql, True]]
 
 
 async def test_a_query_is_cut_canceled_or_stopped_at_its_time_limit(tab, variables, database):
