@@ -141,3 +141,12 @@ async def test_a_metric_is_charted_without_promql(tab, variables):
     await tab.enter("expr", "sum(parcels)")
     await tab.click("#page button", "Run")
     await tab.expect(".legend td", "{}", "7")
+
+
+async def test_an_incomplete_list_of_metrics_has_a_note(tab):
+    await tab.session.evaluate("""{
+        const original = fetch, names = { data: ["first"], warnings: ["results truncated due to limit"] };
+        fetch = async (path, options) => path.includes("__name__") ? Response.json(names) : original(path, options);
+    }""")
+    await tab.click("#navigation a", "Metrics")
+    await tab.expect_text(".browser .status", "The list may be incomplete: results truncated due to limit.")

@@ -39,9 +39,10 @@ function defaultFunction({ name, type }) {
 
 /** Returns the searchable list of all metrics. */
 export function metricList(page) {
-  let metrics;
+  let metrics, note;
   async function loadMetrics(signal) {
     const [names, { data }] = await Promise.all(["label/__name__/values", "metadata"].map(path => page.get(`/api/v1/${path}`, {}, signal)));
+    note = names.warnings?.length ? `The list may be incomplete: ${names.warnings.join("; ")}.` : "";
     const families = new Map(Object.entries(data));
     return names.data.map(name => ({ name, ...(families.get(name) ?? families.get(name.replace(SERIES_SUFFIX, "")))?.[0] }));
   }
@@ -52,7 +53,7 @@ export function metricList(page) {
       if (!cursor) metrics = await loadMetrics(signal);
       const words = page.parameter("find").toLowerCase().split(/\s+/), start = Number(cursor);
       const found = metrics.filter(({ name, help = "" }) => words.every(word => `${name} ${help}`.toLowerCase().includes(word)));
-      return { rows: found.slice(start, start + limit), next: start + limit < found.length ? String(start + limit) : "" };
+      return { rows: found.slice(start, start + limit), next: start + limit < found.length ? String(start + limit) : "", note };
     },
     columns: [["Metric", row => row.name], ["Type", row => row.type], ["Description", row => row.help]],
     href: row => page.url("metrics", { metric: row.name, function: defaultFunction(row), range: page.parameter("range") }),
