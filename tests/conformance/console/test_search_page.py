@@ -86,3 +86,9 @@ def test_a_row_has_only_the_beginning_of_a_large_document(variables):
     ((_, value),) = long["fields"]
     assert len(b64decode(value["data"])) < 1000 < 100_000 < value["size"]
     assert wide["has_more_fields"]
+
+
+def test_documents_that_were_loaded_from_a_csv_file_are_found(cluster, variables, tmp_path):
+    (file := tmp_path / "novels.csv").write_bytes('\ufeffisbn;title\r\n1;"Dune; part one"\r\n2;Emma\r\n'.encode())
+    cluster.command("search", "load", "novels", str(file), "--id", "isbn")
+    assert [row["id"] for row in search(variables, index="novels", query='title:"dune part"')["rows"]] == ["1"]
