@@ -43,7 +43,7 @@ export default function show(page) {
     const cursors = page.parameters.getAll("before"), before = cursors.at(-1);
     const load = (position, signal) => page.get("/v1/telemetry/traces", { ...request, start_ns: filters.startNs, limit: TRACES_MAX, ...position }, signal);
     let traces = [], cursor = "", olderCursor = "", loadedMs = 0, drawn = "";
-    const turn = chosen => { filters.set({ before: chosen }); results.scrollTop = 0; };
+    const turn = chosen => { filters.set({ before: chosen }); results.scrollTop = 0; scrollTo(0, 0); };
     const previous = make("button", { type: "button", disabled: !before, onclick: () => turn(cursors.slice(0, -1)) }, "Previous");
     const next = make("button", { type: "button", disabled: true }, "Next");
     next.onclick = async () => {
