@@ -25,6 +25,7 @@ from services.search.query.regexp import parse_flags
 from services.search.query.scoring import SCORING_QUERIES, compile_scoring
 from services.search.query.simple_query_string import parse_simple_query_string
 from services.search.query.strict import check_options
+from services.search.query.wildcards import normalize_wildcard, wildcard_parts
 from services.search.result_size import decoded_size
 
 _MATCH_KINDS = {
@@ -183,11 +184,11 @@ class QueryCompiler:
         if leaves.is_strict:
             check_values(self.mapping, field, [text])
         if field.type == "keyword" and kind == "wildcard" and field.analyzer is not None:
-            text = build.normalize_wildcard(text, lambda each: str(field.convert(each)), is_strict=leaves.is_strict)
+            text = normalize_wildcard(text, lambda each: str(field.convert(each)), is_strict=leaves.is_strict)
         elif field.type == "keyword":
             text = str(field.convert(text))
         literal: list[list[str | None]] = [list(text), []] if kind == "prefix" else [list(text)]
-        parts = build.wildcard_parts(text) if kind == "wildcard" else literal
+        parts = wildcard_parts(text) if kind == "wildcard" else literal
         return leaves.wildcard(field, parts, ignore_case, spans_words=kind == "prefix")
 
     def _compound(self, kind: str, options: Options, scope: str, depth: int) -> q.Query:

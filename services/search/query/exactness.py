@@ -36,6 +36,11 @@ _APPROXIMATE_OPERATIONS = {
     "_id": ("range", "fuzzy", "wildcard", "regexp"),
 }
 """The queries that OpenSearch rejects or evaluates differently on a type that is searched like `keyword` here."""
+_DOC_VALUE_TYPES = (
+    "keyword", "wildcard", "ip", "boolean", "date", "date_nanos", "long", "integer", "short", "byte", "unsigned_long",
+    "double", "float", "half_float", "scaled_float", "token_count",
+)  # fmt: skip
+"""The types that OpenSearch searches in their doc values if they have no index."""
 _BOUND_LIMITS = {"long": 2**63, "half_float": 65_520, **dict.fromkeys(("integer", "short", "byte"), 2**31)}
 _NOW = r"now(?:$|[+-]\d|/[yMwdhHms]\b)"
 _DATE_BOUNDS = {"keyword": re.compile(_NOW), "text": re.compile(_NOW + r"|\d{4}(?:[-/]\d|\|\|)|\d{10}")}
@@ -230,6 +235,21 @@ def check_phrase(field: Field, positions: list[int], slop: int, own: Analyzer | 
             raise approximate(f"a phrase with stop words on the field [{field.name}], which indexes them,")
 
 
+def is_unindexed(field: Field) -> bool:
+    """Returns whether `index` or `doc_values` disables some queries on a field in OpenSearch."""
+    if field.declared_type == "token_count" and "doc_values" in field.hints:
+        return True
+    has_doc_values = "doc_values" not in field.hints and field.declared_type in _DOC_VALUE_TYPES
+    return "index" in field.hints and not has_doc_values and field.key[0] != "-"
+
+
+def check_indexed(field: Field) -> None:
+    """Rejects a field that `is_unindexed`. Depending on the query, OpenSearch searches it, skips it or fails."""
+    if is_unindexed(field):
+        option = "index" if "index" in field.hints else "doc_values"
+        raise approximate(f"the field [{field.name}] of type [{field.declared_type}] with [{option}: false]")
+
+
 def check_exists(mapping: Mapping, name: str) -> None:
     """Checks a test for existence. OpenSearch fails if a pattern selects a hidden field."""
     if (field := mapping.fields.get(name)) is not None and field.type == "completion":
@@ -301,6 +321,7 @@ def check_leaves(mapping: Mapping, query: q.Query) -> None:
         if leaf.field == IGNORED and "_ignored" not in mapping.fields:
             raise approximate("the field [_ignored]")
         if (field := mapping.fields.get(leaf.field[2:].partition("..")[0])) is not None:
+            check_indexed(field)
             if (parent := mapping.fields.get(field.name.rpartition(".")[0])) and parent.type == "geo_point":
                 raise approximate(f"the multi-field [{field.name}] of a [geo_point]")
             if is_approximate_format(field.format):

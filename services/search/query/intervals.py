@@ -9,6 +9,7 @@ from services.search.mapping.fields import Field
 from services.search.options import Options, as_list
 from services.search.query import leaves as build
 from services.search.query.regexp import parse_flags
+from services.search.query.wildcards import wildcard_parts
 
 SPAN_QUERIES = ("span_term", "span_multi", "span_or", "span_near")
 QUERY_CLAUSES = 64
@@ -95,7 +96,7 @@ class _Compiler:
             terms = leaves.regexp(field, text, parse_flags(options.text("flags", "")), ignore_case=ignore_case)
         else:
             prefix: list[list[str | None]] = [list(text), []]
-            parts = build.wildcard_parts(text) if options.name == "wildcard" else prefix
+            parts = wildcard_parts(text) if options.name == "wildcard" else prefix
             terms = leaves.wildcard(field, parts, ignore_case, spans_words=False)
         assert isinstance(terms, q.Terms | q.Wildcard | q.Regexp)
         return q.Occurrence(terms)

@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import replace as replace_field
 from functools import partial
 from itertools import islice
@@ -32,6 +32,7 @@ from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phra
 from services.search.query.metadata import METADATA
 from services.search.query.ranges import date_bound, or_zero, range_relation, value_range
 from services.search.query.regexp import FLAGS, compile_regexp
+from services.search.query.wildcards import PATTERN_LENGTH_MAX
 from services.search.work_budget import charge_inline
 
 CLAUSES_MAX = 1024
@@ -39,7 +40,6 @@ CLAUSE_BYTES = 300
 TERMS_MAX = 1 << 20
 """The limit on the setting `max_terms_count`."""
 DEPTH_MAX = 20
-PATTERN_LENGTH_MAX = 1000
 FUZZY_LENGTH_MAX = 64
 QUERY_TEXT_LENGTH_MAX = 100_000
 ANALYZED_CHARACTERS_MAX = 20_000_000
@@ -49,7 +49,6 @@ LONG_MAX = 2**63 - 1
 _STRICT_COST_FACTOR = 8
 _NOT_TEXTUAL = ("geo_point", "completion", "knn_vector")
 """The types that a pattern of field names skips."""
-_WILDCARD_PIECE = re.compile(r"\\.?|([^\\*?]+)", re.DOTALL)
 _REGEXP_OPERATORS = frozenset('.?+*|{[()"\\#@&<~')
 
 
@@ -101,35 +100,6 @@ def edit_distance(term: str, fuzziness: str) -> int:
     return int(match[1]) if match[1] else (len(term) >= int(match[2] or 3)) + (len(term) >= int(match[3] or 6))
 
 
-def wildcard_parts(pattern: str) -> list[list[str | None]]:
-    """Splits a pattern at each `*`. A backslash escapes the next character."""
-    parts: list[list[str | None]] = [[]]
-    characters = iter(pattern)
-    for character in characters:
-        if character == "*":
-            parts.append([])
-        else:
-            parts[-1].append(None if character == "?" else next(characters, "\\") if character == "\\" else character)
-    return parts
-
-
-def normalize_wildcard(pattern: str, normalize: Callable[[str], str], *, is_strict: bool) -> str:
-    """Normalizes each literal part of a pattern. As in OpenSearch, an escaped character remains as it is."""
-
-    def convert(piece: re.Match[str]) -> str:
-        if not piece[1]:
-            return piece[0]
-        check_deadline()
-        normalized = normalize(piece[1])
-        if is_strict:
-            exactness.check_literal_part(piece[1], normalized)
-        return normalized
-
-    if len(pattern) > 2 * PATTERN_LENGTH_MAX:  # It is rejected later, and can have too many parts.
-        return pattern
-    return _WILDCARD_PIECE.sub(convert, pattern)
-
-
 class Leaves:
     """Builds the leaf queries of one request and enforces its limits on clauses and automata."""
 
@@ -138,6 +108,9 @@ class Leaves:
         self.is_strict = is_strict
         self._text_check = exactness.TextCheck(mapping) if is_strict else None
         self._parsed_terms = 0
+        self._skipped_field: Field | None = None
+        """An unindexed field that a deletion on all fields has skipped, as OpenSearch does only if it is lenient."""
+        self._has_forbidden_leniency = False
         self._selections: dict[tuple[str, bool, frozenset[str]], list[Field]] = {}
         self.partial_fields: dict[str, str] = {}
         """The keys of the fields in which OpenSearch can have more matches, with the cause. It concerns deletions."""
@@ -165,8 +138,9 @@ class Leaves:
             raise unsupported(f"a deletion by the internal field [{name}]")
         if name == "_source":
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
-        if self.is_strict:
-            shingles.check_selection(self.mapping, as_list(self.mapping.field(name)))
+        if self.is_strict and (field := self.mapping.field(name)) is not None:
+            shingles.check_selection(self.mapping, [field])
+            exactness.check_indexed(field)
         return self.mapping.field(name)
 
     def _charge(self, steps: int) -> None:
@@ -185,6 +159,8 @@ class Leaves:
             shingles.check_selection(self.mapping, fields)
             exactness.check_field_pattern(self.mapping, pattern, accepted)
             for field in fields:
+                if field.declared_type == "wildcard" or (field.searchable and field.type not in _NOT_TEXTUAL):
+                    exactness.check_indexed(field)
                 if hints := field.hints & accepted:
                     self.partial_fields[field.key] = f"the pattern [{pattern}], which selects its [{min(hints)}],"
         return fields
@@ -248,7 +224,11 @@ class Leaves:
 
     def forbids_leniency(self, options: Options) -> bool:
         """Returns whether a value that one of several fields cannot parse must fail the query."""
-        return self.is_strict and str(options.unread.get("lenient")).lower() == "false"
+        if is_forbidden := self.is_strict and str(options.unread.get("lenient")).lower() == "false":
+            self._has_forbidden_leniency = True
+            if self._skipped_field is not None:
+                exactness.check_indexed(self._skipped_field)
+        return is_forbidden
 
     def weighted_fields(self, patterns: list[str], *, is_used: bool = True) -> tuple[list[tuple[Field, float]], bool]:
         """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields.
@@ -263,6 +243,10 @@ class Leaves:
             fields = self._matching(pattern, is_used=is_used, accepted=exactness.HIDDEN_FIELD_OPTIONS)
             self._charge(len(fields) + 1)
             for field in fields:
+                if self.is_strict and is_used and exactness.is_unindexed(field):
+                    if pattern != "*" or self._has_forbidden_leniency:
+                        exactness.check_indexed(field)
+                    self._skipped_field = field
                 if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
         return list(found.values()), "*" in patterns

@@ -14,6 +14,7 @@ from services.search.mapping.settings import setting_flag
 from services.search.options import Options
 from services.search.query import leaves as build
 from services.search.query.exactness import check_query_string
+from services.search.query.wildcards import normalize_wildcard, wildcard_parts
 
 _Fields: TypeAlias = list[tuple[Field, float]]
 _EXISTS: _Fields = []
@@ -42,7 +43,7 @@ def _unescape(text: str) -> str:
 
 
 def _is_pattern(text: str) -> bool:
-    return len(parts := build.wildcard_parts(text)) > 1 or None in parts[0]
+    return len(parts := wildcard_parts(text)) > 1 or None in parts[0]
 
 
 class _Parser:
@@ -280,7 +281,7 @@ class _Parser:
         normalize = partial(self._leaves.normalized, field, own=self._options.analyzer if applies else None)
         if text[-1] == "*" and not _is_pattern(text[:-1]):
             return [list(normalize(_unescape(text[:-1]))), []] if text[:-1] else [[], []]
-        return build.wildcard_parts(build.normalize_wildcard(text, normalize, is_strict=self._leaves.is_strict))
+        return wildcard_parts(normalize_wildcard(text, normalize, is_strict=self._leaves.is_strict))
 
 
 def with_minimum(query: q.Query, minimum: str) -> q.Query:

@@ -44,7 +44,8 @@ class _Parser:
     def __init__(self, leaves: build.Leaves, options: Options) -> None:
         self._leaves = leaves
         self._fields, is_all = leaves.weighted_fields(options.texts("fields"))
-        self._is_lenient = options.flag("lenient", is_all)
+        is_forbidden = leaves.forbids_leniency(options)
+        self._is_lenient = options.flag("lenient", is_all) and not is_forbidden
         self._analyzes_prefixes = options.flag("analyze_wildcard")
         self._quote_suffix = options.text("quote_field_suffix", "")
         flags = _enabled_flags(options.get("flags"))

@@ -13,8 +13,8 @@ from services.search.mapping.geo import geohash, geohash_box, normalize_point, p
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import Token
 from services.search.options import Options, as_list, as_text
-from services.search.query.leaves import PATTERN_LENGTH_MAX
 from services.search.query.regexp import compile_regexp, parse_flags
+from services.search.query.wildcards import PATTERN_LENGTH_MAX
 from services.search.suggest.messages import (
     CompletionSuggester,
     ContextFilter,

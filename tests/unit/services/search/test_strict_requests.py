@@ -178,3 +178,37 @@ def test_a_write_ignores_the_paths_within_an_unmapped_nested_path():
     inner = {"nested": {"path": "unmapped.inner", "query": {"match_all": {}}}}
     query = {"nested": {"path": "unmapped", "ignore_unmapped": True, "query": inner}}
     assert plan(query, is_strict=True) == plan(query, is_strict=False)
+
+
+NEITHER = {"index": False, "doc_values": False}
+
+
+@pytest.mark.parametrize(
+    ("definition", "is_skipped"),
+    [
+        *(({"type": kind} | NEITHER, True) for kind in ("keyword", "long", "date", "boolean", "ip")),
+        ({"type": "text", "index": False}, True),
+        ({"type": "wildcard"} | NEITHER, False),
+        ({"type": "integer_range", "index": False}, False),
+        ({"type": "token_count", "analyzer": "standard", "doc_values": False}, False),
+    ],
+)
+def test_a_deletion_rejects_a_field_without_an_index(definition, is_skipped):
+    mapping = Mapping({}, {"properties": {"f": definition, "t": {"type": "text"}}})
+    rejected = [
+        {"term": {"f": 5}},
+        {"exists": {"field": "f"}},
+        {"match": {"f": {"query": "5", "lenient": True}}},
+        {"query_string": {"query": "f:5"}},
+        {"multi_match": {"query": "5", "fields": ["f*", "t"]}},
+        {"multi_match": {"query": "5", "lenient": False}},
+        {"query_string": {"query": "5", "lenient": False}},
+        {"simple_query_string": {"query": "5", "lenient": False}},
+    ]
+    accepted = [{"query_string": {"query": "t:5"}}, {"multi_match": {"query": "5", "fields": ["t"], "lenient": False}}]
+    (accepted if is_skipped else rejected).extend([{"query_string": {"query": "5"}}, {"multi_match": {"query": "5"}}])
+    for query in accepted:
+        compile_search("a", mapping, {"query": query}, 0, is_strict=True)
+    for query in rejected:
+        with pytest.raises(SearchError, match=r"the field \[f\] .*: false\]"):
+            compile_search("a", mapping, {"query": {"bool": {"must_not": query}}}, 0, is_strict=True)
