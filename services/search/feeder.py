@@ -452,6 +452,8 @@ class Feeder:
             fields = {"index": shard.directory, "bytes": 2 * added_bytes + index.commit_bytes}
             _log.warning("pausing an index until the disk has space", extra=fields)
             self._metrics.index_errors.inc()
+        if not shard.stored_watermark:
+            shard.snapshot = None  # During a rebuild, it keeps the space of the previous index's deleted files.
         is_exhausted = self._free_space.is_exhausted
         if not shard.is_buffering and (shard.stored_watermark or not is_exhausted):
             await self._close_writer(shard, index)

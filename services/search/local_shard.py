@@ -17,7 +17,7 @@ class LocalShard:
     key: bytes
     index: SearchIndex | None = None
     snapshot: Snapshot | None = None
-    """The latest complete commit. It keeps serving during a rebuild, and is None while the index is suspended."""
+    """The latest complete commit. It serves during a rebuild until space runs out, and is None during suspension."""
     position: int = 0
     """The sequence number of the last change that was written, possibly without a commit."""
     deletions_applied: int = 0

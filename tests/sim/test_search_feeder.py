@@ -314,6 +314,7 @@ def test_an_exhausted_disk_deletes_a_partial_index(monkeypatch, has_snapshot):
         await books.add(20)
         await asyncio.sleep(5)
         assert flushes == [0]
+        assert books.shard().snapshot is None
         assert await disk.exists(f"{books.shard().directory}/index")
         disk.capacity_bytes = disk.used_bytes + 1000
         await asyncio.sleep(20)

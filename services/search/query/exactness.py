@@ -250,10 +250,24 @@ def check_indexed(field: Field) -> None:
         raise approximate(f"the field [{field.name}] of type [{field.declared_type}] with [{option}: false]")
 
 
+def check_named_field(field: Field) -> None:
+    """Checks a field that a query names. A lenient query would otherwise treat an unsupported one as empty."""
+    check_indexed(field)
+    if field.type == "completion":
+        raise approximate(f"a query on the [completion] field [{field.name}]")
+
+
+def check_existence(field: Field) -> None:
+    """Checks a field that a test for existence selects. OpenSearch records a value that is only stored, or empty."""
+    check_indexed(field)
+    if field.type == "binary" and field.is_stored and "index" in field.hints:
+        raise approximate(f"an [exists] query on the stored field [{field.name}] with [index: false]")
+    if field.type == "geo_point" and "doc_values" in field.hints:
+        raise approximate(f"an [exists] query on the [geo_point] field [{field.name}] with [doc_values: false]")
+
+
 def check_exists(mapping: Mapping, name: str) -> None:
     """Checks a test for existence. OpenSearch fails if a pattern selects a hidden field."""
-    if (field := mapping.fields.get(name)) is not None and field.type == "completion":
-        raise approximate(f"an [exists] query on the [completion] field [{name}]")
     if "*" in name or name in mapping.objects:
         fields = mapping.matching(name if "*" in name else f"{name}.*")
         if name.startswith(("*", "_")) or any(each.declared_type == "search_as_you_type" for each in fields):

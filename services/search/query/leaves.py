@@ -140,7 +140,7 @@ class Leaves:
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
         if self.is_strict and (field := self.mapping.field(name)) is not None:
             shingles.check_selection(self.mapping, [field])
-            exactness.check_indexed(field)
+            exactness.check_named_field(field)
         return self.mapping.field(name)
 
     def _charge(self, steps: int) -> None:
@@ -257,6 +257,8 @@ class Leaves:
             exactness.check_exists(self.mapping, name)
         fields = self._matching(f"{name}.*" if name in self.mapping.objects else name)
         self.count_clauses(len(fields))
+        for field in fields if self.is_strict else ():
+            exactness.check_existence(field)
         fields = [field for field in fields if field.searchable]
         for field in fields:
             if field.key[0] == "-" and (field.type != "binary" or self.mapping.is_first_format):

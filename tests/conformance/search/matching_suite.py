@@ -27,6 +27,7 @@ from services.search.query.request import compile_search
 from tests.conformance.search.matching.analyzers import ANALYZERS, RANDOM_TEXTS, TEXTS, analysis_settings
 from tests.conformance.search.matching.cases import CASES, encode
 from tests.conformance.search.matching.differences import MatchCheck
+from tests.conformance.search.matching.parameters import TYPES, parameter_cases
 from tests.conformance.search.rest_spec.steps import send
 
 INDEX = "orrery-matching"
@@ -165,6 +166,23 @@ async def load(indexes, case, stored, *, is_first_format):
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 async def test_a_deletion_keeps_what_opensearch_keeps(peer, counts, tmp_path, case):
+    await compare_deletions(peer, counts, tmp_path, case)
+
+
+@pytest.mark.parametrize("kind", TYPES)
+async def test_no_mapping_parameter_makes_a_deletion_remove_more(peer, tmp_path, kind):
+    counts = Counter()
+    for at, case in enumerate(parameter_cases(kind)):
+        try:
+            Mapping(merge_settings({}, {}), {}).merged(case.definition["mappings"])
+        except SearchError:
+            continue
+        if create(peer, case.definition):
+            await compare_deletions(peer, counts, tmp_path / str(at), case)
+    assert counts["compared deletions"]
+
+
+async def compare_deletions(peer, counts, tmp_path, case):
     stored, expected = peer_matches(peer, case)
     counts["definitions"] += 1
     losses = []
@@ -191,4 +209,4 @@ async def test_a_deletion_keeps_what_opensearch_keeps(peer, counts, tmp_path, ca
                         label = "first format, " * is_first_format + "OpenSearch fails, " * (theirs is None)
                         losses.append(f"{label}{encode(own)} deletes {lost[:3]}")
                         break
-    assert not losses, "\n".join(losses)
+    assert not losses, "\n".join([case.name, *losses])

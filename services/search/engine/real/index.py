@@ -250,6 +250,7 @@ class TantivyIndex:
             self._close_writer()
             wanted = {kind: used[kind] + min(used[kind], SPARE_SLOTS_MAX) for kind in capacity}
             self._create({kind: max(count, wanted[kind]) for kind, count in capacity.items()}, slots)
+            self._publish()  # The previous snapshot would keep the space of the deleted files.
             raise RebuildRequired
 
     def _write(self, changes: Iterable[Change]) -> None:

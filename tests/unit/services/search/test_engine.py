@@ -219,8 +219,11 @@ async def test_scroll_reads_one_snapshot(indexes):
 
 async def test_index_is_rebuilt_when_its_fields_run_out_or_it_is_damaged(indexes, tmp_path):
     index, wide = await indexes.open("x"), [("a", [Entry({f"i:{n}": [n] for n in range(40)}, b"")])]
+    await index.write(lambda: [("old", [Entry({}, b"")])])
+    await index.commit(1)
     with pytest.raises(RebuildRequired):
         await index.write(wide.copy)
+    assert index.snapshot.count(All()) == 0  # The previous one keeps the space of deleted files.
     await index.write(wide.copy)
     await index.commit(7)
     await index.close()
