@@ -297,6 +297,7 @@ class Feeder:
             return True
         if shard.lacks_space and shard.index is None and self._free_space.is_exhausted:
             if shard.must_rebuild or not shard.stored_watermark:
+                shard.snapshot = None
                 await self._indexes.remove(shard.directory)
             return False
         index = await self._open(shard)

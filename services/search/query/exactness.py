@@ -259,7 +259,8 @@ def check_named_field(field: Field) -> None:
 
 def check_existence(field: Field) -> None:
     """Checks a field that a test for existence selects. OpenSearch records a value that is only stored, or empty."""
-    check_indexed(field)
+    if field.is_stored or field.type in ("geo_point", "rank_feature"):
+        check_indexed(field)
     if field.type == "binary" and field.is_stored and "index" in field.hints:
         raise approximate(f"an [exists] query on the stored field [{field.name}] with [index: false]")
     if field.type == "geo_point" and "doc_values" in field.hints:

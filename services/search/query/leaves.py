@@ -111,6 +111,8 @@ class Leaves:
         self._skipped_field: Field | None = None
         """An unindexed field that a deletion on all fields has skipped, as OpenSearch does only if it is lenient."""
         self._has_forbidden_leniency = False
+        self.has_omitted_fields = False
+        """Whether a pattern other than `*` has selected a field that full-text queries omit."""
         self._selections: dict[tuple[str, bool, frozenset[str]], list[Field]] = {}
         self.partial_fields: dict[str, str] = {}
         """The keys of the fields in which OpenSearch can have more matches, with the cause. It concerns deletions."""
@@ -226,9 +228,13 @@ class Leaves:
         """Returns whether a value that one of several fields cannot parse must fail the query."""
         if is_forbidden := self.is_strict and str(options.unread.get("lenient")).lower() == "false":
             self._has_forbidden_leniency = True
-            if self._skipped_field is not None:
-                exactness.check_indexed(self._skipped_field)
+            self.reject_skipped_field()
         return is_forbidden
+
+    def reject_skipped_field(self) -> None:
+        """Rejects a deletion on all fields if one is unindexed. In OpenSearch, it fails or matches nothing."""
+        if self._skipped_field is not None:
+            exactness.check_indexed(self._skipped_field)
 
     def weighted_fields(self, patterns: list[str], *, is_used: bool = True) -> tuple[list[tuple[Field, float]], bool]:
         """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields.
@@ -249,6 +255,8 @@ class Leaves:
                     self._skipped_field = field
                 if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
+                elif pattern != "*":
+                    self.has_omitted_fields = True
         return list(found.values()), "*" in patterns
 
     def exists(self, name: str) -> q.Query:

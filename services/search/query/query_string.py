@@ -191,6 +191,8 @@ class _Parser:
                 if error.error_type != QUERY_SHARD or not is_lenient or self._forbids_leniency:
                     raise
                 has_failed = True
+        if not queries and not has_failed and is_all:
+            self._leaves.reject_skipped_field()
         # A clause without terms is omitted, but an invalid one matches nothing.
         return build.best_of(queries, self._tie_breaker) if queries or has_failed or not fields else None
 
@@ -257,6 +259,7 @@ class _Parser:
         if text == "*":
             if is_all:
                 return q.All()
+            self._require_exact(not leaves.has_omitted_fields, "[*] for a pattern that selects a non-textual field")
             return build.best_of(
                 [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
             )

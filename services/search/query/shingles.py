@@ -4,6 +4,7 @@ from services.search.errors import unsupported
 from services.search.mapping.field_definitions import PREFIX_LENGTH_MAX
 from services.search.mapping.fields import Field
 from services.search.mapping.mapping import Mapping
+from services.search.query.exactness import check_indexed
 
 _TYPE = "search_as_you_type"
 _PREFIXES = "._index_prefix"
@@ -43,3 +44,5 @@ def check_selection(mapping: Mapping, fields: list[Field]) -> None:
             if field.name.endswith(_PREFIXES):
                 raise unsupported(f"a deletion by the subfield [{field.name}]")
             require_standard_analyzer(mapping, field)
+        if parent is not None:
+            check_indexed(parent)

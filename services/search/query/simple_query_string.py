@@ -140,6 +140,8 @@ class _Parser:
                 if error.error_type != QUERY_SHARD or not self._is_lenient:
                     raise
                 queries.append(q.NOTHING)
+        if not queries:
+            self._leaves.reject_skipped_field()
         return build.best_of(queries, tie_breaker) if queries or not self._fields else None
 
     def _quoted(self, text: str, slop: int) -> q.Query | None:

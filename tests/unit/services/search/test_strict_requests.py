@@ -3,6 +3,7 @@
 import json
 import random
 from base64 import b64encode
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -212,3 +213,24 @@ def test_a_deletion_rejects_a_field_without_an_index(definition, is_skipped):
     for query in rejected:
         with pytest.raises(SearchError, match=r"the field \[f\] .*: false\]"):
             compile_search("a", mapping, {"query": {"bool": {"must_not": query}}}, 0, is_strict=True)
+
+
+@pytest.mark.parametrize(
+    ("definition", "query", "is_accepted"),
+    [
+        ({"type": "keyword"} | NEITHER, {"exists": {"field": "o"}}, True),
+        ({"type": "keyword", "store": True} | NEITHER, {"exists": {"field": "o"}}, False),
+        ({"type": "keyword"} | NEITHER, {"query_string": {"query": "fox AND &"}}, False),
+        ({"type": "keyword"} | NEITHER, {"simple_query_string": {"query": "fox + &"}}, False),
+        ({"type": "text"}, {"query_string": {"query": "fox AND &"}}, True),
+        ({"type": "geo_point"}, {"query_string": {"query": "*", "default_field": "o.*"}}, False),
+        ({"type": "long"}, {"query_string": {"query": "*", "default_field": "o.*"}}, True),
+        ({"type": "search_as_you_type", "index": False}, {"match": {"o.f._2gram": "a b"}}, False),
+        ({"type": "completion"}, {"match": {"o.f": {"query": "a", "lenient": True}}}, False),
+    ],
+)
+def test_a_deletion_does_not_ignore_a_field_that_opensearch_evaluates(definition, query, is_accepted):
+    mapping = Mapping({}, {"properties": {"o": {"properties": {"f": definition, "t": {"type": "text"}}}}})
+    compile_search("a", mapping, {"query": query}, 0)
+    with nullcontext() if is_accepted else pytest.raises(SearchError, match="delet"):
+        compile_search("a", mapping, {"query": query}, 0, is_strict=True)
