@@ -297,6 +297,7 @@ class Feeder:
             return True
         if shard.lacks_space and shard.index is None and self._free_space.is_exhausted:
             if shard.must_rebuild or not shard.stored_watermark:
+                shard.snapshot = None
                 await self._indexes.remove(shard.directory)
             return False
         index = await self._open(shard)
@@ -452,6 +453,8 @@ class Feeder:
             fields = {"index": shard.directory, "bytes": 2 * added_bytes + index.commit_bytes}
             _log.warning("pausing an index until the disk has space", extra=fields)
             self._metrics.index_errors.inc()
+        if not shard.stored_watermark:
+            shard.snapshot = None  # During a rebuild, it keeps the space of the previous index's deleted files.
         is_exhausted = self._free_space.is_exhausted
         if not shard.is_buffering and (shard.stored_watermark or not is_exhausted):
             await self._close_writer(shard, index)

@@ -14,6 +14,7 @@ from services.search.mapping.settings import setting_flag
 from services.search.options import Options
 from services.search.query import leaves as build
 from services.search.query.exactness import check_query_string
+from services.search.query.wildcards import normalize_wildcard, wildcard_parts
 
 _Fields: TypeAlias = list[tuple[Field, float]]
 _EXISTS: _Fields = []
@@ -42,7 +43,7 @@ def _unescape(text: str) -> str:
 
 
 def _is_pattern(text: str) -> bool:
-    return len(parts := build.wildcard_parts(text)) > 1 or None in parts[0]
+    return len(parts := wildcard_parts(text)) > 1 or None in parts[0]
 
 
 class _Parser:
@@ -190,6 +191,8 @@ class _Parser:
                 if error.error_type != QUERY_SHARD or not is_lenient or self._forbids_leniency:
                     raise
                 has_failed = True
+        if not queries and not has_failed and is_all:
+            self._leaves.reject_skipped_field()
         # A clause without terms is omitted, but an invalid one matches nothing.
         return build.best_of(queries, self._tie_breaker) if queries or has_failed or not fields else None
 
@@ -256,6 +259,7 @@ class _Parser:
         if text == "*":
             if is_all:
                 return q.All()
+            self._require_exact(not leaves.has_omitted_fields, "[*] for a pattern that selects a non-textual field")
             return build.best_of(
                 [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
             )
@@ -280,7 +284,7 @@ class _Parser:
         normalize = partial(self._leaves.normalized, field, own=self._options.analyzer if applies else None)
         if text[-1] == "*" and not _is_pattern(text[:-1]):
             return [list(normalize(_unescape(text[:-1]))), []] if text[:-1] else [[], []]
-        return build.wildcard_parts(build.normalize_wildcard(text, normalize, is_strict=self._leaves.is_strict))
+        return wildcard_parts(normalize_wildcard(text, normalize, is_strict=self._leaves.is_strict))
 
 
 def with_minimum(query: q.Query, minimum: str) -> q.Query:

@@ -44,7 +44,8 @@ class _Parser:
     def __init__(self, leaves: build.Leaves, options: Options) -> None:
         self._leaves = leaves
         self._fields, is_all = leaves.weighted_fields(options.texts("fields"))
-        self._is_lenient = options.flag("lenient", is_all)
+        is_forbidden = leaves.forbids_leniency(options)
+        self._is_lenient = options.flag("lenient", is_all) and not is_forbidden
         self._analyzes_prefixes = options.flag("analyze_wildcard")
         self._quote_suffix = options.text("quote_field_suffix", "")
         flags = _enabled_flags(options.get("flags"))
@@ -139,6 +140,8 @@ class _Parser:
                 if error.error_type != QUERY_SHARD or not self._is_lenient:
                     raise
                 queries.append(q.NOTHING)
+        if not queries:
+            self._leaves.reject_skipped_field()
         return build.best_of(queries, tie_breaker) if queries or not self._fields else None
 
     def _quoted(self, text: str, slop: int) -> q.Query | None:
