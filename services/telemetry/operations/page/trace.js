@@ -9,6 +9,8 @@ import { buildRows, matches } from "./tree.js";
 const POLL_MS_MIN = 1000, POLL_MS_MAX = 30_000;  // Late spans are likely only at first, so the interval doubles.
 const ROWS_PER_PAGE = 1000, INDENT_MAX = 16;
 
+export const parent = "traces";
+
 export default function show(page) {
   const id = (page.parameters.get("id") ?? "").toLowerCase();
   if (!/^[0-9a-f]{1,32}$/.test(id)) {
