@@ -330,6 +330,20 @@ def check_bounds(mapping: Mapping, field: Field, bounds: dict[str, Any], date_fo
                 raise approximate(f"the date [{value}] in the field [{field.name}]")
 
 
+def _is_verified_in_source(field: Field, leaf: Leaf) -> bool:
+    """Returns whether OpenSearch can compare each candidate of a leaf with the root document's `_source`."""
+    if field.declared_type == "wildcard":
+        return "doc_values" in field.hints
+    return field.declared_type == "match_only_text" and not isinstance(leaf, q.Term | q.Terms)
+
+
+def _is_in_source(mapping: Mapping, field: Field) -> bool:
+    """Returns whether the root document's `_source` has all values of a field under the field's own name."""
+    is_multi_field = field.name.rpartition(".")[0] in mapping.fields
+    is_copied = field.name in mapping.copy_targets
+    return not (field.scope or mapping.filters_source or is_multi_field or is_copied or field.null_value is not None)
+
+
 def check_leaves(mapping: Mapping, query: q.Query) -> None:
     """Checks how the fields of a compiled query are indexed."""
     for leaf in leaves_of(query):
@@ -337,6 +351,8 @@ def check_leaves(mapping: Mapping, query: q.Query) -> None:
             raise approximate("the field [_ignored]")
         if (field := mapping.fields.get(leaf.field[2:].partition("..")[0])) is not None:
             check_indexed(field)
+            if _is_verified_in_source(field, leaf) and not _is_in_source(mapping, field):
+                raise approximate(f"the [{field.declared_type}] field [{field.name}] with values outside its [_source]")
             if (parent := mapping.fields.get(field.name.rpartition(".")[0])) and parent.type == "geo_point":
                 raise approximate(f"the multi-field [{field.name}] of a [geo_point]")
             if is_approximate_format(field.format):

@@ -111,8 +111,6 @@ class Leaves:
         self._skipped_field: Field | None = None
         """An unindexed field that a deletion on all fields has skipped, as OpenSearch does only if it is lenient."""
         self._has_forbidden_leniency = False
-        self.has_omitted_fields = False
-        """Whether a pattern other than `*` has selected a field that full-text queries omit."""
         self._selections: dict[tuple[str, bool, frozenset[str]], list[Field]] = {}
         self.partial_fields: dict[str, str] = {}
         """The keys of the fields in which OpenSearch can have more matches, with the cause. It concerns deletions."""
@@ -255,8 +253,8 @@ class Leaves:
                     self._skipped_field = field
                 if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
-                elif pattern != "*":
-                    self.has_omitted_fields = True
+                elif self.is_strict and is_used and pattern != "*":  # OpenSearch can fail on it, or test its existence.
+                    raise approximate(f"the pattern [{pattern}], which selects the non-textual field [{field.name}],")
         return list(found.values()), "*" in patterns
 
     def exists(self, name: str) -> q.Query:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.errors import QUERY_SHARD, SearchError, approximate, unsupported
-from services.search.mapping.fields import Field
+from services.search.mapping.fields import FLAT_TYPES, Field
 from services.search.mapping.settings import setting_flag
 from services.search.options import Options
 from services.search.query import leaves as build
@@ -33,6 +33,8 @@ _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
 _SPECIAL = r'[-\\+!():^\[\]"{}~*?|&/]'
 _EMPTY_GROUP = re.compile(r"\s*\)")
+_ENDS_WORDS = re.compile(r'[:^~]|\*(?![^\s()\[\]{}:^~"!/])')
+"""A token that keeps the preceding word out of a run of plain words."""
 _SPACE = re.compile(r"\s+")
 _KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
@@ -144,7 +146,7 @@ class _Parser:
         words, start, end = [], self._at, self._at
         while (word := self._take(_WORD)) and word[0][0] not in "+-!<>" and word[0] not in _KEYWORDS:
             self._take(_SPACE)
-            if _is_pattern(word[0]) or self._text.startswith((":", "^", "~"), self._at) or self._take(_CONJUNCTION):
+            if _is_pattern(word[0]) or _ENDS_WORDS.match(self._text, self._at) or self._take(_CONJUNCTION):
                 break
             words.append(word[0])
             end = self._at
@@ -257,9 +259,10 @@ class _Parser:
         self._require_exact(text[0] not in "+-", f"an unescaped sign in [{text}]")
         self._require_exact(fields is not _EXISTS or not _is_pattern(text), "a pattern after [_exists_]")
         if text == "*":
-            if is_all:
+            if is_all:  # With `fields`, OpenSearch requires a value in one of them.
+                self._require_exact(not self._defaults[1], "[*] and [fields] that select all fields")
                 return q.All()
-            self._require_exact(not leaves.has_omitted_fields, "[*] for a pattern that selects a non-textual field")
+            self._check_defaults(fields, is_all)
             return build.best_of(
                 [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
             )
@@ -284,6 +287,9 @@ class _Parser:
         normalize = partial(self._leaves.normalized, field, own=self._options.analyzer if applies else None)
         if text[-1] == "*" and not _is_pattern(text[:-1]):
             return [list(normalize(_unescape(text[:-1]))), []] if text[:-1] else [[], []]
+        # For a query string, OpenSearch looks for the pattern among the field's own terms, and never in doc values.
+        has_terms = "index" not in field.hints and field.declared_type not in FLAT_TYPES
+        self._require_exact(has_terms, f"a pattern other than a prefix for the field [{field.name}]")
         return wildcard_parts(normalize_wildcard(text, normalize, is_strict=self._leaves.is_strict))
 
 

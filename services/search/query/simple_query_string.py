@@ -44,6 +44,7 @@ class _Parser:
     def __init__(self, leaves: build.Leaves, options: Options) -> None:
         self._leaves = leaves
         self._fields, is_all = leaves.weighted_fields(options.texts("fields"))
+        self._aliased = {*leaves.mapping.aliases.values()} if leaves.is_strict else set()
         is_forbidden = leaves.forbids_leniency(options)
         self._is_lenient = options.flag("lenient", is_all) and not is_forbidden
         self._analyzes_prefixes = options.flag("analyze_wildcard")
@@ -153,6 +154,8 @@ class _Parser:
         )
 
     def _analyzed_prefix(self, field: Field, text: str) -> q.Query | None:
+        if field.name in self._aliased:  # OpenSearch matches nothing if the query names the alias.
+            raise unsupported(f"a deletion by an analyzed prefix in the field [{field.name}], which has an alias,")
         query = self._leaves.analyzed_prefix(field, text, self._options)
         if query is None and self._leaves.is_strict:  # A search omits the clause. In OpenSearch it matches nothing.
             raise unsupported(f"a deletion by the prefix [{text}], which the analyzer removes,")

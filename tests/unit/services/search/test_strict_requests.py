@@ -226,6 +226,17 @@ def test_a_deletion_rejects_a_field_without_an_index(definition, is_skipped):
         ({"type": "geo_point"}, {"query_string": {"query": "*", "default_field": "o.*"}}, False),
         ({"type": "long"}, {"query_string": {"query": "*", "default_field": "o.*"}}, True),
         ({"type": "search_as_you_type", "index": False}, {"match": {"o.f._2gram": "a b"}}, False),
+        ({"type": "binary"}, {"query_string": {"query": "a", "default_field": "o.*"}}, False),
+        ({"type": "rank_features"}, {"multi_match": {"query": "a", "fields": ["o.*"]}}, False),
+        ({"type": "text"}, {"query_string": {"query": "*", "fields": ["*"]}}, False),
+        ({"type": "text"}, {"query_string": {"query": "*", "default_field": "*"}}, True),
+        ({"type": "flat_object"}, {"query_string": {"query": "*oo"}}, False),
+        ({"type": "keyword", "index": False}, {"query_string": {"query": "o.f:f?o"}}, False),
+        ({"type": "keyword", "index": False}, {"query_string": {"query": "o.f:fo*"}}, True),
+        ({"type": "match_only_text"}, {"match_phrase": {"o.f": "a b"}}, True),
+        ({"type": "text", "fields": {"m": {"type": "match_only_text"}}}, {"match_phrase": {"o.f.m": "a b"}}, False),
+        ({"type": "wildcard", "doc_values": False, "null_value": "a"}, {"term": {"o.f": "a"}}, False),
+        ({"type": "alias", "path": "o.t"}, {"simple_query_string": {"query": "a*", "analyze_wildcard": True}}, False),
         ({"type": "completion"}, {"match": {"o.f": {"query": "a", "lenient": True}}}, False),
     ],
 )
@@ -234,3 +245,10 @@ def test_a_deletion_does_not_ignore_a_field_that_opensearch_evaluates(definition
     compile_search("a", mapping, {"query": query}, 0)
     with nullcontext() if is_accepted else pytest.raises(SearchError, match="delet"):
         compile_search("a", mapping, {"query": query}, 0, is_strict=True)
+
+
+@pytest.mark.parametrize(("last", "is_joined"), [("*", False), ("*:*", False), ("*x", True), ("x*", True)])
+def test_a_word_before_a_lone_asterisk_is_not_joined_to_the_previous_word(last, is_joined):
+    mapping = Mapping({}, {"properties": {"k": {"type": "keyword"}}})
+    compiled = compile_search("a", mapping, {"query": {"query_string": {"query": f"foo bar {last}"}}}, 0)
+    assert ("'foo bar'" in repr(compiled.query)) == is_joined
