@@ -351,6 +351,8 @@ def check_leaves(mapping: Mapping, query: q.Query) -> None:
             raise approximate("the field [_ignored]")
         if (field := mapping.fields.get(leaf.field[2:].partition("..")[0])) is not None:
             check_indexed(field)
+            if field.constant is not None and mapping.has_nested:  # In OpenSearch, all levels have the value.
+                raise approximate(f"the [constant_keyword] field [{field.name}] in an index with nested objects")
             if _is_verified_in_source(field, leaf) and not _is_in_source(mapping, field):
                 raise approximate(f"the [{field.declared_type}] field [{field.name}] with values outside its [_source]")
             if (parent := mapping.fields.get(field.name.rpartition(".")[0])) and parent.type == "geo_point":

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.errors import QUERY_SHARD, SearchError, approximate, unsupported
-from services.search.mapping.fields import FLAT_TYPES, Field
+from services.search.mapping.fields import FLAT_TYPES, INTEGER_BITS, Field
 from services.search.mapping.settings import setting_flag
 from services.search.options import Options
 from services.search.query import leaves as build
@@ -33,9 +33,11 @@ _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
 _SPECIAL = r'[-\\+!():^\[\]"{}~*?|&/]'
 _EMPTY_GROUP = re.compile(r"\s*\)")
-_ENDS_WORDS = re.compile(r'[:^~]|\*(?![^\s()\[\]{}:^~"!/])')
+_ASTERISK = re.compile(r'\*(?![^\s()\[\]{}:^~"!/])')
+_ENDS_WORDS = re.compile(f"[:^~]|{_ASTERISK.pattern}")
 """A token that keeps the preceding word out of a run of plain words."""
 _SPACE = re.compile(r"\s+")
+_ORDINARY_TYPES = ("text", "keyword", "boolean", "ip", "date", "date_nanos", "double", "float", *INTEGER_BITS)
 _KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
 
@@ -158,7 +160,7 @@ class _Parser:
         if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
             self._take(_SPACE)
             self._require_exact(word[0] == "*" or not _is_pattern(word[0]), "an unescaped pattern of field names")
-            name, is_used = _unescape(word[0]), not (word[0] == "*" and self._text.startswith("*", self._at))
+            name, is_used = _unescape(word[0]), not (word[0] == "*" and _ASTERISK.match(self._text, self._at))
             fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([name], [], is_used=is_used)
             if is_all and is_used and not self._options.lenient:  # OpenSearch would fail on a field of another type.
                 self._require_exact(self._all_fields, "the field [*] and other default fields")
@@ -234,6 +236,8 @@ class _Parser:
         return self._leaves.normalized(field, text, self._options.analyzer)
 
     def _range(self, bounds: dict[str, str], field: Field) -> q.Query:
+        is_ordinary = field.declared_type in _ORDINARY_TYPES
+        self._require_exact(bool(bounds) or is_ordinary, f"[* TO *] for the field [{field.name}]")
         if not bounds and field.type == "text" and field.searchable:  # Unlike `*`, `[* TO *]` requires a term.
             return self._leaves.wildcard(field, [[], []])
         return self._leaves.range(
@@ -263,6 +267,8 @@ class _Parser:
                 self._require_exact(not self._defaults[1], "[*] and [fields] that select all fields")
                 return q.All()
             self._check_defaults(fields, is_all)
+            is_partial = any(field.key in leaves.partial_fields for field, _ in fields)
+            self._require_exact(not is_partial, "[*] for a pattern that selects hidden subfields")
             return build.best_of(
                 [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
             )
@@ -288,7 +294,7 @@ class _Parser:
         if text[-1] == "*" and not _is_pattern(text[:-1]):
             return [list(normalize(_unescape(text[:-1]))), []] if text[:-1] else [[], []]
         # For a query string, OpenSearch looks for the pattern among the field's own terms, and never in doc values.
-        has_terms = "index" not in field.hints and field.declared_type not in FLAT_TYPES
+        has_terms = "index" not in field.hints and field.declared_type not in (*FLAT_TYPES, "wildcard")
         self._require_exact(has_terms, f"a pattern other than a prefix for the field [{field.name}]")
         return wildcard_parts(normalize_wildcard(text, normalize, is_strict=self._leaves.is_strict))
 

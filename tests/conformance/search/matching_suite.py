@@ -28,10 +28,12 @@ from tests.conformance.search.matching.analyzers import ANALYZERS, RANDOM_TEXTS,
 from tests.conformance.search.matching.cases import CASES, encode
 from tests.conformance.search.matching.differences import MatchCheck
 from tests.conformance.search.matching.parameters import TYPES, parameter_cases
+from tests.conformance.search.matching.random_cases import random_case
 from tests.conformance.search.rest_spec.steps import send
 
 INDEX = "orrery-matching"
 ANALYZERS_PER_INDEX = 50
+RANDOM_CASES = 100
 NOW_MS = 1_720_000_000_000
 
 
@@ -171,10 +173,19 @@ async def test_a_deletion_keeps_what_opensearch_keeps(peer, counts, tmp_path, ca
 
 @pytest.mark.parametrize("kind", TYPES)
 async def test_no_mapping_parameter_makes_a_deletion_remove_more(peer, tmp_path, kind):
+    await compare_valid_cases(peer, tmp_path, parameter_cases(kind))
+
+
+async def test_random_deletions_keep_what_opensearch_keeps(peer, tmp_path):
+    await compare_valid_cases(peer, tmp_path, map(random_case, range(RANDOM_CASES)))
+
+
+async def compare_valid_cases(peer, tmp_path, cases):
+    """Compares the cases whose definitions both implementations accept."""
     counts = Counter()
-    for at, case in enumerate(parameter_cases(kind)):
+    for at, case in enumerate(cases):
         try:
-            Mapping(merge_settings({}, {}), {}).merged(case.definition["mappings"])
+            Mapping(merge_settings({}, case.definition.get("settings", {})), {}).merged(case.definition["mappings"])
         except SearchError:
             continue
         if create(peer, case.definition):

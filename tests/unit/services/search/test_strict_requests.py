@@ -237,6 +237,10 @@ def test_a_deletion_rejects_a_field_without_an_index(definition, is_skipped):
         ({"type": "text", "fields": {"m": {"type": "match_only_text"}}}, {"match_phrase": {"o.f.m": "a b"}}, False),
         ({"type": "wildcard", "doc_values": False, "null_value": "a"}, {"term": {"o.f": "a"}}, False),
         ({"type": "alias", "path": "o.t"}, {"simple_query_string": {"query": "a*", "analyze_wildcard": True}}, False),
+        ({"type": "wildcard"}, {"query_string": {"query": "o.f:*.log"}}, False),
+        ({"type": "wildcard"}, {"wildcard": {"o.f": "*.log"}}, True),
+        ({"type": "integer_range"}, {"query_string": {"query": "o.f:[* TO *]"}}, False),
+        ({"type": "date"}, {"query_string": {"query": "o.f:[* TO *]"}}, True),
         ({"type": "completion"}, {"match": {"o.f": {"query": "a", "lenient": True}}}, False),
     ],
 )
