@@ -275,7 +275,7 @@ BENCHMARKS = {
         "A cluster with the small profile has one million keys each in kv and the cache, one million records in four "
         "partitions, and 100,000 objects in one folder. A visit lasts from Chromium's navigation until the list has 50 "
         "rows; each page is visited five times. A search for a substring reads all items, and finds one. Memory is the "
-        "resident memory of the console's process.",
+        "peak resident memory of the console's process.",
         "",
         "--items 1000",
         (needs.CHROMIUM,),
