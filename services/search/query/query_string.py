@@ -264,7 +264,7 @@ class _Parser:
         self._require_exact(fields is not _EXISTS or not _is_pattern(text), "a pattern after [_exists_]")
         if text == "*":
             if is_all:  # With `fields`, OpenSearch requires a value in one of them.
-                self._require_exact(not self._defaults[1], "[*] and [fields] that select all fields")
+                self._require_exact(not self._defaults[1], "[*] for all fields and the option [fields]")
                 return q.All()
             self._check_defaults(fields, is_all)
             is_partial = any(field.key in leaves.partial_fields for field, _ in fields)
