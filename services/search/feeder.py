@@ -479,6 +479,8 @@ class Feeder:
                 await index.close()  # Its merge counts for the other shards until it has ended.
             finally:
                 shard.has_writer = False
+            if not shard.is_dirty and shard.stored_watermark:
+                shard.publish(index.snapshot)  # It no longer holds the inputs of finished merges.
 
     async def _release_if_unused(self, shard: LocalShard, index: SearchIndex, header: Header) -> None:
         if self._now_s() - shard.committed_s <= IDLE_S:

@@ -6,6 +6,7 @@
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import pairwise
 from typing import Any
 
 from services.search.engine import query as q
@@ -45,8 +46,8 @@ _BOUND_LIMITS = {"long": 2**63, "half_float": 65_520, **dict.fromkeys(("integer"
 _NOW = r"now(?:$|[+-]\d|/[yMwdhHms]\b)"
 _DATE_BOUNDS = {"keyword": re.compile(_NOW), "text": re.compile(_NOW + r"|\d{4}(?:[-/]\d|\|\|)|\d{10}")}
 """The bounds that show that a client expects a date field, which OpenSearch might have detected."""
-_OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r\u3000]")
-"""A Unicode escape, which only Lucene decodes, or a space at which it does not split."""
+_OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r]")
+"""A Unicode escape, which only Lucene decodes, or a space at which it does not always split."""
 _LITERAL = re.compile(r'\\.|"(?>\\.|[^"\\])*+"?', re.DOTALL)
 _LOOSE_OPERATOR = re.compile(r"\^(?!\d)|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])")
 """An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
@@ -184,6 +185,11 @@ def check_query_string(text: str) -> None:
     found = _OTHER_MEANING.search(text.replace("\\\\", "")) or _LOOSE_OPERATOR.search(_LITERAL.sub("x", text))
     if found:
         raise approximate(f"a query string with {found[0][:100]!a}")
+    for left, right in pairwise(_LITERAL.sub("x", text).split()):
+        # For Lucene, a comparison without a field or a sign is a plain word, which it joins to its neighbors.
+        is_joined = right[0] in "<>" or left.rpartition("(")[2].startswith(("<", ">"))
+        if is_joined and {left, right}.isdisjoint(("AND", "OR", "&&", "||")) and not left.endswith(":"):
+            raise approximate(f"a query string with [{left[:100]} {right[:100]}], without AND or OR between them,")
 
 
 def check_numbers(field: Field, values: Iterable[Any]) -> None:

@@ -57,6 +57,7 @@ class _Parser:
         if options.flag("escape"):
             self._text = re.sub(_SPECIAL, r"\\\g<0>", self._text)
         self._at = 0
+        self.has_empty_clause = False
         self._checked_defaults: set[bool] = set()
         """The values of `is_all` for which `_check_defaults` has passed."""
         self._has_one_field = "*" not in str(options.unread.get("default_field") or "*")
@@ -122,6 +123,7 @@ class _Parser:
             self._leaves.count_clauses()
             if words := self._plain_words():
                 query = self._match(fields, fields is self.fields and self._all_fields, words)
+                self.has_empty_clause |= query is None
                 parts = query.must + query.should if isinstance(query, q.Bool) else [query] if query else []
                 clauses += [("+" if default_and else "", each) for each in parts]
                 continue
@@ -130,6 +132,7 @@ class _Parser:
             modifier = match[0] if (match := self._take(_MODIFIER)) else ""
             self._take(_SPACE)
             query = self._clause(fields, depth)
+            self.has_empty_clause |= query is None
             is_and, is_or = conjunction in ("AND", "&&"), conjunction in ("OR", "||")
             if clauses and clauses[-1][0] != "-" and (is_and or (is_or and default_and)):
                 clauses[-1] = ("+" if is_and else "", clauses[-1][1])
@@ -160,6 +163,8 @@ class _Parser:
         if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
             self._take(_SPACE)
             self._require_exact(word[0] == "*" or not _is_pattern(word[0]), "an unescaped pattern of field names")
+            is_name = word[0][0] not in "+-" and word[0] not in _KEYWORDS
+            self._require_exact(is_name, f"the unescaped field name [{word[0][:100]}]")
             name, is_used = _unescape(word[0]), not (word[0] == "*" and _ASTERISK.match(self._text, self._at))
             fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([name], [], is_used=is_used)
             if is_all and is_used and not self._options.lenient:  # OpenSearch would fail on a field of another type.
@@ -229,7 +234,7 @@ class _Parser:
     def _bound(self, text: str) -> str:
         is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
         value = _unescape(text[1:-1] if is_quoted else text)
-        self._require_exact(not _AMBIGUOUS_BOUND.match(value), f"the bound [{text[:100]}]")
+        self._require_exact(not _AMBIGUOUS_BOUND.match(value) and text[-1] != "\\", f"the bound [{text[:100]}]")
         return value
 
     def _normalized(self, field: Field, text: str) -> str:
@@ -315,6 +320,8 @@ def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     options.integer("max_determinized_states", 0)
     parser = _Parser(leaves, options)
     query = parser.group(parser.fields, 0)
+    if leaves.is_strict and minimum and parser.has_empty_clause:  # Lucene can keep a group with one remaining clause.
+        raise approximate("a query string with [minimum_should_match] and a clause without terms")
     if query is None:
         return q.NOTHING
     leaves.check_minimum(minimum)

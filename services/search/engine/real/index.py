@@ -309,6 +309,9 @@ class TantivyIndex:
             finally:
                 _remove_unlisted_segments(self._path)
             release_free_memory()
+            listed = {each.segment_id for each in read_metadata(self._path).segments}
+            if listed != {name for name, _, _ in self.snapshot.segments()}:
+                self._publish()  # The previous snapshot keeps the space of the segments that were merged.
             self._estimate_commit()
 
 

@@ -35,6 +35,7 @@ _REQUIRED = {
 _COMMON_TYPES = ["keyword", "text"] * 6
 _WORDS = ["foo", "bar", "Foo", "5", "7", "5.5", "0", "true", "2024-01-05", "2024", "1.1.1.1", "the", "zzz", "foo-bar"]
 _PHRASES = [*_WORDS, "foo bar", "bar foo", "5 7", "foo 5", "the bar", "foo ba"]
+_INSERTIONS = [*' ()"*?~^:\\/+-!<>=|&[]{}\t', '""', "()", "~2", " && ", " || ", " NOT ", " <7", " >5 ", " the ", " TO "]
 _PATHS = ("a", "b", "o.c", "o.d", "n.e")
 _NAMES = [*_PATHS, *_PATHS, "alias", "copy", "a.k", "o.c.k", "o", "n", "none", "_id"]
 _FIELD_LISTS = [["*"], ["o.*"], ["o.*", "a"], ["a*"], ["*", "a^2"], ["a", "b"], ["alias", "o.c"], ["n.*"], ["none"]]
@@ -106,6 +107,9 @@ class _Generator:
         text = self._clause(is_simple=is_simple, depth=depth)
         for _ in range(self._choice([0, 0, 1, 2, 3])):
             text += self._choice(separators) + self._clause(is_simple=is_simple, depth=depth)
+        while self._random.random() < 0.25:
+            at = self._random.randint(0, len(text))
+            text = text[:at] + self._choice(_INSERTIONS) + text[at + self._choice([0, 0, 1]) :]
         return text
 
     def _leaf(self) -> Any:

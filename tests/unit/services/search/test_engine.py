@@ -257,3 +257,12 @@ async def test_an_index_with_the_most_fields_does_not_write_a_segment_for_each_d
     await index.commit(1)
     await index.close()
     assert len([*(tmp_path / "x").glob("*.store")]) == 1
+
+
+async def test_closing_the_writer_releases_the_inputs_of_a_merge(indexes):
+    index = await indexes.open("x")
+    for number in range(1, 9):
+        await index.write([(str(number), [Entry({}, b"")])].copy)
+        await index.commit(number)
+    await index.close()
+    assert (index.snapshot.watermark, [documents for _, documents, _ in index.snapshot.segments()]) == (8, [8])

@@ -241,6 +241,16 @@ def test_a_deletion_rejects_a_field_without_an_index(definition, is_skipped):
         ({"type": "wildcard"}, {"wildcard": {"o.f": "*.log"}}, True),
         ({"type": "integer_range"}, {"query_string": {"query": "o.f:[* TO *]"}}, False),
         ({"type": "date"}, {"query_string": {"query": "o.f:[* TO *]"}}, True),
+        *(
+            ({"type": "long"}, {"query_string": {"query": f"o.f:({each})"}}, False)
+            for each in (">1 <5", "5 >9", ">9 5")
+        ),
+        *(({"type": "long"}, {"query_string": {"query": f"o.f:({each})"}}, True) for each in (">1 AND <5", "+>1 +<5")),
+        ({"type": "long"}, {"query_string": {"query": "o.f:>1 o.f:<5"}}, True),
+        ({"type": "text"}, {"query_string": {"query": "o.t:& o.t:a", "minimum_should_match": 2}}, False),
+        ({"type": "text"}, {"query_string": {"query": "\u3000"}}, False),
+        ({"type": "text"}, {"simple_query_string": {"query": '""~2'}}, False),
+        *(({"type": "text"}, {"query_string": {"query": each}}, False) for each in ("NOT +o.t:a", "o.t:[a TO b\\]")),
         ({"type": "completion"}, {"match": {"o.f": {"query": "a", "lenient": True}}}, False),
     ],
 )
