@@ -26,7 +26,7 @@ async def request_previous_release(target, body=None):
 
 
 async def call(name, **parameters):
-    context = CallContext(SimpleNamespace(request=request_previous_release), "")
+    context = CallContext(SimpleNamespace(request=request_previous_release, query=request_previous_release), "")
     return await CALLS[name].run(context, msgspec.convert(parameters, CALLS[name].parameters))
 
 
