@@ -56,7 +56,7 @@ def _patterns() -> dict[str, list[str]]:
         ],
         "logs": [*logs, "console.history", "console.history.1"],
         "data": [*_NODES, *_BACKUP_DIRECTORIES],
-        "secrets": [*secrets, "certificates", "console", "membership.keys"],
+        "secrets": [*secrets, "certificates", "console", "console-edit", "membership.keys"],
     }
 
 
