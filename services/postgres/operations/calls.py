@@ -5,6 +5,7 @@ functions such as `pg_terminate_backend` and `dblink_exec` work in one.
 """
 
 import asyncio
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from ssl import SSLContext
@@ -50,6 +51,13 @@ _PARTS = {
 }
 _NAME_TYPES = "SELECT pg_catalog.format_type(id, modifier) FROM unnest($1::oid[], $2::int[]) AS types (id, modifier)"
 
+_SESSION_TAGS = ("SET", "RESET", "BEGIN", "START", "COMMIT", "ROLLBACK", "PREPARE", "DECLARE", "LISTEN", "DISCARD")
+"""The first words of the command tags of statements that affect only their session."""
+_SESSION_STATE = re.compile(r"\b(?:set_config\s*+\(|temp(?:orary)?\s++(?:table|view)\b)", re.IGNORECASE)
+_NO_SESSION = (
+    "each statement runs in its own session and transaction, so settings, transactions and temporary tables would have "
+    "no effect on the next one; use qualified names, a DO block, or psql"
+)
 _sessions: dict[object, TextClient] = {}
 """The open sessions, by the random ID with which a page cancels its statement."""
 
@@ -184,6 +192,8 @@ async def _name_columns(client: TextClient, result: Result) -> list[_Column]:
 
 async def _read(context: CallContext, asked: _Statement) -> _StatementResult:
     """Runs a query in a read-only transaction that is never committed."""
+    if _SESSION_STATE.search(asked.sql):
+        raise HttpError(400, _NO_SESSION)
     async with _session(context, asked.login, asked.timeout_s, asked.id) as client:
         await client.execute("BEGIN READ ONLY")
         # A read-only transaction does not stop COPY TO a file or program, and a DO block can catch its errors.
@@ -207,6 +217,8 @@ async def _write(context: CallContext, asked: _Statement) -> _StatementResult:
     """Runs and commits a statement. No other follows it, so that an error always concerns this one."""
     async with _session(context, asked.login, asked.timeout_s, asked.id) as client:
         result = await client.execute(asked.sql, to_completion=True)
+    if result.tag.partition(" ")[0] in _SESSION_TAGS and "PREPARED" not in result.tag:
+        raise HttpError(400, _NO_SESSION)
     columns = [_Column(name, "") for name, _, _ in result.columns]
     return _StatementResult(columns, result.rows, result.tag, result.is_cut, result.notices, is_write=True)
 

@@ -148,6 +148,16 @@ def test_results_are_bounded(variables, database):
     assert "not supported" in call(variables, "write", "COPY bounded FROM STDIN").data.decode()
 
 
+def test_a_statement_that_affects_only_its_session_is_rejected(variables):
+    for name, sql in (
+        *(("write", each) for each in ("/* a */ set search_path = other", "BEGIN", "START TRANSACTION", "ROLLBACK")),
+        ("read", "SELECT set_config('search_path', 'other', false)"),
+        ("read", "CREATE TEMP TABLE shadow (n int)"),
+    ):
+        response = call(variables, name, sql)
+        assert (response.status, b"its own session" in response.data) == (400, True), sql
+
+
 def test_an_unconfirmed_statement_commits_nothing(variables, database):
     database.execute("CREATE TABLE kept AS SELECT 1 AS n")
     for sql in (
