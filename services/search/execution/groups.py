@@ -44,8 +44,9 @@ def search_groups(
     """Returns one shard's inner hits for each group of the plan."""
     collapse = plan.page.collapse
     assert collapse is not None
-    found = []
+    found, names_bytes = [], sum(len(msgspec.json.encode(each.name)) for each in collapse.inner_hits)
     for value in plan.groups:
+        size.add(names_bytes)
         own = q.filtered(query, _members(collapse.key, value))
         pages = (each.page for each in collapse.inner_hits)
         found.append((value, [search_inner_hits(snapshot, plan.index, mapping, page, own, size) for page in pages]))

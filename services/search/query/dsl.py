@@ -228,6 +228,8 @@ class QueryCompiler:
                 if not isinstance(values := options.required(name), list):
                     raise unsupported("a [terms] query whose values are not an array", PARSING)
                 field = self.leaves.field(name)
+                if field and None in values:  # As the bound of a date, it would match every value.
+                    raise SearchError(PARSING, "No value specified for terms query")
                 if field and (
                     field.type.startswith("date") or field.bound or (field.type == "ip" and "/" in str(values))
                 ):

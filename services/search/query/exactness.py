@@ -49,7 +49,9 @@ _DATE_BOUNDS = {"keyword": re.compile(_NOW), "text": re.compile(_NOW + r"|\d{4}(
 _OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r]")
 """A Unicode escape, which only Lucene decodes, or a space at which it does not always split."""
 _LITERAL = re.compile(r'\\.|"(?>\\.|[^"\\])*+"?', re.DOTALL)
-_LOOSE_OPERATOR = re.compile(r"\^(?!\d)|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])")
+_LOOSE_OPERATOR = re.compile(
+    r"\^(?!\d++(?:\.\d++)?+(?!\.))|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])"
+)
 """An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
 HIDDEN_SUFFIXES = ("._index_prefix", "._index_phrase")
 CHECKED_CHARACTERS_MAX = 250_000
@@ -300,6 +302,8 @@ def check_field_pattern(mapping: Mapping, pattern: str, accepted: frozenset[str]
 def check_values(mapping: Mapping, field: Field, values: list[Any]) -> None:
     """Checks the exact values of a query."""
     check_numbers(field, values)
+    if field.name == "_id" and "" in values:
+        raise approximate("an empty [_id]")
     for value in values:
         if _is_approximate_value(field.bound or field, value):
             raise approximate(f"the value [{value}] in the field [{field.name}] of type [{field.declared_type}]")

@@ -188,7 +188,7 @@ def parse_simple_query_string(leaves: build.Leaves, options: Options) -> q.Query
     text, minimum = options.text("query"), options.text("minimum_should_match", "").strip()
     if len(text) > build.QUERY_TEXT_LENGTH_MAX:
         raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
-    if leaves.is_strict and '""~' in text:
+    if leaves.is_strict and '"~' in text:
         raise unsupported("a deletion by a [simple_query_string] with slop")
     parser = _Parser(leaves, options)
     query = q.All() if text.strip() == "*" else parser.group(text, 0)[0] or q.NOTHING

@@ -4,6 +4,8 @@ An entry is either one that release 0.4 accepted, or one that `matching_suite.py
 send further options at their default values, so those are listed with the accepted values.
 """
 
+import re
+
 from services.search.errors import PARSING, SearchError, unsupported
 from services.search.options import Options
 from services.search.query.leaves import minimum_should_match
@@ -50,6 +52,11 @@ _ALLOWED = {
     "wrapper": "query",
 }
 """The options of each type besides `boost`, `rewrite` and `_name`. `NAME=VALUE` accepts only that value."""
+_WIDENED_IF_EMPTY = (
+    "operator", "default_operator", "minimum_should_match", "fields", "default_field", "include_lower", "include_upper",
+    "values",
+)  # fmt: skip
+_NEGATIVE_ZERO = re.compile(r"-0++(?!\d)")
 _WITH_FIELD_KEY = ("terms", "geo_bounding_box", "geo_distance")
 """The types in which one further key is the name of a field."""
 
@@ -72,6 +79,10 @@ def _combination_problem(kind: str, body: Options) -> str:
     given = {key: value for key, value in body.unread.items() if value is not None}
     options = Options(kind, given)
     options.integer("max_expansions", 1, 1)
+    if empty := [key for key in _WIDENED_IF_EMPTY if body.unread.get(key, 0) in (None, "")]:
+        return f"an empty [{empty[0]}]"
+    if given.get("default_field") == [] or _NEGATIVE_ZERO.search(str(given.get("minimum_should_match"))):
+        return "an empty [default_field], or -0 in [minimum_should_match]"
     variant, is_conjunction = options.text("type", "").lower(), options.text("operator", "").lower() == "and"
     if any(options.text(key, "").startswith("top_terms") for key in ("rewrite", "fuzzy_rewrite")):
         return "a [top_terms] rewrite"

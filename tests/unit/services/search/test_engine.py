@@ -266,3 +266,12 @@ async def test_closing_the_writer_releases_the_inputs_of_a_merge(indexes):
         await index.commit(number)
     await index.close()
     assert (index.snapshot.watermark, [documents for _, documents, _ in index.snapshot.segments()]) == (8, [8])
+
+
+async def test_the_name_of_collapsed_inner_hits_counts_for_each_group(indexes, monkeypatch):
+    monkeypatch.setattr("services.search.execution.hits.HITS_BYTES_MAX", 100_000)
+    index = await LocalIndex(indexes, "x", {}).load([{"n": number} for number in range(20)])
+    body = {"size": 20, "collapse": {"field": "n", "inner_hits": {"name": "x" * 10_000, "size": 0}}}
+    assert len((await index.search(body | {"size": 2}))["hits"]["hits"]) == 2
+    with pytest.raises(SearchError, match="hits"):
+        await index.search(body)

@@ -266,3 +266,28 @@ def test_a_word_before_a_lone_asterisk_is_not_joined_to_the_previous_word(last, 
     mapping = Mapping({}, {"properties": {"k": {"type": "keyword"}}})
     compiled = compile_search("a", mapping, {"query": {"query_string": {"query": f"foo bar {last}"}}}, 0)
     assert ("'foo bar'" in repr(compiled.query)) == is_joined
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        {"ids": {"values": None}},
+        {"ids": {"values": ["1", ""]}},
+        {"term": {"_id": ""}},
+        {"match": {"t": {"query": "a b", "operator": None}}},
+        {"match": {"t": {"query": "a b", "minimum_should_match": "-0%"}}},
+        {"query_string": {"query": "a", "default_field": []}},
+        {"query_string": {"query": "t:a^2."}},
+        {"simple_query_string": {"query": '"a"~0+b', "fields": ["t"]}},
+    ],
+)
+def test_a_deletion_rejects_empty_and_ambiguous_values(query):
+    plan(query, is_strict=False)
+    with pytest.raises(SearchError, match="delet"):
+        plan(query, is_strict=True)
+
+
+def test_a_null_among_terms_does_not_match_every_date():
+    mapping = Mapping({}, {"properties": {"d": {"type": "date"}}})
+    with pytest.raises(SearchError, match="No value specified"):
+        compile_search("a", mapping, {"query": {"terms": {"d": ["2024-01-01", None]}}}, 0)
