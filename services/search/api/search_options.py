@@ -41,9 +41,8 @@ def search_body(call: Call) -> dict[str, Any]:
         body["suggest"] = {field: {"text": options.get("suggest_text"), "term": term}}
     if "q" in options.unread:
         query = {key: options.get(key) for key in ("default_operator", "analyze_wildcard", "lenient", "analyzer")}
-        body["query"] = {
-            "query_string": query | {"query": options.get("q"), "default_field": options.get("df") or None}
-        }
+        query |= {"query": options.get("q"), "default_field": options.get("df") or None}
+        body["query"] = {"query_string": {key: value for key, value in query.items() if value is not None}}
     return body
 
 
