@@ -53,7 +53,7 @@ _NAME_TYPES = "SELECT pg_catalog.format_type(id, modifier) FROM unnest($1::oid[]
 
 _SESSION_TAGS = ("SET", "RESET", "BEGIN", "START", "COMMIT", "ROLLBACK", "PREPARE", "DECLARE", "LISTEN", "DISCARD")
 """The first words of the command tags of statements that affect only their session."""
-_SESSION_STATE = re.compile(r"\s*+(?:select\s++set_config|create\s++temp(?:orary)?+)\b", re.IGNORECASE)
+_SESSION_STATE = re.compile(r"\s*+(?:select\s++set_config|create\s++temp(?:orary)?)\b", re.IGNORECASE)
 _NO_SESSION = (
     "each statement runs in its own session and transaction, so settings, transactions and temporary tables would have "
     "no effect on the next one; use qualified names, a DO block, or psql"

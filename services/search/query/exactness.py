@@ -50,7 +50,7 @@ _OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r]")
 """A Unicode escape, which only Lucene decodes, or a space at which it does not always split."""
 _LITERAL = re.compile(r'\\.|"(?>\\.|[^"\\])*+"?', re.DOTALL)
 _LOOSE_OPERATOR = re.compile(
-    r"\^(?!\d++(?:\.\d++)?+(?!\.))|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])"
+    r"\^(?!\d++(?:\.\d++)?(?!\.))|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])"
 )
 """An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
 HIDDEN_SUFFIXES = ("._index_prefix", "._index_phrase")
