@@ -156,6 +156,8 @@ class _Parser:
     def _analyzed_prefix(self, field: Field, text: str) -> q.Query | None:
         if field.name in self._aliased:  # OpenSearch matches nothing if the query names the alias.
             raise unsupported(f"a deletion by an analyzed prefix in the field [{field.name}], which has an alias,")
+        if self._leaves.is_strict and "index" in field.hints:  # OpenSearch does not search doc values for it.
+            raise unsupported(f"a deletion by an analyzed prefix in the field [{field.name}] with [index: false]")
         query = self._leaves.analyzed_prefix(field, text, self._options)
         if query is None and self._leaves.is_strict:  # A search omits the clause. In OpenSearch it matches nothing.
             raise unsupported(f"a deletion by the prefix [{text}], which the analyzer removes,")

@@ -251,6 +251,11 @@ def test_a_deletion_rejects_a_field_without_an_index(definition, is_skipped):
         ({"type": "text"}, {"query_string": {"query": "\u3000"}}, False),
         ({"type": "text"}, {"simple_query_string": {"query": '""~2'}}, False),
         *(({"type": "text"}, {"query_string": {"query": each}}, False) for each in ("NOT +o.t:a", "o.t:[a TO b\\]")),
+        (
+            {"type": "keyword", "index": False},
+            {"simple_query_string": {"query": "a*", "analyze_wildcard": True}},
+            False,
+        ),
         ({"type": "completion"}, {"match": {"o.f": {"query": "a", "lenient": True}}}, False),
     ],
 )
