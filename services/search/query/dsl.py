@@ -273,6 +273,8 @@ class QueryCompiler:
         match = leaves.match_options(options)
         match = replace(match, lenient=match.lenient or is_lenient)
         queries: list[q.Query] = []
+        if match.empty_matches_all and all_fields:  # A skipped field's analyzer can also remove all terms.
+            leaves.reject_skipped_field()
         if match.empty_matches_all and any(leaves.has_no_terms(field, text, match) for field, _ in fields):
             queries.append(q.All())
         if kind == "cross_fields":

@@ -256,6 +256,7 @@ def test_a_deletion_rejects_a_field_without_an_index(definition, is_skipped):
             {"simple_query_string": {"query": "a*", "analyze_wildcard": True}},
             False,
         ),
+        ({"type": "text", "index": False}, {"multi_match": {"query": "a", "zero_terms_query": "all"}}, False),
         ({"type": "completion"}, {"match": {"o.f": {"query": "a", "lenient": True}}}, False),
     ],
 )
