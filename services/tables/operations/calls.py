@@ -19,7 +19,7 @@ from services.tables.mirror.extra import missing_extra_message
 from services.tables.names import SEPARATOR
 
 QUERIES_MAX = 2
-_QUERY_MODULE = "services.tables.operations.query_process"
+_QUERY_MODULE = f"{__package__}.query_process"
 _CREDENTIAL_VARIABLES = ("AWS_", "ORRERY_", "PYICEBERG_")
 
 _queries: dict[str, asyncio.Event] = {}
