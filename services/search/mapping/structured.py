@@ -42,7 +42,9 @@ def _extremes(kind: str) -> tuple[Any, Any]:
 def _adjacent(kind: str, value: Any, step: int) -> Any:
     """Returns the next value of a type in the direction of `step`, which is 1 or -1."""
     if kind == "ip":
-        return f"{min(max(int(value, 16) + step, 0), 2**128 - 1):032x}"
+        if not 0 <= (address := int(value, 16) + step) < 2**128:
+            raise ValueError("no address is beyond the bound")
+        return f"{address:032x}"
     if kind == "float":
         bits = struct.unpack("<I", struct.pack("<f", abs(value)))[0] + (1 if value * step >= 0 else -1)
         return math.copysign(struct.unpack("<f", struct.pack("<I", bits))[0], value or step)

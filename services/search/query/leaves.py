@@ -42,6 +42,7 @@ TERMS_MAX = 1 << 20
 DEPTH_MAX = 20
 FUZZY_LENGTH_MAX = 64
 QUERY_TEXT_LENGTH_MAX = 100_000
+MINIMUM_LENGTH_MAX = 256
 ANALYZED_CHARACTERS_MAX = 20_000_000
 """The total length of a query's texts, each counted once for each field. A text without terms adds no clause."""
 BOOST_MAX = 1e6
@@ -72,6 +73,8 @@ class MatchOptions(Struct, frozen=True):
 
 def minimum_should_match(specification: str, clauses: int) -> int:
     """Returns the number of optional clauses that must match, for values such as `2`, `-25%` or `3<90%`."""
+    if len(specification) > MINIMUM_LENGTH_MAX:
+        raise SearchError(PARSING, f"minimum_should_match is longer than {MINIMUM_LENGTH_MAX} characters")
     result = clauses
     parts, applies = specification.split(), True
     for part in parts:

@@ -52,10 +52,9 @@ _ALLOWED = {
     "wrapper": "query",
 }
 """The options of each type besides `boost`, `rewrite` and `_name`. `NAME=VALUE` accepts only that value."""
-_WIDENED_IF_EMPTY = (
-    "operator", "default_operator", "minimum_should_match", "fields", "default_field", "include_lower", "include_upper",
-    "values",
-)  # fmt: skip
+_BOUNDS = ("gt", "gte", "from", "lt", "lte", "to")
+_NULLABLE = (*_BOUNDS, "rewrite", "_name")
+_POSSIBLY_EMPTY = (*_BOUNDS, "query", "value", "wildcard", "_name")
 _NEGATIVE_ZERO = re.compile(r"-0++(?!\d)")
 _WITH_FIELD_KEY = ("terms", "geo_bounding_box", "geo_distance")
 """The types in which one further key is the name of a field."""
@@ -67,7 +66,7 @@ def _rejection(kind: str, problem: str = "") -> SearchError:
 
 def _cancels_a_bound(body: Options) -> bool:
     """Returns whether a null, `from` or `to` replaces an earlier bound of a range. Release 0.4 kept that bound."""
-    for side in (("gt", "gte", "from"), ("lt", "lte", "to")):
+    for side in (_BOUNDS[:3], _BOUNDS[3:]):
         bounds = [(key, value) for key, value in body.unread.items() if key in side]
         if any(value is not None for _, value in bounds[:-1]) and (bounds[-1][1] is None or bounds[-1][0] == side[2]):
             return True
@@ -79,10 +78,13 @@ def _combination_problem(kind: str, body: Options) -> str:
     given = {key: value for key, value in body.unread.items() if value is not None}
     options = Options(kind, given)
     options.integer("max_expansions", 1, 1)
-    if empty := [key for key in _WIDENED_IF_EMPTY if body.unread.get(key, 0) in (None, "")]:
-        return f"an empty [{empty[0]}]"
-    if given.get("default_field") == [] or _NEGATIVE_ZERO.search(str(given.get("minimum_should_match"))):
-        return "an empty [default_field], or -0 in [minimum_should_match]"
+    for key, value in body.unread.items():  # Omitting an option can widen the query.
+        if (value is None and kind != "bool" and key not in _NULLABLE) or (value == "" and key not in _POSSIBLY_EMPTY):
+            return f"an empty [{key}]"
+    if isinstance(given.get("default_field"), list):
+        return "an array in [default_field]"
+    if _NEGATIVE_ZERO.search(str(given.get("minimum_should_match"))):
+        return "-0 in [minimum_should_match]"
     variant, is_conjunction = options.text("type", "").lower(), options.text("operator", "").lower() == "and"
     if any(options.text(key, "").startswith("top_terms") for key in ("rewrite", "fuzzy_rewrite")):
         return "a [top_terms] rewrite"
@@ -92,7 +94,7 @@ def _combination_problem(kind: str, body: Options) -> str:
         return "a [time_zone] other than [UTC]"
     if "^" in str(given.get("default_field")):
         return "a boost in [default_field]"
-    if kind.endswith("query_string") and isinstance(given.get("fields"), str):
+    if kind.endswith("query_string") and not isinstance(given.get("fields", []), list):
         return "[fields] that are not an array"
     if kind != "match" and is_conjunction and minimum_should_match(options.text("minimum_should_match", ""), 0):
         return "the operator [and] and a [minimum_should_match] that requires an optional clause"

@@ -36,6 +36,33 @@ _COMMON_TYPES = ["keyword", "text"] * 6
 _WORDS = ["foo", "bar", "Foo", "5", "7", "5.5", "0", "true", "2024-01-05", "2024", "1.1.1.1", "the", "zzz", "foo-bar"]
 _PHRASES = [*_WORDS, "foo bar", "bar foo", "5 7", "foo 5", "the bar", "foo ba"]
 _INSERTIONS = [*' ()"*?~^:\\/+-!<>=|&[]{}\t', '""', "()", "~2", " && ", " || ", " NOT ", " <7", " >5 ", " the ", " TO "]
+_TOKENS = [
+    *_INSERTIONS, *_WORDS, *_WORDS, "a:", "b:", "a:", "b :", "*:", "_exists_:", "AND", "OR", "NOT", "TO", "&&", "||",
+    "(foo)", "(foo bar)", '"foo"', '"foo bar"', "~0", "~1", "~0.5", "^2", "^0", "^.5", ">=", "<=", "[bar TO foo]",
+    '{"foo" TO *]', '["foo\\\\" TO "z"]', "[5 7]", "[5 TO TO]", "/fo+/", "//", "\\ ", "\\*", "\\\\", '\\"',
+    ",", ".", "'", "\n", "\r", "\f", "\0", "\u00a0", "\u3000", "@", "#",
+]  # fmt: skip
+_ODD_VALUES = [
+    None,
+    "",
+    " ",
+    [],
+    {},
+    [None],
+    [""],
+    ["foo"],
+    True,
+    False,
+    0,
+    1.0,
+    0.5,
+    -1,
+    "1.0",
+    "true",
+    "5 ",
+    "+5",
+    "*",
+]
 _PATHS = ("a", "b", "o.c", "o.d", "n.e")
 _NAMES = [*_PATHS, *_PATHS, "alias", "copy", "a.k", "o.c.k", "o", "n", "none", "_id"]
 _FIELD_LISTS = [["*"], ["o.*"], ["o.*", "a"], ["a*"], ["*", "a^2"], ["a", "b"], ["alias", "o.c"], ["n.*"], ["none"]]
@@ -103,6 +130,9 @@ class _Generator:
         return self._choice(["", "", "", "", "-", "+", "" if is_simple else "NOT "]) + term
 
     def _text(self, *, is_simple: bool, depth: int = 0) -> str:
+        if not depth and self._random.random() < 0.2:
+            tokens = self._random.choices(_TOKENS, k=self._random.randint(1, 6))
+            return "".join(each + self._choice(["", " "]) for each in tokens)
         separators = [" ", " ", " + ", " | "] if is_simple else [" ", " ", " ", " AND ", " OR "]
         text = self._clause(is_simple=is_simple, depth=depth)
         for _ in range(self._choice([0, 0, 1, 2, 3])):
@@ -132,10 +162,21 @@ class _Generator:
             *[{"query_string": query_string}] * 7, *[{"simple_query_string": simple}] * 3,
         ])  # fmt: skip
 
+    def _with_odd_value(self, value: Any) -> Any:
+        """Returns a copy in which one part has an unusual JSON value."""
+        if not value or not isinstance(value, dict | list) or self._random.random() < 0.15:
+            return self._choice(_ODD_VALUES)
+        copy: Any = value.copy()
+        key = self._choice([*(value if isinstance(value, dict) else range(len(value)))])
+        copy[key] = self._with_odd_value(copy[key])
+        return copy
+
     def query(self) -> Any:
         leaf, occurrences = self._leaf(), self._random.sample(["must", "should", "filter", "must_not"], 2)
         compound = {"bool": dict(zip(occurrences, (leaf, self._leaf()), strict=True))}
-        return self._choice([leaf] * 8 + [{"nested": {"path": "n", "query": leaf}}, compound])
+        query = self._choice([leaf] * 8 + [{"nested": {"path": "n", "query": leaf}}, compound])
+        is_odd = self._random.random() < 0.15
+        return {kind: self._with_odd_value(body) for kind, body in query.items()} if is_odd else query
 
     def case(self, name: str) -> Case:
         a, b, c, d, e = fields = [self.field(path) for path in _PATHS]

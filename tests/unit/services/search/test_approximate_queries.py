@@ -35,6 +35,11 @@ def assert_rejected(field, query, **options):
 
 
 REJECTED = [
+    *((KEYWORD, each) for each in ('v:["a\\\\" TO "z"]', "v:[a TO\t*]")),
+    (TEXT, {"multi_match": {"query": "a b", "type": None}}),
+    (TEXT, {"match": {"v": {"query": "a", "analyzer": ""}}}),
+    (TEXT, {"query_string": {"query": "a", "default_field": ["v"]}}),
+    (TEXT, {"simple_query_string": {"query": "a", "fields": 0}}),
     ({"type": "search_as_you_type"}, {"query_string": {"query": "*:(qui)", "default_field": "t"}}),
     (TEXT | {"index_prefixes": {}}, {"query_string": {"query": '"q"', "fields": ["v*"], "quote_field_suffix": ".a"}}),
     (TEXT, {"query_string": {"query": "Err*", "analyzer": "whitespace"}}),
@@ -116,6 +121,7 @@ REJECTED = [
     *((TEXT, each) for each in ("_id:1*", "_id:[1 TO 2]", "_exists_:v*", "v*:a", "a*~1", "\\u0061", "a\xa0b")),
 ]
 ACCEPTED = [
+    (TEXT, {"bool": {"should": {"term": {"v": "a"}}, "minimum_should_match": None}}),
     *((KEYWORD, each) for each in ("v:<New\\ York", 'v:[a TO "b c"]', 'v:"<html>"', "v:[* TO *]", "*:a")),
     (TEXT | {"analyzer": "english"}, {"match_phrase": {"v": {"query": "quick fox", "slop": 3}}}),
     *((TEXT | {"index_prefixes": {}, "index_phrases": True}, each) for each in ("fox", '"a b"', "t:a AND -v:b")),
