@@ -50,7 +50,7 @@ _OTHER_MEANING = re.compile(r"\\u|[^\S \t\n\r]")
 """A Unicode escape, which only Lucene decodes, or a space at which it does not always split."""
 _LITERAL = re.compile(r'\\.|"(?>\\.|[^"\\])*+"?', re.DOTALL)
 _LOOSE_OPERATOR = re.compile(
-    r"\^(?!\d++(?:\.\d++)?(?!\.))|~[\d.]*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])"
+    r"\^(?!\d++(?:\.\d++)?(?!\.))|~\d*+\.?+\d*+[^\s)^]|(?:&&|\|\|)[^\s(]|(?<![^\s(:])[<>]=?(?![^\s)])"
 )
 """An operator without its operand, or without the space that ends it. Lucene reads it as text, or fails."""
 HIDDEN_SUFFIXES = ("._index_prefix", "._index_phrase")
@@ -277,6 +277,8 @@ def check_existence(field: Field) -> None:
 
 def check_exists(mapping: Mapping, name: str) -> None:
     """Checks a test for existence. OpenSearch fails if a pattern selects a hidden field."""
+    if not name.strip("."):
+        raise approximate(f"an [exists] query on [{name}]")
     if "*" in name or name in mapping.objects:
         fields = mapping.matching(name if "*" in name else f"{name}.*")
         if name.startswith(("*", "_")) or any(each.declared_type == "search_as_you_type" for each in fields):

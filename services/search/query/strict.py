@@ -53,7 +53,7 @@ _ALLOWED = {
 }
 """The options of each type besides `boost`, `rewrite` and `_name`. `NAME=VALUE` accepts only that value."""
 _BOUNDS = ("gt", "gte", "from", "lt", "lte", "to")
-_NULLABLE = (*_BOUNDS, "rewrite", "_name")
+_NULLABLE = (*_BOUNDS, "rewrite", "flags", "_name")
 _POSSIBLY_EMPTY = (*_BOUNDS, "query", "value", "wildcard", "_name")
 _NEGATIVE_ZERO = re.compile(r"-0++(?!\d)")
 _WITH_FIELD_KEY = ("terms", "geo_bounding_box", "geo_distance")
@@ -79,7 +79,8 @@ def _combination_problem(kind: str, body: Options) -> str:
     options = Options(kind, given)
     options.integer("max_expansions", 1, 1)
     for key, value in body.unread.items():  # Omitting an option can widen the query.
-        if (value is None and kind != "bool" and key not in _NULLABLE) or (value == "" and key not in _POSSIBLY_EMPTY):
+        is_blank = isinstance(value, str) and not value.strip()
+        if (value is None and kind != "bool" and key not in _NULLABLE) or (is_blank and key not in _POSSIBLY_EMPTY):
             return f"an empty [{key}]"
     if isinstance(given.get("default_field"), list):
         return "an array in [default_field]"

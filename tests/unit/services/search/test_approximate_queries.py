@@ -35,7 +35,7 @@ def assert_rejected(field, query, **options):
 
 
 REJECTED = [
-    *((KEYWORD, each) for each in ('v:["a\\\\" TO "z"]', "v:[a TO\t*]")),
+    *((KEYWORD, each) for each in ('v:["a\\\\" TO "z"]', "v:[a TO\t*]", "none:a~1.1.1", "_exists_:.")),
     (TEXT, {"multi_match": {"query": "a b", "type": None}}),
     (TEXT, {"match": {"v": {"query": "a", "analyzer": ""}}}),
     (TEXT, {"query_string": {"query": "a", "default_field": ["v"]}}),
