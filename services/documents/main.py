@@ -14,7 +14,7 @@ from cluster.replica.split_policy import SplitPolicy
 from cluster.replica.state import LocalReplicatedState
 from cluster.service import Process
 from cluster.service.features import Features
-from cluster.service.sharded import ShardedService
+from cluster.service.placed import PlacedService
 from net.http import Request, Response
 from net.rpc.factories import RpcOptions
 from runtime.tasks import TaskScope
@@ -48,7 +48,7 @@ INITIAL_BOUNDARIES = (b"\x55", b"\xaa")
 """The routing keys that separate the three initial shards. They are part of the stored format."""
 
 
-class DocumentsService(ShardedService[DocumentsConfig]):
+class DocumentsService(PlacedService[DocumentsConfig]):
     """The document store, which serves DynamoDB's API."""
 
     name = "documents"

@@ -16,6 +16,7 @@ SPEC = ServiceSpec(
         "dynamodb": PortSpec("documents.dynamodb_listen", 4, 8000, scheme="http://"),
     },
     has_members=True,
+    local_settings=("documents.zone",),
     standard_ports=(StandardPort("dynamodb", "dynamodb"),),
     aws_endpoint="dynamodb",
     environment=(

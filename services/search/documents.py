@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cluster.pipeline import AccessDenied, Caller
 from cluster.replica import ReplicaError
-from cluster.replica.shards import FixedShards
+from cluster.replica.fixed_shards import FixedShards
 from runtime import Randomness
 from services.search.catalog import BLOCKS, Catalog, Index, choose_shard, index_not_found
 from services.search.catalog_store import ATTEMPTS_MAX, BLOCK_DELAY_S, CatalogStore, same_index

@@ -16,7 +16,8 @@ from math import inf
 
 from cluster.jobs import job_item
 from cluster.replica import ReplicaError
-from cluster.replica.shards import FixedShards, Shard
+from cluster.replica.fixed_shards import FixedShards
+from cluster.replica.shards import Shard
 from cluster.service.free_space import FreeSpaceMonitor
 from runtime import Runtime
 from runtime.failpoints import failpoint, register

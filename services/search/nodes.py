@@ -8,7 +8,7 @@ import grpc
 import grpc.aio
 import msgspec
 
-from cluster.replica.shards import FixedShards
+from cluster.replica.fixed_shards import FixedShards
 from cluster.service.members import ClusterIdentity, Member
 from runtime import Disk
 from services.search.catalog import Index

@@ -52,7 +52,9 @@ class ShardSpace:
 
     def live_bytes(self, shard: Shard[ItemShard]) -> int:
         """Returns an estimate of a shard's undeleted data. Only the sum of all shards' counters is meaningful."""
-        if (now_s := self._store.clock.monotonic_s()) >= self._expires_s:
+        if self._store.shards.is_sparse:  # This member lacks some of the counters.
+            self._live_share = 1.0
+        elif (now_s := self._store.clock.monotonic_s()) >= self._expires_s:
             self._expires_s = now_s + CHECK_INTERVAL_S / 2
             shards = self._store.shards.shards
             tables = [table for table in self._store.catalog.tables.values() if table.status != "DELETING"]
