@@ -90,12 +90,12 @@ class LocalReplicas:
         own, is_current = self._identity.member.id, False
         if self._view.is_remote or self._obsolete_replicas():
             is_current = await self._try_refresh()
-        for state, group in self._obsolete_replicas() if is_current else ():
-            _log.info("deleting a replica that has moved to other nodes", extra={"group": group})
-            self._start(scope, group, state.delete_replica(group))
         for state, group, placement in self._placements():
             if own in placement.voters and group not in state.by_group and group not in self._changing:
                 self._start(scope, group, state.open_moved_replica(group))
+        for state, group in self._obsolete_replicas() if is_current else ():
+            _log.info("deleting a replica that has moved to other nodes", extra={"group": group})
+            self._start(scope, group, state.delete_replica(group))
 
     async def _try_refresh(self) -> bool:
         with suppress(ReplicaError):

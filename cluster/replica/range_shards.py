@@ -307,17 +307,23 @@ class RangeShards(ShardSet[RangeStateT]):
         return list(split.log_ids) if split and self.placement(group) is None else super().holders(group)
 
     async def open_moved_replica(self, group: int) -> None:
-        await self._open_missing_children()
         low, own = self.low_key_by_group[group], self._store.host.raft.member_id
+        origin = MOVED_HERE
         for shard in self.shards:
-            # A replica that is behind will apply the split, which is faster than a snapshot.
-            placement, replica = self.placement(shard.group), shard.replica
-            is_following = replica.leadership.leader and not replica.recovery_status
-            if shard.state.descriptor.contains(low) and is_following and (placement is None or own in placement.voters):
-                return
+            replica, placement = shard.replica, self.placement(shard.group)
+            if not shard.state.descriptor.contains(low) or replica.recovery_status or replica.group.is_restoring:
+                continue
+            # This is an ancestor that has not reached the split yet.
+            is_following = replica.leadership.leader and (placement is None or own in placement.voters)
+            if is_following or replica.status.applied_index < replica.status.commit_index:
+                return  # Applying the split is faster than receiving a snapshot.
+            if not self._is_moved_away(group):
+                # Its log is intact and older than the split, so an earlier log of the shard would still be there.
+                origin = GroupOrigin(SnapshotMeta(), is_first_log=True)
+        await self._open_missing_children()
         async with self._opening:
             if group not in self.by_group:
-                await self._open_group(group, MOVED_HERE)
+                await self._open_group(group, origin)
 
     # Proposing splits
 
