@@ -81,8 +81,9 @@ class Plan:
 def plan_moves(nodes: Sequence[NodeState], shards: Sequence[ShardState], replicas: int) -> Plan:
     """Returns at most one move for each shard and for each target."""
     planner = _Planner(nodes, shards, replicas)
+    irregular = [shard for shard in shards if not planner.is_regular(shard)]
     for step in (planner.repair, planner.trim, planner.spread):
-        for shard in shards:
+        for shard in irregular:
             if shard.group not in planner.decided:
                 step(shard)
     planner.balance()
@@ -99,18 +100,29 @@ class _Planner:
         self.decided: set[int] = set()
         """The shards that have a move or a reason to stay."""
         self._nodes = {node.id: node for node in nodes}
+        self._zones = {node.id: node.zone for node in nodes}
         self._replicas = min(replicas, len(nodes))
-        self._usable = [node for node in nodes if node.health is Health.UP and not node.is_draining]
-        self._usable = [node for node in self._usable if not node.is_full]
+        self._up = {node.id for node in nodes if node.health is Health.UP}
+        self._domains = {
+            node.id: node.zone or node.id for node in nodes if node.id in self._up and not node.is_draining
+        }
+        """The failure domain of each node that is up and stays."""
+        self._usable = [node for node in nodes if node.id in self._domains and not node.is_full]
         self._usable_zones = {node.zone for node in self._usable}
         self._receiving = {shard.joining for shard in shards if shard.has_leader}
         self._receiving |= {node.id for node in nodes if node.is_throttled}
         self._loads = dict.fromkeys(self._nodes, 0)
         self._shards_on: dict[int, list[ShardState]] = {node: [] for node in self._nodes}
         for shard in shards:
+            weight = _weight(shard)
             for voter in shard.voters:
-                self._loads[voter] += _weight(shard)
+                self._loads[voter] += weight
                 self._shards_on[voter].append(shard)
+
+    def is_regular(self, shard: ShardState) -> bool:
+        """Returns whether a shard has the right number of replicas, each in its own zone on a node that stays."""
+        domains = set(map(self._domains.get, shard.voters))
+        return len(domains) == len(shard.voters) == self._replicas and None not in domains
 
     def _add(self, shard: ShardState, target: int, sources: tuple[int, ...], reason: str) -> None:
         self.plan.moves.append(Move(shard.group, target, sources, reason))
@@ -131,7 +143,7 @@ class _Planner:
     def _is_steady(self, shard: ShardState) -> bool:
         """Returns whether a shard can afford a move that is not a repair."""
         is_ready = shard.has_leader and not shard.is_moving and not shard.is_lagging
-        return is_ready and all(self._nodes[each].health is Health.UP for each in shard.voters)
+        return is_ready and self._up.issuperset(shard.voters)
 
     def _find_problem(self, shard: ShardState) -> tuple[int, str]:
         """Returns the voter to replace, or 0 to add one, and the reason. The reason is empty if there is no problem."""
@@ -162,8 +174,8 @@ class _Planner:
         if not (candidates := [node for node in self._usable if node.id not in shard.voters]):
             self._decline(shard, f"{reason}, but no other running node with free space can take a replica")
             return
-        fewest = min(zones[node.zone] for node in candidates)
-        best = [node.id for node in candidates if zones[node.zone] == fewest]
+        fewest = min(zones.get(node.zone, 0) for node in candidates)
+        best = [node.id for node in candidates if zones.get(node.zone, 0) == fewest]
         if ready := [each for each in best if each not in self._receiving and each not in shard.obsolete_copies]:
             self._add(shard, min(ready, key=self._loads.__getitem__), (source,) if source else (), reason)
         else:
@@ -205,7 +217,7 @@ class _Planner:
                 continue
             for source in sources:
                 if loads[source] * (1 - LOAD_MARGIN) <= loads[target.id]:
-                    continue
+                    break
                 if (key := (source, target.zone)) not in movable:
                     movable[key] = self._movable_shards(source, target.zone)
                 if (shard := self._best_fit(movable[key], source, target.id)) is not None:
@@ -215,15 +227,12 @@ class _Planner:
 
     def _movable_shards(self, source: int, zone: str) -> list[ShardState]:
         """Returns the shards that can move from a node to a zone without being spread less."""
-        own, found = self._nodes[source].zone, []
-        for shard in self._shards_on[source]:
-            if zone and zone != own:
-                others = [self._nodes[each].zone for each in shard.voters if each != source]
-                if others.count(zone) > (others.count(own) if own else 0):
-                    continue
-            if not shard.is_splitting and self._is_steady(shard):
-                found.append(shard)
-        return found
+        own, zone_of = self._zones[source], self._zones.__getitem__
+        shards = [shard for shard in self._shards_on[source] if not shard.is_splitting and self._is_steady(shard)]
+        if not zone or zone == own:
+            return shards
+        zones = ((shard, list(map(zone_of, shard.voters))) for shard in shards)
+        return [shard for shard, each in zones if each.count(zone) < (each.count(own) if own else 1)]
 
     def _best_fit(self, shards: Iterable[ShardState], source: int, target: int) -> ShardState | None:
         """Returns the shard whose move best evens out two nodes, if any move is worthwhile."""
