@@ -13,9 +13,6 @@ from plugin.local.nodes import cluster_nodes, require_running_cluster, resolve_n
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from runtime.terminal import Progress, print_error
 
-EXTRA_NODES_MAX = 3
-"""The number of processes that a service can have in its second port range (`ServiceSpec.further_port`)."""
-
 
 def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str | None) -> int:
     """Starts one more process of a service and waits until it is ready.
@@ -122,7 +119,7 @@ def _next_node_name(state: ClusterState, service: str) -> str:
 def unused_node_names(state: ClusterState, service: str) -> list[str]:
     """Returns the unused names for processes of a service. The name of a removed founding member is not reused."""
     spec = SERVICES[service]
-    numbers = range(1, spec.room + (EXTRA_NODES_MAX if spec.further_port else 0) + 1)
+    numbers = range(1, spec.room + len(spec.further_ports) + 1)
     names = [f"{service}-{number}" for number in numbers]
     return [name for name in names if name not in state.nodes and name not in state.left]
 
