@@ -19,6 +19,7 @@ from cluster.replica.bootstrap import DIRECTORY, BootstrapState, write_bootstrap
 from cluster.replica.sessions import ENVELOPE, ENVELOPE_VERSION
 from plugin.backup.files import BackupReader, BackupWriter, GroupRecord
 from plugin.backup.source import PeerClient, PeerReplicaHost
+from plugin.errors import OperatorError
 from runtime import Disk, Runtime
 
 RESTORE_TERM_INCREMENT = 1_000_000
@@ -100,7 +101,10 @@ class ServiceBackup:
             finally:
                 call.cancel()
 
-        return await source.call_any_member(download)
+        try:
+            return await source.call_any_member(download)
+        except OperatorError as error:
+            raise OperatorError(f"cannot read Raft group {group}: {error}") from error
 
     async def find_object_etag(self, source: PeerClient, bucket: str, key: str) -> str | None:
         """Returns an object's ETag, if this service stores the object. Raises OperatorError."""
