@@ -8,14 +8,17 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 import msgspec
+from prometheus_client import Gauge
 
 from cluster.jobs import spawn_job
 from cluster.placement.config import DEFAULT_REPLICAS, PlacementSection
 from cluster.placement.controller import PlacementController
 from cluster.placement.local_replicas import LocalReplicas
 from cluster.placement.reports import serve_reports
+from cluster.placement.summary import summarize_table
 from cluster.replica.commands import Command
 from cluster.replica.member_table import AddMember, MemberTable, RemoveMember
+from cluster.replica.range_shards import CHILD_GROUPS
 from cluster.replica.shard_router import ShardRouter
 from cluster.replica.shards import Routing, ShardSet
 from cluster.service import data_directory
@@ -52,6 +55,16 @@ class PlacedService(ShardedService[ConfigT]):
         serve_reports(self.internal_port.server, local.report)
         self.placement = PlacementController(self.identity, self.table_view, local, settings, self.channel)
         self.process.metrics.register(self.placement)
+        self.snapshot_service.initial_shards = lambda: [each for each in self._shards() if each not in CHILD_GROUPS]
+        self.snapshot_service.is_in_transit = lambda group: group in local.groups_in_transit()
+        Gauge(
+            "orrery_placement_raft_groups",
+            "Raft groups of the service that this node knows of, including those on other nodes.",
+            registry=self.process.metrics,
+        ).set_function(lambda: len({*self._shards(), *self.host.replicas}))
+
+    def _shards(self) -> list[int]:
+        return [group for state in self.local_replicas.states for group in state.known_groups()]
 
     def _on_state_opened(self, state: ShardSet[Any]) -> None:
         self.local_replicas.states.append(state)
@@ -87,5 +100,10 @@ class PlacedService(ShardedService[ConfigT]):
         return [*super().checks(), *waiting]
 
     def info_sections(self) -> Mapping[str, object]:
-        summary = self.placement.summary
-        return {**super().info_sections(), **({"placement": msgspec.to_builtins(summary)} if summary else {})}
+        sections, table = dict(super().info_sections()), self.table_view.table
+        if summary := self.placement.summary:
+            sections["placement"] = msgspec.to_builtins(summary)
+        elif any(state.is_sparse for state in self.local_replicas.states):
+            # With it, `orrery status` can name the shards without a majority while no allocator runs.
+            sections["placement_table"] = msgspec.to_builtins(summarize_table(table, self.identity.names))
+        return sections

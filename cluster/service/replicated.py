@@ -80,6 +80,7 @@ class ReplicatedService(Service[ConfigT]):
     host: ReplicaHost
     """The replica host, which owns the Raft log and its groups. It is available after `open`."""
     table_view: TableView
+    snapshot_service: SnapshotService
 
     def __init__(
         self,
@@ -162,7 +163,7 @@ class ReplicatedService(Service[ConfigT]):
             progress=self.process.progress.callback_for_step("reading the log: byte"),
         )
         await self._generation.open(self.host.raft)
-        snapshots = SnapshotService(self.host, runtime.disk, self.process.metrics)
+        snapshots = self.snapshot_service = SnapshotService(self.host, runtime.disk, self.process.metrics)
         await snapshots.load_last_backup_time()
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
         self._own_replicas = self.host.replicas
