@@ -94,6 +94,8 @@ class PlacedService(ShardedService[ConfigT]):
         return self.local_replicas.groups_in_transit().union(super().new_groups())
 
     def checks(self) -> list[Check]:
+        if self.routing is None:  # The service is still being opened.
+            return super().checks()
         placements, own = self.table_view.table.shards, self.identity.member.id
         missing = [str(group) for group in self.local_replicas.unopened_groups() if placements[group].joining != own]
         waiting = [Check("has replicas", False, f"waiting to open shards {', '.join(missing)}")] if missing else []
