@@ -22,8 +22,8 @@ SHARD_COUNTS = (2, 3, 4)
 FAULT_KINDS = 6
 FAULTS_S, HOLD_S_MAX, CHANGES_S_MAX = 10.0, 2.5, 300.0
 SHRINK_SHARE = 0.3
-CLOCK_AGREEMENT_S = 35.0
-"""Seconds after a step of all clocks within which the nodes agree on the new time."""
+AGING_S = 45.0
+"""Seconds after a step of all clocks within which the nodes agree on the new time and start a repair scan."""
 
 
 @contextmanager
@@ -53,13 +53,14 @@ class PlacementCluster(SimCluster):
         self.world.host(name).clock.step(audit.CLOCK_JUMP_S)  # The other hosts' clocks have been advanced.
         super().add_member(name, member_id)
 
-    async def settle(self) -> None:
-        """Ages all fragments, so that a scan deletes those for which it finds no blob. Then it sometimes removes three
-        nodes, and waits until the replicas have stopped moving. Raises GuaranteeViolation.
-        """
+    async def age_fragments(self) -> None:
+        """Advances all clocks, and waits for a scan, which then deletes the fragments for which it finds no blob."""
         for host in (*self.members, *self.clients):
             host.clock.step(audit.CLOCK_JUMP_S)
-        await asyncio.sleep(CLOCK_AGREEMENT_S)
+        await asyncio.sleep(AGING_S)
+
+    async def settle(self) -> None:
+        """Sometimes removes three nodes, and waits until no replica moves. Raises GuaranteeViolation."""
         if self.world.random.random() < SHRINK_SHARE:
             await self.world.host("auditor").boot(partial(audit.wait_until_repaired, self))
             await self.moves.shrink()

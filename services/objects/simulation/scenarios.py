@@ -112,7 +112,9 @@ async def scenario(
         await asyncio.gather(*clients)
         await auditor.boot(work.verify_all_nodes)
     if isinstance(cluster, PlacementCluster):
-        async with liveness_deadline(world, CONVERGED_S_MAX, "the members or the replicas do not settle"):
+        async with liveness_deadline(world, CONVERGED_S_MAX, "objects are unreadable, or the replicas do not settle"):
+            await cluster.age_fragments()
+            await auditor.boot(partial(work.verify_node, work.nodes[0]))
             await cluster.settle()
     async with liveness_deadline(
         world, CONVERGED_S_MAX, "objects are not repaired, or unreadable while one node is down"
