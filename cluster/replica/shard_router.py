@@ -7,6 +7,7 @@ member that has not responded recently is probed before it gets a request.
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from math import inf
 from typing import Any, Literal, TypeAlias
 
@@ -16,7 +17,7 @@ from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder
 
 from cluster.replica import interface
-from cluster.replica.commands import CommandRefused, UnknownCommand, encode
+from cluster.replica.commands import CommandRefused, ResultT, UnknownCommand, encode
 from cluster.replica.interface import NoLeader, ReplicaError
 from cluster.replica.range_state import Split
 from cluster.replica.remote import MARGIN_S, RemoteUnreachable
@@ -130,8 +131,8 @@ class ShardRouter:
         """
         deadline_s = self._loop.time() + PROPOSE_TIMEOUT_S
         while not is_local():
-            leader, since_s = self._leaders.get(call.group), self._loop.time() - SUSPECT_S
-            for member in sorted(holders(), key=lambda each: (self._failed_s[each] > since_s, each != leader)):
+            leader = self._leaders.get(call.group)
+            for member in sorted(holders(), key=lambda each: (self.is_suspect(each), each != leader)):
                 if member != self._member_id and (reply := await self._try_member(member, call)) is not None:
                     self._leaders[call.group] = reply.leader
                     return reply
@@ -142,8 +143,15 @@ class ShardRouter:
             await asyncio.sleep(RETRY_INTERVAL_S)
         return None
 
-    async def _try_member(self, member: int, call: ShardCall) -> ShardReply | None:
-        """Returns the member's reply, or None if another member may be tried. Raises RemoteUnreachable."""
+    def is_suspect(self, member: int) -> bool:
+        """Returns whether a member has recently failed to respond, so that it should be tried last."""
+        return self._failed_s[member] > self._loop.time() - SUSPECT_S
+
+    async def call_member(self, member: int, send: Callable[[], Awaitable[ResultT]]) -> ResultT | None:
+        """Runs any RPC to a member for as long as that responds to probes.
+
+        Returns None if the request was not sent. Raises RemoteUnreachable if its outcome is unknown.
+        """
         if self._loop.time() - self._responded_s[member] > RESPONSIVE_S and not await self._probe(member):
             return None
         pending = self._pending[member]
@@ -152,14 +160,23 @@ class ShardRouter:
                 pending[timeout] = None
                 self._has_pending.set()
                 try:
-                    reply = await self._send(member, call, PROPOSE_TIMEOUT_S + MARGIN_S)
+                    return await send()
                 finally:
                     pending.pop(timeout, None)
         except (TimeoutError, grpc.aio.AioRpcError) as error:
             self._on_failure(member)
+            raise RemoteUnreachable("the node did not respond") from error
+
+    async def _try_member(self, member: int, call: ShardCall) -> ShardReply | None:
+        """Returns the member's reply, or None if another member may be tried. Raises RemoteUnreachable."""
+        try:
+            reply = await self.call_member(member, partial(self._send, member, call, PROPOSE_TIMEOUT_S + MARGIN_S))
+        except RemoteUnreachable as error:
             if self._may_repeat(call):
                 return None
             raise RemoteUnreachable(f"the node that has shard {call.group} did not respond") from error
+        if reply is None:
+            return None
         is_rejected = reply.error is not None and (call.action != "propose" or reply.error[0] == NoLeader.__name__)
         return reply if reply.leader and not is_rejected else None
 
