@@ -55,6 +55,8 @@ class ShardState:
     """Whether it is about to split, so that moving it for balance would copy too much."""
     obsolete_copies: Collection[int] = ()
     """The nodes that are still deleting a replica of it."""
+    warming_up: Collection[int] = ()
+    """The voters that still lack derived data, so that they cannot replace another replica for reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +132,7 @@ class _Planner:
 
     def _is_steady(self, shard: ShardState) -> bool:
         """Returns whether a shard can afford a move that is not a repair."""
-        is_ready = shard.has_leader and not shard.is_moving and not shard.is_lagging
+        is_ready = shard.has_leader and not (shard.is_moving or shard.is_lagging or shard.warming_up)
         return is_ready and all(self._nodes[each].health is Health.UP for each in shard.voters)
 
     def _find_problem(self, shard: ShardState) -> tuple[int, str]:
@@ -152,6 +154,8 @@ class _Planner:
             return
         if not shard.has_leader:
             self._decline(shard, f"{problem}, but the shard has no leader")
+        elif source and self._nodes[source].health is Health.UP and set(shard.warming_up) - {source}:
+            self._decline(shard, f"{problem}, but another replica is still warming up")
         elif len(shard.voters) > self._replicas:
             self._add(shard, 0, (source,), problem)
         else:

@@ -204,6 +204,7 @@ class PlacementController(Collector):
             obsolete_copies=[
                 each for each in reports if group in reports[each].groups and each not in placement.holders
             ],
+            warming_up=[each for each in placement.voters if each in reports and group in reports[each].warming_up],
         )
 
     def _choose_spread_limit(self, members: int, replicas: int) -> int:

@@ -139,6 +139,7 @@ class LocalReplicas:
             sorted(self._changing.union(*(state.by_group for state in self.states))),
             led,
             {group: placement for group, placement in known.items() if group not in self._view.table.shards},
+            [shard.group for state in self.states for shard in state.shards if state.is_warming_up(shard)],
         )
 
     async def _completed_epoch(self, shard: Shard[Any]) -> int:

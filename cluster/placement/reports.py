@@ -48,6 +48,8 @@ class NodeReport(Struct, frozen=True):
     led: dict[int, LeaderReport]
     unplaced: dict[int, Placement]
     """The shards that its table lacks, each with its first placement. No voters means all members."""
+    warming_up: list[int] = []
+    """The shards whose replicas still lack derived data."""
 
 
 _decode_report = Decoder(NodeReport).decode

@@ -157,6 +157,8 @@ class ShardSet(Generic[RecordStateT]):
         self.by_group: dict[int, Shard[RecordStateT]] = {}
         self.on_shard_removed: list[Callable[[Shard[RecordStateT]], None]] = []
         """Callbacks that receive a shard that has moved to other members, before its engine is closed."""
+        self.is_warming_up: Callable[[Shard[RecordStateT]], bool] = lambda _: False
+        """Returns whether a replica still lacks derived data, such as an index. Optional moves of its shard wait."""
         self._store = store
         self._members = members
         self._routing = routing
