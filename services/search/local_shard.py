@@ -44,6 +44,10 @@ class LocalShard:
     lacks_space: bool = False
     must_verify: bool = False
     must_rebuild: bool = False
+    is_obsolete: bool = False
+    """Whether the replica from which the index was derived has left. A replica that returns gets a new index."""
+    arrival_sequence: int | None = None
+    """On a replica that has moved here, the sequence number at the first search. Every search must cover it."""
     waiters: int = 0
     dirtied_s: float = -inf
     committed_s: float = -inf
@@ -74,6 +78,9 @@ class LocalShard:
 
     def publish(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
+        self.wake_waiters()
+
+    def wake_waiters(self) -> None:
         self.published.set()
         self.published = asyncio.Event()
 

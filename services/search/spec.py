@@ -14,6 +14,7 @@ SPEC = ServiceSpec(
     endpoints={"search": "", "opensearch": "http://"},
     more_ports={"peer": PortSpec("search.peer_listen", 1, 9300, is_inner=True)},
     has_members=True,
+    local_settings=("search.zone",),
     standard_ports=(StandardPort("opensearch", "opensearch", 9200),),
     environment=(
         EnvironmentVariable("OPENSEARCH_URL", "opensearch", takes_all=False),

@@ -204,7 +204,11 @@ class ByQueryApi:
         change = _Change(call, reader, task, scroll, page["hits"]["hits"], operation, proceeds)
         if verb == "delete":
             if self._runner.searches.exact_deletions:
-                await self._runner.searches.check_expansions(scroll)
+                try:
+                    await self._runner.searches.check_expansions(scroll)
+                except FAILURES:
+                    self._runner.searches.remote.release(scroll.remote_ids())
+                    raise
             sharded = (each for each in scroll.cursors if int(each.mapping.settings["number_of_shards"]) > 1)
             change.routing = {each.plan.index: routing for each in sharded if routing}
         return await self._respond(change)
@@ -265,6 +269,7 @@ class ByQueryApi:
         with (
             ResultSize("plans", NODE_BYTES_MAX).counted_in(self._memory) as plans,
             change.rankings.counted_in(self._memory),
+            self._runner.searches.remote.reading(change.scroll),
         ):
             plans.used_bytes = plan_bytes
             self._running_count += 1
