@@ -74,6 +74,10 @@ class Client:
             await self.cluster.world.host(node).spawn(request(), name="drain")
             await asyncio.sleep(0.2)
 
+    async def drain_for(self, node, seconds):
+        until_s = self.cluster.world.virtual_s + seconds
+        await self.drain(node, lambda: self.cluster.world.virtual_s > until_s)
+
     async def move_index_off(self, node):
         await self.drain(node, lambda: self.keys[0] not in self.feeder(node).shards)
 
@@ -237,6 +241,22 @@ def test_the_cluster_apis_show_the_holders_and_a_missing_replica():
     run_nodes(steps)
 
 
+def test_a_shard_without_a_quorum_is_reported_by_a_node_without_it():
+    async def steps(client):
+        await client.create()
+        await client.load(node := client.nodes(holding=False)[0])
+        for holder in client.nodes(holding=True)[:2]:
+            client.cluster.world.host(holder).crash()
+        await asyncio.sleep(4)
+        paths = "/books/_count", "/books/_doc/1", "/books/_stats", "/books/_search?scroll=1m"
+        responses = await asyncio.gather(*(client.send(node, "GET", path) for path in paths))
+        assert [status for status, _ in responses] == [503] * len(paths)
+        (row,) = await client.succeed(node, "GET", "/_cat/indices?format=json")
+        assert (row["health"], row["docs.count"]) == ("red", None)
+
+    run_nodes(steps)
+
+
 def test_a_scroll_outlives_a_move_and_its_lease_but_not_the_node_with_its_snapshot():
     async def steps(client):
         await client.create()
@@ -292,7 +312,8 @@ def test_an_incomplete_index_of_a_new_replica_answers_no_search():
         # The new index now has an early state of the shard, as after a commit during the replay of the log.
         with patch.object(client.feeder(new), "has_mapping", lambda *_: False):
             await client.load(holders[1], query="")
-            await asyncio.sleep(3)
+            await client.drain_for(holders[0], 2)
+            assert client.feeder(new).lag(key) == COUNT
             for node in client.cluster.nodes:
                 found = await client.succeed(node, "GET", "/books/_search?size=100")
                 assert (len(ids(found)), found["took"] < 1000) == (COUNT + 1, True), node
@@ -344,8 +365,7 @@ def test_a_shard_keeps_its_other_replicas_until_a_new_one_has_its_index():
             await client.succeed(node, "GET", "/books/_count")
         with patch.object(Feeder, "has_mapping", return_value=False):
             await client.move_index_off(first)
-            until_s = client.cluster.world.virtual_s + 4
-            await client.drain(second, lambda: client.cluster.world.virtual_s > until_s)
+            await client.drain_for(second, 4)
             assert {second, third} < set(client.nodes(holding=True))
         await client.move_index_off(second)
 
