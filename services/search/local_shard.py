@@ -47,7 +47,7 @@ class LocalShard:
     is_obsolete: bool = False
     """Whether the replica from which the index was derived has left. A replica that returns gets a new index."""
     arrival_sequence: int | None = None
-    """On a replica that has moved here, the sequence number at the first search. Every search must cover it."""
+    """The sequence number at the first search of a replica that has moved here. Every search must cover it."""
     waiters: int = 0
     dirtied_s: float = -inf
     committed_s: float = -inf
