@@ -57,10 +57,10 @@ async def _query_local_replica(metadata: PlacedMetadata, query: Query[ResultT], 
 
 async def _query_local_shards(metadata: PlacedMetadata, query: Query[ResultT], *, fresh: bool = True) -> ResultT:
     """Injects a bug: looks for blobs only in the shards that have a replica on this node."""
-    if not isinstance(query, (CountBlobs, FindBlobs, ListBlobs)):
+    if type(query) not in (CountBlobs, FindBlobs, ListBlobs):
         return await _ask(metadata, query, fresh=fresh)
     local = [number for number in range(metadata.shard_count) if metadata.shards.local(number) is not None]
-    return cast("ResultT", query.merge([await metadata.query_number(number, query) for number in local]))
+    return query.merge([await metadata.query_number(number, query) for number in local])
 
 
 async def _commit_with_racy_condition(
