@@ -5,7 +5,6 @@ functions such as `pg_terminate_backend` and `dblink_exec` work in one.
 """
 
 import asyncio
-import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from ssl import SSLContext
@@ -17,6 +16,7 @@ from msgspec import Meta, Struct
 from net.http import HttpError
 from net.security.tls import TlsFiles, TlsSection
 from plugin.page_calls import PAGE_ROWS, Call, CallContext, ListPage, Value
+from services.postgres.operations.session_state import SessionBaseline, is_session_command
 from services.postgres.operations.text_client import Login, Result, ServerError, TextClient
 
 SESSIONS_MAX = 8
@@ -51,13 +51,7 @@ _PARTS = {
 }
 _NAME_TYPES = "SELECT pg_catalog.format_type(id, modifier) FROM unnest($1::oid[], $2::int[]) AS types (id, modifier)"
 
-_SESSION_TAGS = ("SET", "RESET", "BEGIN", "START", "COMMIT", "ROLLBACK", "PREPARE", "DECLARE", "LISTEN", "DISCARD")
-"""The first words of the command tags of statements that affect only their session."""
-_SESSION_STATE = re.compile(r"\s*+(?:select\s++set_config|create\s++temp(?:orary)?)\b", re.IGNORECASE)
-_NO_SESSION = (
-    "each statement runs in its own session and transaction, so settings, transactions and temporary tables would have "
-    "no effect on the next one; use qualified names, a DO block, or psql"
-)
+_OWN_SESSION = "each statement runs in its own session and transaction"
 _sessions: dict[object, TextClient] = {}
 """The open sessions, by the random ID with which a page cancels its statement."""
 
@@ -184,17 +178,26 @@ async def _describe_relation(context: CallContext, asked: _DescribeRelation) -> 
 
 
 async def _name_columns(client: TextClient, result: Result) -> list[_Column]:
+    if not result.columns:
+        return []
     types = list({(oid, modifier) for _, oid, modifier in result.columns})
     arrays = ["{" + ",".join(str(each[at]) for each in types) + "}" for at in range(2)]
     names = dict(zip(types, (await client.execute(_NAME_TYPES, arrays)).texts(), strict=False))
     return [_Column(name, names.get((oid, modifier), [""])[0]) for name, oid, modifier in result.columns]
 
 
+def _reject_session_change(change: str) -> HttpError:
+    return HttpError(
+        400,
+        f"the statement was rolled back: {_OWN_SESSION}, so {change} would not reach the next one. "
+        "Use qualified names, a DO block that resets its settings and drops its temporary objects, or psql",
+    )
+
+
 async def _read(context: CallContext, asked: _Statement) -> _StatementResult:
     """Runs a query in a read-only transaction that is never committed."""
-    if _SESSION_STATE.match(asked.sql):
-        raise HttpError(400, _NO_SESSION)
     async with _session(context, asked.login, asked.timeout_s, asked.id) as client:
+        baseline = await SessionBaseline.read(client, asked.sql)
         await client.execute("BEGIN READ ONLY")
         # A read-only transaction does not stop COPY TO a file or program, and a DO block can catch its errors.
         if not await client.returns_rows(asked.sql):
@@ -209,18 +212,29 @@ async def _read(context: CallContext, asked: _Statement) -> _StatementResult:
         assigned = await client.execute("SELECT pg_catalog.pg_current_xact_id_if_assigned()")
         if assigned.rows[0][0] is not None or "pg_notify" in asked.sql.lower():
             return _StatementResult(summary="the statement needs a commit", is_write=True)
+        if change := await baseline.find_change():
+            raise _reject_session_change(change)
         columns = await _name_columns(client, result)
         return _StatementResult(columns, result.rows, "", result.is_cut, result.notices)
 
 
 async def _write(context: CallContext, asked: _Statement) -> _StatementResult:
-    """Runs and commits a statement. No other follows it, so that an error always concerns this one."""
+    """Runs a statement, and commits it unless it has changed its session."""
     async with _session(context, asked.login, asked.timeout_s, asked.id) as client:
-        result = await client.execute(asked.sql, to_completion=True)
-    if result.tag.partition(" ")[0] in _SESSION_TAGS and "PREPARED" not in result.tag:
-        raise HttpError(400, _NO_SESSION)
-    columns = [_Column(name, "") for name, _, _ in result.columns]
-    return _StatementResult(columns, result.rows, result.tag, result.is_cut, result.notices, is_write=True)
+        baseline = await SessionBaseline.read(client, asked.sql)
+        result = await client.execute_to_completion(asked.sql)
+        if is_session_command(result.tag):
+            raise HttpError(
+                400, f"{result.tag} has no effect: {_OWN_SESSION}. Use qualified names, a DO block, or psql"
+            )
+        if change := await baseline.find_change():
+            if not await baseline.has_ended_transaction():
+                raise _reject_session_change(change)
+            # A rollback would undo only the last of the statement's transactions.
+            result.notices.append(f"WARNING: {_OWN_SESSION}, so {change} does not reach the next one")
+        columns = await _name_columns(client, result)
+        notices = result.notices + await client.sync()
+    return _StatementResult(columns, result.rows, result.tag, result.is_cut, notices, is_write=True)
 
 
 async def _cancel(_: CallContext, asked: _Cancel) -> None:

@@ -21,19 +21,18 @@ from msgspec import Struct
 
 from net.bearer import INTERNAL_CLIENT
 from plugin.page_calls import Value
+from plugin.query_results import CELL_BYTES_MAX, ROWS_MAX, ResultRows, cell_bytes_max
 from services.postgres.proxy import messages as m
 from services.postgres.proxy.messages import encode_message
 
-ROWS_MAX = 1000
-CELL_BYTES_MAX = 256 << 10
-RESULT_BYTES_MAX = 4 << 20
-CELL_OVERHEAD_BYTES = 32
-"""The size with which an empty value counts towards RESULT_BYTES_MAX."""
+COPY_ROWS_MAX = 100_000
+"""The most rows of `COPY TO STDOUT`. The server cannot skip them, so each costs the console's CPU time."""
 NOTICES_MAX, NOTICE_CHARACTERS_MAX = 20, 1000
 CANCEL_TIMEOUT_S = 2.0
 SCRAM_ITERATIONS_MAX = 1_000_000
 _PROTOCOL_VERSION = (3 << 16).to_bytes(4)
 _AUTHENTICATED, _MD5, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 5, 10, 11, 12
+_PORTAL = "orrery_console"
 _COLUMN = struct.Struct(">IhIhih")
 
 
@@ -57,21 +56,22 @@ class ServerError(Exception):
 
 
 @dataclass(slots=True)
-class Result:
+class Result(ResultRows):
     """The first rows of a statement's result."""
 
     columns: list[tuple[str, int, int]] = field(default_factory=list)
     """The name, type OID and type modifier of each column."""
-    rows: list[list[Value | None]] = field(default_factory=list)
     tag: str = ""
     """The command tag, such as `DELETE 3`. It is empty if the statement was suspended."""
     is_cut: bool = False
-    size_bytes: int = 0
+    received_rows: int = 0
+    """The number of rows that the server has sent, including the discarded ones."""
     notices: list[str] = field(default_factory=list)
 
-    def add_notice(self, fields: dict[str, str]) -> None:
-        text = f"{fields.get('S', '')}: {fields.get('M', '')}"
+    def add_notice(self, body: bytes) -> None:
         if len(self.notices) < NOTICES_MAX:
+            fields = _parse_fields(body)
+            text = f"{fields.get('S', '')}: {fields.get('M', '')}"
             self.notices.append(text[:NOTICE_CHARACTERS_MAX] + "…" * (len(text) > NOTICE_CHARACTERS_MAX))
         else:
             self.notices[NOTICES_MAX:] = ["Further notices are omitted."]
@@ -81,7 +81,11 @@ class Result:
 
 
 class TextClient:
-    """One session. Its methods raise ServerError, OSError and EOFError."""
+    """One session. Its methods raise ServerError, OSError and EOFError, after which it must be closed.
+
+    Statements share an implicit transaction, which `sync` commits and `close` rolls back. Unlike a transaction block,
+    it allows its first statement to be VACUUM, CREATE INDEX CONCURRENTLY or a procedure that commits.
+    """
 
     def __init__(self, host: str, port: int) -> None:
         self._address = host, port
@@ -102,7 +106,7 @@ class TextClient:
         self._send(b"", _PROTOCOL_VERSION + pairs.encode() + b"\0")
         with _reject_malformed():
             await self._authenticate(login)
-            await self._read_result()
+            await self._read_result(b"Z")
 
     def close(self) -> None:
         if self._writer is not None:
@@ -119,24 +123,49 @@ class TextClient:
                         writer.write(encode_message(b"", m.CANCEL_REQUEST + self._cancel_key))
                         await reader.read(1)
 
-    async def execute(self, sql: str, parameters: Sequence[str] = (), *, to_completion: bool = False) -> Result:
-        """Runs one statement. Unless `to_completion` is set, the server suspends it once it exceeds ROWS_MAX."""
-        values = b"".join(len(data).to_bytes(4) + data for data in map(str.encode, parameters))
-        self._send(b"P", b"\0" + sql.encode() + b"\0" + bytes(2))
-        self._send(b"B", bytes(4) + len(parameters).to_bytes(2) + values + bytes(2))
-        self._send(b"D", b"P\0")
-        self._send(b"E", b"\0" + (0 if to_completion else ROWS_MAX + 1).to_bytes(4))
+    async def execute(self, sql: str, parameters: Sequence[str] = ()) -> Result:
+        """Runs one statement. The server suspends it once it exceeds ROWS_MAX."""
+        self._bind("", sql, parameters)
+        return await self._fetch("")
+
+    async def execute_to_completion(self, sql: str) -> Result:
+        """Runs one statement to its end. The server skips the rows that exceed ROWS_MAX. Call it once per session."""
+        self._bind(_PORTAL, sql, ())
+        result = await self._fetch(_PORTAL)
+        if not result.tag and result.received_rows:
+            moved = await self.execute(f"MOVE FORWARD ALL IN {_PORTAL}")
+            result.notices += moved.notices
+            # The tag counts only the rows of the last fetch, which are none.
+            result.tag = (await self._fetch(_PORTAL)).tag
+            if result.tag.endswith(" 0"):
+                result.tag = f"{result.tag[:-2]} {result.received_rows + int(moved.tag.removeprefix('MOVE '))}"
+        return result
+
+    async def sync(self) -> list[str]:
+        """Commits the implicit transaction, and returns the notices of the commit."""
         self._send(b"S")
         with _reject_malformed():
-            return await self._read_result()
+            return (await self._read_result(b"Z")).notices
 
     async def returns_rows(self, sql: str) -> bool:
         """Returns whether a statement has result columns, without running it."""
         self._send(b"P", b"\0" + sql.encode() + b"\0" + bytes(2))
         self._send(b"D", b"S\0")
-        self._send(b"S")
+        self._send(b"H")
         with _reject_malformed():
-            return bool((await self._read_result()).columns)
+            return bool((await self._read_result(b"Tn")).columns)
+
+    def _bind(self, portal: str, sql: str, parameters: Sequence[str]) -> None:
+        values = b"".join(len(data).to_bytes(4) + data for data in map(str.encode, parameters))
+        self._send(b"P", b"\0" + sql.encode() + b"\0" + bytes(2))
+        self._send(b"B", portal.encode() + bytes(4) + len(parameters).to_bytes(2) + values + bytes(2))
+
+    async def _fetch(self, portal: str) -> Result:
+        self._send(b"D", b"P" + portal.encode() + b"\0")
+        self._send(b"E", portal.encode() + b"\0" + (ROWS_MAX + 1).to_bytes(4))
+        self._send(b"H")
+        with _reject_malformed():
+            return await self._read_result(b"CIs")  # CommandComplete, EmptyQueryResponse or PortalSuspended
 
     def _send(self, kind: bytes, body: bytes = b"") -> None:
         assert self._writer is not None
@@ -156,8 +185,8 @@ class TextClient:
             await self._reader.readexactly(min(CELL_BYTES_MAX, size - start))
         return head
 
-    async def _read_result(self) -> Result:
-        """Reads messages up to ReadyForQuery. It discards the rows that exceed the limits."""
+    async def _read_result(self, last_kinds: bytes) -> Result:
+        """Reads messages up to one of the types `last_kinds`. It discards the rows that exceed the limits."""
         result = Result()
         while True:
             kind, size = await self._read_header()
@@ -175,16 +204,19 @@ class TextClient:
                 case "C":
                     result.tag = body[:-1].decode()
                 case "N":
-                    result.add_notice(_parse_fields(body))
+                    result.add_notice(body)
                 case "K":
                     self._cancel_key = body
                 case "E":
                     raise ServerError(body)
-                case "Z":
-                    return result
+            if kind in last_kinds:
+                return result
 
     async def _read_row(self, result: Result, size: int, *, is_copy: bool) -> None:
-        result.is_cut = len(result.rows) == ROWS_MAX or result.size_bytes >= RESULT_BYTES_MAX
+        result.received_rows += 1
+        if result.received_rows > COPY_ROWS_MAX:
+            raise ServerError(b"C54000\0MCOPY TO STDOUT is limited to %d rows in the console; use psql" % COPY_ROWS_MAX)
+        result.is_cut = result.is_full
         if result.is_cut:
             await self._read_head(size, 0)
             return
@@ -197,12 +229,11 @@ class TextClient:
                 unread -= 4
             if (unread := unread - max(size, 0)) < 0:
                 break
-            data = await self._read_head(max(size, 0), min(CELL_BYTES_MAX, RESULT_BYTES_MAX // cells))
+            data = await self._read_head(max(size, 0), cell_bytes_max(cells))
             row.append(None if size < 0 else Value(data, size))
-            result.size_bytes += CELL_OVERHEAD_BYTES + len(data)
         if unread or len(row) != len(result.columns):
             raise ValueError("a row does not match its length or the columns")
-        result.rows.append(row)
+        result.add_row(row)
 
     async def _read_authentication(self, *expected: int) -> tuple[int, bytes]:
         kind, size = await self._read_header()

@@ -9,12 +9,14 @@ from unittest.mock import Mock
 import pytest
 
 from plugin.page_calls import Value
+from plugin.query_results import CELL_BYTES_MAX, RESULT_BYTES_MAX, ROWS_MAX
 from services.postgres.operations import text_client
 from services.postgres.operations.text_client import Login, ServerError, TextClient
 from services.postgres.proxy.messages import encode_error, encode_message
 
 NONCE = "00" * 18
 READY = encode_message(b"Z", b"I")
+SUSPENDED = encode_message(b"s")
 
 
 def authentication(code, data=b""):
@@ -78,13 +80,13 @@ async def test_a_server_that_does_not_verify_the_password_is_rejected(execute, l
 
 
 async def test_rows_and_values_are_cut_at_the_limits(execute):
-    result = await execute(MD5_LOGIN + columns(2) + row(b"", None) * text_client.ROWS_MAX + READY)
-    assert (result.rows, result.is_cut) == ([[Value(b"", 0), None]] * text_client.ROWS_MAX, False)
-    result = await execute(MD5_LOGIN + columns(0) + row() * (text_client.ROWS_MAX + 1) + READY)
-    assert (len(result.rows), result.is_cut) == (text_client.ROWS_MAX, True)
-    large = bytes(text_client.CELL_BYTES_MAX + 1)
-    result = await execute(MD5_LOGIN + columns(20) + row(*[large] * 20) * 3 + READY)
-    assert (result.rows, result.is_cut) == ([[Value.of(large, text_client.RESULT_BYTES_MAX // 20)] * 20], True)
+    result = await execute(MD5_LOGIN + columns(2) + row(b"", None) * ROWS_MAX + SUSPENDED)
+    assert (result.rows, result.is_cut) == ([[Value(b"", 0), None]] * ROWS_MAX, False)
+    result = await execute(MD5_LOGIN + columns(0) + row() * (ROWS_MAX + 1) + SUSPENDED)
+    assert (len(result.rows), result.is_cut) == (ROWS_MAX, True)
+    large = bytes(CELL_BYTES_MAX + 1)
+    result = await execute(MD5_LOGIN + columns(20) + row(*[large] * 20) * 3 + SUSPENDED)
+    assert (result.rows, result.is_cut) == ([[Value.of(large, RESULT_BYTES_MAX // 20)] * 20], True)
 
 
 @pytest.mark.parametrize(
@@ -99,7 +101,7 @@ async def test_damaged_responses_raise_only_the_documented_errors(execute):
     rng, outcomes = random.Random(58), set()
     responses = (
         MD5_LOGIN + columns(2) + row(b"a", None) * 2 + encode_message(b"C", b"SELECT 2\0") + READY,
-        MD5_LOGIN + encode_message(b"H", bytes(3)) + encode_message(b"d", b"1\n") + encode_message(b"c") + READY,
+        MD5_LOGIN + encode_message(b"H", bytes(3)) + encode_message(b"d", b"1\n") + encode_message(b"c") + SUSPENDED,
         MD5_LOGIN + encode_message(b"N", b"SNOTICE\0Mtext\0\0") + encode_error("ERROR", "42601", "syntax") + READY,
         scram() + authentication(12, b"v=AAAA") + ADMITTED,
     )
