@@ -3,18 +3,25 @@
  *  A result is `{ columns, rows, summary, is_cut, notices }`. A column is `{ name, type }`, and a cell is a `Value` or null.
  *  The page's service has the call `cancel`, which stops the statement with an `id`. */
 
+import { decodeText, fromBase64 } from "./bytes.js";
 import { Detail } from "./detail.js";
 import { count, make, seconds } from "./dom.js";
 import { DataList, workspace } from "./list.js";
 import { previewValue, valueViewer } from "./value.js";
 
 const TIME_LIMITS_S = [30, 1, 5, 120], CANCEL_INTERVAL_MS = 300, URL_CHARACTERS_MAX = 2000;
-const PREVIEW_BASE64_CHARACTERS = 160, COLUMNS_MAX = 100;
+const PREVIEW_BASE64_CHARACTERS = 160, COLUMNS_MAX = 100, SCHEMA_HEIGHT_ABOVE_RESULT = "28dvh";
 
 export const quoteIdentifier = name => `"${name.replaceAll('"', '""')}"`;
 
 const nullMark = () => make("i", { className: "quiet" }, "NULL");
-const preview = cell => cell === null ? nullMark() : previewValue({ ...cell, data: cell.data.slice(0, PREVIEW_BASE64_CHARACTERS) });
+
+/** Returns one line for a cell. Unlike in a name, a backslash in text is not escaped: `\xff00` is the text of a `bytea` value. */
+function preview(cell) {
+  if (cell === null) return nullMark();
+  const data = cell.data.slice(0, PREVIEW_BASE64_CHARACTERS), head = fromBase64(data), line = previewValue({ ...cell, data });
+  return decodeText(head, head.length < cell.size) === null ? line : line.replace(/\\x5c(?=x[0-9a-f]{2})/gi, "\\");
+}
 
 /** Returns the pages of a result's rows, beside the values of the selected row. */
 function resultTable(page, { columns, rows }) {
@@ -51,12 +58,12 @@ function resultTable(page, { columns, rows }) {
 export class QueryEditor {
   /** `execute(sql, send)` returns a result. `send(call, parameters)` runs a call that the user can cancel, and adds `sql`,
    *  `id` and `timeout_s`. `problem` is the reason why this browser cannot run queries, or "". `schema` is the detail view
-   *  of the selected table, which is shown above the result.
+   *  of the selected table, which is shown above the result. `hint` is shown below the editor.
    *
    *  The URL has the last query that succeeded, unless its result has `is_write`: such a statement can contain a password.
    *  Opening a URL never runs its query. */
-  constructor(page, { execute, schema, placeholder, problem = "" }) {
-    Object.assign(this, { page, execute });
+  constructor(page, { execute, schema, placeholder, hint = "", problem = "" }) {
+    Object.assign(this, { page, execute, schema });
     this.input = make("textarea", { name: "sql", rows: 4, spellcheck: false, placeholder, value: page.parameter("sql") });
     // A link from another site can fill the editor, so no line may be hidden below a harmless beginning.
     this.input.rows = Math.max(this.input.rows, this.input.value.split("\n").length);
@@ -74,7 +81,7 @@ export class QueryEditor {
     const toolbar = make("div", { className: "toolbar" }, this.start, this.timeLimit, this.stop, this.status);
     Object.assign(toolbar.style, { alignItems: "center", marginTop: "8px" });
     this.element = make("section", { className: "query", ariaLabel: "Query" },
-      make("label", { className: "field" }, make("span", {}, "SQL"), this.input), toolbar, schema, this.output);
+      make("label", { className: "field" }, make("span", {}, "SQL"), this.input, hint && make("span", {}, hint)), toolbar, schema, this.output);
     Object.assign(this.element.style, { flex: 1, minWidth: 0 });
     Object.assign(schema.style, { position: "static", maxHeight: "none", marginBottom: "12px" });
     page.signal.addEventListener("abort", () => this.cancel());
@@ -87,12 +94,19 @@ export class QueryEditor {
     return make("div", { className: "workspace" }, tables, this.element);
   }
 
+  /** Restores the full height of the schema, which a query reduces so that its result is in view. */
+  expandSchema() {
+    this.schema.style.maxHeight = "none";
+  }
+
   /** Runs `sql`, or else the text in the editor. */
   async run(sql = this.input.value) {
+    if (this.isBusy) return;
     this.input.value = sql;
-    if (this.start.disabled || this.isBusy || !sql.trim()) return;
+    if (this.start.disabled || !sql.trim()) return;
     this.isBusy = this.start.ariaDisabled = true;
     this.output.replaceChildren();
+    this.schema.style.maxHeight = SCHEMA_HEIGHT_ABOVE_RESULT;
     try {
       this.show(sql, await this.execute(sql, (call, parameters) => this.send(call, { ...parameters, sql })));
     } catch (error) {

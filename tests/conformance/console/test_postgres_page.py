@@ -11,7 +11,8 @@ import pytest
 import urllib3
 
 from plugin.local.state import ClusterDirectory
-from services.postgres.operations.text_client import CELL_BYTES_MAX, ROWS_MAX
+from plugin.query_results import CELL_BYTES_MAX, ROWS_MAX
+from services.postgres.operations.text_client import COPY_ROWS_MAX
 from services.postgres.server.installation import find_installation
 from tests.conformance.clusters import OrreryCluster
 from tests.conformance.console.tab import MARKUP
@@ -79,6 +80,8 @@ async def test_the_schema_and_rows_are_shown_after_a_login(tab, variables, datab
     await tab.reload()
     await tab.expect_text(".data-detail tr", "idbigintNOT NULL")
     await tab.expect_text(".data-detail td", "PRIMARY KEY (id)")
+    await run(tab, r"SELECT '\xff00'::bytea, '\x5cx41', e'\x01'")
+    await tab.expect(CELLS, r"\xff00", r"\x5cx41", r"\x01")
     await tab.click(".data-detail button", "Select rows")
     await tab.expect(CELLS, "9007199254740993", MARKUP, "9007199254740995", "NULL")
     await tab.click(CELLS, MARKUP)
@@ -88,6 +91,19 @@ async def test_the_schema_and_rows_are_shown_after_a_login(tab, variables, datab
     assert variables["PGPASSWORD"] not in stored
     await tab.click(".session button", "Disconnect")
     assert await tab.session.evaluate("sessionStorage.length") == 0
+
+
+async def test_a_long_schema_leaves_the_result_in_view(tab, variables, database):
+    database.execute(f"CREATE TABLE wide ({', '.join(f'c{n} int' for n in range(40))})")
+    await tab.visit(await tab.session.evaluate("location.href"), 1280, 720)
+    await connect(tab, variables["PGPASSWORD"])
+    await tab.expect_text(".query", "its own session")
+    await tab.enter("contains", "public.wide")
+    await tab.click(".schema td", "public.wide")
+    await tab.expect_text(".data-detail td", "c39")
+    await run(tab, "SELECT 7")
+    await tab.expect(CELLS, "7")
+    assert await tab.session.evaluate(f"document.querySelector('{CELLS}').getBoundingClientRect().bottom < innerHeight")
 
 
 async def test_a_change_is_committed_only_after_a_confirmation(tab, variables, database):
@@ -148,14 +164,81 @@ def test_results_are_bounded(variables, database):
     assert "not supported" in call(variables, "write", "COPY bounded FROM STDIN").data.decode()
 
 
-def test_a_statement_that_affects_only_its_session_is_rejected(variables):
-    for name, sql in (
-        *(("write", each) for each in ("/* a */ set search_path = other", "BEGIN", "START TRANSACTION", "ROLLBACK")),
-        ("read", "SELECT set_config('search_path', 'other', false)"),
-        ("read", "CREATE TEMP TABLE shadow (n int)"),
+def submit(variables, sql, **login):
+    """Runs a statement as the page does if the user confirms it."""
+    response = call(variables, "read", sql, **login)
+    return (
+        call(variables, "write", sql, **login) if response.status == 200 and response.json()["is_write"] else response
+    )
+
+
+def test_a_write_runs_to_its_end_although_its_result_is_cut(variables, database):
+    database.execute("CREATE SEQUENCE counted; CREATE TABLE copied (n int)")
+    result = submit(variables, "SELECT nextval('counted') FROM generate_series(1, 5000)").json()
+    assert (result["summary"], result["columns"][0]["type"], len(result["rows"])) == ("SELECT 5000", "bigint", ROWS_MAX)
+    assert database.execute("SELECT last_value FROM counted").fetchone() == (5000,)
+    copy = f"COPY (INSERT INTO copied SELECT generate_series(0, {COPY_ROWS_MAX}) RETURNING n) TO STDOUT"
+    assert b"is limited to" in submit(variables, copy).data
+    assert database.execute("SELECT count(*) FROM copied").fetchone() == (0,)
+
+
+def test_a_statement_that_changes_its_session_is_rolled_back(variables, database):
+    database.execute("""CREATE TABLE undone (n int); CREATE ROLE assumed;
+        CREATE FUNCTION use_other() RETURNS void LANGUAGE sql AS 'SET search_path = other'""")
+    in_block = {
+        "SET search_path = other": "the setting search_path",
+        "SET ROLE assumed": "the setting role",
+        "SET SESSION AUTHORIZATION assumed": "the setting session_authorization",
+        "SET app.tenant = 7": "the setting app.tenant",
+        "CREATE TEMP TABLE shadow ()": "the temporary table shadow",
+        "EXECUTE 'PREPARE p AS SELECT 1'": "the prepared statement p",
+        "EXECUTE 'DECLARE c CURSOR WITH HOLD FOR SELECT 1'": "the cursor c",
+        "PERFORM pg_advisory_lock(1)": "an advisory lock",
+    }
+    for sql, cause in {
+        **{f"DO $$ BEGIN INSERT INTO undone VALUES (1); {each}; END $$": cause for each, cause in in_block.items()},
+        **{each: f"{each} has no effect" for each in ("BEGIN", "START TRANSACTION", "COMMIT", "ROLLBACK")},
+        "/* a */ set search_path = other": "SET has no effect",
+        "LISTEN channel": "LISTEN has no effect",
+        "SELECT 1 INTO TEMP shadow": "the temporary table shadow",
+        "CREATE TABLE pg_temp.pg_settings ()": "the temporary table pg_settings",
+        "-- a\nCREATE LOCAL TEMP TABLE shadow ()": "the temporary table shadow",
+        "CREATE OR REPLACE TEMP VIEW shadow AS SELECT 1": "the temporary view shadow",
+        "CREATE FUNCTION pg_temp.f() RETURNS int RETURN 1": "the temporary function",
+        "SELECT 1, pg_catalog.set_config('default_transaction_read_only', 'on', false)": "the setting default_",
+        "SELECT set_config('app.tenant', '7', false)": "the setting app.tenant",
+        "SELECT use_other()": "the setting search_path",
+        "SELECT pg_advisory_lock_shared(1, 2)": "an advisory lock",
+    }.items():
+        response = submit(variables, sql)
+        text = response.data.decode()
+        assert (response.status, cause in text, "its own session" in text) == (400, True, True), (sql, text)
+    assert database.execute("SELECT count(*) FROM undone").fetchone() == (0,)
+
+
+def test_a_statement_that_leaves_its_session_unchanged_is_committed(variables, database):
+    database.execute("""CREATE ROLE preset LOGIN SUPERUSER PASSWORD 'p'; ALTER ROLE preset SET app.tenant = 1;
+        ALTER ROLE preset SET role = postgres; CREATE TABLE done (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)""")
+    for sql in (
+        "VACUUM done",
+        "CREATE INDEX CONCURRENTLY ON done (n)",
+        "CREATE DATABASE created",
+        "DROP DATABASE created",
+        "ALTER SYSTEM RESET work_mem",
+        "ALTER ROLE preset SET app.other = 2",
+        "CREATE EXTENSION hstore",
+        "-- nothing",
+        "INSERT INTO done SELECT current_setting('app.tenant')::int FROM pg_advisory_xact_lock(1)",
+        "DO $$ BEGIN INSERT INTO done VALUES (2); COMMIT; INSERT INTO done VALUES (3); END $$",
+        """DO $$ BEGIN SET search_path = other; CREATE TEMP TABLE t AS SELECT 4; INSERT INTO public.done TABLE t;
+            DROP TABLE t; RESET search_path; END $$""",
     ):
-        response = call(variables, name, sql)
-        assert (response.status, b"its own session" in response.data) == (400, True), sql
+        response = submit(variables, sql, user="preset", password="p")
+        assert (response.status, response.json().get("notices")) == (200, []), (sql, response.data)
+    assert b"duplicate key" in submit(variables, "INSERT INTO done VALUES (1)").data
+    partly_committed = "DO $$ BEGIN CREATE TEMP TABLE t (); COMMIT; INSERT INTO done VALUES (5); END $$"
+    assert "the temporary table t does not reach" in submit(variables, partly_committed).json()["notices"][0]
+    assert database.execute("SELECT array_agg(n ORDER BY n) FROM done").fetchone() == ([1, 2, 3, 4, 5],)
 
 
 def test_an_unconfirmed_statement_commits_nothing(variables, database):

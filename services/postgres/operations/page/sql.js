@@ -49,7 +49,7 @@ function showDatabase(page, login) {
     columns: [["Name", row => displayText(`${row.schema}.${row.name}`)], ["Kind", row => row.kind]],
     id: row => row.oid,
     selection: "table",
-    onSelect: () => detail.refresh(),
+    onSelect: () => { editor.expandSchema(); detail.refresh(); },
   });
 
   const detail = new Detail(page, "table", async (oid, signal) => {
@@ -84,6 +84,7 @@ function showDatabase(page, login) {
 
   const editor = new QueryEditor(page, {
     execute, schema: detail.element, placeholder: "SELECT version()", problem: editProblem && `Any SQL statement can change data. ${editProblem}`,
+    hint: "Each statement runs in its own session and transaction. Settings and temporary tables do not reach the next one.",
   });
   const disconnect = make("button", { type: "button", className: "link", onclick: () => { editor.cancel(); showLogin(page); } }, "Disconnect");
   page.element.replaceChildren(editor.beside(make("p", { className: "session" }, make("bdi", {}, `${login.user}@${login.database}`), disconnect),

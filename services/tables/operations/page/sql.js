@@ -19,7 +19,7 @@ export default function show(page) {
     href: row => row.kind === "namespace" ? namespaceUrl([...namespace, row.name]) : undefined,
     id: row => `${row.kind}:${row.name}`,
     selection: "entry",
-    onSelect: () => detail.refresh(),
+    onSelect: () => { editor.expandSchema(); detail.refresh(); },
   });
 
   const detail = new Detail(page, "entry", async (id, signal) => {
