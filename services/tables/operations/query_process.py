@@ -13,33 +13,30 @@ import pyarrow as pa
 from pyiceberg.exceptions import RESTError
 
 from plugin.page_calls import Value
+from plugin.query_results import ROWS_MAX, ResultRows, cell_bytes_max
 from runtime.real.memory_limit import MemoryLimit
 from services.tables.client.catalog import CatalogClient
 from services.tables.client.errors import describe_error
 from services.tables.operations.calls import QueryRequest
+from services.tables.query.conversion import SQL_TYPE
 from services.tables.query.engine import QueryError, run_query
 from services.tables.query.values import format_value, python_values
 
 MEMORY_BYTES_MAX = 1 << 30
-ROWS_MAX = 1000
-CELL_BYTES_MAX = 256 << 10
-RESULT_BYTES_MAX = 4 << 20
-CELL_OVERHEAD_BYTES = 32
-"""The size with which an empty value counts towards RESULT_BYTES_MAX."""
 MESSAGE_CHARACTERS_MAX = 2000
 
 
 def _encode_result(result: pa.Table) -> bytes:
-    cell_bytes_max, size_bytes = min(CELL_BYTES_MAX, RESULT_BYTES_MAX // result.num_columns), 0
-    rows: list[list[Value | None]] = []
+    kept, bytes_max = ResultRows(), cell_bytes_max(result.num_columns)
     for values in zip(*map(python_values, result.columns), strict=True):
-        if len(rows) == ROWS_MAX or size_bytes >= RESULT_BYTES_MAX:
+        if kept.is_full:
             break
         cells = (each if each is None or isinstance(each, bytes) else format_value(each).encode() for each in values)
-        rows.append([None if each is None else Value.of(each, cell_bytes_max) for each in cells])
-        size_bytes += sum(CELL_OVERHEAD_BYTES + (len(each.data) if each else 0) for each in rows[-1])
-    columns = [{"name": _shorten(each.name), "type": _shorten(str(each.type))} for each in result.schema]
-    return msgspec.json.encode({"columns": columns, "rows": rows, "is_cut": len(rows) < result.num_rows})
+        kept.add_row([None if each is None else Value.of(each, bytes_max) for each in cells])
+    columns = [
+        {"name": _shorten(each.name), "type": _shorten(each.metadata[SQL_TYPE].decode())} for each in result.schema
+    ]
+    return msgspec.json.encode({"columns": columns, "rows": kept.rows, "is_cut": len(kept.rows) < result.num_rows})
 
 
 def _shorten(text: str, characters_max: int = 300) -> str:
@@ -56,7 +53,13 @@ def main() -> int:
             catalog = CatalogClient(request.connection, is_internal=True)
             # DuckDB gets half of the memory, and no directory. The rest is for the scans and the result.
             result = run_query(
-                catalog, request.sql, "", spill_bytes=MEMORY_BYTES_MAX // 2, rows_max=ROWS_MAX + 1, is_trusted=False
+                catalog,
+                request.sql,
+                "",
+                spill_bytes=MEMORY_BYTES_MAX // 2,
+                rows_max=ROWS_MAX + 1,
+                is_trusted=False,
+                is_for_display=True,
             )
             output, status = _encode_result(result), 0
         except Exception as error:  # noqa: BLE001 - the libraries share no base class

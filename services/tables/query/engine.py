@@ -15,6 +15,7 @@ from pyiceberg.table.metadata import TableMetadata
 
 from services.tables.client.errors import describe_error
 from services.tables.errors import NOT_FOUND
+from services.tables.query.conversion import to_arrow
 from services.tables.query.dataset import ScanReport, TableDataset
 
 _SETTINGS: dict[str, Any] = {
@@ -42,12 +43,14 @@ def run_query(
     *,
     rows_max: int | None = None,
     is_trusted: bool = True,
+    is_for_display: bool = False,
 ) -> pa.Table:
     """Returns the result of a query whose tables are named `NAMESPACE.TABLE`. Raises QueryError.
 
     `as_of` selects a version of every table, as `select_version` describes. `reports` receives one entry per scan.
     `spill_bytes` replaces DuckDB's default limit on its own memory, above which it writes to `spill_dir`.
     If that is empty, the query fails instead. An untrusted query can call only table functions without side effects.
+    `to_arrow` describes `is_for_display`.
     """
     settings = {"temp_directory": spill_dir} | ({"memory_limit": f"{spill_bytes}B"} if spill_bytes else {})
     datasets: list[TableDataset] = []
@@ -85,7 +88,7 @@ def run_query(
             if is_rewritten:
                 ((sql,),) = database.execute("SELECT json_deserialize_sql(?)", [json.dumps(tree)]).fetchall()
             relation = database.sql(sql)
-            return (relation if rows_max is None else relation.limit(rows_max)).to_arrow_table()
+            return to_arrow(relation if rows_max is None else relation.limit(rows_max), is_for_display=is_for_display)
     except duckdb.Error as error:
         failure = next((dataset.failure for dataset in datasets if dataset.failure), "")
         raise QueryError(failure or str(error).partition("\n\nAt:")[0]) from error

@@ -71,6 +71,23 @@ async def test_tables_are_browsed_and_queried(tab):
     await tab.expect(ERROR, "the query took more than 1 s")
 
 
+def test_values_are_shown_as_duckdb_has_them(variables):
+    expected = {
+        f"{2**128 - 1}::UHUGEINT": str(2**128 - 1),
+        "TIMETZ '10:00:00+02'": "10:00:00+02",
+        "TIME '24:00:00'": "24:00:00",
+        "'101'::BIT": "101",
+        "0.1::FLOAT": "0.1",
+        "'infinity'::DATE": "infinity",
+        "0::DECIMAL(20, 10)": "0.0000000000",
+        "[0.1::FLOAT]": "[0.1]",
+        "{'a': ['x']}": '{"a":["x"]}',
+    }
+    result = call(variables, "tables/query", sql="SELECT " + ", ".join(f"{each} AS v" for each in expected)).json()
+    assert [b64decode(cell["data"]).decode() for cell in result["rows"][0]] == list(expected.values())
+    assert result["columns"][0] == {"name": "v", "type": "UHUGEINT"}
+
+
 def test_a_query_cannot_use_files_or_unlimited_memory(variables, tmp_path):
     (file := tmp_path / "private.csv").write_text("secret\n1\n")
     for sql, error in (

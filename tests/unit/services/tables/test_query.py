@@ -213,3 +213,8 @@ def test_a_table_of_format_1_is_described(catalog):
     table = catalog.create_table("db.old", properties={"format-version": "1"})
     append(table, 1)
     assert [each["content"] for each in describe_table(table, table.metadata)["files"]] == ["data"]
+
+
+def test_types_that_arrow_lacks_are_text(catalog):
+    sql = f"SELECT {2**128 - 1}::UHUGEINT AS a, TIMETZ '10:00:00+02' AS b, ['101'::BIT] AS c, 7::BIGNUM AS d, 1 AS e"
+    assert query(catalog, sql) == [(str(2**128 - 1), "10:00:00+02", "[101]", "7", 1)]
