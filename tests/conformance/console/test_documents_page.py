@@ -52,6 +52,7 @@ async def open_table(tab, name):
     await tab.expect(".data-list a", name)
     await tab.click(".data-list a", name)
     await tab.expect_text(".indexes a", name)
+    await tab.expect(".breadcrumbs bdi", "Documents", name)
 
 
 async def test_a_table_and_an_index_are_queried_and_scanned(tab, dynamodb, variables):
@@ -163,12 +164,20 @@ async def test_an_item_is_created_edited_and_deleted(tab, dynamodb):
     assert stored() is None
 
 
+def test_an_oversized_text_is_rejected_before_it_is_parsed(variables):
+    response = console_request(variables, "calls/documents/create", {"table": "none", "text": "[" * (5 << 20)})
+    assert (response.status, b"limited to 400 KB" in response.data) == (413, True)
+
+
 def test_an_item_with_many_attributes_is_deleted_unless_it_has_changed(variables, dynamodb):
     item = (key := {"id": {"S": "a"}}) | {f"a{n}": {"N": "1"} for n in range(1100)}
+    item["set"] = {"SS": list("cbeadf")}
     create_table(dynamodb, "wide", {"id": "S"}, [item])
     target = {"table": "wide", "key": json.dumps(key)}
     target["original"] = console_request(variables, "calls/documents/get", target).json()["text"]
-    for stored, status in ((item | {"a0": {"N": "2"}}, 409), (item, 200)):
+    changed = [item | {name: {"N": "2"}} for name in ("a0", "a999", "added")]
+    for stored, status in (*((each, 409) for each in changed), (item, 200)):
         dynamodb.put_item(TableName="wide", Item=stored)
         assert console_request(variables, "calls/documents/delete", target).status == status
+    assert console_request(variables, "calls/documents/delete", target).status == 409
     assert "Item" not in dynamodb.get_item(TableName="wide", Key=key, ConsistentRead=True)

@@ -1,9 +1,10 @@
 """The calls that read and change one item. Items travel as texts in DynamoDB JSON, so the browser rounds no number."""
 
+import asyncio
 import json
-from typing import Any
+from typing import Annotated, Any
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from net.http import HttpError
 from plugin.page_calls import CallContext
@@ -16,13 +17,16 @@ ATTRIBUTES_MAX = 200
 """The most attributes in the summary of an item. Its JSON has all of them."""
 EXPECTED_ATTRIBUTES_MAX = 1000
 """The service's limit on the entries of `Expected`."""
+TEXT_CHARACTERS_MAX = 4 << 20
+"""The longest text that is parsed. The JSON of an item of 400 KB can be about ten times as long as the item."""
+KEY_CHARACTERS_MAX = 32 << 10
 _CHANGED = "the item has changed; reload it and try again"
 
 
 class OfItem(OfTable, kw_only=True):
     """The parameters of a call for one item."""
 
-    key: str
+    key: Annotated[str, Meta(max_length=KEY_CHARACTERS_MAX)]
 
 
 class CreateItem(OfTable):
@@ -58,6 +62,13 @@ def _unique_names(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
+async def _parse_item(text: str) -> dict[str, Any]:
+    """Parses an item in a thread, because it can have 400,000 values. Raises HttpError."""
+    if len(text) > TEXT_CHARACTERS_MAX:
+        raise HttpError(413, f"the text has more than {TEXT_CHARACTERS_MAX:,} characters; an item is limited to 400 KB")
+    return await asyncio.to_thread(_parse, text)
+
+
 def _parse(text: str) -> dict[str, Any]:
     """Parses an item or a key. A number without quotes keeps its digits. Raises HttpError."""
     try:
@@ -80,13 +91,21 @@ async def _write_if_expected(client: DynamoDb, action: str, conflict: str, **fie
         raise
 
 
+async def _read_item(client: DynamoDb, table: str, key: dict[str, Any]) -> dict[str, Any] | None:
+    response: dict[str, dict[str, Any]] = await client.request("GetItem", TableName=table, Key=key, ConsistentRead=True)
+    return response.get("Item")
+
+
 async def get_item(context: CallContext, asked: OfItem) -> _ItemDetails:
     """Returns a whole item, with the key first and one attribute on each line."""
     key = _parse(asked.key)
-    response = await DynamoDb(context).request("GetItem", TableName=asked.table, Key=key, ConsistentRead=True)
-    if "Item" not in response:
+    if (item := await _read_item(DynamoDb(context), asked.table, key)) is None:
         raise HttpError(404, "the item does not exist")
-    pairs = list((key | dict(sorted(response["Item"].items()))).items())
+    return await asyncio.to_thread(_describe_item, key, item)
+
+
+def _describe_item(key: dict[str, Any], item: dict[str, Any]) -> _ItemDetails:
+    pairs = list((key | dict(sorted(item.items()))).items())
     lines = ",\n".join(f"  {json.dumps({name: value}, ensure_ascii=False)[1:-1]}" for name, value in pairs)
     attributes = [(shorten(name), next(iter(v)), shorten(format_value(v))) for name, v in pairs[:ATTRIBUTES_MAX]]
     title = ", ".join(value for _, _, value in attributes[: len(key)])
@@ -95,7 +114,7 @@ async def get_item(context: CallContext, asked: OfItem) -> _ItemDetails:
 
 async def create_item(context: CallContext, asked: CreateItem) -> str:
     """Stores an item unless its key exists, and returns its ID."""
-    client, item = DynamoDb(context), _parse(asked.text)
+    client, item = DynamoDb(context), await _parse_item(asked.text)
     table = (await read_indexes(client, asked.table))[0]
     expected = {table.key_names[0]: {"Exists": False}}
     conflict = "an item with this key already exists"
@@ -105,7 +124,7 @@ async def create_item(context: CallContext, asked: CreateItem) -> str:
 
 async def update_item(context: CallContext, asked: UpdateItem) -> None:
     """Writes the attributes that the user has changed, if the item exists and no other client has changed them."""
-    key, old, new = _parse(asked.key), _parse(asked.original), _parse(asked.text)
+    key, old, new = _parse(asked.key), await _parse_item(asked.original), await _parse_item(asked.text)
     if any(name not in old or new.get(name) != old[name] for name in key):
         raise HttpError(400, "the key of an item cannot be changed; create a new item instead")
     if not (changed := [name for name in old | new if old.get(name) != new.get(name)]):
@@ -117,8 +136,13 @@ async def update_item(context: CallContext, asked: UpdateItem) -> None:
 
 
 async def delete_item(context: CallContext, asked: DeleteItem) -> None:
-    """Deletes an item if the attributes that the user has seen are unchanged, as far as one condition can list them."""
-    seen = list(_parse(asked.original).items())[:EXPECTED_ATTRIBUTES_MAX]
-    expected = {name: {"Value": value} for name, value in seen}
-    fields = {"TableName": asked.table, "Key": _parse(asked.key), "Expected": expected}
-    await _write_if_expected(DynamoDb(context), "DeleteItem", _CHANGED, **fields)
+    """Deletes an item if it is the one that the user has seen.
+
+    A condition cannot exclude additional attributes, so the item is also read and compared just before the deletion.
+    """
+    client, key, seen = DynamoDb(context), _parse(asked.key), await _parse_item(asked.original)
+    if await _read_item(client, asked.table, key) not in (seen, None):  # The condition rejects a missing item.
+        raise HttpError(409, _CHANGED)
+    expected = {name: {"Value": value} for name, value in list(seen.items())[:EXPECTED_ATTRIBUTES_MAX]}
+    fields = {"TableName": asked.table, "Key": key, "Expected": expected}
+    await _write_if_expected(client, "DeleteItem", _CHANGED, **fields)

@@ -1,5 +1,6 @@
 """The call that queries or scans a table or an index. It uses PartiQL, so that a filter can contain its values."""
 
+import asyncio
 import json
 import time
 from typing import Annotated, Any, Literal
@@ -83,9 +84,12 @@ def item_id(item: dict[str, Any], table: Index) -> str:
     return json.dumps({name: item[name] for name in table.key_names}, ensure_ascii=False, separators=(",", ":"))
 
 
-def _item_row(item: dict[str, Any], table: Index, index: Index) -> _ItemRow:
+def _item_rows(items: list[dict[str, Any]], table: Index, index: Index) -> list[_ItemRow]:
     names = dict.fromkeys(index.key_names + table.key_names)
-    return _ItemRow(item_id(item, table), [shorten(format_value(item[name])) for name in names], summarize(item, names))
+    return [
+        _ItemRow(item_id(item, table), [shorten(format_value(item[name])) for name in names], summarize(item, names))
+        for item in items
+    ]
 
 
 async def list_items(context: CallContext, asked: ListItems) -> ListPage[_ItemRow]:
@@ -102,7 +106,7 @@ async def list_items(context: CallContext, asked: ListItems) -> ListPage[_ItemRo
         if len(items) > room:
             count = max(room, count * room // len(items))
             continue
-        rows += [_item_row(item, indexes[0], index) for item in items]
+        rows += await asyncio.to_thread(_item_rows, items, indexes[0], index)
         token, scanned = page.get("NextToken", ""), scanned + count
         if not token or len(rows) == asked.limit or time.monotonic() > end_s:
             return ListPage(rows, token, scanned)

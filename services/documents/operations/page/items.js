@@ -101,7 +101,7 @@ function showItems(page, table, indexes, index) {
 
 export async function showTable(page) {
   const table = page.parameter("table");
-  page.element.append(breadcrumbs(["Tables", page.url("tables")], [table]));
+  page.element.append(breadcrumbs(["Documents", page.url("tables")], [table]));
   try {
     const indexes = await page.call("describe", { table }, page.signal), index = indexes.find(each => each.name === page.parameter("index"));
     if (!index) throw new Error("The index does not exist.");
