@@ -193,7 +193,7 @@ def _describe_gaps(response: _Response) -> str:
         reason = next((each["reason"].get("reason") for each in response.shards.get("failures", ())), "")
         return f"The results are incomplete: {failed} of {response.shards['total']} shards failed: {reason}"
     if response.timed_out or response.terminated_early:
-        return "The results are incomplete: the search reached its `timeout` or `terminate_after`."
+        return "The results are incomplete: the search reached its timeout or terminate_after limit."
     return ""
 
 

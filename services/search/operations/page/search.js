@@ -51,7 +51,7 @@ export default function show(page) {
       const { total } = found, hits = total ? `${total.relation === "eq" ? "" : "At least "}${count(total.value)} ${total.value === 1 ? "hit" : "hits"}` : "Searched";
       [summary.textContent, warning.textContent] = [`${hits} in ${found.took_ms} ms`, found.warning];
       parts.append(...Object.entries(found.parts).flatMap(([title, value]) => [make("h3", {}, title), valueViewer(value)]));
-      return found.rows.length || await hasIndexes ? found : { ...found, note: "There are no indexes. `orrery search load INDEX FILE` creates one." };
+      return found.rows.length || await hasIndexes ? found : { ...found, note: 'There are no indexes. The command "orrery search load INDEX FILE" creates one.' };
     },
     columns: [["ID", hit => displayText(hit.id)], ["Index", hit => hit.index], ["Score", hit => hit.score?.toFixed(2) ?? "–"], ["Document", previewHit]],
     id: idOf,
