@@ -6,12 +6,14 @@ numbers as strings.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Annotated, Any, Generic, TypeVar
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from net.http import HttpError
+from cluster.deployment.topology import Node
+from net.http import HttpError, Url
 from net.s3.signature import Credentials
 from plugin.local.environment import client_environment, secret_env_variables
 from plugin.service_api import ServiceApiClient
@@ -25,6 +27,11 @@ VALUE_BYTES_MAX = 2 << 20
 """The most bytes of a value in the viewer."""
 SEARCH_S = 0.5
 """The time after which a search returns the rows that it has found, with a cursor from which the page continues."""
+SEARCH_TEXT_MAX = 1024
+"""The greatest length of a substring to search for. The time per searched byte can grow with it."""
+
+SearchBytes = Annotated[bytes, Meta(max_length=SEARCH_TEXT_MAX)]
+SearchText = Annotated[str, Meta(max_length=SEARCH_TEXT_MAX)]
 
 
 class Value(Struct, frozen=True):
@@ -99,3 +106,36 @@ class Call:
     changes_data: bool = False
     needs_key: bool = False
     """Whether the service's port requires a secret even without users, so that anonymous visitors must not read."""
+
+
+async def nodes_by_preference(api: ServiceApiClient) -> list[Node]:
+    """Returns the live nodes for a client of another protocol, starting with a ready one.
+
+    The rank alone is not enough, because the console polls the nodes only while a tab is open.
+    """
+    nodes = sorted(api.live_nodes(), key=lambda node: api.rank(node.name))
+    for node in nodes if len(nodes) > 1 else ():
+        url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
+        with suppress(OSError):
+            async with await api.http.request("GET", url, [("host", url.authority)], b"") as reply:
+                if reply.status == 200:
+                    return sorted(nodes, key=lambda each: each is not node)
+    return nodes
+
+
+def retried_call(
+    run: Callable[[CallContext, Any], Awaitable[object]], parameters: type[Struct], *, needs_key: bool = False
+) -> Call:
+    """Returns a call that is repeated once after the status 503. A node that has just lost its quorum is ready until
+    about the time when its first request fails, so `nodes_by_preference` then chooses another.
+    """
+
+    async def run_twice(context: CallContext, asked: Any) -> object:
+        try:
+            return await run(context, asked)
+        except HttpError as error:
+            if error.status != 503:
+                raise
+        return await run(context, asked)
+
+    return Call(run_twice, parameters, needs_key=needs_key)

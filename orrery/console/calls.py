@@ -1,8 +1,10 @@
 """Authorizes and runs the calls of the services' pages (`plugin.page_calls`)."""
 
+import asyncio
 import ssl
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext
 
 import msgspec
 
@@ -17,6 +19,13 @@ from runtime.real import EventLoopNet
 CALLS_PATH = "/api/calls/"
 CLIENT_LIMITS = ClientLimits(connect_s_max=1.0, reply_s_max=35.0)
 """The timeouts for the requests of pages, which include long polls and slow queries."""
+CONCURRENT_READS_MAX = 4
+"""The reading calls of one name that run at a time. Each call limits its own memory, and this limits the sum.
+
+One limit for all names would let a slow service block the other pages. Changes are not limited, because one that
+waits could run after its user has cancelled it.
+"""
+WAIT_S_MAX = 30.0
 _MODULE = "operations.calls"
 
 
@@ -37,6 +46,20 @@ class PageCalls:
         self._token = token
         self._tls = tls
         self.operator_http = self._create_client(token)
+        self._readers = defaultdict[str, asyncio.Semaphore](lambda: asyncio.Semaphore(CONCURRENT_READS_MAX))
+
+    @asynccontextmanager
+    async def _limit_reads(self, path: str) -> AsyncIterator[None]:
+        readers = self._readers[path]
+        try:
+            async with asyncio.timeout(WAIT_S_MAX):
+                await readers.acquire()
+        except TimeoutError:
+            raise HttpError(503, "the console is busy with other requests for this data; try again") from None
+        try:
+            yield
+        finally:
+            readers.release()
 
     def _create_client(self, token: str) -> HttpClient:
         return HttpClient(with_token(as_internal(EventLoopNet()), token), CLIENT_LIMITS, tls=self._tls)
@@ -67,7 +90,8 @@ class PageCalls:
                 stack.callback((http := self._create_client(token)).close)
                 context = CallContext(create_api(service, http), token, user.name, aws_credentials, True)
             try:
-                result = await call.run(context, parameters)
+                async with nullcontext() if call.changes_data else self._limit_reads(request.path):
+                    result = await call.run(context, parameters)
             except OSError as error:
                 raise HttpError(503, f"{service} did not respond: {str(error) or type(error).__name__}") from error
             if not isinstance(result, Download):

@@ -1,13 +1,17 @@
-"""A call never has more permissions than its caller."""
+"""A call never has more permissions than its caller, and only a few reads run at a time."""
 
+import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
+from msgspec import Struct
 
 from net.http import Headers, HttpError, Request
+from orrery.console import calls
 from orrery.console.access_control import AccessControl
 from orrery.console.calls import CALLS_PATH, PageCalls
-from plugin.page_calls import CallContext
+from plugin.page_calls import Call, CallContext, retried_call
 
 
 def test_an_anonymous_call_does_not_get_the_access_key_of_the_operator():
@@ -32,3 +36,34 @@ async def test_a_console_without_a_key_names_the_cause(call, message):
     request = Request("POST", f"{CALLS_PATH}documents/{call}", Headers([]), b"{}", "1.1")
     with pytest.raises(HttpError, match=message):
         await PageCalls(AccessControl(None, is_open=True), "", None).serve(request, None)
+
+
+async def test_reads_of_one_name_wait_for_each_other(monkeypatch):
+    running, finish = [], asyncio.Event()
+
+    async def run(*_):
+        running.append(None)
+        await finish.wait()
+
+    def start(name):
+        request = Request("POST", f"{CALLS_PATH}kv/{name}", Headers([]), b"{}", "1.1")
+        return asyncio.create_task(served.serve(request, lambda *_: None))
+
+    monkeypatch.setattr(calls, "_find_call", lambda *_: Call(run, Struct))
+    served = PageCalls(AccessControl(None, is_open=True), "", None)
+    tasks = [start("other"), *(start("large") for _ in range(30))]
+    await asyncio.sleep(0)
+    assert len(running) == 1 + calls.CONCURRENT_READS_MAX
+    monkeypatch.setattr(calls, "WAIT_S_MAX", 0)
+    with pytest.raises(HttpError, match="busy"):
+        await start("large")
+    finish.set()
+    assert {each.status for each in await asyncio.gather(*tasks)} == {200}
+
+
+@pytest.mark.parametrize(("status", "attempts"), [(503, 2), (403, 1)])
+async def test_a_read_is_repeated_once_if_the_service_is_unavailable(status, attempts):
+    run = AsyncMock(side_effect=HttpError(status, "failed"))
+    with pytest.raises(HttpError):
+        await retried_call(run, Struct).run(None, None)
+    assert run.await_count == attempts
