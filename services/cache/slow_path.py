@@ -105,14 +105,9 @@ class SlowPath:
             if missing_shards:
                 node.on_shard_miss(missing_shards)
                 return BlockOnKeys((), 0, is_paused=True)
-        database, idle_s = session.database, dict[bytes, int]()
-        if session.is_no_touch and command.name != "touch":
-            idle_s = {key: database.idle_s(key) for key in command.keys_of(argv)}
         try:
             return self.execute(session, command, argv)
         finally:
-            for key, seconds in idle_s.items():
-                database.set_idle_time(key, seconds)
             if session.tracking is not None and command.name != "client|caching" and session.queued is None:
                 session.tracking.is_next_other = False
             node.flush_effects()
@@ -134,7 +129,10 @@ class SlowPath:
         if is_monitored and command.name != "exec":
             self._feed_monitors(session, command, argv)
         try:
-            reply = self._node.execute(session, command, argv)
+            if session.is_no_touch and command.name != "touch":
+                reply = self._execute_without_access(session, command, argv)
+            else:
+                reply = self._node.execute(session, command, argv)
         finally:
             if is_monitored and command.name == "exec":  # As in Redis, monitors see the queued commands before EXEC.
                 self._feed_monitors(session, command, argv)
@@ -144,6 +142,20 @@ class SlowPath:
             limit = self._node.settings.get_int("tracking-table-max-keys")
             self._node.tracker.record_reads(session, command.keys_of(argv), limit)
         return reply
+
+    def _execute_without_access(self, session: Session, command: Command, argv: Argv) -> "Reply | BlockOnKeys":
+        """Runs a command for CLIENT NO-TOUCH. It keeps the idle times and, for a read, the order of eviction."""
+        database, keyspace = session.database, session.keyspace
+        idle_s, on_access = {key: database.idle_s(key) for key in command.keys_of(argv)}, keyspace.on_access
+        if is_read := "readonly" in command.flags and command.group != "scripting":
+            keyspace.on_access = None
+        try:
+            return self._node.execute(session, command, argv)
+        finally:
+            if is_read:
+                keyspace.on_access = on_access
+            for key, seconds in idle_s.items():
+                database.set_idle_time(key, seconds)
 
     def validate(self, session: Session, argv: Argv, context: str) -> Command:
         """Looks up a command and checks its arity and the client's permissions. Raises CommandError."""

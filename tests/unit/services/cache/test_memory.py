@@ -130,3 +130,17 @@ async def test_eviction_continues_without_further_writes(client: Client) -> None
     await until(lambda: used_memory(client) < 10 * 1024)
     client.node.stop()
     assert client("DBSIZE") > 50
+
+
+@pytest.mark.parametrize("commands", [[("GET", "old")], [("MULTI",), ("GET", "old"), ("EXEC",)]])
+def test_reads_with_no_touch_do_not_save_a_key_from_eviction(client: Client, commands: list[tuple[str, ...]]) -> None:
+    client("CONFIG", "SET", "maxmemory", "1mb", "maxmemory-policy", "allkeys-lru", "maxmemory-samples", 64)
+    for key in ("old", "recent"):
+        client("SET", key, "value")
+        client.clock.now_s += 1
+    client("CLIENT", "NO-TOUCH", "ON")
+    for command in commands:
+        client(*command)
+    client("CONFIG", "SET", "maxmemory", used_memory(client) - 1)
+    client("SET", "new", 1)
+    assert (client("EXISTS", "old"), client("EXISTS", "recent")) == (0, 1)
