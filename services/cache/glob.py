@@ -10,7 +10,10 @@ _TOKEN = re.compile(rb"\\?.|\\", re.DOTALL)
 _MEMBER = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 _ELEMENT = re.compile(rb"\[(?>\\.|[^\]])*+\]?|\\.|[^*]", re.DOTALL)
 """A part of a pattern that matches exactly one byte."""
+_ELEMENT_OR_STAR = re.compile(_ELEMENT.pattern + rb"|\*", re.DOTALL)
 
+_SHORT_TEXT_BYTES_MAX = 256
+"""The length up to which one regular expression matches a string. It can take length x pattern length steps."""
 _EAGER_BYTES_MAX = 4096
 """The length of the longest pattern that is compiled at once. Compiling takes about 2 s per megabyte."""
 _PARTS_MAX = 1000
@@ -21,14 +24,77 @@ _PARTS_MAX = 1000
 def matcher(pattern: bytes, ignores_case: bool = False) -> Callable[[bytes], object]:
     """Returns a predicate that tests whether a string matches the entire glob pattern."""
     if len(pattern) <= _EAGER_BYTES_MAX:
-        return _compile(pattern, ignores_case)
+        match_short = _compile(pattern, ignores_case)
+        if ignores_case or b"*" not in pattern.rstrip(b"*"):
+            return match_short
+        match_long = cache(lambda: _compile_parts(pattern))
+        return lambda text: match_short(text) if len(text) <= _SHORT_TEXT_BYTES_MAX else match_long()(text)
     # Most strings are too short to match a long pattern, so it is compiled only for one that is long enough.
     length_min = _ELEMENT.subn(b"", pattern)[1]
     compile_once = cache(lambda: _compile(pattern, ignores_case))
     return lambda text: len(text) >= length_min and compile_once()(text)
 
 
-def _compile(pattern: bytes, ignores_case: bool) -> Callable[[bytes], object]:
+def linear_superset(pattern: bytes) -> bytes:
+    """Returns a pattern that matches at least the same strings, in a time that is linear in their length.
+
+    It replaces each `?` and `[...]` between two stars with a star. `pattern` must be shorter than `_PARTS_MAX`.
+    """
+    parts = _split_at_stars(pattern)
+    parts[1:-1] = [[each if _is_literal(each) else b"*" for each in part] for part in parts[1:-1]]
+    return b"*".join(map(b"".join, parts))
+
+
+def _split_at_stars(pattern: bytes) -> list[list[bytes]]:
+    """Returns the elements of each part. Only the first and the last part can be empty."""
+    parts: list[list[bytes]] = [[]]
+    for element in _ELEMENT_OR_STAR.findall(pattern):
+        if element != b"*":
+            parts[-1].append(element)
+        elif parts[-1] or len(parts) == 1:
+            parts.append([])
+    return parts
+
+
+def _is_literal(element: bytes) -> bool:
+    return element[:1] not in b"?["
+
+
+def _compile_parts(pattern: bytes) -> Callable[[bytes], object]:
+    """Returns a predicate that compares the first and the last part in place, and searches for the others."""
+    parts = _split_at_stars(pattern)
+    if len(parts) == 1 or len(parts) > _PARTS_MAX:
+        return _compile(pattern, False)
+    first, *inner, last = parts
+    match_first, match_last = (_compile_part(each).match for each in (first, last))
+    searched = [
+        b"".join(each[-1:] for each in part) if all(map(_is_literal, part)) else _compile_part(part) for part in inner
+    ]
+
+    def matches(text: bytes) -> bool:
+        start, end = len(first), len(text) - len(last)
+        if start > end or not match_first(text) or not match_last(text, end):
+            return False
+        for part in searched:
+            if isinstance(part, bytes):
+                if (found := text.find(part, start, end)) < 0:
+                    return False
+                start = found + len(part)
+            elif match := part.search(text, start, end):
+                start = match.end()
+            else:
+                return False
+        return True
+
+    return matches
+
+
+def _compile_part(elements: list[bytes]) -> re.Pattern[bytes]:
+    return compile_user_pattern(_translate(b"".join(elements))[0], re.DOTALL)
+
+
+def _translate(pattern: bytes) -> list[bytes]:
+    """Returns the regular expression of each part between stars."""
     parts, members = [bytearray()], None
     for token in _TOKEN.findall(pattern):
         if members is not None:
@@ -46,9 +112,13 @@ def _compile(pattern: bytes, ignores_case: bool) -> Callable[[bytes], object]:
             parts[-1] += b"." if token == b"?" else re.escape(token[-1:])
     if members is not None:
         parts[-1] += _translate_bracket_expression(bytes(members))
-    if len(parts) > _PARTS_MAX:
+    return list(map(bytes, parts))
+
+
+def _compile(pattern: bytes, ignores_case: bool) -> Callable[[bytes], object]:
+    if len(parts := _translate(pattern)) > _PARTS_MAX:
         return lambda _: False
-    first, *others = map(bytes, parts)
+    first, *others = parts
     if others:
         # Atomic groups match each part between stars at its first occurrence, without backtracking.
         first += b"".join(b"(?>.*?%b)" % part for part in others[:-1]) + b".*" + others[-1]

@@ -6,6 +6,7 @@ from plugin.service_api import ServiceApiClient
 from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
 from services.cache.operations.browsing.connection import Connection, configured_password, connect
+from services.cache.operations.browsing.replies import CutString, size_of
 from services.cache.operations.browsing.search import search
 from services.cache.operations.browsing.sources import LENGTH_COMMANDS, Collection, Keys
 
@@ -43,6 +44,8 @@ class KeysView(View):
 
 
 async def _key_row(connection: Connection, key: bytes) -> Row:
+    if isinstance(key, CutString):
+        return Row(_format_text(key), ("", "", ""))
     kind, left_s, used = await connection.run_all([("TYPE", key), ("TTL", key), ("MEMORY", "USAGE", key)])
     ttl = f"{left_s:,} s" if left_s >= 0 else ""
     return Row(_format_text(key), (kind.decode(), ttl, "" if used is None else format_size(used)))
@@ -55,14 +58,15 @@ async def _value_details(connection: Connection, key: bytes, kind: str) -> RowDe
         note = f"Only the first {TEXT_BYTES_MAX:,} of {length:,} bytes are shown."
         return RowDetails(text=text, note=note if length > TEXT_BYTES_MAX else "")
     found = await search(Collection(connection, key, kind), "", ELEMENTS_MAX)
-    lines = [b" ".join(values if kind == "list" else (name, *values)) for name, values in found.rows]
+    lines = [_format_text(*values if kind == "list" else (name, *values)) for name, values in found.rows]
     note = f"Only {len(lines):,} of {length:,} elements are shown." if len(lines) < length else ""
-    return RowDetails(text="\n".join(map(_format_text, lines)), note=note)
+    return RowDetails(text="\n".join(lines), note=note)
 
 
-def _format_text(data: bytes) -> str:
-    text = data[:TEXT_BYTES_MAX].decode(errors="backslashreplace")
-    return text if len(data) <= TEXT_BYTES_MAX else f"{text}… ({len(data):,} bytes)"
+def _format_text(*words: bytes) -> str:
+    text = b" ".join(words)[:TEXT_BYTES_MAX].decode(errors="backslashreplace")
+    size = sum(map(size_of, words)) + len(words) - 1
+    return text if size <= TEXT_BYTES_MAX else f"{text}… ({size:,} bytes)"
 
 
 VIEWS = (KeysView(),)

@@ -218,3 +218,53 @@ def test_the_view_finds_keys_and_reports_cut_values(variables, redis):
     assert details("view:string")["note"] == "Only the first 4,000 of 5,000 bytes are shown."
     assert details("view:list")["note"] == "Only 100 of 201 elements are shown."
     assert "… (5,000 bytes)\n" in details("view:list")["text"]
+
+
+def test_a_name_with_wildcards_finds_its_key_first_and_once(variables, redis):
+    redis("SELECT", 10)
+    redis("MSET", "a[1]", 1, "a1", 1, "b?", 1, "b1", 1, "c\\d", 1, "x1y2z", 1, "xy2z", 1, "?" * 300, 1)
+    for pattern, names in (
+        ("a[1]", ["a[1]", "a1"]),
+        ("b?", ["b?", "b1"]),
+        ("c\\d", ["c\\d"]),
+        ("*x?y[0-9]*", ["x1y2z"]),
+        ("?" * 300, ["?" * 200]),
+    ):
+        for limit in (1, 50):
+            asked = {"database": 10, "pattern": b64encode(pattern.encode()).decode(), "limit": limit}
+            assert names_of(all_rows(variables, "cache/list", **asked)) == names
+
+
+def test_huge_values_and_names_are_cut(variables, redis):
+    redis("SELECT", 9)
+    redis("HSET", "hash", "huge", huge := b"a" * (33 << 20) + b"end", "small", "x")
+    asked = {"database": 9, "key": id_of(b"hash"), "type": "hash"}
+    rows = all_rows(variables, "cache/list_elements", **asked)
+    assert [row["values"][0]["size"] for row in rows] == [len(huge), 1]
+    assert names_of(all_rows(variables, "cache/list_elements", **asked, contains="ZW5k")) == ["huge"]
+    asked["element"] = id_of(b"huge")
+    version = console_request(variables, "calls/cache/get_element", asked).json()["version"]
+    deletion = asked | {"version": version, "content": None}
+    assert console_request(variables, "calls/cache/change_element", deletion).status == 200
+    redis("SET", huge[: 9 << 20], "x")
+    [row] = [row for row in all_rows(variables, "cache/list", database=9) if row["name"]["size"] == 9 << 20]
+    assert console_request(variables, "calls/cache/delete", {"database": 9, "key": row["id"]}).status == 413
+    redis("FLUSHDB")
+
+
+def test_browsing_does_not_count_as_an_access(variables, redis):
+    redis("SET", "idle", "x")
+    redis("RESTORE", "idle", 0, redis("DUMP", "idle"), "REPLACE", "IDLETIME", 1000)
+    assert console_request(variables, "calls/cache/get", {"key": id_of(b"idle")}).status == 200
+    assert redis("OBJECT", "IDLETIME", "idle") >= 900
+
+
+async def test_an_unchanged_ttl_is_not_written(tab, redis):
+    redis("SET", "ttl:kept", "x")
+    await open_keys(tab, "ttl:kept")
+    await open_key(tab, "ttl:kept")
+    redis("EXPIRE", "ttl:kept", 3000)
+    await tab.click(BUTTONS, "Set TTL")
+    await tab.submit("Save")
+    await tab.expect("dialog[open]")
+    assert redis("TTL", "ttl:kept") > 2000

@@ -1,16 +1,19 @@
 """The console's connection to the cache."""
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from typing import Any, TypeAlias, cast
 
 from net.http import HttpError
 from plugin.connection import create_client_net
 from plugin.local.environment import chosen_value
+from plugin.page_calls import nodes_by_preference
 from plugin.service_api import ServiceApiClient
+from services.cache.operations.browsing.replies import CutString, ReplyReader
 from services.cache.protocol.client import Client, NoReply
 
 REPLY_BYTES_MAX = 32 << 20
+"""The limit of the replies to one request, after their long strings are cut."""
 _STATUSES = {"NOAUTH": 401, "NOPERM": 403, "WRONGTYPE": 409, "ERR": 400, "OOM": 507}
 
 Command: TypeAlias = Sequence[str | int | bytes]
@@ -22,12 +25,21 @@ class Connection(Client):
     reply_bytes = 0
     """The size of the replies to the last request."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self.reader = ReplyReader()
+        self._reader = cast("Any", self.reader)
+
     def data_received(self, data: bytes) -> None:
         self.reply_bytes += len(data)
-        if self.reply_bytes > REPLY_BYTES_MAX:
+        if self.reader.kept_bytes > REPLY_BYTES_MAX:
             self.close()
         else:
             super().data_received(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self.reader.close()
 
     async def run(self, *command: str | int | bytes) -> Any:
         """Runs one command and returns its reply."""
@@ -35,11 +47,13 @@ class Connection(Client):
 
     async def run_all(self, commands: Sequence[Command]) -> list[Any]:
         """Pipelines commands and returns their replies."""
-        self.reply_bytes = 0
+        if any(isinstance(word, CutString) for command in commands for word in command):
+            raise HttpError(413, "the name is too long for the console; use redis-cli")  # It would name another item.
+        self.reply_bytes = self.reader.kept_bytes = 0
         try:
             replies = await self.execute_all(*commands)
         except NoReply as error:
-            if self.reply_bytes > REPLY_BYTES_MAX:
+            if self.reader.kept_bytes > REPLY_BYTES_MAX:
                 message = f"the cache's reply exceeds the console's limit of {REPLY_BYTES_MAX >> 20} MiB; use redis-cli"
                 raise HttpError(502, message) from error
             raise HttpError(503, f"the cache did not respond: {error}") from error
@@ -66,7 +80,7 @@ def configured_password(api: ServiceApiClient) -> str:
 async def connect(api: ServiceApiClient, secret: str, database: int = 0) -> AsyncIterator[Connection]:
     """Connects to any node, and logs in with a token or a password unless `secret` is empty. Raises HttpError."""
     problem = "no cache process is running"
-    for node in sorted(api.live_nodes(), key=lambda each: api.rank(each.name)):
+    for node in await nodes_by_preference(api):
         try:
             net = create_client_net(node.client_certificate or ())
             connection = cast("Connection", (await net.connect(Connection, node.host, node.ports["client"]))[1])
@@ -79,6 +93,8 @@ async def connect(api: ServiceApiClient, secret: str, database: int = 0) -> Asyn
             except OSError as error:
                 problem = f"{node.name}: {error}"
                 continue
+            with suppress(HttpError):  # The next command repeats an error that matters.
+                await connection.run("CLIENT", "NO-TOUCH", "ON")  # Browsing must not change which keys are evicted.
             if database:
                 await connection.run("SELECT", database)
             yield connection

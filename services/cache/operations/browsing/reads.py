@@ -7,14 +7,17 @@ from functools import partial
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from net.http import HttpError
-from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, VALUE_BYTES_MAX, CallContext, ListPage, Value
+from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, VALUE_BYTES_MAX, CallContext, ListPage, SearchBytes, Value
 from services.cache.operations.browsing.connection import Connection, configured_password, connect, raise_first_error
+from services.cache.operations.browsing.replies import CutString, digest_of, size_of
 from services.cache.operations.browsing.search import id_of, resolve, search
-from services.cache.operations.browsing.sources import LENGTH_COMMANDS, Collection, Element, Keys, digest_of
+from services.cache.operations.browsing.sources import LENGTH_COMMANDS, START, Collection, Element, Keys
 
-PATTERN_BYTES_MAX = 4096
+PATTERN_BYTES_MAX, GLOB_BYTES_MAX = 4096, 256
+"""The length of a pattern that is looked up as a name, and of one that is also matched with other names."""
 ROW_VALUES_MAX, ELEMENT_VALUES_MAX = 8, 1000
 """The most fields and values of a stream entry in a row, and in the detail view."""
 _GLOB = re.compile(rb"[*?[\\]")
@@ -49,7 +52,7 @@ class ListElements(OfKey):
     """A search in a collection."""
 
     type: CollectionType
-    contains: bytes = b""
+    contains: SearchBytes = b""
     cursor: str = ""
     limit: _Limit = PAGE_ROWS
 
@@ -67,6 +70,7 @@ class KeyRow(Struct):
     id: str
     name: Value
     type: str
+    """Empty if the name is too long to be sent back to the cache."""
     length: int
     """The bytes of a string, or the elements of a collection."""
     ttl_ms: str
@@ -98,6 +102,10 @@ def version_of(element: Element) -> str:
     return digest_of("".join(map(digest_of, element.values)).encode())
 
 
+def _value(data: bytes, bytes_max: int) -> Value:
+    return Value(data[:bytes_max], size_of(data))
+
+
 def _format_ttl(ttl_ms: int) -> str:
     return str(ttl_ms) if ttl_ms >= 0 else ""
 
@@ -109,7 +117,7 @@ async def describe_keys(connection: Connection, names: Sequence[bytes]) -> list[
     commands = [(command, name) for name, kind in found for command in (LENGTH_COMMANDS[kind], "PTTL")]
     replies = await connection.run_all(commands)
     return [
-        KeyRow(id_of(name), Value.of(name, PREVIEW_BYTES), kind, length, _format_ttl(ttl_ms))
+        KeyRow(id_of(name), _value(name, PREVIEW_BYTES), kind, length, _format_ttl(ttl_ms))
         for (name, kind), length, ttl_ms in zip(found, replies[::2], replies[1::2], strict=True)
     ]
 
@@ -122,19 +130,51 @@ async def list_databases(context: CallContext, _: InDatabase) -> list[tuple[int,
 
 
 async def list_keys(context: CallContext, asked: ListKeys) -> ListPage[KeyRow]:
-    """Searches a database. A pattern without wildcards is looked up, which needs no grant for other keys."""
+    """Searches a database. The key whose name equals the pattern is first, and needs no grant for other keys."""
+    is_glob = not asked.pattern or _GLOB.search(asked.pattern) is not None
     async with open_database(context, asked) as connection:
-        if asked.pattern and not _GLOB.search(asked.pattern):
-            rows = [row for row in await describe_keys(connection, [asked.pattern]) if asked.type in ("", row.type)]
-            return ListPage(rows, note="" if rows else "No matches. Use * to match a part of a key.")
+        exact: list[KeyRow] = []
         try:
-            found = await search(Keys(connection, asked.pattern or b"*", asked.type), asked.cursor, asked.limit)
+            if asked.pattern and not asked.cursor:
+                exact = [
+                    row for row in await describe_keys(connection, [asked.pattern]) if asked.type in ("", row.type)
+                ]
+        except HttpError as error:
+            if error.status != 403 or not is_glob:
+                raise
+        if not is_glob:
+            return ListPage(exact, note="" if exact else "No matches. Use * to match a part of a key.")
+        if len(asked.pattern) > GLOB_BYTES_MAX:
+            return ListPage(
+                exact, note=f"A pattern of more than {GLOB_BYTES_MAX} bytes finds only the key of that name."
+            )
+        if len(exact) == asked.limit:
+            return ListPage(exact, START)
+        try:
+            found = await _search_keys(connection, asked, asked.limit - len(exact))
         except HttpError as error:
             if error.status != 403:
                 raise
-            hint = "Searching needs `read` on all keys. To open one key, enter its name as the pattern."
+            hint = (
+                "Searching needs `read` on all keys, without a denial. To open one key, enter its name as the pattern."
+            )
+            if exact:
+                return ListPage(exact, note=hint)
             raise HttpError(403, f"{error.message}. {hint}") from error
-        return ListPage(await describe_keys(connection, [each.name for each in found.rows]), found.next, found.scanned)
+        return replace(found, rows=[*exact, *found.rows])
+
+
+async def _search_keys(connection: Connection, asked: ListKeys, limit: int) -> ListPage[KeyRow]:
+    """Returns the matches of a glob pattern, except for the key whose name equals it."""
+    source = Keys(connection, asked.pattern or b"*", asked.type)
+    found = await search(source, asked.cursor, limit, lambda each: not asked.pattern or each.name != asked.pattern)
+    names = [each.name for each in found.rows]
+    rows = await describe_keys(connection, [name for name in names if not isinstance(name, CutString)])
+    rows += [
+        KeyRow(id_of(name), _value(name, PREVIEW_BYTES), "", 0, "") for name in names if isinstance(name, CutString)
+    ]
+    note = "Very long names were compared with only a part of the pattern." if source.is_approximate else ""
+    return ListPage(rows, found.next, found.scanned, note)
 
 
 async def get_key(context: CallContext, asked: OfKey) -> KeyRow:
@@ -153,18 +193,20 @@ async def get_key(context: CallContext, asked: OfKey) -> KeyRow:
 
 def contains(part: bytes, kind: str, element: Element) -> bool:
     """Returns whether a search for `part` finds an element. The index of a list's element is not searched."""
-    return (kind != "list" and part in element.name) or any(part in value for value in element.values)
+    searched = element.values if kind == "list" else (element.name, *element.values)
+    return any(each.has_search_text if isinstance(each, CutString) else part in each for each in searched)
 
 
 def _element_row(element: Element, values_max: int, bytes_max: int) -> ElementRow:
-    values = [Value.of(each, bytes_max) for each in element.values[:values_max]]
-    return ElementRow(id_of(element.name), Value.of(element.name, bytes_max), values, len(element.values))
+    values = [_value(each, bytes_max) for each in element.values[:values_max]]
+    return ElementRow(id_of(element.name), _value(element.name, bytes_max), values, len(element.values))
 
 
 async def list_elements(context: CallContext, asked: ListElements) -> ListPage[ElementRow]:
     """Searches the names and values of a collection."""
     async with open_database(context, asked) as connection:
         source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
+        connection.reader.search_text = asked.contains
         found = await search(source, asked.cursor, asked.limit, partial(contains, asked.contains, asked.type))
     rows = [_element_row(each, ROW_VALUES_MAX, PREVIEW_BYTES) for each in found.rows]
     return ListPage(rows, found.next, found.scanned)

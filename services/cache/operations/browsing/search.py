@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 from net.http import HttpError
 from plugin.page_calls import SEARCH_S, ListPage
-from services.cache.operations.browsing.sources import START, Collection, Element, Keys, digest_of
+from services.cache.operations.browsing.replies import digest_of
+from services.cache.operations.browsing.sources import START, Collection, Element, Keys
 
 COUNT_GROWTH, COUNT_MAX = 4, 2000
 BATCH_BYTES = 1 << 20
@@ -44,8 +45,8 @@ async def search(
     count, held_bytes = 1, 0
     rows, scanned, end_s = list[Element](), 0, time.monotonic() + within_s
     while True:
-        following, batch = await source.read(cursor, count)
-        found, room = list(filter(matches, batch)), limit - len(rows)
+        following, found = await source.read(cursor, count)
+        found, room = list(filter(matches, found)), limit - len(rows)
         if len(found) > room and count > 1:
             count = max(1, count * room // len(found))
             continue

@@ -1,15 +1,18 @@
 """Reads keys, and the elements of each type of collection, in batches."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from hashlib import sha256
 from typing import Any, NamedTuple
 
 from net.http import HttpError
+from services.cache.glob import linear_superset, matcher
 from services.cache.operations.browsing.connection import Connection
+from services.cache.operations.browsing.replies import CutString
 
 START = "0"
 """The cursor before the first batch, and after the last one."""
+MATCH_STEPS_MAX = 1 << 26
+"""The limit of name length x pattern length, summed over a batch of keys. It takes about 0.15 seconds."""
 LENGTH_COMMANDS = {
     "string": "STRLEN",
     "list": "LLEN",
@@ -18,11 +21,6 @@ LENGTH_COMMANDS = {
     "zset": "ZCARD",
     "stream": "XLEN",
 }
-
-
-def digest_of(data: bytes) -> str:
-    """Returns the SHA-256 digest in hexadecimal."""
-    return sha256(data).hexdigest()
 
 
 class Element(NamedTuple):
@@ -34,20 +32,36 @@ class Element(NamedTuple):
     """The value of a list element or a hash field, a member's score, or a stream entry's fields and values."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Keys:
-    """The keys of a database that match a glob pattern and, unless it is empty, a type."""
+    """The keys of a database that match a glob pattern and, unless it is empty, a type.
+
+    A node cannot interrupt SCAN, so it gets a pattern that takes linear time. The rest of the match is done here.
+    """
 
     connection: Connection
     pattern: bytes = b"*"
     type: str = ""
+    is_approximate: bool = False
+    """Whether a name was returned without being compared with the whole pattern."""
     is_ordered = False
 
     async def read(self, cursor: str, count: int) -> tuple[str, list[Element]]:
         """Returns the next cursor, and the matches among about `count` keys."""
         options = ("TYPE", self.type) if self.type else ()
-        following, names = await self.connection.run("SCAN", cursor, "MATCH", self.pattern, "COUNT", count, *options)
-        return following.decode(), list(map(Element, names))
+        superset = linear_superset(self.pattern)
+        following, names = await self.connection.run("SCAN", cursor, "MATCH", superset, "COUNT", count, *options)
+        return following.decode(), list(map(Element, names if superset == self.pattern else self._filter(names)))
+
+    def _filter(self, names: list[bytes]) -> Iterator[bytes]:
+        matches, steps = matcher(self.pattern), 0
+        for name in sorted(names, key=len):
+            steps += len(name) * len(self.pattern)
+            if steps > MATCH_STEPS_MAX or isinstance(name, CutString):
+                self.is_approximate = True
+                yield name
+            elif matches(name):
+                yield name
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ export default function show(page) {
     empty: "There are no keys. Create one with New key, or with `redis-cli -u $REDIS_URL set greeting hello`.",
     load: (part, signal) =>
       callIn(database())("list", { ...part, pattern: parseBytes(page.parameter("pattern")), type: page.parameter("type") }, signal),
-    columns: [["Key", row => displayName(row.name)], ["Type", row => TYPES[row.type].label], ["Size", formatLength],
+    columns: [["Key", row => displayName(row.name)], ["Type", row => TYPES[row.type]?.label], ["Size", row => row.type && formatLength(row)],
       ["TTL", row => row.ttl_ms && seconds(row.ttl_ms / 1000)]],
     id: row => row.id,
     selection: "key",
@@ -54,7 +54,9 @@ export default function show(page) {
     const key = await call("get", { key: id }, signal), name = displayName(key.name);
     const setTtl = changeButton("Set TTL", async () => {
       const field = { ...TTL_FIELD, value: key.ttl_ms && Math.ceil(key.ttl_ms / 1000) };
-      if (await editDialog(`TTL of ${name}`, "Save", [field], ({ ttl }) => call("set_ttl", { key: id, ttl_s: parseTtl(ttl) }))) refresh();
+      // The field has the TTL of the time when the key was loaded, so writing it back would postpone the expiry.
+      const saveTtl = ({ ttl }) => ttl !== String(field.value) && call("set_ttl", { key: id, ttl_s: parseTtl(ttl) });
+      if (await editDialog(`TTL of ${name}`, "Save", [field], saveTtl)) refresh();
     });
     const remove = changeButton("Delete key", async () => {
       const question = `Delete the key ${name} from database ${number}?`;

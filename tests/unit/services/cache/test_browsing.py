@@ -1,10 +1,17 @@
-"""The sizes of the batches that the console reads."""
+"""The limits of the time and the memory that the console's reads take."""
 
+import random
+import time
+from hashlib import sha256
 from types import SimpleNamespace
 
+import pytest
+
+from services.cache import glob
+from services.cache.operations.browsing import replies
 from services.cache.operations.browsing.connection import REPLY_BYTES_MAX
 from services.cache.operations.browsing.search import search
-from services.cache.operations.browsing.sources import Element
+from services.cache.operations.browsing.sources import Element, Keys
 
 
 class LargeElements:
@@ -25,3 +32,50 @@ class LargeElements:
 async def test_large_elements_are_read_one_at_a_time():
     page = await search(LargeElements(), "", 50, lambda each: each.name == b"2", within_s=60)
     assert (page.rows, page.next) == ([Element(b"2")], "3")
+
+
+def test_long_names_and_linear_patterns_match_as_the_regular_expression_does(monkeypatch):
+    monkeypatch.setattr(glob, "_SHORT_TEXT_BYTES_MAX", -1)
+    chance = random.Random(1)
+    for _ in range(3000):
+        pattern = bytes(chance.choices(b"aaab****??[]^-\\", k=chance.randrange(9)))
+        expected, superset = glob._compile(pattern, False), glob.matcher(glob.linear_superset(pattern))
+        for _ in range(20):
+            name = bytes(chance.choices(b"aaaabb*[\\", k=chance.randrange(7)))
+            assert bool(glob.matcher(pattern)(name)) == bool(expected(name)), (pattern, name)
+            assert superset(name) or not expected(name), (pattern, name)
+
+
+@pytest.mark.parametrize("element", [b"a", b"?", b"[a-c]"])
+@pytest.mark.parametrize("end", [b"b", b"b*"])
+def test_the_pattern_that_a_node_gets_takes_linear_time(element, end):
+    matches = glob.matcher(glob.linear_superset(b"*" + element * (250 // len(element)) + end))
+    start_s = time.process_time()
+    assert not matches(b"a" * (32 << 20))
+    assert time.process_time() - start_s < 2
+
+
+async def test_names_above_the_limit_of_work_are_reported_as_approximate():
+    names = [b"xaxb", b"abx", b"a" * (32 << 20) + b"b"]
+
+    async def run(*_):
+        return b"0", names
+
+    keys = Keys(SimpleNamespace(run=run), b"*a?b*")
+    assert [each.name for each in (await keys.read("0", 1))[1]] == names[::2]
+    assert keys.is_approximate
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 2, 7, 1000])
+def test_long_strings_are_cut_and_still_searched(monkeypatch, chunk_bytes):
+    monkeypatch.setattr(replies, "KEPT_BYTES_MAX", 0)
+    monkeypatch.setattr(replies, "HEAD_BYTES", 4)
+    reader, long = replies.ReplyReader(), b"01\r\n456789"
+    reader.search_text = b"\n4567"
+    data = b"*5\r\n$10\r\n%b\r\n$5\r\nabcde\r\n$0\r\n\r\n$-1\r\n*1\r\n:-2\r\n+OK\r\n-ERR no\r\n" % long
+    for start in range(0, len(data), chunk_bytes):
+        reader.feed(data[start : start + chunk_bytes])
+    first, second, *others = reader.gets()
+    assert (first, first.size, first.digest, first.has_search_text) == (long[:4], 10, sha256(long).hexdigest(), True)
+    assert (second, second.has_search_text, others) == (b"abcd", False, [b"", None, [-2]])
+    assert (reader.gets(), str(reader.gets()), reader.gets()) == (b"OK", "ERR no", False)
