@@ -7,7 +7,7 @@ from urllib.parse import quote, urlencode
 from msgspec import Meta, Struct
 
 from net.http import HttpError
-from plugin.page_calls import PAGE_ROWS, CallContext, ListPage
+from plugin.page_calls import PAGE_ROWS, CallContext, ListPage, SearchText
 
 Name = Annotated[str, Meta(min_length=1)]
 Number = Annotated[str, Meta(pattern=r"\A[0-9]{1,18}\Z")]
@@ -28,7 +28,7 @@ class Header(Struct):
 class ListNames(Struct):
     """A request for a part of the topics, groups or queues."""
 
-    contains: str = ""
+    contains: SearchText = ""
     cursor: str = ""
     limit: Limit = PAGE_ROWS
 
@@ -69,7 +69,7 @@ async def list_by_name(
 
 
 async def _find_without_listing(collection: str, name: str, describe: Callable[[str], Awaitable[Any]]) -> ListPage[Any]:
-    note = f"Listing {collection} needs a read grant on the whole broker. Enter a full name to find one."
+    note = f"Listing {collection} needs `read` on the whole broker, without a denial. Enter a full name to find one."
     try:
         return ListPage([await describe(name)] if name else [], note=note)
     except HttpError as error:

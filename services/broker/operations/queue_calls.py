@@ -2,14 +2,16 @@
 
 from base64 import b64encode
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from urllib.parse import quote, urlencode
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from cluster.aws.protocols import AwsError
 from net.http import HttpError
-from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, VALUE_BYTES_MAX, Call, CallContext, ListPage
+from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, VALUE_BYTES_MAX, Call, CallContext, ListPage, SearchBytes
+from services.broker.api.sqs.inputs import AttributeValue, OutgoingMessage
 from services.broker.operations.call_parameters import (
     Header,
     Limit,
@@ -28,7 +30,7 @@ class _Queue(Struct):
 
 
 class _ListMessages(_Queue):
-    contains: bytes = b""
+    contains: SearchBytes = b""
     state: str = ""
     cursor: OptionalNumber = ""
     limit: Limit = PAGE_ROWS
@@ -41,10 +43,12 @@ class _Message(_Queue):
 class _Send(_Queue):
     body: bytes
     headers: list[Header] = []
-    is_fifo: bool = False
+    api: Literal["sqs", "sqs_fifo", "grpc"] = "sqs"
+    """The API whose rules apply to the message."""
     group: str = ""
     deduplication_id: str = ""
-    delay_ms: Annotated[int, Meta(ge=0)] = 0
+    delay_s: Annotated[int, Meta(ge=0)] | None = None
+    """None selects the queue's default delay."""
 
 
 class _Redrive(_Queue):
@@ -95,27 +99,54 @@ async def _get_message(context: CallContext, asked: _Message) -> Any:
     return found["messages"][0]
 
 
-def _is_text(data: bytes) -> bool:
-    return data.decode(errors="replace").encode() == data
+def _to_sqs_message(asked: _Send) -> OutgoingMessage:
+    """Returns the parameters of SendMessage. An attribute is binary if it cannot be a string. Raises HttpError."""
+    from services.broker.api.sqs import messages  # It loads the server's modules, which only Send needs.
+
+    if (body := messages.as_text(asked.body)) is None:
+        raise HttpError(400, "the body of an SQS message must be UTF-8 text without control characters")
+    attributes = {
+        each.name: AttributeValue("Binary", binary_value=each.value)
+        if (text := messages.as_text(each.value)) is None
+        else AttributeValue("String", text)
+        for each in asked.headers
+    }
+    if len(attributes) < len(asked.headers):
+        raise HttpError(400, "the attributes of an SQS message must have different names")
+    message = OutgoingMessage(
+        message_body=body,
+        message_attributes=attributes,
+        message_group_id=asked.group or None,
+        message_deduplication_id=asked.deduplication_id or None,
+        delay_seconds=asked.delay_s,
+    )
+    try:
+        if asked.api == "sqs":  # The broker ignores the parameters that a standard queue does not support.
+            messages.validate_for_standard_queue(message)
+    except AwsError as error:
+        raise HttpError(400, error.message) from None
+    return message
+
+
+def _send_request(asked: _Send) -> dict[str, object]:
+    """Returns the body of `Queues.Send`. Raises HttpError."""
+    message: dict[str, object] = {"group": asked.group, "deduplication_id": asked.deduplication_id}
+    if asked.api != "grpc":
+        sqs = _to_sqs_message(asked)
+        if asked.api == "sqs_fifo" or asked.delay_s is None:  # `sqs_messages` have no delay.
+            attributes = [
+                {"name": each.name, "data_type": sqs.message_attributes[each.name].data_type, "value": each.value}
+                for each in asked.headers
+            ]
+            return {"sqs_messages": [message | {"body": sqs.message_body, "attributes": attributes}]}
+    delay_ms = 0 if asked.delay_s is None else max(1, 1000 * asked.delay_s)  # 0 selects the queue's default delay.
+    message |= {"body": asked.body, "headers": asked.headers, "delay_ms": delay_ms}
+    return {"messages": [message], "sqs_rules": asked.api == "sqs"}
 
 
 async def _send(context: CallContext, asked: _Send) -> Any:
-    """Sends a message, and returns its ID. A FIFO queue validates it as SendMessage does."""
-    message: dict[str, object] = {"group": asked.group, "deduplication_id": asked.deduplication_id}
-    request: dict[str, object]
-    if not asked.is_fifo:
-        message |= {"body": asked.body, "headers": asked.headers, "delay_ms": asked.delay_ms}
-        # The rules of SQS add the sender and apply the queue's size limit, but they ignore the group.
-        request = {"messages": [message], "sqs_rules": not asked.group}
-    elif _is_text(asked.body):
-        attributes = [
-            {"name": each.name, "data_type": "String" if _is_text(each.value) else "Binary", "value": each.value}
-            for each in asked.headers
-        ]
-        request = {"sqs_messages": [message | {"body": asked.body.decode(), "attributes": attributes}]}
-    else:
-        raise HttpError(400, "the body of a message in a FIFO queue must be UTF-8 text")
-    return (await _request(context, asked.queue, "/messages", request))["ids"][0]
+    """Sends a message, and returns its ID."""
+    return (await _request(context, asked.queue, "/messages", _send_request(asked)))["ids"][0]
 
 
 async def _redrive(context: CallContext, asked: _Redrive) -> Any:

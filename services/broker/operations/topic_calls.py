@@ -9,7 +9,16 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from net.http import HttpError
-from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, VALUE_BYTES_MAX, Call, CallContext, ListPage
+from plugin.page_calls import (
+    PAGE_ROWS,
+    PREVIEW_BYTES,
+    VALUE_BYTES_MAX,
+    Call,
+    CallContext,
+    ListPage,
+    SearchBytes,
+    SearchText,
+)
 from services.broker.operations.call_parameters import (
     Header,
     Limit,
@@ -22,6 +31,7 @@ from services.broker.operations.call_parameters import (
     request_search,
     resource_path,
 )
+from services.broker.time_seek import LATE_OFFSETS_MAX
 from services.broker.wire.partitioner import murmur2_partition
 
 CONCURRENT_GROUPS_MAX = 8
@@ -42,7 +52,7 @@ class _ListPartitions(Struct):
 
 class _ListOffsets(Struct):
     group: str
-    contains: str = ""
+    contains: SearchText = ""
     cursor: OptionalNumber = ""
     limit: Limit = PAGE_ROWS
 
@@ -53,9 +63,9 @@ class _ListRecords(Struct):
     newest_first: bool = True
     offset: OptionalNumber = ""
     timestamp_ms: int | None = None
-    key: bytes = b""
-    value: bytes = b""
-    header: bytes = b""
+    key: SearchBytes = b""
+    value: SearchBytes = b""
+    header: SearchBytes = b""
     start_offsets: dict[Number, Number] = {}
     """The `end_offsets` of an earlier result, to select only newer records."""
     cursor: str = ""
@@ -131,7 +141,12 @@ async def _list_records(context: CallContext, asked: _ListRecords) -> _RecordPag
         request["timestamp_ms"] = asked.timestamp_ms
     found = await _search(context, asked.topic, request)
     cursor = msgspec.json.encode(found["positions"]).decode() if found["positions"] else ""
-    return _RecordPage(found["records"], cursor, int(found["scanned"]), end_offsets=found["end_offsets"])
+    note, is_backward_seek = "", asked.newest_first and asked.timestamp_ms is not None
+    if is_backward_seek and any(int(end) > LATE_OFFSETS_MAX for end in found["end_offsets"].values()):
+        note = (
+            f"A record can be missing if it was written over {LATE_OFFSETS_MAX:,} offsets after one with a later time."
+        )
+    return _RecordPage(found["records"], cursor, int(found["scanned"]), note, end_offsets=found["end_offsets"])
 
 
 async def _get_record(context: CallContext, asked: _GetRecord) -> Any:

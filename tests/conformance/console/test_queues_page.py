@@ -7,6 +7,7 @@ import botocore.session
 import pytest
 import urllib3
 
+from tests.conformance.console.stores import console_request
 from tests.conformance.console.tab import MARKUP
 
 STATES, RECEIVES, BODIES = (f".data-list td:nth-child({column})" for column in (2, 4, 6))
@@ -92,7 +93,9 @@ async def test_messages_are_sent_to_standard_and_fifo_queues(tab, sqs):
     await open_queue(tab, "sent-standard")
     await tab.expect_text(".data-list .status", "There are no messages.")
     await tab.click(".toolbar button", "Send")
-    await tab.submit("Send", body="é", headers="kind=a=b")
+    await tab.submit("Send", body="é", headers="bad name=x")
+    await tab.expect_text("dialog .problem", "has an invalid name")
+    await tab.submit("Send", headers="kind=a=b")
     await tab.expect(BODIES, "é")
     message = receive(sqs, standard)
     assert (message["Body"], message["MessageAttributes"]["kind"]["StringValue"]) == ("é", "a=b")
@@ -149,3 +152,27 @@ async def test_dead_letters_of_a_grpc_queue_are_redriven_and_purged(tab, request
     await tab.click(".toolbar button:not([hidden])", "Purge dead letters")
     await tab.submit("Purge")
     await tab.expect(STATES)
+
+
+@pytest.mark.parametrize("delay_s", [None, 0])
+def test_send_rejects_what_sqs_rejects(variables, sqs, delay_s):
+    def send(**fields):
+        return console_request(
+            variables, "calls/broker/send", {"queue": queue, "body": "YQ==", "delay_s": delay_s} | fields
+        )
+
+    queue, header = f"validated-{delay_s}", {"name": "a", "value": "AA=="}
+    url = sqs.create_queue(QueueName=queue, Attributes={"DelaySeconds": "0" if delay_s is None else "900"})["QueueUrl"]
+    for fields in (
+        *({"body": body} for body in ("", "/wA=", "AA==")),
+        *({"headers": [header | change]} for change in ({"name": "AWS.a"}, {"value": ""})),
+        {"headers": [header, header]},
+        {"group": "a b"},
+        {"deduplication_id": "d"},
+        {"delay_s": 901},
+    ):
+        assert send(**fields).status == 400, fields
+    assert send(headers=[header], group="g").status == 200
+    message = receive(sqs, url)
+    assert (message["Attributes"]["MessageGroupId"], message["MessageAttributes"]["a"]["BinaryValue"]) == ("g", b"\0")
+    assert send(body="/wA=", api="grpc").status == 200

@@ -163,3 +163,22 @@ async def test_a_group_shows_the_lag_of_each_partition(tab, kafka):
     await tab.expect(".data-list td:nth-child(4)", "0", "2")
     await tab.click(".data-list tr:last-child a", "lagging")
     await tab.expect(VALUES, "7", "9")
+
+
+async def test_a_topic_that_was_created_again_is_followed_from_its_start(tab, kafka, cluster):
+    kafka.create("recreated")
+    kafka.produce("recreated", {"value": "old"})
+    await open_topic(tab, "recreated")
+    await tab.expect(VALUES, "old")
+    await check(tab, "follow")
+    await tab.expect_text(".data-list .status", "Following.")
+    # The page must not depend on a poll that finds the topic missing, or shorter than before.
+    await tab.session.evaluate("""{
+        const send = fetch, resumed = new Promise(done => { window.resume = done; });
+        window.fetch = (...request) => resumed.then(() => send(...request));
+    }""")
+    cluster.command("broker", "topic", "delete", "recreated")
+    kafka.create("recreated")
+    kafka.produce("recreated", {"value": "first"}, {"value": "second"})
+    await tab.session.evaluate("resume()")
+    await tab.expect(VALUES, "second", "first")

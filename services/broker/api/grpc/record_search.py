@@ -29,7 +29,14 @@ from services.broker.catalog import Topic
 from services.broker.node import CATALOG_REFRESH_TIMEOUT_S, BrokerNode
 from services.broker.shard.partitions import Partition
 from services.broker.shard.timestamp_lookup import find_by_timestamp
-from services.broker.wire.batch import BatchHeader, ChecksumMismatch, iter_batches, verified_record_bytes
+from services.broker.time_seek import LATE_OFFSETS_MAX
+from services.broker.wire.batch import (
+    BatchHeader,
+    ChecksumMismatch,
+    iter_batches,
+    parse_batch_header,
+    verified_record_bytes,
+)
 from services.broker.wire.codec import MalformedMessage
 from services.broker.wire.compression import BatchDecompressor, Compression
 from services.broker.wire.records import RecordSpan, decode_headers, iter_record_spans, record_timestamp, skip_records
@@ -57,8 +64,10 @@ class _Matcher:
 
     def __init__(self, request: pb.SearchRecordsRequest, unpacker: BatchDecompressor, excerpt_bytes: int) -> None:
         self._key, self._value, self._header = request.key_contains, request.value_contains, request.header_contains
-        self._required = {self._key, self._value, *self._header.split(b"=")} - {b""}
+        self._required = {self._key, self._value, max(self._header.split(b"="), key=len)} - {b""}
         """The byte strings that a batch must contain. Most batches of a search are rejected without being parsed."""
+        is_backward_seek = request.newest_first and request.HasField("timestamp_ms")
+        self._timestamp_ms_max = request.timestamp_ms if is_backward_seek else None
         self._unpacker = unpacker
         self._excerpt_bytes = excerpt_bytes
         self.yielder = CooperativeYielder()
@@ -86,7 +95,7 @@ class _Matcher:
                 offset, cost_us = header.base_offset + span.offset_delta, RECORD_US
                 if offset >= offsets.stop:
                     return
-                if offset >= offsets.start and self._matches_key_and_value(payload, span):
+                if offset >= offsets.start and self._matches_without_headers(header, payload, span):
                     headers, problem = _try_decode_headers(payload, span)
                     cost_us += RECORD_US * len(headers)
                     if not self._header or any_header_contains(headers, self._header):
@@ -118,7 +127,9 @@ class _Matcher:
             await self.yielder.record_work(count // 5)
         return payload[position:], header.record_count - skipped
 
-    def _matches_key_and_value(self, payload: bytes, span: RecordSpan) -> bool:
+    def _matches_without_headers(self, header: BatchHeader, payload: bytes, span: RecordSpan) -> bool:
+        if self._timestamp_ms_max is not None and record_timestamp(header, span) > self._timestamp_ms_max:
+            return False
         value_end = span.value_start + max(0, span.value_bytes)
         return self._key in (span.key or b"") and payload.find(self._value, span.value_start, value_end) >= 0
 
@@ -338,9 +349,23 @@ async def _first_position(partition: Partition, request: pb.SearchRecordsRequest
         case "timestamp_ms":
             await asyncio.sleep(0)  # A lookup decompresses a batch on the event loop.
             _, offset = await find_by_timestamp(partition.log, request.timestamp_ms + request.newest_first)
-            return offset if offset >= 0 else partition.log.end
+            if offset < 0:
+                return partition.log.end
+            return (
+                await _include_late_records(partition, offset, request.timestamp_ms) if request.newest_first else offset
+            )
         case _:
             return None
+
+
+async def _include_late_records(partition: Partition, offset: int, timestamp_ms: int) -> int:
+    """Returns the edge of a backward seek, given the offset of the first record after `timestamp_ms`."""
+    log, edge = partition.log, offset + LATE_OFFSETS_MAX
+    with suppress(OffsetOutOfRange):
+        if edge < log.end and (data := b"".join(await log.read(edge, 1, log.end))):
+            # If the records there are still not later, the one at `offset` came from a clock that is ahead.
+            return edge if parse_batch_header(data).base_timestamp > timestamp_ms else log.end
+    return log.end
 
 
 async def _merge(readers: dict[int, _PartitionReader], matcher: _Matcher, limit: int) -> list[pb.StoredRecord]:

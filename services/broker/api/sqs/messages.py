@@ -55,14 +55,7 @@ def prepare(
     sender: str, trace_header: str, queue: QueueRecord, message: OutgoingMessage, size: int, now_ms: int
 ) -> PreparedMessage:
     """Validates a message of `size` bytes for a queue. `trace_header` applies if it has none. Raises AwsError."""
-    if not message.message_body:
-        raise missing_parameter("MessageBody")
-    if size > (limit := int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX))):
-        raise invalid_parameter(
-            f"One or more parameters are invalid. Reason: Message must be shorter than {limit} bytes."
-        )
-    if not message.message_body.isprintable() and _find_non_xml(message.message_body):  # The first check is faster.
-        raise sqs_error("InvalidMessageContents", "Invalid characters found. A message body must be valid XML text.")
+    _validate_body(message, size, int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX)))
     body = message.message_body.encode()
     options, dedup = _send_options(queue.attributes, message, body)
     digests = {"MD5OfMessageBody": _md5(body)}
@@ -88,6 +81,24 @@ def prepare(
     return PreparedMessage(KafkaRecord(key, body, now_ms, headers), options, digests)
 
 
+def validate_for_standard_queue(message: OutgoingMessage) -> None:
+    """Raises AwsError if SendMessage rejects the message for every standard queue."""
+    _validate_body(message, message_size(message), MESSAGE_BYTES_MAX)
+    _send_options({}, message, b"")
+    _validate_attributes(message.message_attributes or {})
+
+
+def _validate_body(message: OutgoingMessage, size: int, limit: int) -> None:
+    if not message.message_body:
+        raise missing_parameter("MessageBody")
+    if size > limit:
+        raise invalid_parameter(
+            f"One or more parameters are invalid. Reason: Message must be shorter than {limit} bytes."
+        )
+    if not message.message_body.isprintable() and _find_non_xml(message.message_body):  # The first check is faster.
+        raise sqs_error("InvalidMessageContents", "Invalid characters found. A message body must be valid XML text.")
+
+
 def apply_sqs_rules(
     queue: Mapping[str, str], sender: str, record: KafkaRecord, options: SendOptions
 ) -> tuple[KafkaRecord, SendOptions]:
@@ -103,7 +114,7 @@ def apply_sqs_rules(
     else:
         dedup = options.dedup or ""
     # `to_output` relies on the body of a message with a sender being text.
-    key = encode_envelope(Envelope("" if _as_text(body) is None else sender, group, dedup))
+    key = encode_envelope(Envelope("" if as_text(body) is None else sender, group, dedup))
     return KafkaRecord(key, body, record.timestamp, record.headers), options
 
 
@@ -193,7 +204,7 @@ def _md5(data: bytes) -> str:
     return md5(data, usedforsecurity=False).hexdigest()
 
 
-def _as_text(data: bytes) -> str | None:
+def as_text(data: bytes) -> str | None:
     """Returns the bytes as text, or None if SQS cannot represent them as text."""
     try:
         text = data.decode()
@@ -206,7 +217,7 @@ def to_output(queue: QueueRecord, message: DeliveredMessage, request: ReceiveMes
     """Returns a message as ReceiveMessage reports it. A binary body from a gRPC client is encoded in Base64."""
     (delivery, record), envelope = message, decode_envelope(message.record.key)
     body = record.value or b""
-    text = body.decode() if envelope.sender else _as_text(body)
+    text = body.decode() if envelope.sender else as_text(body)
     if text is None:
         body = b64encode(body)
         text = body.decode()
@@ -257,7 +268,7 @@ def _select_attributes(record: KafkaRecord, envelope: Envelope, patterns: list[s
         "" if each in ("All", "*") else each[:-2] for each in patterns if each in ("All", "*") or each.endswith(".*")
     )
     return [
-        (name, envelope.data_types.get(name) or ("Binary" if _as_text(value) is None else "String"), value)
+        (name, envelope.data_types.get(name) or ("Binary" if as_text(value) is None else "String"), value)
         for name, value in dict(record.headers).items()
         if value and (name in patterns or name.startswith(prefixes)) and _is_attribute_name(name)
     ]

@@ -33,17 +33,22 @@ function messageFacts(message) {
   });
 }
 
-function sendDialog(page, { name: queue, fifo }, onSent) {
+function sendDialog(page, { name: queue, fifo, settings }, onSent) {
+  const apis = [["sqs", "SQS: rejects what SendMessage rejects"], ["grpc", "gRPC: any bytes, ordered groups and deduplication"]];
   const fields = [
     valueField("", { name: "body", label: "Body" }),
     headersField("Attributes"),
-    { name: "group", label: fifo ? "Message group ID" : "Message group (optional): its messages are delivered in order", required: fifo },
-    { name: "deduplication", label: `Deduplication ID (${fifo ? "optional with content-based deduplication" : "optional"}): a repeated ID adds no message` },
-    ...fifo ? [] : [{ name: "delay", label: "Delay in seconds", type: "number", min: 0, placeholder: "the queue's default" }],
+    { name: "group", label: fifo ? "Message group ID" : "Message group (optional)", required: fifo },
+    { name: "deduplication", label: `Deduplication ID (${fifo ? "optional with content-based deduplication" : "optional, gRPC only"}): a repeated ID adds no message` },
+    ...fifo ? [] : [
+      { name: "delay", label: "Delay in seconds", type: "number", min: 0, placeholder: "the queue's default" },
+      // Both APIs serve every queue. SQS's CreateQueue sets `drop_expired`, which is off by default in gRPC.
+      { name: "api", label: "Send as", options: apis, value: settings.drop_expired ? "sqs" : "grpc" },
+    ],
   ];
-  return editDialog(`Send to ${queue}`, "Send", fields, async ({ body, headers, group, deduplication, delay = "" }) => {
+  return editDialog(`Send to ${queue}`, "Send", fields, async ({ body, headers, group, deduplication, delay = "", api = "sqs_fifo" }) => {
     onSent(await page.call("send", {
-      queue, body, headers: parseHeaders(headers), is_fifo: fifo, group, deduplication_id: deduplication, delay_ms: 1000 * Number(delay),
+      queue, body, headers: parseHeaders(headers), api, group, deduplication_id: deduplication, delay_s: delay === "" ? null : Number(delay),
     }));
   });
 }

@@ -10,7 +10,7 @@ import { headerSection, headersField, parseHeaders, pause, presentFacts, quiet, 
 
 export const parent = "topics";
 
-const FOLLOW_MS = 1000;
+const FOLLOW_MS = 1000, NOT_FOUND = 404;
 const FILTERS = [
   { name: "partition", label: "Partition", type: "number", min: 0, placeholder: "all" },
   { name: "order", label: "Order", options: [["", "Newest first"], ["oldest", "Oldest first"]] },
@@ -90,14 +90,30 @@ function produceDialog(page, onProduced) {
   });
 }
 
-/** Keeps the newest matches in the list until `signal` aborts. Each poll searches back to the end of the previous one. */
+const fingerprint = row => JSON.stringify([row.offset, row.timestamp_ms, row.producer_id, row.key, row.value]);
+
+/** Returns whether the topic still has a record that it had earlier. */
+async function hasRecord(page, topic, record, signal) {
+  const { rows } = await page.call("records", { topic, partition: record.partition, offset: record.offset, limit: 1 }, signal);
+  return rows.length > 0 && fingerprint(rows[0]) === fingerprint(record);
+}
+
+/** Keeps the newest matches in the list until `signal` aborts. Each poll searches back to the end of the previous one.
+ *
+ *  The offsets of a topic that was created again start at 0. The search therefore restarts when `anchor`, a record
+ *  that was read before those offsets, no longer exists. */
 async function follow(page, list, signal) {
-  let rows = [], startOffsets = {}, isCut = false;
+  let rows = [], startOffsets = {}, isCut = false, anchor;
   const showRows = (status, shown = rows) => list.show([""], shown, "", status, false);
   showRows("Following…");
   while (!signal.aborted) {
     try {
-      const search = { ...searchParameters(page), start_offsets: startOffsets }, found = [];
+      const filters = searchParameters(page), { topic, partition } = filters;
+      if (!anchor || !await hasRecord(page, topic, anchor, signal)) {
+        [anchor] = (await page.call("records", { topic, partition, limit: 1 }, signal)).rows;
+        [rows, startOffsets, isCut] = [[], {}, false];
+      }
+      const search = { ...filters, start_offsets: startOffsets }, found = [];
       let cursor = "", endOffsets, scanned = 0;
       do {
         const part = await page.call("records", { ...search, cursor, limit: PAGE_ROWS - found.length }, signal);
@@ -114,9 +130,14 @@ async function follow(page, list, signal) {
       rows = all.slice(0, PAGE_ROWS);
       startOffsets = { ...startOffsets, ...endOffsets };
       const status = isCut ? `Following. Only the newest ${PAGE_ROWS} records are shown.` : "Following. New records appear at the top.";
-      if (found.length || list.status.textContent !== status || list.problem.textContent) showRows(status);
+      if (found.length || rows.length !== list.rows.length || list.status.textContent !== status || list.problem.textContent) showRows(status);
     } catch (error) {
-      if (!signal.aborted) list.problem.textContent = error.message;
+      if (signal.aborted) return;
+      if (error.status === NOT_FOUND) {
+        [anchor, rows] = [undefined, []];
+        showRows("");
+      }
+      list.problem.textContent = error.message;
     }
     await pause(FOLLOW_MS);
   }

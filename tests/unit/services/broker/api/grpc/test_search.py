@@ -184,3 +184,15 @@ def test_headers_are_limited_by_size_and_count():
 def test_murmur2_agrees_with_kafka_python():
     for key in map(random.Random(1).randbytes, range(50)):
         assert murmur2_partition(key, 1 << 31) == murmur2(key) & 0x7FFFFFFF
+
+
+@pytest.mark.parametrize("has_future_record", [False, True])
+async def test_backward_seek_finds_records_whose_times_are_out_of_order(broker, monkeypatch, has_future_record):
+    monkeypatch.setattr(record_search, "LATE_OFFSETS_MAX", 30)
+    chance, now_ms = random.Random(1), broker.node.now_ms()
+    times = [now_ms + number + chance.randrange(20) for number in range(200)]
+    times[3] += 1000 * has_future_record
+    for start in range(0, 200, 5):
+        await append(broker, 0, [KafkaRecord(None, b"", at) for at in times[start : start + 5]])
+    found = await search_all(broker, newest_first=True, timestamp_ms=now_ms + 100, limit=7)
+    assert [each.offset for each in found] == [at for at in reversed(range(200)) if times[at] <= now_ms + 100]
