@@ -2,13 +2,14 @@
 
 import time
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
 from cluster.clients.kv.ranges import prefix_end
 from net.http import HttpError
-from plugin.page_calls import PAGE_ROWS, SEARCH_S, Call, CallContext, ListPage, Value
+from plugin.page_calls import PAGE_ROWS, SEARCH_S, Call, CallContext, ListPage, SearchBytes, Value
 from services.kv.operations.views import read_range
 
 SCANNED_KEYS = 2000
@@ -19,7 +20,7 @@ Key = Annotated[bytes, Meta(min_length=1)]
 
 class _ListKeys(Struct):
     prefix: bytes = b""
-    contains: bytes = b""
+    contains: SearchBytes = b""
     cursor: bytes = b""
     limit: Annotated[int, Meta(ge=1, le=PAGE_ROWS)] = PAGE_ROWS
 
@@ -56,7 +57,27 @@ def _base64(data: bytes) -> str:
     return b64encode(data).decode()
 
 
+def _key_row(key: bytes, found: Any) -> _KeyRow:
+    return _KeyRow(key, found["version"], found["mod_revision"], "lease" in found)
+
+
 async def _list_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow]:
+    """Searches a prefix. A user who may not read all of it gets the key whose name is the prefix."""
+    try:
+        return await _search_keys(context, asked)
+    except HttpError as error:
+        if error.status != 403:
+            raise
+        hint = (
+            "Listing needs `read` on all keys with the prefix, without a denial. Enter a longer prefix or a full key."
+        )
+        with suppress(HttpError):
+            if asked.prefix and asked.contains in asked.prefix:
+                return ListPage([_key_row(asked.prefix, await _read(context, asked.prefix))], note=hint)
+        raise HttpError(403, f"{error.message}. {hint}") from error
+
+
+async def _search_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow]:
     start, end = max(asked.cursor, asked.prefix, b"\0"), _base64(prefix_end(asked.prefix))
     rows, scanned, end_s = list[_KeyRow](), 0, time.monotonic() + SEARCH_S
     while True:
@@ -69,7 +90,7 @@ async def _list_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow
                 return ListPage(rows, each["key"], scanned)
             start, scanned = key + b"\0", scanned + 1
             if asked.contains in key:
-                rows.append(_KeyRow(key, each["version"], each["mod_revision"], "lease" in each))
+                rows.append(_key_row(key, each))
         if not response.get("more"):
             return ListPage(rows, "", scanned)
         if len(rows) == asked.limit or time.monotonic() > end_s:

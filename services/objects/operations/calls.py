@@ -2,11 +2,11 @@
 
 from functools import partial
 
-from plugin.page_calls import Call
+from plugin.page_calls import Call, retried_call
 from services.objects.operations.browsing import changes, listings, reads
 from services.objects.operations.browsing.connection import OfBucket, OfVersion
 
-_read = partial(Call, needs_key=True)
+_read = partial(retried_call, needs_key=True)
 _change = partial(Call, needs_key=True, changes_data=True)
 
 CALLS = {

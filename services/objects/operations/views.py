@@ -39,7 +39,7 @@ class BucketsView(View):
         variables = client_environment(api.directory, state) | secret_env_variables(api.directory, state)
         if "objects" not in state.services:
             raise HttpError(404, "this cluster has no object store")
-        with connect(api, variables) as s3:
+        async with connect(api, variables) as s3:
             return await (_list_folder(s3, asked) if asked.folder else _list_buckets(s3, asked))
 
 

@@ -76,7 +76,8 @@ def test_calls_have_the_grants_of_the_user(with_users):
     session = cookie | {"x-orrery-edit-token": response.json()["edit_token"]}
     wait_for("ann can write", lambda: put(url, "ann/", session) == 200, 60)
     assert put(url, "bob/", session) == put(url, "bob/", session | {"x-orrery-key": key}) == 403
-    assert call(url, "kv/list", {}, cookie).status == 403
+    denied = call(url, "kv/list", {}, cookie)
+    assert (denied.status, b"Enter a longer prefix" in denied.data) == (403, True)
     assert call(url, "kv/list", {"prefix": b64encode(b"ann/").decode()}, cookie).json()["rows"]
     cookie_as_token = {"authorization": "Bearer " + cookie["cookie"].partition("=")[2]}
     for headers in ({}, {"x-orrery-key": key}, cookie, cookie_as_token):

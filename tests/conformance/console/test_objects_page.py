@@ -192,3 +192,15 @@ async def test_a_replaced_null_version_is_not_deleted(tab, s3):
     await tab.submit("Delete")
     await tab.expect_text(PROBLEM, "the object has changed")
     assert s3.get_object(Bucket="replaced", Key="note")["Body"].read() == b"new"
+
+
+def test_an_object_that_has_replaced_a_delete_marker_is_not_deleted(variables):
+    s3, target = aws_client(variables, "s3"), {"Bucket": "replaced-marker", "Key": "a"}
+    s3.create_bucket(Bucket="replaced-marker")
+    s3.put_bucket_versioning(Bucket="replaced-marker", VersioningConfiguration={"Status": "Suspended"})
+    removal = {"bucket": "replaced-marker", "key": "a", "version": "null", "is_marker": True}
+    s3.put_object(**target, Body=b"new")
+    assert console_request(variables, "calls/objects/delete", removal).status == 409
+    assert s3.get_object(**target)["Body"].read() == b"new"
+    s3.delete_object(**target)
+    assert console_request(variables, "calls/objects/delete", removal).status == 200

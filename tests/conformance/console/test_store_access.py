@@ -61,6 +61,8 @@ def test_cache_calls_have_the_grants_of_the_user(ann):
     assert ann("cache/list").status == 403
     [row] = ann("cache/list", pattern=encode("ann:a")).json()["rows"]
     assert ann("cache/delete", key=row["id"]).status == 200
+    assert create("ann:[1]") == 200
+    assert len(ann("cache/list", pattern=encode("ann:[1]")).json()["rows"]) == 1
 
 
 def test_object_calls_have_the_grants_of_the_user(ann):
@@ -69,6 +71,8 @@ def test_object_calls_have_the_grants_of_the_user(ann):
         assert ann(f"objects/{call}", bucket="files", key="bob/a", data="").status == 403
     assert ann("objects/create_bucket", bucket="other").status == ann("objects/list", bucket="files").status == 403
     assert [row["key"] for row in ann("objects/list", bucket="files", prefix="ann/").json()["rows"]] == ["ann/a"]
+    assert b"Enter a longer prefix" in ann("objects/list", bucket="files").data
+    assert [row["name"] for row in ann("objects/buckets", contains="files").json()["rows"]] == ["files"]
     assert ann("objects/download", bucket="files", key="ann/a").data == b"a"
     etag = ann("objects/get", bucket="files", key="ann/a").json()["etag"]
     assert ann("objects/delete", bucket="files", key="ann/a", etag=etag).status == 200

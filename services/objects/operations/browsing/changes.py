@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from cluster.clients.objects import S3Failure
+from cluster.clients.objects import S3Client, S3Failure
 from net.http import HttpError
 from net.s3.xml_documents import Content, render
 from plugin.page_calls import CallContext
@@ -63,6 +63,8 @@ class DeleteObject(OfVersion):
 
     etag: _HeaderValue = ""
     """The entity tag that the user has seen, if any."""
+    is_marker: bool = False
+    """Whether the user has seen a delete marker. A write can replace the null version with an object."""
 
 
 @contextmanager
@@ -77,7 +79,7 @@ def _reporting_conflict(message: str) -> Iterator[None]:
 
 async def create_bucket(context: CallContext, asked: OfBucket) -> None:
     """Creates a bucket. S3 can report success for an existing one, so that is checked first."""
-    with open_store(context, may_retry=False) as s3:
+    async with open_store(context, may_retry=False) as s3:
         with suppress(S3Failure):
             await s3("HEAD", asked.bucket)
             raise HttpError(409, "the bucket already exists")
@@ -86,19 +88,20 @@ async def create_bucket(context: CallContext, asked: OfBucket) -> None:
 
 async def delete_bucket(context: CallContext, asked: OfBucket) -> None:
     """Deletes an empty bucket."""
-    with open_store(context, may_retry=False) as s3:
+    async with open_store(context, may_retry=False) as s3:
         await s3("DELETE", asked.bucket)
 
 
 async def put_object(context: CallContext, asked: PutObject) -> None:
     """Stores a small object."""
-    with open_store(context, may_retry=False) as s3, _reporting_conflict(_EXISTS):
-        await s3("PUT", asked.bucket, asked.key, headers=asked.headers | asked.condition, body=asked.data)
+    async with open_store(context, may_retry=False) as s3:
+        with _reporting_conflict(_EXISTS):
+            await s3("PUT", asked.bucket, asked.key, headers=asked.headers | asked.condition, body=asked.data)
 
 
 async def start_upload(context: CallContext, asked: NewObject) -> str:
     """Starts a multipart upload and returns its ID."""
-    with open_store(context, may_retry=False) as s3:
+    async with open_store(context, may_retry=False) as s3:
         if not asked.may_replace:  # This only saves the transfer. The condition of the completion decides.
             with suppress(S3Failure):
                 await s3("HEAD", asked.bucket, asked.key)
@@ -110,7 +113,7 @@ async def start_upload(context: CallContext, asked: NewObject) -> str:
 async def upload_part(context: CallContext, asked: UploadPart) -> str:
     """Stores a part and returns its entity tag."""
     query = {"uploadId": asked.upload, "partNumber": str(asked.number)}
-    with open_store(context) as s3:
+    async with open_store(context) as s3:
         return (await s3("PUT", asked.bucket, asked.key, query, body=asked.data)).etag
 
 
@@ -118,18 +121,32 @@ async def complete_upload(context: CallContext, asked: CompleteUpload) -> None:
     """Creates the object from its parts."""
     parts: Content = [("Part", [("PartNumber", number), ("ETag", etag)]) for number, etag in enumerate(asked.etags, 1)]
     body = render("CompleteMultipartUpload", parts)
-    with open_store(context, may_retry=False) as s3, _reporting_conflict(_EXISTS):
-        await s3("POST", asked.bucket, asked.key, {"uploadId": asked.upload}, asked.condition, body)
+    async with open_store(context, may_retry=False) as s3:
+        with _reporting_conflict(_EXISTS):
+            await s3("POST", asked.bucket, asked.key, {"uploadId": asked.upload}, asked.condition, body)
 
 
 async def abort_upload(context: CallContext, asked: OfUpload) -> None:
     """Deletes the parts of an upload."""
-    with open_store(context) as s3:
+    async with open_store(context) as s3:
         await s3("DELETE", asked.bucket, asked.key, {"uploadId": asked.upload})
+
+
+async def _is_delete_marker(s3: S3Client, asked: OfVersion) -> bool:
+    try:
+        await s3("HEAD", asked.bucket, asked.key, asked.query)
+    except S3Failure as failure:
+        if failure.status not in (404, 405):
+            raise
+        return failure.status == 405
+    return False
 
 
 async def delete_object(context: CallContext, asked: DeleteObject) -> None:
     """Deletes a version permanently, or else the object, which leaves a delete marker in a bucket with versioning."""
     conflict = "the object has changed; reload it and try again"
-    with open_store(context, may_retry=False) as s3, _reporting_conflict(conflict):
-        await s3("DELETE", asked.bucket, asked.key, asked.query, {"if-match": asked.etag} if asked.etag else {})
+    async with open_store(context, may_retry=False) as s3:
+        if asked.is_marker and not await _is_delete_marker(s3, asked):
+            raise HttpError(409, conflict)
+        with _reporting_conflict(conflict):
+            await s3("DELETE", asked.bucket, asked.key, asked.query, {"if-match": asked.etag} if asked.etag else {})

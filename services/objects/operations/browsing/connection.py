@@ -1,7 +1,7 @@
 """The console's S3 client, and the parameters that name buckets and objects."""
 
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from cluster.clients.objects import S3Client, S3Failure
 from cluster.clients.objects.environment import s3_client
 from net.http import HttpError
-from plugin.page_calls import CallContext
+from plugin.page_calls import CallContext, nodes_by_preference
 from plugin.service_api import ServiceApiClient
 from runtime.real import SystemClock
 
@@ -42,21 +42,21 @@ class OfVersion(OfObject, kw_only=True):
         return {"versionId": self.version} if self.version else {}
 
 
-@contextmanager
-def connect(
+@asynccontextmanager
+async def connect(
     api: ServiceApiClient, variables: Mapping[str, str], attempts_max: int = ATTEMPTS_MAX
-) -> Iterator[S3Client]:
-    """Provides a client for the running node with the fewest faults, and converts its failures to HttpError."""
-    node = min(api.live_nodes(), key=lambda each: api.rank(each.name), default=None)
-    if node is None:
+) -> AsyncIterator[S3Client]:
+    """Provides a client for a ready node, and converts its failures to HttpError."""
+    if not (nodes := await nodes_by_preference(api)):
         raise HttpError(503, "no object store process is running")
-    own = {**variables, "AWS_ENDPOINT_URL": str(node.endpoints["s3"])}
+    own = {**variables, "AWS_ENDPOINT_URL": str(nodes[0].endpoints["s3"])}
     try:
         yield s3_client(own, api.http, SystemClock(), attempts_max=attempts_max)
     except S3Failure as failure:
-        raise HttpError(failure.status if 400 <= failure.status < 500 else 502, str(failure)) from failure
+        is_passed_on = 400 <= failure.status < 500 or failure.status == 503
+        raise HttpError(failure.status if is_passed_on else 502, str(failure)) from failure
 
 
-def open_store(context: CallContext, *, may_retry: bool = True) -> AbstractContextManager[S3Client]:
+def open_store(context: CallContext, *, may_retry: bool = True) -> AbstractAsyncContextManager[S3Client]:
     """Provides a client with the caller's credentials."""
     return connect(context.api, context.aws_variables(), ATTEMPTS_MAX if may_retry else 1)

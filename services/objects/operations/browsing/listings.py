@@ -1,14 +1,16 @@
 """The calls that list buckets, objects and versions."""
 
 import time
+from contextlib import suppress
 from typing import Annotated
 from urllib.parse import unquote_plus
 
 from msgspec import Meta, Struct
 
 from cluster.clients.objects import S3Client
+from net.http import HttpError
 from net.s3.xml_documents import Element
-from plugin.page_calls import PAGE_ROWS, SEARCH_S, CallContext, ListPage
+from plugin.page_calls import PAGE_ROWS, SEARCH_S, CallContext, ListPage, SearchText
 from services.objects.operations.browsing.connection import OfBucket, OfObject, open_store
 
 SCANNED_NAMES = 1000
@@ -20,7 +22,7 @@ _Limit = Annotated[int, Meta(ge=1, le=PAGE_ROWS)]
 class ListBuckets(Struct):
     """A search for buckets."""
 
-    contains: str = ""
+    contains: SearchText = ""
     cursor: str = ""
     limit: _Limit = PAGE_ROWS
 
@@ -29,7 +31,7 @@ class ListObjects(OfBucket):
     """A request for one level of folders and objects or, with `contains`, for a search in all levels."""
 
     prefix: str = ""
-    contains: str = ""
+    contains: SearchText = ""
     with_deleted: bool = False
     """Whether to include the keys whose current version is a delete marker."""
     cursor: str = ""
@@ -81,9 +83,20 @@ async def _read_entries(s3: S3Client, bucket: str, query: dict[str, str]) -> tup
 
 
 async def list_buckets(context: CallContext, asked: ListBuckets) -> ListPage[BucketRow]:
+    """Searches the buckets. A user who may not list them gets a link to the bucket that `asked.contains` names."""
+    try:
+        return await _search_buckets(context, asked)
+    except HttpError as error:
+        if error.status != 403:
+            raise
+        note = f"The buckets cannot be listed ({error.message}). Enter a full name to open one."
+        return ListPage([BucketRow(asked.contains, "")] if asked.contains else [], note=note)
+
+
+async def _search_buckets(context: CallContext, asked: ListBuckets) -> ListPage[BucketRow]:
     """Returns the matches among the next SCANNED_NAMES buckets."""
     query = {"max-buckets": str(SCANNED_NAMES)} | ({"continuation-token": asked.cursor} if asked.cursor else {})
-    with open_store(context) as s3:
+    async with open_store(context) as s3:
         page = (await s3("GET", query=query)).document("ListAllMyBucketsResult")
     buckets = (page.find("Buckets") or Element("Buckets")).children
     names = ((each.child_text("Name") or "", each.child_text("CreationDate") or "") for each in buckets)
@@ -94,12 +107,31 @@ async def list_buckets(context: CallContext, asked: ListBuckets) -> ListPage[Buc
 
 
 async def list_objects(context: CallContext, asked: ListObjects) -> ListPage[Entry]:
-    """Lists or searches a bucket. The cursor is the last key that was read."""
+    """Lists or searches a bucket. A user who may not list the prefix gets the object whose key is the prefix."""
+    try:
+        return await _search_objects(context, asked)
+    except HttpError as error:
+        if error.status != 403:
+            raise
+        hint = (
+            "Listing needs `read` on all keys with the prefix, without a denial. Enter a longer prefix or a full key."
+        )
+        if asked.prefix and asked.contains in asked.prefix:
+            with suppress(HttpError):
+                async with open_store(context) as s3:
+                    headers = (await s3("HEAD", asked.bucket, asked.prefix)).headers
+                size, modified = int(headers.get("content-length", "0")), headers.get("last-modified", "")
+                return ListPage([Entry(asked.prefix, "object", size, modified)], note=hint)
+        raise HttpError(403, f"{error.message.removesuffix('.')}. {hint}") from error
+
+
+async def _search_objects(context: CallContext, asked: ListObjects) -> ListPage[Entry]:
+    """Returns the next matches. The cursor is the last key that was read."""
     query = {"prefix": asked.prefix, "max-keys": str(SCANNED_NAMES if asked.contains else asked.limit)}
     query |= ({} if asked.contains else {"delimiter": "/"}) | ({"versions": ""} if asked.with_deleted else {})
     marker = "key-marker" if asked.with_deleted else "marker"
     rows, after, scanned, end_s = list[Entry](), asked.cursor, 0, time.monotonic() + SEARCH_S
-    with open_store(context) as s3:
+    async with open_store(context) as s3:
         while True:
             entries, has_more = await _read_entries(s3, asked.bucket, query | ({marker: after} if after else {}))
             for entry in (each for each in entries if each.is_latest):
@@ -119,7 +151,7 @@ async def list_versions(context: CallContext, asked: ListVersions) -> ListPage[E
     query = {"versions": "", "prefix": asked.key, "max-keys": str(asked.limit + 1)}
     if asked.cursor:
         query |= {"key-marker": asked.key, "version-id-marker": asked.cursor}
-    with open_store(context) as s3:
+    async with open_store(context) as s3:
         entries, has_more = await _read_entries(s3, asked.bucket, query)
     own = [each for each in entries if each.key == asked.key]
     rows = own[: asked.limit]

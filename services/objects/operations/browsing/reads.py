@@ -50,7 +50,7 @@ async def _read_tags(s3: S3Client, asked: OfVersion) -> list[tuple[str, str]]:
 
 async def get_object(context: CallContext, asked: OfVersion) -> ObjectDetails:
     """Returns a version's details. The status of a delete marker is 405 if it is named by its ID, and otherwise 404."""
-    with open_store(context) as s3:
+    async with open_store(context) as s3:
         reply, size = await _read_start(s3, asked, VALUE_BYTES_MAX)
         if VALUE_BYTES_MAX < size <= IMAGE_BYTES_MAX and reply.headers.get("content-type", "").startswith("image/"):
             reply, size = await _read_start(s3, asked, IMAGE_BYTES_MAX)
@@ -66,7 +66,7 @@ async def get_object(context: CallContext, asked: OfVersion) -> ObjectDetails:
 
 async def download(context: CallContext, asked: OfVersion) -> Download:
     """Streams a version. A first request finds its size and most errors, while they can still be reported."""
-    with open_store(context) as s3:
+    async with open_store(context) as s3:
         reply, size = await _read_start(s3, asked, 1)
 
     async def stream() -> AsyncGenerator[bytes, None]:

@@ -63,7 +63,7 @@ export function objectDetail(page, bucket, objects) {
     const text = isMarker ? "If it is the current version, the previous version becomes current."
       : keepsVersion ? "This adds a delete marker. The versions remain, except for the null version if versioning is suspended." : undefined;
     return changeButton(label, async () => {
-      if (!await confirmChange("Delete", question, () => page.call("delete", { bucket, key, version, etag }), text)) return;
+      if (!await confirmChange("Delete", question, () => page.call("delete", { bucket, key, version, etag, is_marker: isMarker }), text)) return;
       objects.select(version ? key : "");
       objects.refresh();
     });

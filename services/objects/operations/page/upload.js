@@ -1,12 +1,18 @@
 /** Uploads files. A file that does not fit into one call becomes a multipart upload, which is aborted if it fails. */
 
-import { displayText, toBase64 } from "../../bytes.js";
+import { displayText } from "../../bytes.js";
 import { bytes, make } from "../../dom.js";
 import { changeButton, editDialog } from "../../forms.js";
 
 const PART_BYTES = 8 << 20, PARTS_MAX = 10_000;
 
-const readPart = async (file, start) => toBase64(new Uint8Array(await file.slice(start, start + PART_BYTES).arrayBuffer()));
+/** Returns a part in Base64. The browser's encoder for data URLs is much faster than a script. */
+const readPart = (file, start) => new Promise((done, fail) => {
+  const reader = new FileReader();
+  reader.onload = () => done(reader.result.split(",")[1] ?? "");
+  reader.onerror = () => fail(reader.error);
+  reader.readAsDataURL(file.slice(start, start + PART_BYTES));
+});
 
 /** `report(sentBytes)` is called before each part and before the completion. It throws to cancel the upload. */
 async function uploadFile(page, object, file, report) {
