@@ -14,7 +14,7 @@ export function fromBase64(encoded) {
 
 export function toBase64(data) {
   let binary = "";
-  for (let at = 0; at < data.length; at += CHUNK_BYTES) binary += String.fromCharCode(...data.subarray(at, at + CHUNK_BYTES));
+  for (let at = 0; at < data.length; at += CHUNK_BYTES) binary += String.fromCharCode.apply(null, data.subarray(at, at + CHUNK_BYTES));
   return btoa(binary);
 }
 

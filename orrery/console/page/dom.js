@@ -1,12 +1,17 @@
 /** Creates elements and formats numbers. Data from the cluster is always inserted as text, never as markup. */
 
+import { displayed } from "./long_text.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 
 export function make(tag, properties = {}, ...children) {
   const element = Object.assign(document.createElement(tag), properties);
-  element.append(...children);
+  for (const child of children) element.append(typeof child === "string" ? displayed(child) : child);
   return element;
 }
+
+/** Returns the children that display a message, in which text between backticks is code. */
+export const withCode = message => message.split(/`([^`]+)`/).map((part, at) => at % 2 ? make("code", {}, part) : part);
 
 export function table(heads, rows) {
   return make("table", {}, make("thead", {}, make("tr", {}, ...heads.map(head => make("th", { scope: "col" }, head)))),

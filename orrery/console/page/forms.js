@@ -6,8 +6,41 @@
 
 import { editProblem } from "./api.js";
 import { make } from "./dom.js";
+import { displayed, editableParts } from "./long_text.js";
 
 const TYPING_MS = 250;
+
+/** Returns the functions that read and replace the text of a text area, and the `element` that selects a part of a long text. */
+export function textInParts(area) {
+  const select = make("select", { ariaLabel: "Part", onchange: () => { keep(); show(select.selectedIndex); } });
+  const element = make("span", { className: "parts" }, "The value is long, so the editor shows one part at a time. All parts are saved. ", select);
+  let parts, current, shown;
+  function show(index) {
+    current = index;
+    area.value = parts[index];
+    area.scrollTop = 0;
+    shown = area.value;
+  }
+  // A text area changes carriage returns, so an unchanged part stays as it was given.
+  function keep() {
+    if (area.value !== shown) parts[current] = shown = area.value;
+  }
+  function write(text) {
+    parts = editableParts(text);
+    select.replaceChildren(...parts.map((_, at) => make("option", {}, `Part ${at + 1} of ${parts.length}`)));
+    element.hidden = parts.length === 1;
+    show(0);
+  }
+  return { element, write, read: () => { keep(); return parts.join(""); } };
+}
+
+/** Like `createField`, but shows the initial text of a text area in parts if it is long. */
+function createDialogField(definition) {
+  if (!definition.rows || !definition.value) return createField(definition);
+  const field = createField({ ...definition, value: "" }), text = textInParts(field.control);
+  text.write(definition.value);
+  return { ...field, element: make("div", { className: "field" }, field.element, text.element), read: text.read };
+}
 
 function createField(definition) {
   if (definition.element) return definition;
@@ -52,7 +85,7 @@ export function changeButton(label, onclick) {
  *
  *  `text` explains the change. `isDestructive` marks the button, and puts the focus on Cancel. */
 export function editDialog(title, verb, definitions, submit, { text = "", isDestructive = false } = {}) {
-  const fields = definitions.map(createField), problem = make("p", { className: "problem", role: "alert" });
+  const fields = definitions.map(createDialogField), problem = make("p", { className: "problem", role: "alert" });
   const accept = make("button", { className: isDestructive ? "confirm" : "" }, verb);
   const cancel = make("button", { type: "button", autofocus: isDestructive, onclick: () => dialog.close() }, "Cancel");
   let submitted = Promise.resolve(false);
@@ -64,7 +97,7 @@ export function editDialog(title, verb, definitions, submit, { text = "", isDest
       dialog.close();
       return true;
     } catch (error) {
-      problem.textContent = error.message;
+      problem.replaceChildren(displayed(error.message));
       if (!dialog.open) alert(`${title}\n\n${error.message}`);
       return false;
     } finally {

@@ -1,6 +1,7 @@
 /** The paged list of the data pages. It loads `ListPage` parts (plugin/page_calls.py) until a page is full. */
 
-import { count, make } from "./dom.js";
+import { count, make, withCode } from "./dom.js";
+import { displayed } from "./long_text.js";
 
 export const PAGE_ROWS = 50;
 const CELL_CHARACTERS_MAX = 300;
@@ -16,7 +17,7 @@ function cellContent(value) {
 
 export class DataList {
   /** The options are:
-   *  - `label`, and `empty`: the text for a list without rows, unless it is filtered.
+   *  - `label`, and `empty`: the text for a list without rows, unless it is filtered. Text between backticks is code.
    *  - `isFiltered()`, optionally. By default, a list is filtered if a text field of the page's filter bar has a value.
    *  - `load({ cursor, limit }, signal)`, which returns a `ListPage`. A search is called until the page is full.
    *  - `columns`: pairs of a heading and a function of a row, which returns a text or an element.
@@ -79,7 +80,7 @@ export class DataList {
     const none = note ? "" : this.isFiltered() ? "No matches." : cursors.length > 1 ? "There are no further rows." : this.options.empty;
     const summary = `Page ${cursors.length}: ${count(rows.length)} ${rows.length === 1 ? "row" : "rows"}${next ? ", and more follow" : ""}.`;
     this.show(cursors, rows, next, [rows.length ? summary : problem ? "" : none, note].join(" ").trim(), false);
-    this.problem.textContent = problem;
+    this.problem.replaceChildren(...problem ? [displayed(problem)] : []);
     this.element.ariaBusy = false;
   }
 
@@ -93,7 +94,8 @@ export class DataList {
     this.previous.disabled = cursors.length === 1;
     this.following.disabled = !next || isSearching;
     this.stop.hidden = !isSearching;
-    if (this.status.textContent !== status) this.status.textContent = status;  // Screen readers announce every update.
+    const shown = make("span", {}, ...status === this.options.empty ? withCode(status) : [status]);
+    if (this.status.textContent !== shown.textContent) this.status.replaceChildren(...shown.childNodes);  // Screen readers announce every update.
     this.problem.textContent = "";
     this.setRows(rows);
   }

@@ -2,7 +2,7 @@
  *  content (plugin/views.py). */
 
 import { ask } from "./api.js";
-import { make, table } from "./dom.js";
+import { make, table, withCode } from "./dom.js";
 
 const TYPED_MS = 250;
 const LOOK_AGAIN_MS = 2500;
@@ -66,7 +66,7 @@ class Listing {
         this.note.textContent = note;
         this.more.hidden = !next;
         this.back.hidden = !this.from;
-        this.draw(rows.length ? this.table(rows, details) : make("p", { className: "quiet" }, this.prefix ? "No matches." : this.none));
+        this.draw(rows.length ? this.table(rows, details) : make("p", { className: "quiet" }, ...withCode(this.prefix ? "No matches." : this.none)));
       } catch (error) {
         this.draw(make("p", { className: "problem" }, error.message));
       }

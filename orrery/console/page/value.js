@@ -2,7 +2,8 @@
 
 import { decodeText, displayBytes, fromBase64, hexByte, textToBase64, toBase64 } from "./bytes.js";
 import { bytes, count, make } from "./dom.js";
-import { changeButton, editDialog } from "./forms.js";
+import { changeButton, editDialog, textInParts } from "./forms.js";
+import { displayed } from "./long_text.js";
 
 const SHOWN_CHARACTERS = 100_000, HEX_LINE_BYTES = 16, SHOWN_HEX_BYTES = 16_384, INDENTED_DEPTH_MAX = 32;
 const IMAGE_TYPES = [[/^\x89PNG/, "png"], [/^\xff\xd8\xff/, "jpeg"], [/^GIF8[79]a/, "gif"], [/^RIFF[^]{4}WEBP/, "webp"],
@@ -55,14 +56,17 @@ function stepwise(length, step, slice, className = "") {
   const text = make("pre", { className, tabIndex: 0 }), more = make("button", { type: "button", className: "link" });
   let shown = 0;
   (more.onclick = () => {
-    text.append(slice(shown, shown += step));
+    text.append(displayed(slice(shown, shown += step)));
     more.textContent = `Show more (${Math.floor(100 * shown / length)}% shown)`;
     more.hidden = shown >= length;
   })();
   return [text, more];
 }
 
-const textView = text => stepwise(text.length, SHOWN_CHARACTERS, (start, end) => text.slice(start, end));
+function textView(text) {
+  const boundary = at => /[\udc00-\udfff]/.test(text[at] ?? "") ? at + 1 : at;  // A step does not split a surrogate pair.
+  return stepwise(text.length, SHOWN_CHARACTERS, (start, end) => text.slice(boundary(start), boundary(end)));
+}
 
 /** Returns the viewer, with the formats that fit the value. An image is a `data:` URL, so that SVG has no origin. */
 export function valueViewer(value) {
@@ -89,10 +93,21 @@ export function valueViewer(value) {
   return make("div", { className: "value" }, make("div", { className: "formats", role: "group", ariaLabel: "Format" }, ...buttons, size), body);
 }
 
+function formatHex(data) {
+  const digits = new TextEncoder().encode("0123456789abcdef"), text = new Uint8Array(3 * data.length).fill(" ".charCodeAt(0));
+  for (let at = 0; at < data.length; at += 1) {
+    text[3 * at] = digits[data[at] >> 4];
+    text[3 * at + 1] = digits[data[at] & 15];
+  }
+  return new TextDecoder().decode(text).trimEnd();
+}
+
 function parseHex(text) {
   const digits = text.replace(/\s+/g, "");
   if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) throw new Error("A hex value must have two digits for each byte.");
-  return Uint8Array.from(digits.match(/../g) ?? [], pair => parseInt(pair, 16));
+  const data = new Uint8Array(digits.length / 2);
+  for (let at = 0; at < data.length; at += 1) data[at] = parseInt(digits.slice(2 * at, 2 * at + 2), 16);
+  return data;
 }
 
 /** Returns a field for `editDialog` that edits Base64 bytes as text or as hex. */
@@ -100,13 +115,14 @@ export function valueField(encoded = "", { name = "value", label = "Value" } = {
   const area = make("textarea", { name, rows: 12, spellcheck: false, ariaLabel: label });
   const format = make("select", { name: `${name}_format`, ariaLabel: `Format of ${label}` }, make("option", {}, "Text"), make("option", {}, "Hex"));
   const problem = make("span", { className: "problem", role: "status" });
+  const parts = textInParts(area);
   let current;
-  const read = () => current === "Hex" ? parseHex(area.value) : new TextEncoder().encode(area.value);
+  const read = () => current === "Hex" ? parseHex(parts.read()) : new TextEncoder().encode(parts.read());
   function write(data) {
     const text = format.value === "Text" ? decodeText(data) : null, isText = text !== null && !NOT_EDITABLE.test(text);
     problem.textContent = format.value === "Text" && !isText ? "The value has bytes that a text field would change." : "";
     current = format.value = isText ? "Text" : "Hex";
-    area.value = isText ? text : Array.from(data, hexByte).join(" ");
+    parts.write(isText ? text : formatHex(data));
   }
   format.onchange = () => {
     try {
@@ -116,7 +132,7 @@ export function valueField(encoded = "", { name = "value", label = "Value" } = {
     }
   };
   write(fromBase64(encoded));
-  return { name, control: area, element: make("div", { className: "field" }, make("span", {}, label, " ", format, " ", problem), area), read: () => toBase64(read()) };
+  return { name, control: area, element: make("div", { className: "field" }, make("span", {}, label, " ", format, " ", problem), area, parts.element), read: () => toBase64(read()) };
 }
 
 /** Returns the button that edits a value. `save` receives the Base64 bytes. A cut value cannot be edited. */

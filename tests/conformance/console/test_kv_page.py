@@ -124,6 +124,16 @@ async def test_a_refresh_during_a_change_of_filters_starts_at_the_first_page(tab
     assert cursors == ["", "+", "", ""]
 
 
+async def test_an_empty_list_shows_commands_as_code(tab):
+    html = await tab.session.evaluate("""import("./list.js").then(async ({ DataList }) => {
+        const page = { signal: new AbortController().signal, element: document.createElement("div") };
+        const list = new DataList(page, { load: () => ({ rows: [] }), columns: [], empty: "<b> `a <i>` or `b" });
+        await list.restart();
+        return list.status.innerHTML;
+    })""")
+    assert html == "&lt;b&gt; <code>a &lt;i&gt;</code> or `b"
+
+
 async def test_a_key_is_created_edited_and_deleted(tab, kv):
     await open_keys(tab, "edited/")
     await tab.expect(".data-list .status", "No matches.")

@@ -104,7 +104,7 @@ class Waterfall {
     mark.style.left = share(this.offsetNs(row.timeNs));
     if (span) mark.style.width = share(span.duration_ns);
     const name = make("button", { type: "button", className: "label", title: (span?.name ?? log.body).slice(0, 500) }, ...span
-      ? [serviceTag(span.service), text(span.name), isFailed ? text("error", "badge bad") : "", row.note ? text(row.note, "badge warning") : ""]
+      ? [serviceTag(span.service), text(span.name.slice(0, 500)), isFailed ? text("error", "badge bad") : "", row.note ? text(row.note, "badge warning") : ""]
       : [text(log.severity || "log", `severity ${severityClass(log)}`), text(log.body.slice(0, 500))]);
     const title = make("span", { className: "title" }, row.children.length && !query ? this.toggle(row.key) : make("span", { className: "toggle" }), name);
     title.style.paddingLeft = `${14 * Math.min(row.depth, INDENT_MAX)}px`;
