@@ -16,6 +16,10 @@ STACK = f"""Traceback (most recent call last):
   File "/venv/site-packages/bank.py", line 9, in charge
     raise ValueError(card)
 ValueError: {MARKUP}"""
+TIME_LABELS_ARE_APART = """[...document.querySelectorAll(".ruler > :last-child > *")]
+    .filter(label => label.checkVisibility({ visibilityProperty: true }))
+    .map(label => { const range = new Range(); range.selectNodeContents(label); return range.getBoundingClientRect(); })
+    .every((box, at, boxes) => at === 0 || boxes[at - 1].right + 4 < box.left)"""
 
 
 def export(variables, signal, service, *items):
@@ -69,6 +73,10 @@ async def test_traces_are_searched_by_operation_and_duration(blank_tab, variable
     await tab.expect(TRACES, "medium")
     await tab.click(TRACES, "medium")
     await tab.expect("aside .stack", STACK)
+    for width in (1920, 1280, 950, 500):
+        await tab.visit(await tab.session.evaluate("location.href"), width)
+        await tab.expect_text(".ruler", "70 ms")
+        assert await tab.session.evaluate(TIME_LABELS_ARE_APART)
 
 
 async def test_traces_are_paged(blank_tab, variables):
@@ -141,6 +149,19 @@ async def test_a_metric_is_charted_without_promql(tab, variables):
     await tab.enter("expr", "sum(parcels)")
     await tab.click("#page button", "Run")
     await tab.expect(".legend td", "{}", "7")
+
+
+async def test_a_metric_with_one_sample_shows_its_totals(blank_tab, variables):
+    tab, at = blank_tab, {"timeUnixNano": str(time.time_ns() - 10**10)}
+    counter = {"aggregationTemporality": 2, "isMonotonic": True, "dataPoints": [at | {"asInt": 300}]}
+    buckets = {"count": 4, "sum": 20, "explicitBounds": [10], "bucketCounts": [4, 0]}
+    histogram = {"aggregationTemporality": 2, "dataPoints": [at | buckets]}
+    export(variables, "metrics", "brief", {"name": "once", "sum": counter}, {"name": "wait", "histogram": histogram})
+    for name, value in (("once_total", "300"), ("wait_bucket", "9.5")):
+        await open_page(tab, variables, "metrics", find=name)
+        await tab.click(".browser a", name)
+        await tab.expect(".legend td:last-child", value)
+        await tab.expect_text(".cumulative", "A rate needs two samples")
 
 
 async def test_an_incomplete_list_of_metrics_has_a_note(tab):

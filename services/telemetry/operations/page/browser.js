@@ -20,11 +20,11 @@ function selector(metric, matchers = []) {
   return `${isPlain ? metric : ""}${all.length ? `{${all.join(", ")}}` : ""}`;
 }
 
-/** Returns the expression for the choices in the page's URL. */
-export function buildExpression(page) {
+/** Returns the expression for the choices in the page's URL. With `isCumulative`, it uses totals in place of rates. */
+export function buildExpression(page, { isCumulative = false } = {}) {
   const [metric, chosen, aggregate, by, label, value] = BUILDER_PARAMETERS.map(name => page.parameter(name));
   const series = selector(metric, label && value ? [`${labelName(label)}=${JSON.stringify(value)}`] : []);
-  const rate = `rate(${series}${RATE_WINDOW})`, groups = by ? [labelName(by)] : [];
+  const rate = isCumulative ? series : `rate(${series}${RATE_WINDOW})`, groups = by ? [labelName(by)] : [];
   const combine = (operator, labels, inner) => `${operator}${labels.length ? ` by (${labels.join(", ")}) ` : ""}(${inner})`;
   if (Number(chosen)) return `histogram_quantile(${Number(chosen)}, ${combine("sum", [...metric.endsWith("_bucket") ? ["le"] : [], ...groups], rate)})`;
   const inner = chosen === "rate" ? rate : series, operator = AGGREGATIONS.slice(1).find(([name]) => name === aggregate)?.[0];

@@ -19,6 +19,9 @@ function seriesName({ __name__: name = "", ...labels }) {
   return pairs.length || !name ? `${name}{${pairs.join(", ")}}` : name;
 }
 
+const cumulativeNote = query => make("p", { className: "warning cumulative" },
+  "A rate needs two samples within 5 minutes. Until there are two, the chart uses the totals since the application started: ", make("code", {}, query));
+
 export default function show(page) {
   const filters = new Filters(page, run), poller = new Poller(page), hidden = new Set();
   const input = filters.add("PromQL expression", make("input", {
@@ -44,6 +47,7 @@ export default function show(page) {
 
   function run() {
     const query = expression(), metric = page.parameter("metric"), fixedEndS = Number(filters.value("end")) || null;
+    const cumulative = metric ? buildExpression(page, { isCumulative: true }) : query;
     if (metric) input.value = query;
     builder.hidden = !metric;
     path.replaceChildren(query ? breadcrumbs(["Metrics", page.url("metrics")], [metric || "Expression"]) : "");
@@ -60,7 +64,9 @@ export default function show(page) {
       // Aligned steps keep the lines steady between refreshes.
       const step = Math.ceil(filters.rangeS / POINTS), steps = Math.ceil(filters.rangeS / step);
       const end = Math.ceil((fixedEndS ?? Date.now() / 1000) / step) * step, start = end - steps * step;
-      const { data, warnings = [], infos = [] } = await page.get("/api/v1/query_range", { query, start, end, step, limit: SERIES_MAX + 1 }, signal);
+      const evaluate = each => page.get("/api/v1/query_range", { query: each, start, end, step, limit: SERIES_MAX + 1 }, signal);
+      const ofRates = await evaluate(query), isCumulative = !ofRates.data.result.length && cumulative !== query;
+      const { data, warnings = [], infos = [] } = isCumulative ? await evaluate(cumulative) : ofRates;
       timesS = Array.from({ length: steps + 1 }, (_, index) => start + index * step);
       series = data.result.slice(0, SERIES_MAX).map(({ metric, values = [], histograms = [] }, index) => {
         // A native histogram is drawn as its number of observations.
@@ -69,7 +75,7 @@ export default function show(page) {
       });
       results.hidden = !series.length;
       if (series.length) await draw(signal);
-      message.replaceChildren(series.length ? "" : empty("The query returned no series in this time range."));
+      message.replaceChildren(!series.length ? empty("The query returned no series in this time range.") : isCumulative ? cumulativeNote(cumulative) : "");
       const truncated = data.result.length > SERIES_MAX ? [`Only the first ${SERIES_MAX} series are shown. Aggregate them or use topk.`] : [];
       const delayMs = fixedEndS ? undefined : Math.min(POLL_MS_MAX, Math.max(POLL_MS_MIN, step * 1000));
       return { warnings: [...warnings.filter(each => !each.startsWith("results truncated")), ...infos, ...truncated], delayMs };
