@@ -20,12 +20,14 @@ The console has the operator's privileges, and any page that the user opens can 
 """
 
 import hmac
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from net.http import HttpError, Request
 from net.http.server import is_public_host
 from orrery.console.login import PERMISSIONS, LoginFile
+from orrery.console.logouts import Logouts
 
 if TYPE_CHECKING:
     from cluster.oidc.login import RelyingParty, Session
@@ -69,6 +71,7 @@ class AccessControl:
         self._edit_key = edit_key.encode() or None
         self._is_open = is_open
         self._login = login
+        self._logouts = Logouts()
         self.users: ConsoleUsers | None = None
         """The cluster's user store, or None in a cluster without users."""
 
@@ -88,7 +91,21 @@ class AccessControl:
 
     def find_session(self, request: Request) -> "Session | None":
         party = self.relying_party
-        return None if party is None else party.find_session(cookie_header(request))
+        session = None if party is None else party.find_session(cookie_header(request))
+        return session if session is not None and self.is_current(session) else None
+
+    def is_current(self, session: "Session") -> bool:
+        """Returns whether a single sign-on session has neither expired nor been ended by a logout."""
+        return time.time() < session.expires_s and not self._logouts.has_ended(_identify(session), session.expires_s)
+
+    def end_session(self, request: Request) -> None:
+        """Ends the request's single sign-on session, if it has one."""
+        if (session := self.find_session(request)) is not None:
+            self._logouts.add(_identify(session), session.expires_s)
+
+    @property
+    def has_unexpired_logouts(self) -> bool:
+        return self._logouts.has_unexpired or (self.users is not None and self.users.logouts.has_unexpired)
 
     @property
     def has_operator_key(self) -> bool:
@@ -142,6 +159,13 @@ class AccessControl:
             raise HttpError(403, "changing data requires the edit key: open the full URL that `orrery up` prints")
         return None
 
+    def is_editor(self, request: Request) -> bool:
+        """Returns whether `require_editor` accepts a request."""
+        with suppress(HttpError):
+            self.require_editor(request)
+            return True
+        return False
+
     def _require_permission(self, request: Request, permission: str) -> None:
         if self.has_valid_key(request):
             return
@@ -155,6 +179,10 @@ class AccessControl:
             raise HttpError(401, "the console key is required: open the full URL that `orrery up` prints")
         if set(session.roles).isdisjoint(PERMISSIONS[PERMISSIONS.index(permission) :]):
             raise HttpError(403, f"your account does not have the {permission} role")
+
+
+def _identify(session: "Session") -> tuple[object, ...]:
+    return session.subject, session.roles, session.expires_s
 
 
 def _has_key(request: Request, key: bytes | None) -> bool:

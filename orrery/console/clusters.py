@@ -36,6 +36,10 @@ class LocalCluster:
         """Returns the nodes. Raises OperatorError if the directory has no cluster."""
         return cluster_nodes(self.directory.require_state())
 
+    def known_nodes(self) -> list[Node]:
+        """Like `nodes`, but sends no request."""
+        return self.nodes()
+
     def status_report(self, nodes: Sequence[Node]) -> StatusReport:
         return collect_status(self.directory, self.directory.require_state())
 
@@ -53,6 +57,9 @@ class DiscoveredCluster(LocalCluster):
         self._nodes: dict[str, Node] = {}
         self._found_s = -DISCOVERY_INTERVAL_S
 
+    def known_nodes(self) -> list[Node]:
+        return sort_nodes(list(self._nodes.values()))
+
     def nodes(self) -> list[Node]:
         """Returns the discovered nodes. Raises OperatorError until a registry has listed one."""
         if time.monotonic() - self._found_s >= DISCOVERY_INTERVAL_S:
@@ -62,7 +69,7 @@ class DiscoveredCluster(LocalCluster):
             except OperatorError:
                 if not self._nodes:
                     raise
-        return sort_nodes(list(self._nodes.values()))
+        return self.known_nodes()
 
     def status_report(self, nodes: Sequence[Node]) -> StatusReport:
         with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:

@@ -88,7 +88,8 @@ async def serve(
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL_S):
                     await stop.wait()
-            unused_s = 0.0 if len(connections) else unused_s + POLL_INTERVAL_S
+            # The idle listener would not keep the logouts.
+            unused_s = 0.0 if len(connections) or access.has_unexpired_logouts else unused_s + POLL_INTERVAL_S
     finally:
         remembering.cancel()
         server.close()

@@ -1,7 +1,6 @@
 """The console's HTTP handler."""
 
 import html
-import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
@@ -72,6 +71,8 @@ class Console(RestDispatcher):
             f"GET {_FAULT_RULES}": self._for_readers(self._list_fault_rules),
             "GET /api/fault-kinds": self._for_readers(self._list_fault_kinds),
             f"GET {_REQUESTS}": self._for_readers(self._serve_requests),
+            "GET /api/permissions": self._for_readers(self._serve_permissions),
+            "GET /api/service-names": self._for_readers(self._list_services),
             "GET /api/pages": self._for_readers(self._list_pages),
             f"POST {CALLS_PATH}{{call...}}": self._for_readers(self._run_call),
             f"GET {_LOGS}{{node...}}": self._for_readers(self._serve_log),
@@ -94,6 +95,8 @@ class Console(RestDispatcher):
         if users is not None:
             await users.wait_until_loaded(http)
         if party is not None and http.path in party.paths:
+            if (http.method, http.path) == ("POST", party.logout_path):
+                self._access.end_session(http)
             status, text, headers = await party.handle(http.method, http.path, http.query, cookie_header(http))
             return Response(status, f"{text}\n".encode(), headers=[each for each in headers if each not in HEADERS])
         response = await super().serve(request)
@@ -102,7 +105,7 @@ class Console(RestDispatcher):
         if users is not None:
             body = _stream_while(partial(self._is_still_allowed, http), body)
         if (session := None if self._access.has_valid_key(http) else self._access.find_session(http)) is not None:
-            body = _stream_while(lambda: time.time() < session.expires_s, body)
+            body = _stream_while(partial(self._access.is_current, session), body)
         return msgspec.structs.replace(response, body=body)
 
     def invoke(self, request: HttpRequest, handler: RouteHandler, parameters: Parameters) -> Awaitable[Response]:
@@ -192,6 +195,12 @@ class Console(RestDispatcher):
         batches = self._requests.follow(request.query)
         first = await anext(batches)
         return Response(200, _event_stream("requests", first, batches), content_type="text/event-stream")
+
+    async def _serve_permissions(self, request: Request) -> Response:
+        return _json_response({"can_change_data": self._access.is_editor(request)})
+
+    async def _list_services(self, _: Request) -> Response:
+        return _json_response(list(dict.fromkeys(node.service.name for node in self._cluster.known_nodes())))
 
     async def _list_pages(self, _: Request) -> Response:
         return _json_response({service: dict(pages.titles) for service, pages in pages_by_service().items()})

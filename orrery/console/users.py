@@ -21,9 +21,10 @@ from cluster.users.authenticator import parse_basic
 from cluster.users.logins import LoginThrottled, PasswordLogins
 from cluster.users.replica import UserReplica
 from cluster.users.store import UserStore
-from cluster.users.tokens import SIGNED_PREFIX, derive_secret, read_root_token
+from cluster.users.tokens import SIGNED_PREFIX, Claims, derive_secret, read_root_token, verify_claims
 from net.http import HttpError, Request, Response
 from net.s3.signature import Credentials
+from orrery.console.logouts import Logouts
 from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -32,6 +33,7 @@ from runtime.real import SystemClock, SystemRandomness
 
 SERVICE = "console"
 SESSION_S = 8 * 3600
+SAME_SECOND_LOGINS_MAX = 100
 CALL_S = 300
 """The lifetime of the credentials with which a call acts as its user."""
 EDIT_HEADER = "x-orrery-edit-token"
@@ -51,6 +53,7 @@ class ConsoleUsers:
         self._logins = PasswordLogins(self._access, random)
         store = UserStore(KvClient(peers, net=net, random=random, clock=clock, within_s=KV_TIMEOUT_S), clock, random)
         self._replica = UserReplica(store, self._access, clock, None, SERVICE, 0)
+        self.logouts = Logouts()
         self._loaded = asyncio.Event()
         self._access.subscribe(self._loaded.set)
         # Browsers send cookies to all ports of a host. The gateway strips those with this prefix.
@@ -89,7 +92,8 @@ class ConsoleUsers:
 
     def find_principal(self, request: Request) -> Principal | None:
         """Returns the user of a valid session cookie or bearer token, or None."""
-        return self._access.find_token(token) if (token := self._token(request)) else None
+        token = self._token(request)
+        return self._access.find_token(token) if token and not self._has_ended(token) else None
 
     def require_editor(self, request: Request) -> Principal:
         """Returns the user who changes data. Raises HttpError.
@@ -131,18 +135,34 @@ class ConsoleUsers:
         basic = parse_basic(request.headers.get("authorization", ""))
         if basic is None:
             raise HttpError(400, "send the user name and password as Basic credentials")
+        if self._find_session(basic[1].decode("latin-1")) is not None:
+            # Otherwise a copy of the cookie could obtain its edit token, or a session that outlasts the logout.
+            raise HttpError(401, "a session cookie cannot be used as a password")
         try:
             principal = await self._logins.login(*basic, request.peer)
         except LoginThrottled as error:
             raise HttpError(429, str(error)) from None
         except LoginFailed as error:
             raise HttpError(401, str(error)) from None
-        token = self._access.sign_token(principal, SESSION_S)
+        # The logins of a user in one second would have equal tokens, and one of them may have ended.
+        tokens = (self._access.sign_token(principal, SESSION_S - less_s) for less_s in range(SAME_SECOND_LOGINS_MAX))
+        if (token := next((each for each in tokens if not self._has_ended(each)), None)) is None:
+            raise HttpError(429, "this login has ended recently; retry, or log in with a password")
         return self._cookie_response(token, SESSION_S, {"edit_token": _edit_token(self._access.keys[0], token)})
 
-    async def log_out(self, _: Request) -> Response:
-        """Deletes the session cookie."""
+    async def log_out(self, request: Request) -> Response:
+        """Ends the session, and deletes its cookie."""
+        if (session := self._find_session(self._session_token(request))) is not None:
+            self.logouts.add(session, session.expires_s)
         return self._cookie_response("", 0, {})
+
+    def _find_session(self, token: str) -> Claims | None:
+        """Returns the claims of a token that `log_in` has issued, even if it has ended."""
+        claims = verify_claims(self._access.keys, token) if token.startswith(SIGNED_PREFIX) else None
+        return claims if claims is not None and claims.audience == SERVICE else None
+
+    def _has_ended(self, token: str) -> bool:
+        return (session := self._find_session(token)) is not None and self.logouts.has_ended(session, session.expires_s)
 
     def _cookie_response(self, token: str, lifetime_s: int, body: dict[str, str]) -> Response:
         cookie = f"{self._cookie}={token}; Max-Age={lifetime_s}; {self._cookie_attributes}"

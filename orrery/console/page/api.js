@@ -13,10 +13,6 @@ const roles = isReadOnly ? [] : (document.body.dataset.roles ?? "").split(" ");
 export const isAdmin = key !== "" || roles.includes("admin");
 export const canWrite = isAdmin || roles.includes("write");
 const { passwords, user } = document.body.dataset, editToken = localStorage.getItem(EDIT_TOKEN) ?? "";
-/** The reason why this browser cannot change data, or "". The console and the services still check each change. */
-export const editProblem = isReadOnly ? "This console is read-only."
-  : passwords ? (user && editToken ? "" : "Log in to change data.")
-    : key ? "" : "Open the full URL that `orrery up` prints to change data.";
 
 // A page in the back/forward cache would keep its event streams, and a browser has only six connections per origin.
 const leaving = new AbortController();
@@ -65,3 +61,11 @@ export async function follow(path, heard, signal) {
     }
   }
 }
+
+/** Returns false if the console rejects the key for changes. If the console is unreachable, a change reports that. */
+const isEditKey = () => get("api/permissions").then(found => found.can_change_data, error => error instanceof TypeError);
+
+/** The reason why this browser cannot change data, or "". The console and the services still check each change. */
+export const editProblem = isReadOnly ? "This console is read-only."
+  : passwords ? (user && editToken ? "" : "Log in to change data.")
+    : key && await isEditKey() ? "" : "Open the full URL that `orrery up` prints to change data.";

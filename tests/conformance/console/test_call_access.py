@@ -50,6 +50,14 @@ def test_only_the_edit_key_changes_data_without_users(cluster, variables):
     assert call(url, "kv/missing", {}, {}).status == call(url, "missing/list", {}, {}).status == 404
 
 
+async def test_the_change_buttons_need_the_edit_key(cluster, variables, blank_tab):
+    url, _, edit_key = variables[CONSOLE_VARIABLE].partition("#")
+    view_key = ClusterDirectory(str(cluster._folder)).console_key.read_text().strip()
+    for number, (key, state) in enumerate([(view_key, "disabled"), (edit_key, "enabled"), ("revoked", "disabled")]):
+        await blank_tab.visit(f"{url}?page=kv/keys&prefix={number}#{key}")
+        await blank_tab.expect_text(f"#page form button:{state}", "New key")
+
+
 @pytest.fixture(scope="module")
 def with_users(tmp_path_factory):
     """The variables of a cluster in which ann may write the keys `ann/...`, and her password."""
@@ -82,6 +90,20 @@ def test_calls_have_the_grants_of_the_user(with_users):
     for headers in ({}, {"x-orrery-key": key}, cookie, cookie_as_token):
         assert {call(url, name, {}, headers).status for name in changes()} == {401}
     assert put(url, "bob/", {"authorization": f"Bearer {variables[TOKEN_VARIABLE]}"}) == 200
+
+
+def test_a_logout_ends_the_session_of_a_copied_cookie(with_users):
+    url = with_users[0][CONSOLE_VARIABLE].partition("/#")[0]
+    send = partial(urllib3.request, timeout=60)
+    for _ in range(2):
+        cookie = {"cookie": log_in(*with_users).headers["set-cookie"].partition(";")[0]}
+        token = cookie["cookie"].partition("=")[2]
+        as_password = urllib3.make_headers(basic_auth=f"ann:{token}")
+        assert send("POST", f"{url}/api/login", headers=as_password).status == 401
+        assert send("GET", f"{url}/api/pages", headers=cookie).status == 200
+        assert send("POST", f"{url}/api/logout", headers=cookie).status == 200
+        for headers in (cookie, {"authorization": f"Bearer {token}"}):
+            assert send("GET", f"{url}/api/pages", headers=headers).status == 401
 
 
 def test_requests_and_fault_rules_need_the_permissions_of_logs_and_buttons(cluster, variables, with_users):

@@ -6,7 +6,10 @@ import pytest
 
 from net.http import Headers, HttpError, Request
 from orrery.console.access_control import KEY_HEADER, AccessControl
+from orrery.console.clusters import LocalCluster
 from orrery.console.login import LoginFile
+from orrery.console.server import Console
+from plugin.local.state import ClusterDirectory
 from tests.unit.cluster.oidc.fake_provider import CookieJar, FakeProvider
 from tests.unit.cluster.oidc.test_login import random_groups
 from tests.unit.services.gateway.auth.signing import ISSUER
@@ -52,3 +55,21 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     file.write_text("invalid")
     assert statuses(access, ("cookie", str(jar))) == [401] * 3
     assert statuses(access, (KEY_HEADER, "secret")) == [200] * 3
+
+
+async def test_a_logout_ends_only_its_session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    provider, file = FakeProvider(monkeypatch), tmp_path / "login.toml"
+    file.write_text(LOGIN)
+    access = AccessControl("secret", is_open=True, login=LoginFile(str(file), b"secret"))
+    console = Console(LocalCluster(ClusterDirectory(str(tmp_path))), access, None, None)
+    cookies = []
+    for subject in ("ann", "bob"):
+        provider.claims = {"sub": subject, "team": "admin"}
+        await provider.log_in(access.relying_party, jar := CookieJar())
+        cookies.append(("cookie", str(jar)))
+    headers = Headers([("host", "127.0.0.1"), cookies[0]])
+    assert (await console(Request("GET", "/oidc/logout", headers, b"", "1.1"))).status == 405
+    assert not access.has_unexpired_logouts
+    assert (await console(Request("POST", "/oidc/logout", headers, b"", "1.1"))).status == 200
+    assert [statuses(access, cookie) for cookie in cookies] == [[401] * 3, [200] * 3]
+    assert access.has_unexpired_logouts
