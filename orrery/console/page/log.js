@@ -22,11 +22,14 @@ export class Log {
   async read() {
     this.close();
     const { signal } = this.following = new AbortController();
+    // A hidden tab releases its connection.
+    const hiding = new AbortController(), reading = AbortSignal.any([signal, hiding.signal]);
+    document.addEventListener("visibilitychange", () => document.hidden ? hiding.abort() : this.read(), { signal });
     this.lines.replaceChildren();
     try {
-      await follow(`api/logs/${encodeURIComponent(this.node)}?level=${this.level.value}`, (_, lines) => this.add(lines), signal);
+      await follow(`api/logs/${encodeURIComponent(this.node)}?level=${this.level.value}`, (_, lines) => this.add(lines), reading);
     } catch (error) {
-      if (!signal.aborted) this.add([{ level: "error", text: error.message }]);
+      if (!reading.aborted) this.add([{ level: "error", text: error.message }]);
     }
   }
 

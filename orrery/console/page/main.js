@@ -1,5 +1,5 @@
 import "./account.js";
-import { follow } from "./api.js";
+import { get } from "./api.js";
 import { Events } from "./events.js";
 import { Faults } from "./faults.js";
 import { Navigation } from "./navigation.js";
@@ -9,10 +9,10 @@ import { showRequests } from "./requests.js";
 import { Rules } from "./rules.js";
 import { Services } from "./services.js";
 import { Sky, STATES } from "./sky.js";
+import { followSnapshots } from "./streams.js";
 
 const KEPT_S = 86_400, CLOSE_S = 300, APART_S = 29;  // Samples older than CLOSE_S are downsampled, as in the history file.
 const AGAIN_MS = 1000;
-const UNSEEN_MS = 20_000;
 const NAMED_MAX = 3;
 
 const at = id => document.getElementById(id);
@@ -58,14 +58,14 @@ function summarize() {
   const unwell = picture.processes.filter(each => each.state !== "running");
   const troubles = lost.length ? [`Unavailable for writes: ${lost.join(", ")}`] : [];
   if (picture.processes.every(each => each.pid === null)) troubles.splice(0, 1, "No process is running");
-  else if (unwell.length > NAMED_MAX) troubles.push(`${unwell.length} of ${picture.processes.length} processes are unhealthy`);
+  else if (unwell.length > NAMED_MAX) troubles.push(`${unwell.length} of ${picture.processes.length} nodes are unhealthy`);
   else troubles.push(...unwell.map(each => `${each.node} is ${STATES[each.state]}`));
   const degraded = Object.entries(picture.degraded).filter(([service]) => !lost.includes(service));
   if (degraded.length > NAMED_MAX) troubles.push(`${degraded.length} services have missing replicas`);
   else troubles.push(...degraded.map(([service, { available, expected }]) => `${service} has ${available} of ${expected} replicas`));
   if (picture.cuts.length) troubles.push("the network is partitioned");
   if (picture.has_fault_rules) troubles.push("Fault rules are active");
-  const healthy = picture.processes.length === 1 ? "The process is healthy." : `All ${picture.processes.length} processes are healthy.`;
+  const healthy = picture.processes.length === 1 ? "The node is healthy." : `All ${picture.processes.length} nodes are healthy.`;
   say(troubles.join(" · ") || healthy, troubles.length > 0);
 }
 
@@ -80,6 +80,10 @@ function thinned(all) {
   });
 }
 
+async function showNavigation(serviceNames) {
+  if (await navigation.show([...new Set(serviceNames)]) && picture !== null) panel.showLinks();
+}
+
 function heard(name, value) {
   if (name === "moments") moments = value;
   if (name === "changes") events.begin(value);
@@ -90,23 +94,23 @@ function heard(name, value) {
   summarize();
   events.compare(picture);
   rules.show(picture);
-  navigation.show(picture).then(hasChanged => hasChanged && panel.showLinks());
+  showNavigation(picture.processes.map(each => each.service));
   show();
 }
 
-// A page that has been hidden for a while stops polling the cluster.
-let following = new AbortController(), leaving;
-document.addEventListener("visibilitychange", () => {
-  clearTimeout(leaving);
-  if (document.hidden) leaving = setTimeout(() => following.abort(), UNSEEN_MS);
-});
+// The first snapshot can take seconds, because it waits for nodes that do not respond.
+get("api/service-names").then(names => picture === null && showNavigation(names), () => { /* The stream reports errors. */ });
+
+// A hidden tab releases its connection, and stops polling the cluster.
+let following = new AbortController();
+document.addEventListener("visibilitychange", () => { if (document.hidden) following.abort(); });
 
 for (;;) {
   if (document.hidden) await new Promise(done => document.addEventListener("visibilitychange", done, { once: true }));
   following = new AbortController();
   let why = "The console is unreachable. The cluster may be stopped.";
   try {
-    await follow("api/pictures", heard, following.signal);
+    await followSnapshots(heard, following.signal);
   } catch (error) {
     if (following.signal.aborted) continue;
     if (!(error instanceof TypeError)) why = error.message;  // A TypeError means that the connection failed.

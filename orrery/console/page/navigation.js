@@ -18,8 +18,7 @@ export class Navigation {
   }
 
   /** Lists the pages of the services in the cluster. Resolves to whether they have changed. */
-  async show(picture) {
-    const services = [...new Set(picture.processes.map(each => each.service))];
+  async show(services) {
     if (services.join() === this.requested) return false;
     this.requested = services.join();
     try {
@@ -28,6 +27,7 @@ export class Navigation {
       this.requested = undefined;  // The next snapshot retries.
       return false;
     }
+    if (services.join() !== this.requested) return false;
     this.services = services;
     this.draw();
     return true;

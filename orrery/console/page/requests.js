@@ -7,6 +7,7 @@ import { clock, count, make, seconds } from "./dom.js";
 import { filterBar } from "./forms.js";
 import { DataList, workspace } from "./list.js";
 import { RequestFaults } from "./request_faults.js";
+import { withTabLock } from "./streams.js";
 
 const KEPT_MAX = 1000;
 const RETRY_MS = 1000;
@@ -75,14 +76,20 @@ class RequestsPage {
     this.pause = make("button", { type: "button", onclick: () => this.setPaused(!this.isPaused) }, "Pause");
     page.element.append(filterBar(page, FILTERS, () => this.follow(), this.pause), this.problem, this.ruleProblem, this.state, workspace(this.list, this.detail));
     document.addEventListener("visibilitychange", () => this.limitHiddenTime(), { signal: page.signal });
+    page.signal.addEventListener("abort", () => this.hiding?.abort());
     this.limitHiddenTime();
   }
 
-  /** Stops reading after the tab has been hidden for HIDDEN_MINUTES_MAX, and continues once it is visible. */
+  /** Lets one hidden tab read for HIDDEN_MINUTES_MAX, and stops the others at once. A tab continues once it is visible. */
   limitHiddenTime() {
-    clearTimeout(this.hiddenTimer);
+    this.hiding?.abort();
     if (document.hidden) {
-      this.hiddenTimer = setTimeout(() => this.following.abort(), HIDDEN_MINUTES_MAX * 60_000);
+      const { signal } = this.hiding = new AbortController();
+      withTabLock("hidden requests", isGranted => new Promise(release => {
+        if (signal.aborted) return release();
+        const timer = setTimeout(() => { this.following.abort(); release(); }, isGranted ? HIDDEN_MINUTES_MAX * 60_000 : 0);
+        signal.onabort = () => { clearTimeout(timer); release(); };
+      }));
     } else if (this.following?.signal.aborted) {
       this.wasInterrupted = true;
       this.follow();
@@ -127,7 +134,7 @@ class RequestsPage {
     this.state.textContent = [
       this.isPaused ? "The list is paused, and the nodes still record." : "The nodes record while this page is open, which turns off their fast paths.",
       missing.length && `The requests of ${missing.length > NAMED_NODES_MAX ? `${missing.length} nodes` : missing.join(", ")} are missing: down or not responding.`,
-      this.wasInterrupted && `Requests can be missing, because the recording stopped after this tab was hidden for ${HIDDEN_MINUTES_MAX} minutes.`,
+      this.wasInterrupted && "Requests can be missing, because the recording stopped while this tab was hidden.",
       this.overwritten && `${count(this.overwritten)} requests were overwritten before they were read.`,
     ].filter(Boolean).join(" ");
   }

@@ -99,6 +99,27 @@ async def test_no_labels_overlap_in_the_default_profile(blank_tab, variables, pi
     assert await blank_tab.texts("dialog .problem") == []
 
 
+async def test_the_navigation_does_not_wait_for_a_snapshot(blank_tab, variables):
+    script = f"{REPLACE_RESPONSES}({json.dumps({'api/pictures': ''})})"
+    await blank_tab.session.call("Page.addScriptToEvaluateOnNewDocument", source=script)
+    await blank_tab.visit(variables[CONSOLE_VARIABLE])
+    await blank_tab.expect_text("#navigation a", "Topics")
+    assert await blank_tab.texts("#verdict") == ["Connecting…"]
+
+
+@pytest.mark.parametrize("is_visible", [False, True])
+async def test_many_tabs_do_not_exhaust_the_connections(blank_tab, variables, is_visible):
+    page = "kv/keys" if is_visible else "console/requests"
+    for _ in range(7):
+        await blank_tab.session.open_tab(is_window=is_visible)
+        await blank_tab.visit(variables[CONSOLE_VARIABLE].replace("#", f"?page={page}#"))
+        await blank_tab.expect_text("#verdict", "nodes are healthy")
+        await blank_tab.expect_text(".data-list[aria-busy=false] .status", ".")
+    for _ in range(2):  # The status is updated with each snapshot.
+        await blank_tab.session.evaluate("document.getElementById('verdict').textContent = ''")
+        await blank_tab.expect_text("#verdict", "nodes are healthy")
+
+
 async def test_the_sidebar_links_to_the_pages_of_its_service(overview, cluster):
     services = {row["service"] for row in cluster.status()}
     for service in sorted(services & pages_by_service().keys()):

@@ -150,17 +150,19 @@ async def test_streams_end_when_the_user_leaves(blank_tab, variables):
 async def test_a_hidden_tab_stops_the_recording(blank_tab, variables, send):
     tab = blank_tab
     await open_requests(tab, variables, contains="hidden/")
-    await tab.session.evaluate("""{
+    await tab.session.evaluate("""(async () => {
         const setHidden = value => {
             Object.defineProperty(document, "hidden", { value, configurable: true });
             document.dispatchEvent(new Event("visibilitychange"));
         };
         const real = setTimeout;
-        setTimeout = run => run();
-        setHidden(true);
+        await new Promise(done => {
+            setTimeout = (run, delayMs) => delayMs === 600_000 ? real(() => done(run())) : real(run, delayMs);
+            setHidden(true);
+        });
         setTimeout = real;
         setHidden(false);
-    }""")
+    })()""")
     await tab.expect_text(".state", "the recording stopped")
     send("hidden/a")
     await tab.expect(RESOURCES, "hidden/a")

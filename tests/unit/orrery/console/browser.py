@@ -40,14 +40,20 @@ class Browser:
             if answer.get("method") in ("Runtime.exceptionThrown", "Log.entryAdded"):
                 self.console_errors.append(json.dumps(answer["params"]))
 
+    async def open_tab(self, *, is_window: bool = False) -> None:
+        """Continues in a new tab, which hides the previous one, or in a new window."""
+        self._session = None
+        window = {"newWindow": True} if is_window else {}
+        target = await self.call("Target.createTarget", url="about:blank", **window)
+        attached = await self.call("Target.attachToTarget", targetId=target["targetId"], flatten=True)
+        self._session = attached["sessionId"]
+        for domain in ("Page", "Runtime", "Log"):
+            await self.call(f"{domain}.enable")
+
     async def open(self, url: str, width: int = 1280, height: int = 900, *, is_dark: bool = False) -> None:
         """Opens `url` in a window of the given size."""
         if self._session is None:
-            target = await self.call("Target.createTarget", url="about:blank")
-            attached = await self.call("Target.attachToTarget", targetId=target["targetId"], flatten=True)
-            self._session = attached["sessionId"]
-            for domain in ("Page", "Runtime", "Log"):
-                await self.call(f"{domain}.enable")
+            await self.open_tab()
         await self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
         )
