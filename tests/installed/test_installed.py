@@ -1,5 +1,6 @@
 """The wheel on conda-forge's newest Python, outside the checkout, under the tests of a sample project."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -7,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import urllib3
 
 HERE = Path(__file__).parent
 PIP = ("-m", "pip", "--disable-pip-version-check", "--quiet")
@@ -82,3 +84,22 @@ def test_the_sample_project_passes_with_two_workers(python, tmp_path, platform):
         started = log.read_text().splitlines()
         assert all(line.startswith("False ") for line in started)
         assert sum("_controller" in line for line in started) == 3
+
+
+def test_the_console_has_its_files_and_runs_a_call(python, tmp_path):
+    root, orrery = HERE.parents[1], python.with_name("orrery")
+    files = {file.name: file for file in (root / "orrery/console/page").iterdir()}
+    files |= {f"pages/{file.parents[2].name}/{file.name}": file for file in root.glob("services/*/operations/page/*")}
+    assert {"main.js", "pages/kv/keys.js"} <= files.keys()
+    run(orrery, "up", "--detach", "--profile", "small", "--port-base", "auto", cwd=tmp_path)
+    try:
+        url, _, key = json.loads(run(orrery, "env", "--json", cwd=tmp_path))["ORRERY_CONSOLE_URL"].partition("#")
+        assert [path for path in files if urllib3.request("GET", url + path, timeout=60).status != 200] == []
+        for name, parameters in (("put", {"key": "d2hlZWw=", "revision": "0"}), ("list", {"prefix": "d2hlZWw="})):
+            response = urllib3.request(
+                "POST", f"{url}api/calls/kv/{name}", json=parameters, headers={"x-orrery-key": key}, timeout=60
+            )
+            assert response.status == 200, response.data
+        assert len(response.json()["rows"]) == 1
+    finally:
+        run(orrery, "reset", "--yes", cwd=tmp_path)
