@@ -25,6 +25,7 @@ export class Faults {
       heal: this.button("heal", () => ({})),
     };
     const { kill, pause, resume, stop, start, partition, heal } = this.buttons;
+    for (const button of Object.values(this.buttons)) button.hidden = true;  // They need the first snapshot.
     this.dialog = make("dialog");
     element.append(make("b", {}, "Inject a fault"), this.node, kill, pause, resume, stop, start, partition,
       make("label", {}, "from ", this.peer), make("label", { title: "Drop only what the node sends" }, this.oneWay, " one way"), heal,

@@ -48,7 +48,7 @@ async def open_keys(tab, prefix):
 async def test_keys_are_paged_searched_and_opened_with_the_keyboard(tab, kv):
     names = [f"many/{number:05}" for number in range(SCANNED_KEYS + 100)]
     kv.put({name.encode(): name.encode() for name in names})
-    await open_keys(tab, "many/")
+    await tab.visit(await tab.session.evaluate("location.origin") + "/?page=kv/keys&prefix=many/")
     await tab.expect(NAMES, *names[:50])
     await tab.click(".data-list button", "Next")
     await tab.expect(NAMES, *names[50:100])

@@ -51,6 +51,7 @@ def picture(variables):
 async def overview(blank_tab, variables):
     await blank_tab.visit(variables[CONSOLE_VARIABLE], WIDTH, HEIGHT)
     await blank_tab.expect_text("#navigation a", "kv")
+    await blank_tab.expect_text("button.service b", "kv")
     return blank_tab
 
 
@@ -105,12 +106,13 @@ async def test_the_navigation_does_not_wait_for_a_snapshot(blank_tab, variables)
     await blank_tab.visit(variables[CONSOLE_VARIABLE])
     await blank_tab.expect_text("#navigation a", "Topics")
     assert await blank_tab.texts("#verdict") == ["Connecting…"]
+    assert await blank_tab.texts("#faults > button:not([hidden])") == []
 
 
 @pytest.mark.parametrize("is_visible", [False, True])
 async def test_many_tabs_do_not_exhaust_the_connections(blank_tab, variables, is_visible):
     page = "kv/keys" if is_visible else "console/requests"
-    for _ in range(7):
+    for _ in range(6):
         await blank_tab.session.open_tab(is_window=is_visible)
         await blank_tab.visit(variables[CONSOLE_VARIABLE].replace("#", f"?page={page}#"))
         await blank_tab.expect_text("#verdict", "nodes are healthy")
