@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from cluster.oidc.login import Session
 from net.http import Headers, HttpError, Request
 from orrery.console.access_control import AccessControl
 from orrery.console.calls import CALLS_PATH, PageCalls
@@ -18,7 +19,7 @@ def test_an_anonymous_call_does_not_get_the_access_key_of_the_operator():
 
 @pytest.mark.parametrize(("role", "status"), [("read", 403), ("write", 403), ("admin", 400)])
 async def test_single_sign_on_needs_the_admin_role_in_a_cluster_with_users(role, status):
-    party = SimpleNamespace(find_session=lambda _: SimpleNamespace(roles=[role]))
+    party = SimpleNamespace(find_session=lambda _: Session("ann", (role,), {}, 2**40))
     access = AccessControl("key", is_open=True, login=SimpleNamespace(relying_party=lambda: party))
     access.users = SimpleNamespace(find_principal=lambda _: None)
     request = Request("POST", f"{CALLS_PATH}kv/list", Headers([]), b"invalid", "1.1")
