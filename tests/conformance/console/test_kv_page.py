@@ -48,7 +48,7 @@ async def open_keys(tab, prefix):
 async def test_keys_are_paged_searched_and_opened_with_the_keyboard(tab, kv):
     names = [f"many/{number:05}" for number in range(SCANNED_KEYS + 100)]
     kv.put({name.encode(): name.encode() for name in names})
-    await open_keys(tab, "many/")
+    await tab.visit(await tab.session.evaluate("location.origin") + "/?page=kv/keys&prefix=many/")
     await tab.expect(NAMES, *names[:50])
     await tab.click(".data-list button", "Next")
     await tab.expect(NAMES, *names[50:100])
@@ -122,6 +122,16 @@ async def test_a_refresh_during_a_change_of_filters_starts_at_the_first_page(tab
         return cursors;
     })""")
     assert cursors == ["", "+", "", ""]
+
+
+async def test_an_empty_list_shows_commands_as_code(tab):
+    html = await tab.session.evaluate("""import("./list.js").then(async ({ DataList }) => {
+        const page = { signal: new AbortController().signal, element: document.createElement("div") };
+        const list = new DataList(page, { load: () => ({ rows: [] }), columns: [], empty: "<b> `a <i>` or `b" });
+        await list.restart();
+        return list.status.innerHTML;
+    })""")
+    assert html == "&lt;b&gt; <code>a &lt;i&gt;</code> or `b"
 
 
 async def test_a_key_is_created_edited_and_deleted(tab, kv):
