@@ -16,6 +16,7 @@ from services.cache.commands.clients import format_client_info
 from services.cache.commands.functions import is_denied_on_oom, is_read_only_script
 from services.cache.commands.migrate import AUTH_OPTION_ARITY
 from services.cache.commands.table import Argv, BlockOnKeys, Command, lookup_command
+from services.cache.keyspace.slots import slot_of
 from services.cache.reply import CommandError, MultiReply, OutOfMemory, PushMessage, Reply
 from services.cache.requests.descriptions import REDACTED, resources_of
 from services.cache.session import NodeBase, Session
@@ -146,7 +147,8 @@ class SlowPath:
     def _execute_without_access(self, session: Session, command: Command, argv: Argv) -> "Reply | BlockOnKeys":
         """Runs a command for CLIENT NO-TOUCH. It keeps the idle times and, for a read, the order of eviction."""
         database, keyspace = session.database, session.keyspace
-        idle_s, on_access = {key: database.idle_s(key) for key in command.keys_of(argv)}, keyspace.on_access
+        used_ms = {slot: database.used_ms[slot] for slot in map(slot_of, command.keys_of(argv))}
+        on_access = keyspace.on_access
         if is_read := "readonly" in command.flags and command.group != "scripting":
             keyspace.on_access = None
         try:
@@ -154,8 +156,8 @@ class SlowPath:
         finally:
             if is_read:
                 keyspace.on_access = on_access
-            for key, seconds in idle_s.items():
-                database.set_idle_time(key, seconds)
+            for slot, time_ms in used_ms.items():
+                database.used_ms[slot] = time_ms
 
     def validate(self, session: Session, argv: Argv, context: str) -> Command:
         """Looks up a command and checks its arity and the client's permissions. Raises CommandError."""

@@ -144,3 +144,13 @@ def test_reads_with_no_touch_do_not_save_a_key_from_eviction(client: Client, com
     client("CONFIG", "SET", "maxmemory", used_memory(client) - 1)
     client("SET", "new", 1)
     assert (client("EXISTS", "old"), client("EXISTS", "recent")) == (0, 1)
+
+
+def test_the_idle_time_grows_during_frequent_reads_with_no_touch(client: Client) -> None:
+    client("SET", "key", "value")
+    client("GET", "key")
+    client("CLIENT", "NO-TOUCH", "ON")
+    for _ in range(11):
+        client.clock.now_s += 0.5
+        client("GET", "key")
+    assert client("OBJECT", "IDLETIME", "key") == 5
