@@ -5,6 +5,7 @@ Parameters and results are JSON, in which `bytes` are Base64. JavaScript rounds 
 numbers as strings.
 """
 
+import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,6 +30,8 @@ SEARCH_S = 0.5
 """The time after which a search returns the rows that it has found, with a cursor from which the page continues."""
 SEARCH_TEXT_MAX = 1024
 """The greatest length of a substring to search for. The time per searched byte can grow with it."""
+READINESS_S_MAX = 2.0
+"""The time after which a node that has not answered `/readyz` counts as not ready."""
 
 SearchBytes = Annotated[bytes, Meta(max_length=SEARCH_TEXT_MAX)]
 SearchText = Annotated[str, Meta(max_length=SEARCH_TEXT_MAX)]
@@ -117,7 +120,10 @@ async def nodes_by_preference(api: ServiceApiClient) -> list[Node]:
     for node in nodes if len(nodes) > 1 else ():
         url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
         with suppress(OSError):
-            async with await api.http.request("GET", url, [("host", url.authority)], b"") as reply:
+            async with (
+                asyncio.timeout(READINESS_S_MAX),
+                await api.http.request("GET", url, [("host", url.authority)], b"") as reply,
+            ):
                 if reply.status == 200:
                     return sorted(nodes, key=lambda each: each is not node)
     return nodes

@@ -2,7 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from msgspec import Struct
@@ -12,7 +12,8 @@ from net.http import Headers, HttpError, Request
 from orrery.console import calls
 from orrery.console.access_control import AccessControl
 from orrery.console.calls import CALLS_PATH, PageCalls
-from plugin.page_calls import Call, CallContext, retried_call
+from plugin import page_calls
+from plugin.page_calls import Call, CallContext, nodes_by_preference, retried_call
 
 
 def test_an_anonymous_call_does_not_get_the_access_key_of_the_operator():
@@ -68,3 +69,19 @@ async def test_a_read_is_repeated_once_if_the_service_is_unavailable(status, att
     with pytest.raises(HttpError):
         await retried_call(run, Struct).run(None, None)
     assert run.await_count == attempts
+
+
+async def test_a_node_that_does_not_answer_is_not_preferred(monkeypatch):
+    async def request(_method, url, *_):
+        if url.host == "silent":
+            await asyncio.Event().wait()
+        reply = MagicMock()
+        reply.__aenter__.return_value.status = 200
+        return reply
+
+    monkeypatch.setattr(page_calls, "READINESS_S_MAX", 0.01)
+    nodes = [
+        SimpleNamespace(name=each, host=each, certificates=None, ports={"admin": 1}) for each in ("silent", "ready")
+    ]
+    api = SimpleNamespace(live_nodes=lambda: nodes, rank=lambda _: 0, http=SimpleNamespace(request=request))
+    assert await asyncio.wait_for(nodes_by_preference(api), 10) == nodes[::-1]
