@@ -5,16 +5,13 @@ Parameters and results are JSON, in which `bytes` are Base64. JavaScript rounds 
 numbers as strings.
 """
 
-import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated, Any, Generic, TypeVar
 
 from msgspec import Meta, Struct
 
-from cluster.deployment.topology import Node
-from net.http import HttpError, Url
+from net.http import HttpError
 from net.s3.signature import Credentials
 from plugin.local.environment import client_environment, secret_env_variables
 from plugin.service_api import ServiceApiClient
@@ -30,8 +27,6 @@ SEARCH_S = 0.5
 """The time after which a search returns the rows that it has found, with a cursor from which the page continues."""
 SEARCH_TEXT_MAX = 1024
 """The greatest length of a substring to search for. The time per searched byte can grow with it."""
-READINESS_S_MAX = 2.0
-"""The time after which a node that has not answered `/readyz` counts as not ready."""
 
 SearchBytes = Annotated[bytes, Meta(max_length=SEARCH_TEXT_MAX)]
 SearchText = Annotated[str, Meta(max_length=SEARCH_TEXT_MAX)]
@@ -111,29 +106,11 @@ class Call:
     """Whether the service's port requires a secret even without users, so that anonymous visitors must not read."""
 
 
-async def nodes_by_preference(api: ServiceApiClient) -> list[Node]:
-    """Returns the live nodes for a client of another protocol, starting with a ready one.
-
-    The rank alone is not enough, because the console polls the nodes only while a tab is open.
-    """
-    nodes = sorted(api.live_nodes(), key=lambda node: api.rank(node.name))
-    for node in nodes if len(nodes) > 1 else ():
-        url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
-        with suppress(OSError):
-            async with (
-                asyncio.timeout(READINESS_S_MAX),
-                await api.http.request("GET", url, [("host", url.authority)], b"") as reply,
-            ):
-                if reply.status == 200:
-                    return sorted(nodes, key=lambda each: each is not node)
-    return nodes
-
-
 def retried_call(
     run: Callable[[CallContext, Any], Awaitable[object]], parameters: type[Struct], *, needs_key: bool = False
 ) -> Call:
     """Returns a call that is repeated once after the status 503. A node that has just lost its quorum is ready until
-    about the time when its first request fails, so `nodes_by_preference` then chooses another.
+    about the time when its first request fails, so `ready_node_first` then chooses another.
     """
 
     async def run_twice(context: CallContext, asked: Any) -> object:

@@ -26,6 +26,7 @@ T = TypeVar("T")
 CHUNK_BYTES = 64 * 1024
 STREAM_BYTES_MAX = 4 << 20
 FORWARDED_BYTES_MAX = 32 << 20
+READINESS_S_MAX = 2.0
 _CONNECT_ERRORS = (ConnectionRefusedError, socket.gaierror, ssl.SSLCertVerificationError)
 """The errors that occur only while a connection is opened. A timeout can also occur after a request was sent."""
 
@@ -115,7 +116,7 @@ class ServiceApiClient:
         why = f"no process of {self.service} is running"
         nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
         if self.reads_from_ready_node or not is_read:
-            nodes = await self._ready_node_first(nodes)
+            nodes = await self.ready_node_first()
         for node in nodes:
             # A service with a separate gRPC or API port serves JSON on that port.
             port = next(filter(None, map(node.ports.get, (self.port, "grpc", "api", "client"))))
@@ -133,12 +134,15 @@ class ServiceApiClient:
                 why = error.message
         raise HttpError(503, why)
 
-    async def _ready_node_first(self, nodes: list[Node]) -> list[Node]:
+    async def ready_node_first(self) -> list[Node]:
+        """Returns the live nodes by rank, except that a ready one comes first."""
+        nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
         for node in nodes if len(nodes) > 1 else ():
             url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
             with suppress(OSError, HttpError):
-                if (await _read_response(self.http, url))[0] == 200:
-                    return sorted(nodes, key=lambda each: each is not node)
+                async with asyncio.timeout(READINESS_S_MAX):
+                    if (await _read_response(self.http, url))[0] == 200:
+                        return sorted(nodes, key=lambda each: each is not node)
         return nodes
 
     async def query_all_admin_ports(self, target: str) -> dict[str, Any]:

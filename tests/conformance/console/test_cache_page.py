@@ -169,7 +169,7 @@ async def test_a_stream_is_searched_and_changed(tab, redis):
     await tab.submit("Add", fields="a=1=2\nb=\\xff")
     await tab.expect(f"{ELEMENTS}:last-child", r"a=1=2, b=\xff", f"name={MARKUP}")
     await tab.enter("contains", "bold")
-    await tab.expect(f"{ELEMENTS}:first-child", "1-1")
+    await tab.expect(".data-detail .status", "Page 1: 1 row.")
     await tab.click(ELEMENTS, "1-1")
     await tab.expect(VALUE, MARKUP)
     await tab.click(BUTTONS, "Delete entry")

@@ -7,7 +7,6 @@ from typing import Any, TypeAlias, cast
 from net.http import HttpError
 from plugin.connection import create_client_net
 from plugin.local.environment import chosen_value
-from plugin.page_calls import nodes_by_preference
 from plugin.service_api import ServiceApiClient
 from services.cache.operations.browsing.replies import CutString, ReplyReader
 from services.cache.protocol.client import Client, NoReply
@@ -80,7 +79,7 @@ def configured_password(api: ServiceApiClient) -> str:
 async def connect(api: ServiceApiClient, secret: str, database: int = 0) -> AsyncIterator[Connection]:
     """Connects to any node, and logs in with a token or a password unless `secret` is empty. Raises HttpError."""
     problem = "no cache process is running"
-    for node in await nodes_by_preference(api):
+    for node in await api.ready_node_first():
         try:
             net = create_client_net(node.client_certificate or ())
             connection = cast("Connection", (await net.connect(Connection, node.host, node.ports["client"]))[1])

@@ -10,7 +10,7 @@ import { editValueButton, valueField, valueViewer } from "../../value.js";
 export default function show(page) {
   const list = new DataList(page, {
     label: "Keys",
-    empty: "There are no keys.",
+    empty: "There are no keys. Create one with New key, or with `etcdctl put greeting hello`.",
     load: (part, signal) =>
       page.call("list", { ...part, prefix: parseBytes(page.parameter("prefix")), contains: parseBytes(page.parameter("contains")) }, signal),
     columns: [["Key", row => displayBytes(row.key)], ["Version", row => row.version], ["Revision", row => row.revision],

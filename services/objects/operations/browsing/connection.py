@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from cluster.clients.objects import S3Client, S3Failure
 from cluster.clients.objects.environment import s3_client
 from net.http import HttpError
-from plugin.page_calls import CallContext, nodes_by_preference
+from plugin.page_calls import CallContext
 from plugin.service_api import ServiceApiClient
 from runtime.real import SystemClock
 
@@ -47,7 +47,7 @@ async def connect(
     api: ServiceApiClient, variables: Mapping[str, str], attempts_max: int = ATTEMPTS_MAX
 ) -> AsyncIterator[S3Client]:
     """Provides a client for a ready node, and converts its failures to HttpError."""
-    if not (nodes := await nodes_by_preference(api)):
+    if not (nodes := await api.ready_node_first()):
         raise HttpError(503, "no object store process is running")
     own = {**variables, "AWS_ENDPOINT_URL": str(nodes[0].endpoints["s3"])}
     try:

@@ -2,7 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, MagicMock
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec import Struct
@@ -12,8 +12,8 @@ from net.http import Headers, HttpError, Request
 from orrery.console import calls
 from orrery.console.access_control import AccessControl
 from orrery.console.calls import CALLS_PATH, PageCalls
-from plugin import page_calls
-from plugin.page_calls import Call, CallContext, nodes_by_preference, retried_call
+from plugin import service_api
+from plugin.page_calls import Call, CallContext, retried_call
 
 
 def test_an_anonymous_call_does_not_get_the_access_key_of_the_operator():
@@ -72,16 +72,15 @@ async def test_a_read_is_repeated_once_if_the_service_is_unavailable(status, att
 
 
 async def test_a_node_that_does_not_answer_is_not_preferred(monkeypatch):
-    async def request(_method, url, *_):
+    async def read_response(_http, url):
         if url.host == "silent":
             await asyncio.Event().wait()
-        reply = MagicMock()
-        reply.__aenter__.return_value.status = 200
-        return reply
+        return 200, b""
 
-    monkeypatch.setattr(page_calls, "READINESS_S_MAX", 0.01)
+    monkeypatch.setattr(service_api, "READINESS_S_MAX", 0.01)
+    monkeypatch.setattr(service_api, "_read_response", read_response)
     nodes = [
         SimpleNamespace(name=each, host=each, certificates=None, ports={"admin": 1}) for each in ("silent", "ready")
     ]
-    api = SimpleNamespace(live_nodes=lambda: nodes, rank=lambda _: 0, http=SimpleNamespace(request=request))
-    assert await asyncio.wait_for(nodes_by_preference(api), 10) == nodes[::-1]
+    api = SimpleNamespace(live_nodes=lambda: nodes, rank=lambda _: 0, http=None)
+    assert await asyncio.wait_for(service_api.ServiceApiClient.ready_node_first(api), 10) == nodes[::-1]
