@@ -22,6 +22,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     import asyncio
     from datetime import datetime
 
+    from cluster.raft.driver.errors import ReplicaCorrupted
     from cluster.raft.driver.quorum_loss import counts_in_any_quorum, has_other_commits
     from cluster.service.members import member_id
     from orrery.backup.service import service_backup
@@ -44,15 +45,22 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     nodes = [name for name, each in state.nodes.items() if each.service == service]
     running = supervisor.running_nodes(state)
 
+    corrupt: set[str] = set()
+
     def has_voting_data(name: str) -> bool:
         if name in running:
             return "takes part" not in (unready_reason(resolve_node(state, name)) or "")
         data = directory.data_path(name)
-        return (data / "raft/wal").exists() and asyncio.run(counts_in_any_quorum(real_runtime(str(data)), "raft"))
+        try:
+            return (data / "raft/wal").exists() and asyncio.run(counts_in_any_quorum(real_runtime(str(data)), "raft"))
+        except ReplicaCorrupted:
+            corrupt.add(name)  # It quarantines its log when it starts.
+            return False
 
     left = [name for name in nodes if has_voting_data(name)]
     if node not in left:
-        raise OperatorError(f"{node} has no data; processes with data: {', '.join(left) or 'no process'}", code=2)
+        problem = "a corrupt log" if node in corrupt else "no data"
+        raise OperatorError(f"{node} has {problem}; processes with data: {', '.join(left) or 'no process'}", code=2)
     if 2 * len(left) > len(nodes):
         raise OperatorError(f"a majority of {service} has its data: `orrery start {' '.join(left)}` is enough", code=2)
 
@@ -61,7 +69,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         return f"{datetime.fromtimestamp(max(times)).astimezone():%F %T}" if times else "an unknown time"
 
     def would_diverge(name: str) -> bool:
-        if name == node or not (directory.data_path(name) / "raft/wal").exists():
+        if name == node or name in corrupt or not (directory.data_path(name) / "raft/wal").exists():
             return False
         other, survivor = (real_runtime(str(directory.data_path(each))) for each in (name, node))
         return asyncio.run(has_other_commits(other, survivor, "raft"))

@@ -22,6 +22,7 @@ EXPRESSION_PARTS_MAX = 1000
 COMPARISONS_MAX = 50_000
 """The maximum comparisons of an expression's patterns with the names that contain their longest literal part."""
 DECODED_BYTES_PER_STEP = 256 << 10
+LOST_VERSIONS_MAX = 1 << 32
 _encode_sorted = Encoder(order="deterministic").encode
 
 
@@ -329,6 +330,14 @@ class ChangeCatalog(Command[Catalog, bool], tag="ChangeCatalog"):
         state.indexes = {name: each for name, each in (state.indexes | indexes).items() if each is not None}
         state.templates = {name: each for name, each in (state.templates | self.templates).items() if each is not None}
         return True
+
+
+class SkipVersions(Command[Catalog, None], tag="SkipCatalogVersions"):
+    """Follows `orrery recover`. Documents can refer to versions that are lost, and would wait for them forever."""
+
+    def apply(self, state: Catalog) -> None:
+        state.version += LOST_VERSIONS_MAX
+        state.indexes = {name: replace(each, version=state.version) for name, each in state.indexes.items()}
 
 
 class ReadCatalog(Query[Catalog, Catalog], tag="ReadCatalog"):

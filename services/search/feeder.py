@@ -164,6 +164,20 @@ class Feeder:
             shard.must_verify, shard.verified_s = True, self._now_s()
             self._wake.set()
 
+    async def remove_unconfirmed_indexes(self) -> None:
+        """Removes the indexes of the groups whose logs are lost. It must precede the start of the Raft host.
+
+        After `orrery recover`, the sequence numbers below their watermarks can belong to other changes.
+        """
+        disk = self._runtime.disk
+        lost = {number for number, group in enumerate(self._groups.shards) if group.replica.recovery_status}
+        if lost and await disk.exists(DIRECTORY):
+            for name in await disk.list(DIRECTORY):
+                with suppress(ValueError, IndexError):
+                    if group_of(bytes.fromhex(name)) in lost:
+                        await self._indexes.remove(f"{DIRECTORY}/{name}")
+            await disk.sync_directory(DIRECTORY)
+
     async def run(self, scope: TaskScope) -> None:
         """Feeds all shards until it is cancelled. The turns run in `scope`, so a failed pass interrupts no write."""
         await self._runtime.disk.make_directory(DIRECTORY)

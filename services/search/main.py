@@ -107,6 +107,7 @@ class SearchService(ShardedService[SearchConfig]):
         )
         self.groups = await self.replicate_shards(FIRST_DOCUMENT_GROUP, "documents", Records, GROUPS)
         self.feeder = feeder = Feeder(runtime, indexes, catalog, self.groups, self.free_space, self._metrics)
+        await feeder.remove_unconfirmed_indexes()
         self._refresh_points = RefreshPoints(self.process.pipeline, feeder)
         documents = DocumentStore(
             catalog, self.groups, feeder, runtime.random, self._refresh_points, memory=self.rest.memory

@@ -4,7 +4,7 @@ An alias is written after its documents, and a mapping before them. The catalog 
 the indexes and aliases from before the documents were read, with the mappings from afterwards.
 """
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cluster.raft.driver.snapshots import SnapshotStore
 from cluster.replica.command_machine import StructStateMachine
+from cluster.replica.commands import encode
 from cluster.replica.record_machine import decode_snapshot_records
 from cluster.replica.sessions import DeduplicationTable
 from plugin.backup.concurrency import run_concurrently
@@ -21,7 +22,7 @@ from plugin.backup.service import ServiceBackup
 from plugin.backup.source import PeerClient
 from plugin.errors import OperatorError
 from runtime import Disk
-from services.search.catalog import Catalog, Index
+from services.search.catalog import Catalog, Index, SkipVersions
 from services.search.records import Header
 
 CATALOG_GROUP = 1
@@ -55,6 +56,9 @@ class SearchBackup(ServiceBackup):
             await backup.add_file(last.file, _snapshot_file(scratch, Catalog(after.version, indexes, before.templates)))
             return {CATALOG_GROUP: replace(last, taken_ms=(first.taken_ms[0], last.taken_ms[1])), **records}
         raise OperatorError("search indexes keep being deleted before the backup can read them; try again")
+
+    def recovery_commands(self, group: int) -> Sequence[bytes]:
+        return [encode(SkipVersions())] if group == CATALOG_GROUP else []
 
     async def _back_up_documents(
         self, source: PeerClient, backup: BackupWriter, groups: list[int]

@@ -316,11 +316,16 @@ class TantivyIndex:
 
 
 def _remove_unlisted_segments(path: str) -> None:
-    """Frees the space of discarded changes and of a failed commit or merge. tantivy does so only in a later commit."""
-    listed = {each.segment_id.replace("-", "") for each in read_metadata(path).segments}
+    """Removes the files of discarded changes and of a failed commit or merge. tantivy does so only in a later commit,
+    and cannot repeat a commit whose file of deletions, `SEGMENT.OPSTAMP.del`, exists.
+    """
+    metadata = read_metadata(path)
+    listed = {each.segment_id.replace("-", "") for each in metadata.segments}
     for name in os.listdir(path):
         segment, _, extension = name.partition(".")
-        if extension in SEGMENT_EXTENSIONS and segment not in listed:
+        opstamp = extension.removesuffix(".del")
+        is_uncommitted = opstamp.isdecimal() and int(opstamp) > metadata.opstamp
+        if is_uncommitted or (extension in SEGMENT_EXTENSIONS and segment not in listed):
             with suppress(FileNotFoundError):
                 os.unlink(os.path.join(path, name))
 

@@ -64,6 +64,21 @@ async def test_a_crash_between_a_commit_and_its_watermark_needs_no_rebuild(index
     assert (await indexes.open("intact")).snapshot.watermark == 20
 
 
+async def test_a_commit_that_a_crash_interrupted_can_be_repeated(indexes, tmp_path):
+    async def delete_in_copy(name):
+        index = await indexes.open(name)
+        await index.write(lambda: [("1", [])])
+        await index.commit(22)
+        await index.close()
+        return contents(index.snapshot)
+
+    shutil.copytree(tmp_path / "intact", tmp_path / "crashed")
+    expected = await delete_in_copy("intact")
+    for file in (tmp_path / "intact").glob("*.del"):
+        shutil.copy(file, tmp_path / "crashed")
+    assert await delete_in_copy("crashed") == expected
+
+
 @pytest.mark.parametrize("difference", [-1, 1])
 async def test_an_index_of_another_format_version_is_discarded(indexes, monkeypatch, difference):
     monkeypatch.setattr(search_index, "FORMAT_VERSION", search_index.FORMAT_VERSION + difference)
