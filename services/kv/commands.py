@@ -28,6 +28,7 @@ LEASE_CHECKPOINT = _field_tag("lease_checkpoint")
 LESSOR_EPOCH = _field_tag("lessor_epoch")
 MEMBER_ATTRIBUTES = _field_tag("member_attributes")
 MEMBER_CHANGE = _field_tag("member_change")
+SKIP_REVISIONS = _field_tag("skip_revisions")
 
 
 def encode(tag: bytes, message: Message) -> bytes:

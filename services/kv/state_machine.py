@@ -71,7 +71,7 @@ class ChangeObserver:
         """Called when the members or their addresses have changed."""
 
     def on_restored(self) -> None:
-        """Called when a snapshot has replaced the entire state."""
+        """Called when a snapshot has replaced the entire state, or revisions were skipped."""
 
 
 class Backend(Protocol):
@@ -114,6 +114,7 @@ class KvStateMachine:
             "lessor_epoch": self._apply_lessor_epoch,
             "member_attributes": self._apply_member_attributes,
             "member_change": self._apply_member_change,
+            "skip_revisions": self._skip_revisions,
         }
         self._long_actions: dict[str, Callable[[Command, bool, Begin], Steps[Result]]] = {
             "delete_range": self._delete_range,
@@ -276,6 +277,14 @@ class KvStateMachine:
         response = pb.CompactionResponse()
         response.header.revision = self.store.revision
         return response
+
+    def _skip_revisions(self, command: Command, needs_response: bool) -> Result:
+        self.store.revision += command.skip_revisions.count
+        self.store.compact(self.store.revision)
+        # A watcher may already be waiting for one of the skipped revisions.
+        for observer in self._observers:
+            observer.on_restored()
+        return None
 
     def _lease_grant(self, command: Command, needs_response: bool) -> Result:
         request = command.lease_grant

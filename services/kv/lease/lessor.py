@@ -228,7 +228,7 @@ class Lessor(ChangeObserver):
             self._stop_expiry_tracking()
 
     def on_restored(self) -> None:
-        """Stops tracking lease expiry after a snapshot is restored, because only a follower receives a snapshot."""
+        """Stops tracking lease expiry. Only a follower receives a snapshot, and a new epoch follows a recovery."""
         self._stop_expiry_tracking()
 
     # ---- internals

@@ -2,7 +2,7 @@
 
 The old cluster may have accepted writes after the backup, and clients have seen those revisions. A restore therefore
 raises the revision far beyond them and compacts the history, so that watchers must list again. This matches
-`etcdutl snapshot restore --bump-revision --mark-compacted`.
+`etcdutl snapshot restore --bump-revision --mark-compacted`. `orrery recover` does the same.
 """
 
 from collections.abc import AsyncGenerator, Sequence
@@ -13,6 +13,7 @@ from pathlib import Path
 from cluster.clients.kv.ranges import prefix_end
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
+from cluster.pb.orrery.kv.v1.command_pb2 import SkipRevisions
 from cluster.raft.core.types import Configuration, SnapshotMeta
 from cluster.replica.bootstrap import BootstrapState
 from cluster.users.directory import VERSION_KEY
@@ -43,7 +44,8 @@ class KvBackup(ServiceBackup):
     def recovery_commands(self, group: int) -> Sequence[bytes]:
         prefixes = prefixes_deleted_by_recovery() if group == SystemGroup.group_id else []
         deletes = (DeleteRangeRequest(key=prefix, range_end=prefix_end(prefix)) for prefix in prefixes)
-        return [commands.encode(commands.DELETE_RANGE, each) for each in deletes]
+        skip = commands.encode(commands.SKIP_REVISIONS, SkipRevisions(count=REVISIONS_AHEAD))
+        return [skip, *(commands.encode(commands.DELETE_RANGE, each) for each in deletes)]
 
     def read_foreign_snapshot(self, path: Path, members: Sequence[RestoredMember]) -> list[BootstrapState]:
         with path.open("rb") as file:
