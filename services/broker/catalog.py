@@ -9,6 +9,9 @@ from cluster.replica.commands import Command, ResultT_co
 from services.broker.errors import ErrorCode
 from services.broker.shard.machine import ShardSectionId
 
+CATALOG_GROUP = 1
+"""The Raft group of the catalog. Shard i uses group `CATALOG_GROUP + 1 + i`."""
+
 
 class Topic(msgspec.Struct):
     """A topic. Partition i belongs to shard `shards[i]`."""
@@ -89,6 +92,8 @@ class Catalog(msgspec.Struct, dict=True):
 
 PARTITIONS_MAX = 100_000
 """Maximum partitions in the cluster. Each uses memory on every broker."""
+PRODUCER_IDS_TO_SKIP = 1_000_000
+"""Producer IDs that a restore or `orrery recover` skips: more than the lost commands can have issued."""
 
 
 class CatalogCommand(Command[Catalog, ResultT_co]):

@@ -47,7 +47,14 @@ from services.broker.api.sqs.port import add_sqs_port
 from services.broker.api.topics import TopicsApi
 from services.broker.api.transactions import TransactionsApi
 from services.broker.broker_ids import BrokerIdMap
-from services.broker.catalog import AssignBrokerId, BrokerRecord, Catalog, DecommissionBroker, RegisterBroker
+from services.broker.catalog import (
+    CATALOG_GROUP,
+    AssignBrokerId,
+    BrokerRecord,
+    Catalog,
+    DecommissionBroker,
+    RegisterBroker,
+)
 from services.broker.cleaning.cleaner import Cleaner
 from services.broker.cleaning.compactor import Compactor
 from services.broker.config import BrokerConfig
@@ -65,6 +72,7 @@ from services.broker.queues.service import (
     RESTORE_DEAD_LETTERS,
     QueueService,
 )
+from services.broker.recovery import OffsetRecovery
 from services.broker.shard.checkpoint import DamagedCheckpoint, PersistentShardMachine, ShardDisk
 from services.broker.shard.machine import ShardSection, ShardSectionId, StructStateSection
 from services.broker.shard.repair import SegmentRepairer
@@ -79,8 +87,6 @@ from storage.log import Segment
 
 _log = logging.getLogger(__name__)
 
-CATALOG_GROUP = 1
-"""The Raft group of the catalog. Shard i uses group `CATALOG_GROUP + 1 + i`."""
 RETRY_S = 0.5
 BARRIER_S = 10.0
 SERVICE, METHOD = "orrery.broker.v1.Features", "List"
@@ -135,6 +141,9 @@ class BrokerService(ReplicatedService[BrokerConfig]):
             self._is_failed_or_left,
             lambda: self.full_disks.reject_reason,
         )
+        offset_recovery = OffsetRecovery(node)
+        for shard in shards:
+            shard.before_serving = offset_recovery.complete
         self._tasks |= {f"leadership-{shard.number}": shard.watch_leadership for shard in (catalog_shard, *shards)}
         self._add_apis(node)
 

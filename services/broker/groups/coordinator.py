@@ -360,7 +360,7 @@ class GroupCoordinator:
             if not is_self:
                 continue
             try:
-                await owner.shard.read_barrier()
+                await owner.shard.prepare_to_lead()
             except ReplicaError:
                 await asyncio.sleep(RETRY_S)
                 changed.set()

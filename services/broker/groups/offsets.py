@@ -131,6 +131,31 @@ class DeleteOffsets(GroupsCommand[bool], tag="DeleteOffsets"):
         return True
 
 
+class RecoverGroups(GroupsCommand[None], tag="RecoverGroups"):
+    """Discards the pending offsets of all transactions after `orrery recover`, and requests `ClampOffsets`."""
+
+    def apply(self, state: ConsumerGroupsState) -> None:
+        state.transactions.clear()
+        state.has_unclamped_offsets = True
+
+
+class ClampOffsets(GroupsCommand[None], tag="ClampOffsets"):
+    """Lowers committed offsets to the ends of the recovered logs. Does nothing after the last such command."""
+
+    ends: list[tuple[str, str, int, int]]
+    """The group, topic, partition and log end offset of each offset to lower."""
+    is_last: bool
+
+    def apply(self, state: ConsumerGroupsState) -> None:
+        if not state.has_unclamped_offsets:
+            return
+        for group, name, number, end in self.ends:
+            topic = state.groups.get(group, GroupRecord()).offsets.get(name)
+            if topic is not None and (offset := topic.partitions.get(number)) is not None and offset.offset > end:
+                topic.partitions[number] = replace(offset, offset=end, leader_epoch=-1)
+        state.has_unclamped_offsets = not self.is_last
+
+
 def _merge_offsets(offsets: dict[str, TopicOffsets], newer: dict[str, TopicOffsets]) -> None:
     for name, topic in newer.items():
         known = offsets.get(name)

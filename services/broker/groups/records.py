@@ -97,6 +97,8 @@ class ConsumerGroupsState(msgspec.Struct):
     transactions: dict[int, TransactionOffsets] = {}
     """Pending offsets of open transactions, by producer ID."""
     revisions: int = 0
+    has_unclamped_offsets: bool = False
+    """Whether `orrery recover` may have left committed offsets beyond the ends of their partitions."""
 
 
 class GroupsCommand(Command[ConsumerGroupsState, ResultT_co]):

@@ -23,8 +23,10 @@ from plugin.backup.service import RestoredMember, ServiceBackup, StateChunks
 from plugin.backup.source import PeerClient, PeerReplicaHost
 from plugin.errors import OperatorError
 from runtime import Disk
+from services.broker.catalog import CATALOG_GROUP
 from services.broker.operations.backup_hold import ClusterHold
 from services.broker.operations.restore_fixups import fix_up_restored_shards
+from services.broker.recovery import recovery_commands
 from services.broker.shard.checkpoint import ShardDisk, Snapshot
 from storage.log import Segment
 
@@ -111,6 +113,9 @@ class BrokerBackup(ServiceBackup):
                 call.cancel()
 
         await source.call_any_member(read)
+
+    def recovery_commands(self, group: int) -> Sequence[bytes]:
+        return recovery_commands(is_catalog=group == CATALOG_GROUP)
 
     async def transform_snapshots_for_restore(self, seeds: list[BootstrapState], taken_ms: int) -> list[BootstrapState]:
         self._shards = {seed.group: await _decode_snapshot(seed.state) for seed in seeds if seed.state is not None}

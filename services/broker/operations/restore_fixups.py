@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from cluster.replica.commands import Command, encode
-from services.broker.catalog import AllocateProducerIds
+from services.broker.catalog import PRODUCER_IDS_TO_SKIP, AllocateProducerIds
 from services.broker.groups.offsets import EndTxnOffsets
 from services.broker.groups.records import ConsumerGroupsState
 from services.broker.shard.checkpoint import Snapshot
@@ -19,9 +19,6 @@ from services.broker.shard.partitions import EndTransaction
 from services.broker.transactions.records import AbortTransaction, TransactionStatus, TransactionTable
 
 StateT = TypeVar("StateT", bound=msgspec.Struct)
-
-PRODUCER_IDS_TO_SKIP = 1_000_000
-"""Producer IDs to skip: more than the old cluster can have issued after the backup."""
 
 
 def fix_up_restored_shards(shards: Mapping[int, Snapshot], now_ms: int) -> dict[int, list[bytes]]:

@@ -11,6 +11,7 @@ import msgspec
 from cluster.replica.commands import Command, CommandRefused, ResultT_co, StateCodec
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import (
+    MOVE_DEDUP_PREFIX,
     Delivery,
     LeaseOutcome,
     LeaseUpdate,
@@ -434,3 +435,11 @@ class RestoreDeadLetters(QueueInstanceCommand[None], tag="RestoreDeadLetters"):
 
     def apply_to_queue(self, queue: Queue, state: Queues) -> None:
         queue.restore_dead_letters(self.numbers, self.now_ms)
+
+
+class ForgetMovedMessages(QueuesCommand[None], tag="ForgetMovedMessages"):
+    """Deletes the deduplication IDs of moved messages, whose numbers a source can reuse after `orrery recover`."""
+
+    def apply(self, state: Queues) -> None:
+        for queue in state.queues.values():
+            queue.delete_deduplication_ids(MOVE_DEDUP_PREFIX)

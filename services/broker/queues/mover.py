@@ -29,7 +29,15 @@ from services.broker.node import BrokerNode
 from services.broker.queues.commands import QueueCommand, ReceiptHandle, ReleaseMessages, RemoveDeadLetters, UpdateMove
 from services.broker.queues.envelope import decode_envelope, encode_envelope, message_id
 from services.broker.queues.queue import Queue
-from services.broker.queues.records import QUEUE_ARN, DeliveredMessage, Delivery, MoveStatus, QueueRecord, SendOptions
+from services.broker.queues.records import (
+    MOVE_DEDUP_PREFIX,
+    QUEUE_ARN,
+    DeliveredMessage,
+    Delivery,
+    MoveStatus,
+    QueueRecord,
+    SendOptions,
+)
 from services.broker.wire.records import KafkaRecord
 from storage.log import LogCorrupted
 
@@ -268,7 +276,7 @@ def _make_copies(
 
 
 def _copy_options(source_id: bytes, message: DeliveredMessage, purpose: str) -> SendOptions:
-    dedup = f"\0{purpose}:{source_id.hex()}:{message.delivery.number}"
+    dedup = f"{MOVE_DEDUP_PREFIX}{purpose}:{source_id.hex()}:{message.delivery.number}"
     return SendOptions(group=message.delivery.group, dedup=dedup)
 
 

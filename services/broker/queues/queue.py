@@ -113,6 +113,11 @@ class Queue:
             self._enqueue(number, message, now_ms)
         return number
 
+    def delete_deduplication_ids(self, prefix: str) -> None:
+        for dedup in [each for each in self.record.dedups if each.startswith(prefix)]:
+            del self.record.dedups[dedup]
+            self._dedups.remove(dedup)
+
     def _find_duplicate(self, options: SendOptions, now_ms: int) -> int | None:
         """Returns the number of an earlier message with the same unexpired deduplication ID, or None."""
         number, until_ms = self.record.dedups.get(options.dedup or "", (0, 0))

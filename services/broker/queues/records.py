@@ -10,6 +10,8 @@ from services.broker.wire.records import KafkaRecord
 TAGS_MAX, TAG_NAME_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX = 50, 128, 256
 QUEUE_ARN = "QueueArn"
 """The attribute that stores the ARN of a queue that was created outside the default region."""
+MOVE_DEDUP_PREFIX = "\0"
+"""The prefix of the deduplication IDs with which messages are copied from another queue."""
 
 
 class MessageState(IntEnum):

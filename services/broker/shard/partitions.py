@@ -353,3 +353,12 @@ class EndTransaction(PartitionsCommand[None], tag="EndTransaction"):
                 self.producer_id, self.producer_epoch, self.committed, partition.log.end, self.now_ms, self.transaction
             ):
                 partition.append(memoryview(marker), parse_header_at(marker))
+
+
+class AbortOpenTransactions(PartitionsCommand[None], tag="AbortOpenTransactions"):
+    """Aborts the open transactions of all partitions after `orrery recover`, which may have lost their outcomes."""
+
+    def apply(self, state: Partitions) -> None:
+        for partition in state:
+            for number, producer in [each for each in partition.producers.known.items() if each[1].is_open]:
+                EndTransaction(number, producer.epoch, None, False, [partition.key], 0, producer.seen_ms).apply(state)

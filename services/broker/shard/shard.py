@@ -1,6 +1,7 @@
 """The interface of a shard to the rest of the broker."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import cast
 
 from cluster.replica import Leadership, ReplicaError, Replicated
@@ -22,6 +23,8 @@ class Shard:
     def __init__(self, number: int, replica: Replicated[object]) -> None:
         self.number = number
         self.replica = replica
+        self.before_serving: Callable[[], Awaitable[None]] | None = None
+        """A callback that a new leader awaits before it serves requests. It may raise ReplicaError."""
         self._caught_up_term = 0
         """The last term in which this replica was the leader and had applied all earlier acknowledged commands."""
 
@@ -40,12 +43,18 @@ class Shard:
             term, _, is_self = self.replica.leadership
             if is_self:
                 try:
-                    await self.read_barrier()
+                    await self.prepare_to_lead()
                     self._caught_up_term = term
                 except ReplicaError:
                     # A stopped replica fails immediately, which would cause a busy loop.
                     await asyncio.sleep(RETRY_S)
                     changed.set()
+
+    async def prepare_to_lead(self) -> None:
+        """Waits until a new leader may serve requests. Raises ReplicaError."""
+        await self.read_barrier()
+        if self.before_serving is not None:
+            await self.before_serving()
 
     async def read_barrier(self) -> None:
         """Waits until this replica has applied all previously acknowledged commands. Raises ReplicaError."""

@@ -131,6 +131,9 @@ class TransactionCoordinator:
         transaction, now_ms = await self._current_transaction_number(name), self._node.now_ms()
         if transaction is None:
             return TransactionCommandResult(ErrorCode.CONCURRENT_TRANSACTIONS)
+        if (record := self.get_state(name)) is None or record.producer.id != producer.id:
+            # A partition that remembers the producer would reject the transaction's number with a retriable error.
+            return TransactionCommandResult(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         # Open it in the partitions first. Otherwise it could end in between and be reopened there forever.
         errors = await asyncio.gather(
             *(

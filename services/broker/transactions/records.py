@@ -267,6 +267,14 @@ class ExpireTransactionalIds(TransactionsCommand[None], tag="ForgetTransactional
                 del state.ids[name]
 
 
+class DeleteTransactionalIds(TransactionsCommand[None], tag="DeleteTransactionalIds"):
+    """Deletes all transactional IDs after `orrery recover`, so that each continues with a new producer ID."""
+
+    def apply(self, state: TransactionTable) -> None:
+        state.ids.clear()
+        state.unfinished.clear()
+
+
 def check_producer(record: TransactionalIdState | None, producer: ProducerEpoch) -> ErrorCode:
     """Checks whether a producer may start or add to a transaction.
 

@@ -6,7 +6,7 @@ locks or as items, and every index change is in its index or in an outbox. The r
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
 from cluster.pb.orrery.documents.v1 import backups_pb2 as pb
@@ -18,8 +18,8 @@ from plugin.backup.service import ServiceBackup
 from plugin.backup.source import PeerClient, PeerReplicaHost
 from plugin.errors import OperatorError
 from runtime import Disk
-from services.documents.state.catalog import CATALOG_GROUP, PauseCatalog
-from services.documents.state.maintenance import PauseShard
+from services.documents.state.catalog import CATALOG_GROUP, PauseCatalog, RecoverCatalog
+from services.documents.state.maintenance import PauseShard, RecoverShard
 
 ATTEMPTS_MAX = 3
 PAUSE_MS = 15_000
@@ -77,6 +77,9 @@ class DocumentsBackup(ServiceBackup):
             records[group] = await self.back_up_group(source, group, store)
             groups += self._child_groups.pop(group, ())
         return records
+
+    def recovery_commands(self, group: int) -> Sequence[bytes]:
+        return [encode(RecoverCatalog() if group == CATALOG_GROUP else RecoverShard())]
 
     async def transform_snapshots_for_restore(self, seeds: list[BootstrapState], taken_ms: int) -> list[BootstrapState]:
         """Ends the pause that the snapshots contain."""

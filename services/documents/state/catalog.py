@@ -21,6 +21,8 @@ STORED_SETTINGS = "stored-settings"
 """The feature of members that store `StoredSettings`, `Table.region` and `Catalog.policies`."""
 UNIQUE_SEQUENCE_NUMBERS = "unique-sequence-numbers"
 """The feature of members that store `Stream.has_unique_numbers`."""
+RECOVERY_INCREMENT = 1_000_000
+"""The versions and serial numbers that `orrery recover` skips: more than the lost changes can have used."""
 PAUSED = "Paused"
 """The code with which the catalog rejects a change during a backup."""
 
@@ -229,3 +231,16 @@ class PauseCatalog(Command[Catalog, bool], tag="PauseCatalog"):
 
     def apply(self, state: Catalog) -> bool:
         return update_pauses(state.pauses, self.backup, self.until_ms, is_new=self.is_new)
+
+
+class RecoverCatalog(Command[Catalog, None], tag="RecoverCatalog"):
+    """Supersedes the table changes that `orrery recover` has lost, which some shards may have applied."""
+
+    def apply(self, state: Catalog) -> None:
+        state.serial += RECOVERY_INCREMENT
+        state.tables = {
+            name: replace(table, version=table.version + RECOVERY_INCREMENT) for name, table in state.tables.items()
+        }
+        state.pending = list(state.tables)
+        # A shard that has lost a split reuses the log indexes before it.
+        state.streams = {key: replace(stream, earlier_splits={}) for key, stream in state.streams.items()}

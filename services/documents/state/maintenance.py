@@ -181,3 +181,22 @@ class PauseShard(Command[ItemShard, tuple[bool, bytes | None]], tag="PauseShard"
         is_intact = update_pauses(pauses, self.backup, self.until_ms, is_new=self.is_new)
         state.store(records.PAUSES, pauses)
         return is_intact, state.descriptor.high
+
+
+class RecoverShard(Command[ItemShard, None], tag="RecoverShard"):
+    """Deletes the records that refer to other Raft groups, whose latest entries `orrery recover` may have lost.
+
+    A source shard reuses its lost positions, and the catalog may still have a table or index that this shard has
+    dropped. The records only reject late commands, and none of those outlives a recovery. An index change that is
+    delivered again is followed by all later changes in its outbox.
+    """
+
+    def apply(self, state: ItemShard) -> None:
+        state.delete_prefix(records.WATERMARK)
+        for identifier in [each for each, table in state.tables.items() if table is None]:
+            del state.tables[identifier]
+            state.delete(records.DEFINITION + identifier)
+            for key, _ in state.scan_prefix(records.COUNTER + identifier):
+                state.delete(key)
+        state.summary = CatalogSummary()
+        state.delete(records.SUMMARY)
