@@ -25,8 +25,6 @@ _WORD = re.compile(r'(?:\\.|[^\s\\()\[\]{}:^~"!/])+|!(?=\s)', re.DOTALL)
 _QUOTED = re.compile(r'"((?:\\.|[^"\\])*)"', re.DOTALL)
 _REGEXP = re.compile(r"/((?:\\/|[^/])*)/")
 _RANGE = re.compile(r'([\[{])\s*("[^"]*"|[^\s"\]}]+)\s+TO\s+("[^"]*"|[^\s"\]}]+)\s*([\]}])')
-_IRREGULAR_RANGE = re.compile(r'[^\S ]|\\"')
-"""A space that Lucene reads as part of a bound, or a quote that it can read as escaped."""
 _COMPARISON = re.compile(r"([<>]=?)(?!=)((?:\\.|[^\s()^])+)", re.DOTALL)
 _AMBIGUOUS_BOUND = re.compile(r'[\s=]|\*?$|[^"]*"')
 """An unescaped bound that OpenSearch can read as open, as part of the operator, or with other quotes."""
@@ -225,7 +223,8 @@ class _Parser:
 
     def _bounds(self, fields: _Fields) -> dict[str, str] | None:
         if span := self._take(_RANGE):
-            self._require_exact(not _IRREGULAR_RANGE.search(span[0]), f"the range {span[0][:100]!a}")
+            # Lucene reads any other space as part of a bound, and can read the quote as escaped.
+            self._require_exact(not re.search(r'[^\S ]|\\"', span[0]), f"the range {span[0][:100]!a}")
             ends = {"gte" if span[1] == "[" else "gt": span[2], "lte" if span[4] == "]" else "lt": span[3]}
             return {key: self._bound(end) for key, end in ends.items() if end != "*"}
         if comparison := self._take(_COMPARISON):
