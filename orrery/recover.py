@@ -26,6 +26,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     """Recovers from quorum loss by restarting the service from `node`'s data, which the others then replicate."""
     import asyncio
 
+    from cluster.raft.driver.errors import ReplicaCorrupted
     from cluster.raft.driver.quorum_loss import counts_in_any_quorum, has_other_commits
     from cluster.service.members import member_id
     from orrery.backup.service import service_backup
@@ -51,20 +52,27 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         return recover_shards(supervisor, service, yes=yes, wait_s=wait)
     running = supervisor.running_nodes(state)
 
+    corrupt: set[str] = set()
+
     def has_voting_data(name: str) -> bool:
         if name in running:
             return "takes part" not in (unready_reason(resolve_node(state, name)) or "")
         data = directory.data_path(name)
-        return (data / "raft/wal").exists() and asyncio.run(counts_in_any_quorum(real_runtime(str(data)), "raft"))
+        try:
+            return (data / "raft/wal").exists() and asyncio.run(counts_in_any_quorum(real_runtime(str(data)), "raft"))
+        except ReplicaCorrupted:
+            corrupt.add(name)  # It quarantines its log when it starts.
+            return False
 
     left = [name for name in nodes if has_voting_data(name)]
     if node not in left:
-        raise OperatorError(f"{node} has no data; processes with data: {', '.join(left) or 'no process'}", code=2)
+        problem = "a corrupt log" if node in corrupt else "no data"
+        raise OperatorError(f"{node} has {problem}; processes with data: {', '.join(left) or 'no process'}", code=2)
     if 2 * len(left) > len(nodes):
         raise OperatorError(f"a majority of {service} has its data: `orrery start {' '.join(left)}` is enough", code=2)
 
     def would_diverge(name: str) -> bool:
-        if name == node or not (directory.data_path(name) / "raft/wal").exists():
+        if name == node or name in corrupt or not (directory.data_path(name) / "raft/wal").exists():
             return False
         other, survivor = (real_runtime(str(directory.data_path(each))) for each in (name, node))
         return asyncio.run(has_other_commits(other, survivor, "raft"))

@@ -7,9 +7,9 @@ numbers as strings.
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Annotated, Any, Generic, TypeVar
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from net.http import HttpError
 from net.s3.signature import Credentials
@@ -25,6 +25,11 @@ VALUE_BYTES_MAX = 2 << 20
 """The most bytes of a value in the viewer."""
 SEARCH_S = 0.5
 """The time after which a search returns the rows that it has found, with a cursor from which the page continues."""
+SEARCH_TEXT_MAX = 1024
+"""The greatest length of a substring to search for. The time per searched byte can grow with it."""
+
+SearchBytes = Annotated[bytes, Meta(max_length=SEARCH_TEXT_MAX)]
+SearchText = Annotated[str, Meta(max_length=SEARCH_TEXT_MAX)]
 
 
 class Value(Struct, frozen=True):
@@ -99,3 +104,21 @@ class Call:
     changes_data: bool = False
     needs_key: bool = False
     """Whether the service's port requires a secret even without users, so that anonymous visitors must not read."""
+
+
+def retried_call(
+    run: Callable[[CallContext, Any], Awaitable[object]], parameters: type[Struct], *, needs_key: bool = False
+) -> Call:
+    """Returns a call that is repeated once after the status 503. A node that has just lost its quorum is ready until
+    about the time when its first request fails, so `ready_node_first` then chooses another.
+    """
+
+    async def run_twice(context: CallContext, asked: Any) -> object:
+        try:
+            return await run(context, asked)
+        except HttpError as error:
+            if error.status != 503:
+                raise
+        return await run(context, asked)
+
+    return Call(run_twice, parameters, needs_key=needs_key)

@@ -14,7 +14,7 @@ class ShardSummary(Struct, frozen=True):
     nodes: list[str]
     """The nodes that hold a replica, without the one that is receiving it."""
     unavailable: list[str]
-    """Those of `nodes` that do not respond, are behind or are recovering."""
+    """The holders that do not respond, are behind or are recovering."""
     missing: int
     """The number of further available replicas that the shard should have."""
     leader: str

@@ -114,6 +114,7 @@ class SearchService(PlacedService[SearchConfig]):
         self.groups.measure = lambda group: group.state.live_bytes()
         self.feeder = feeder = Feeder(runtime, indexes, catalog, self.groups, self.free_space, self._metrics)
         self.groups.is_warming_up = feeder.is_warming_up
+        await feeder.remove_unconfirmed_indexes()
         self._refresh_points = RefreshPoints(self.process.pipeline, feeder)
         assert self.routing is not None
         reads, peers = RecordReads(self.groups), Peers(self.identity, self.channel, runtime.random)
