@@ -91,6 +91,8 @@ class PlacedService(ShardedService[ConfigT]):
                 await self.placement.enable()
 
     def new_groups(self) -> Collection[int]:
+        if self.routing is None:
+            return ()
         return self.local_replicas.groups_in_transit().union(super().new_groups())
 
     def checks(self) -> list[Check]:
