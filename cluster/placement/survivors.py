@@ -23,7 +23,7 @@ from storage.lsm.engine import LsmEngine
 
 
 class _StoredState(NamedTuple):
-    index: int = 0
+    applied_index: int = 0
     metadata: bytes = b""
     descriptor: bytes | None = None
 
@@ -46,14 +46,14 @@ class Survivor(NamedTuple):
         """Returns the table after the last entry of its group. `directory` is empty if the state is in memory."""
         state = await self._read_state(group, directory)
         table, _ = MemberTable.decode_prefix(state.metadata)
-        for command in self._commands(group, state.index, MEMBERS_VERSION):
+        for command in self._commands(group, state.applied_index, MEMBERS_VERSION):
             CODEC.apply(command, table)
         return table
 
     async def splits(self, group: int, directory: str) -> tuple[list[Split], list[Split]]:
         """Returns the splits that the stored state of a range shard has made, and those later in its log."""
         state, later = await self._read_state(group, directory), []
-        for command in self._commands(group, state.index, ENVELOPE_VERSION):
+        for command in self._commands(group, state.applied_index, ENVELOPE_VERSION):
             if command[:1] == bytes([SPLIT]):
                 with suppress(*DECODE_ERRORS):  # A running member skips it too.
                     later.append(msgspec.msgpack.decode(command[1:], type=Split))
@@ -67,7 +67,7 @@ class Survivor(NamedTuple):
     async def _read_state(self, group: int, directory: str) -> _StoredState:
         """Returns the state from which the member would replay its log: that in its engine, or else a snapshot."""
         state, meta = await self._read_engine(directory), self.logs[group].log.snapshot()
-        if state.index >= meta.index:
+        if state.applied_index >= meta.index:
             return state
         store, descriptor = SnapshotStore(self.runtime.disk, f"{DIRECTORY}/snapshots"), None
         async with aclosing(store.read(store.path(group, meta), group, meta)) as chunks:
