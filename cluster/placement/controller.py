@@ -101,17 +101,17 @@ class PlacementController(Collector):
         respond and can move replicas. Raises NoLeader.
         """
         members = self._member_ids()
-        if self._view.table.replicas or len(reports := await self._poll(members)) < len(members):
+        reports = {} if self._view.table.replicas else await self._poll(members)
+        if len(reports) < len(members) or self._view.table.replicas:
             return
         keeps_all = any(report.keeps_all_replicas for report in reports.values())
         replicas = self._settings.replicas or max(DEFAULT_REPLICAS, len(members) * keeps_all)
         shards = {group: replace(each, voters=members) for group, each in _unplaced_shards(reports).items()}
         zones = {member: report.zone for member, report in reports.items()}
         founders = {each.id: MemberEntry(each.name, each.peer_address) for each in self._identity.members}
-        await self._commit(SetInitialMembers(founders), SetPlacement(0, members, replicas, shards, zones))
-        if not self._view.table.replicas:
+        if not await self._commit(SetInitialMembers(founders), SetPlacement(0, members, replicas, shards, zones)):
             raise NoLeader("the placement of replicas was not committed in time")
-        _log.info("replicas can now move between nodes", extra={"replicas": self._view.table.replicas})
+        _log.info("replicas can now move between nodes", extra={"replicas": replicas})
 
     async def _commit(self, *commands: SetInitialMembers | SetPlacement) -> bool:
         """Proposes changes, and returns whether the table has changed in time."""
