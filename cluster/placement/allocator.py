@@ -124,7 +124,7 @@ class _Planner:
     def is_regular(self, shard: ShardState) -> bool:
         """Returns whether a shard has the right number of replicas, each in its own zone on a node that stays."""
         domains = set(map(self._domains.get, shard.voters))
-        return len(domains) == len(shard.voters) == self._replicas and None not in domains
+        return len(domains) == len(shard.voters) == self._replicas and None not in domains and not shard.joining
 
     def _add(self, shard: ShardState, target: int, sources: tuple[int, ...], reason: str) -> None:
         self.plan.moves.append(Move(shard.group, target, sources, reason))
@@ -151,6 +151,8 @@ class _Planner:
         """Returns the voter to replace, or 0 to add one, and the reason. The reason is empty if there is no problem."""
         if shard.joining and self._nodes[shard.joining].health in (Health.STALLED, Health.DEAD):
             return shard.joining, "the target of the previous move does not respond"
+        if shard.joining and self._nodes[shard.joining].is_full:
+            return shard.joining, "the target of the previous move has a full disk"
         if shard.is_moving:
             return 0, ""
         if len(shard.voters) < self._replicas:

@@ -104,7 +104,9 @@ class LocalReplicas:
         return False
 
     def _obsolete_replicas(self) -> list[tuple[ShardSet[Any], int]]:
-        own = self._identity.member.id
+        # No leader has confirmed the departure of a removed member, if no other member could take its replicas.
+        if (own := self._identity.member.id) in self._view.table.removed:
+            return []
         return [
             (state, group)
             for state, group, placement in self._placements()

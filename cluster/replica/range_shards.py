@@ -222,7 +222,8 @@ class RangeShards(ShardSet[RangeStateT]):
             await shard.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
         if not machine.owns(key, key):
             return _NOT_OWNED
-        machine.load.record(key)
+        if query.is_load:
+            machine.load.record(key)
         # A split can happen between the steps of a long-running query.
         try:
             result = await machine.run_query(query)

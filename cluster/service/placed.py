@@ -16,7 +16,7 @@ from cluster.placement.controller import PlacementController
 from cluster.placement.local_replicas import LocalReplicas
 from cluster.placement.reports import serve_reports
 from cluster.placement.summary import summarize_table
-from cluster.replica.commands import Command
+from cluster.replica.commands import Command, CommandRefused
 from cluster.replica.member_table import AddMember, MemberTable, RemoveMember
 from cluster.replica.range_shards import CHILD_GROUPS
 from cluster.replica.shard_router import ShardRouter
@@ -89,6 +89,8 @@ class PlacedService(ShardedService[ConfigT]):
             others = [member for member in self.identity.members if member.name != command.name]
             if len(others) >= DEFAULT_REPLICAS:  # The new member would otherwise get a replica of every shard.
                 await self.placement.enable()
+                if not self.table_view.table.replicas:
+                    raise CommandRefused("Unhealthy", "all members must be running, with this release")
 
     def new_groups(self) -> Collection[int]:
         if self.routing is None:

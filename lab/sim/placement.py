@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import patch
 
 from cluster.placement import controller, local_replicas
-from cluster.raft.core.types import Configuration, RecoveryStage
+from cluster.raft.core.types import Configuration, RecoveryStage, Role
 from cluster.replica.host import STATE_DELETED, TOMBSTONE_WRITTEN
 from cluster.replica.replica import Replica
 from cluster.service.placed import PlacedService
@@ -69,8 +69,9 @@ class MoveSchedule:
         group = replica.group.group_id
         running = self._running().values()
         others = [each.host.replicas[group] for each in running if group in each.host.replicas]
+        others.append(replica)
         # A leader that a majority follows has the current configuration.
-        leaders = [each for each in others if each.leadership.is_self and _is_followed(each, others)]
+        leaders = [each for each in others if each.group.core.role is Role.LEADER and _is_followed(each, others)]
         has_data = replica.recovery_stage is RecoveryStage.SETTLED
         if has_data and any(replica.member_id in each.configuration.voters for each in leaders):
             self._cluster.broken.append(f"a voter has deleted its replica of group {group}")

@@ -125,5 +125,5 @@ class DocumentsService(PlacedService[DocumentsConfig]):
         scope.spawn(store.shards.run(), name="shards")
         scope.spawn(store.shards.run_on_leaders(leader_tasks.run), name="shard leaders")
         spawn_job(scope, "table changes", TableExecutor(store).run)
-        live_bytes = ShardSpace(store).live_bytes
+        live_bytes = ShardSpace(store, scope).live_bytes
         scope.spawn(self.space_reclaimer.run(store.shards, live_bytes, is_mostly_garbage), name="shard space")

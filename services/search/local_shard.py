@@ -45,7 +45,7 @@ class LocalShard:
     must_verify: bool = False
     must_rebuild: bool = False
     is_obsolete: bool = False
-    """Whether the replica from which the index was derived has left. A replica that returns gets a new index."""
+    """Whether the index's replica has left this node. A replica that returns gets a new index."""
     arrival_sequence: int | None = None
     """The sequence number at the first search of a replica that has moved here. Every search must cover it."""
     waiters: int = 0

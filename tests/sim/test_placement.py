@@ -252,6 +252,21 @@ def test_growing_losing_a_node_and_shrinking_keep_three_replicas():
     simulate(scenario, is_scripted=False, nodes=3)
 
 
+def test_a_member_that_no_other_can_replace_keeps_its_replica_until_it_has_left():
+    async def scenario(cluster):
+        cluster.boot_all()
+        await asyncio.sleep(5)
+        for node in (1, 2, 3):
+            await cluster.write(4)
+            await cluster.elect(node)
+            async with asyncio.timeout(30):
+                await MembershipOperator(cluster, "lists").remove(f"lists-{node}")
+            cluster.remove_member(f"lists-{node}")
+        await cluster.audit(4)
+
+    simulate(scenario, is_scripted=False, nodes=4, replicas=4)
+
+
 @pytest.mark.parametrize(("is_old", "setting", "replicas"), [(False, 0, 3), (True, 0, 5), (True, 3, 3), (False, 4, 4)])
 def test_only_the_setting_reduces_the_replicas_of_an_older_cluster(is_old, setting, replicas):
     async def scenario(cluster):

@@ -124,6 +124,8 @@ class ShardProgress(Struct, frozen=True):
 class ReadProgress(Query[ItemShard, ShardProgress], tag="ReadProgress"):
     """Returns the shard's progress."""
 
+    is_load = False
+
     def answer(self, state: ItemShard) -> ShardProgress:
         oldest = next(state.undelivered(), None)
         return ShardProgress(state.descriptor, state.index, dict(state.locks), oldest.position if oldest else None)
@@ -133,6 +135,7 @@ class ReadCounters(Query[ItemShard, list[int]], tag="ReadCounters"):
     """Returns the values of counters. Only their sums over all shards are meaningful."""
 
     keys: list[bytes]
+    is_load = False
 
     def answer(self, state: ItemShard) -> list[int]:
         return [state.count(key) for key in self.keys]

@@ -89,10 +89,11 @@ def test_only_a_dead_node_loses_its_replicas():
     assert plan.moves == [Move(1, 5, (2,), "the node is dead")]
 
 
-def test_a_move_to_a_node_that_stopped_gets_another_target():
+@pytest.mark.parametrize("problem", [{"health": Health.STALLED}, {"is_full": True}])
+def test_a_move_that_cannot_finish_gets_another_target(problem):
     shards = [ShardState(1, (1, 3, 5), joining=5, is_moving=True)]
     assert not plan_moves(with_node(zoned(6), 5, health=Health.DOWN), shards, 3).moves
-    [move] = plan_moves(with_node(zoned(6), 5, health=Health.STALLED), shards, 3).moves
+    [move] = plan_moves(with_node(zoned(6), 5, **problem), shards, 3).moves
     assert (move.target, move.sources) == (2, (5,))
 
 
