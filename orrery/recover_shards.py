@@ -13,6 +13,7 @@ from cluster.replica.member_table import MemberEntry
 from cluster.service.members import member_id
 from orrery.backup.service import service_backup
 from orrery.commands import confirm
+from orrery.recover import MOVE
 from orrery.status import collect_status
 from orrery.supervisor import Supervisor
 from plugin.errors import OperatorError
@@ -78,9 +79,10 @@ async def _recover(
         try:
             if (directory.data_path(name) / "raft/wal").exists():
                 survivors.append(await Survivor.read(member, real_runtime(str(directory.data_path(name)))))
-        except (ReplicaCorrupted, InvalidWalRecord) as error:
-            advice = f"Move {directory.data_path(name) / 'raft'} elsewhere, and run this command again"
-            raise OperatorError(f"the log of {name} is corrupt: {error}. {advice}") from error
+        except ReplicaCorrupted as error:  # The node quarantines its log when it starts.
+            print(f"The log of {name} is corrupt, so its replicas count as lost: {error}")
+        except InvalidWalRecord as error:  # The node would keep its votes in the other groups.
+            raise OperatorError(f"the log of {name} is invalid: {error}. For that member, {MOVE}") from error
     try:
         plan = await plan_recovery(survivors, members, backup.first_group_directory)
     except (Unrecoverable, ReplicaCorrupted, Corruption) as error:
