@@ -9,7 +9,7 @@ from itertools import islice
 from cluster.replica import ReplicaError
 from cluster.replica.fixed_shards import FixedShards
 from cluster.replica.shards import Shard
-from services.search.records import Change, Header, ReadDocuments, ReadHeaders, Records, group_of
+from services.search.records import ID_BYTES_MAX, Change, Header, ReadDocuments, ReadHeaders, Records, group_of
 
 FETCHED_DOCUMENTS_MAX = 500
 """The number of documents that a node requests from another node at a time."""
@@ -21,6 +21,11 @@ def _by_group(keys: Iterable[bytes]) -> list[list[bytes]]:
     for key in keys:
         groups[group_of(key)].append(key)
     return [groups[number] for number in sorted(groups)]
+
+
+def _can_exist(document_id: str) -> bool:
+    """Returns False for an ID that is too long for a document. It could exceed the size limit of an RPC."""
+    return len(document_id.encode()) <= ID_BYTES_MAX
 
 
 class RecordReads:
@@ -88,7 +93,8 @@ class DocumentReader:
 
     def expect(self, key: bytes, document_id: str) -> None:
         """Announces a later `read`. Call it in the order of the reads."""
-        self._expected.setdefault(group_of(key), {})[key, document_id] = None
+        if _can_exist(document_id):
+            self._expected.setdefault(group_of(key), {})[key, document_id] = None
 
     async def read(self, key: bytes, document_id: str) -> Change | None:
         """Returns a document, or None if it does not exist. Raises ReplicaError."""
@@ -97,6 +103,8 @@ class DocumentReader:
             replica = self._current[number] = await self._reads.read_barrier(key)
         if replica is not None:
             return replica.state.document(key, document_id)
+        if not _can_exist(document_id):
+            return None
         if (address := (key, document_id)) not in self._fetched.get(number, ()):
             await self._fetch(number, address)
         return self._fetched[number][address]
@@ -112,6 +120,8 @@ class DocumentReader:
 
     async def is_refreshed(self, key: bytes, document: Change) -> bool:
         """Returns whether an explicit refresh has followed the write of a document. Raises ReplicaError."""
+        if (replica := self._reads.local(key)) is not None and self._current.get(group_of(key)) is replica:
+            return document.sequence <= replica.state.header(key).refreshed
         if key not in self._refreshed:
             self._refreshed[key] = (await self._reads.headers([key]))[key].refreshed
         return document.sequence <= self._refreshed[key]

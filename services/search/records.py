@@ -23,6 +23,7 @@ from cluster.replica.record_state import RecordState
 GROUPS = 4
 """The number of Raft groups that hold documents. It is part of the stored format."""
 FORMAT = 1
+ID_BYTES_MAX = 512
 VERSION_MAX = 2**63 - 1
 PURGE_BATCH_MAX = 1000
 READ_BYTES_MAX = 1 << 20

@@ -257,6 +257,35 @@ def test_a_shard_without_a_quorum_is_reported_by_a_node_without_it():
     run_nodes(steps)
 
 
+def test_an_id_that_no_document_can_have_is_not_sent_to_another_node():
+    """It could exceed the size limit of an RPC, so that every holder would appear to have failed."""
+
+    async def steps(client):
+        await client.create()
+        await client.load(node := client.nodes(holding=False)[0])
+        longest = "x" * 512
+        await client.succeed(node, "PUT", f"/books/_doc/{longest}", {})
+        with patch.object(record_reads, "ReadDocuments", wraps=records.ReadDocuments) as query:
+            found = await client.succeed(node, "POST", "/books/_mget", {"ids": ["1", f"{longest}x", longest]})
+        assert [each["found"] for each in found["docs"]] == [True, False, True]
+        assert [name for call in query.call_args_list for _, name in call.args[0]] == ["1", longest]
+
+    run_nodes(steps)
+
+
+def test_a_read_that_is_not_realtime_passes_one_read_barrier():
+    async def steps(client):
+        await client.create()
+        await client.succeed("search-1", "PUT", "/books/_settings", {"refresh_interval": "-1"})
+        await client.load("search-1")
+        reads = record_reads.RecordReads
+        with patch.object(reads, "read_barrier", autospec=True, side_effect=reads.read_barrier) as barrier:
+            await client.succeed("search-1", "GET", "/books/_doc/1?realtime=false")
+        assert barrier.call_count == 1
+
+    run_nodes(steps, 3)
+
+
 def test_a_scroll_outlives_a_move_and_its_lease_but_not_the_node_with_its_snapshot():
     async def steps(client):
         await client.create()
