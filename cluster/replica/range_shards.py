@@ -41,7 +41,7 @@ from cluster.replica.commands import (
     result_decoder,
     result_or_raise,
 )
-from cluster.replica.interface import NoLeader, ReplicaError, ReplicaStopped
+from cluster.replica.interface import CommandTooLarge, NoLeader, ReplicaStopped
 from cluster.replica.member_table import Placement
 from cluster.replica.range_machine import RangeMachine, encode_routed, encode_split, range_machine
 from cluster.replica.range_state import RangeStateT, ShardDescriptor, SpansShards, Split, WrongShard
@@ -68,12 +68,6 @@ CHILD_FLUSHED = register("split.child_flushed")
 CHILD_OPENED = register("split.child_opened")
 
 _log = logging.getLogger(__name__)
-
-
-class CommandTooLarge(ReplicaError):
-    """The command does not fit in a log entry, and was never proposed."""
-
-    definite = True
 
 
 class ShardStatistics(NamedTuple):

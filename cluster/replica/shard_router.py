@@ -18,10 +18,11 @@ from msgspec.msgpack import Decoder
 
 from cluster.replica import interface
 from cluster.replica.commands import CommandRefused, ResultT, UnknownCommand, encode
-from cluster.replica.interface import NoLeader, ReplicaError
+from cluster.replica.interface import CommandTooLarge, NoLeader, ReplicaError
 from cluster.replica.range_state import Split
 from cluster.replica.remote import MARGIN_S, RemoteUnreachable
 from cluster.replica.state import PROPOSE_TIMEOUT_S
+from net.rpc.factories import DEFAULT_OPTIONS
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.tasks import TaskScope
 
@@ -32,6 +33,7 @@ PROBE_TIMEOUT_S = 1.5
 SUSPECT_S = 5.0
 """The time after a failure for which a member is tried last."""
 RETRY_INTERVAL_S = 0.1
+CALL_BYTES_MAX = DEFAULT_OPTIONS.message_bytes_max - 64
 _ERRORS = {
     kind.__name__: kind
     for kind in (NoLeader, interface.Overloaded, interface.ProposalTimeout, interface.ReadTimeout, UnknownCommand)
@@ -129,6 +131,8 @@ class ShardRouter:
 
         Raises NoLeader if no member serves the shard in time, or RemoteUnreachable.
         """
+        if len(call.data) + len(call.key) > CALL_BYTES_MAX:
+            raise CommandTooLarge(f"a request for a shard on another node can have at most {CALL_BYTES_MAX} bytes")
         deadline_s = self._loop.time() + PROPOSE_TIMEOUT_S
         while not is_local():
             leader = self._leaders.get(call.group)
