@@ -2,6 +2,7 @@
 
 import asyncio
 import hmac
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256
@@ -54,6 +55,8 @@ class ConsoleUsers:
         store = UserStore(KvClient(peers, net=net, random=random, clock=clock, within_s=KV_TIMEOUT_S), clock, random)
         self._replica = UserReplica(store, self._access, clock, None, SERVICE, 0)
         self.logouts = Logouts()
+        self._issued = deque[str](maxlen=SAME_SECOND_LOGINS_MAX)
+        """The latest session tokens. A new login avoids them, so that its logout ends no other session."""
         self._loaded = asyncio.Event()
         self._access.subscribe(self._loaded.set)
         # Browsers send cookies to all ports of a host. The gateway strips those with this prefix.
@@ -144,10 +147,14 @@ class ConsoleUsers:
             raise HttpError(429, str(error)) from None
         except LoginFailed as error:
             raise HttpError(401, str(error)) from None
-        # The logins of a user in one second would have equal tokens, and one of them may have ended.
-        tokens = (self._access.sign_token(principal, SESSION_S - less_s) for less_s in range(SAME_SECOND_LOGINS_MAX))
+        # Only the expiry time distinguishes the sessions of a user, and the credentials can limit it.
+        remaining_s = principal.expires_s - int(self._access.clock.wall_s()) if principal.expires_s else SESSION_S
+        lifetimes_s = (max(1, min(SESSION_S, remaining_s) - less_s) for less_s in range(SAME_SECOND_LOGINS_MAX))
+        tokens = [self._access.sign_token(principal, each) for each in lifetimes_s]
+        tokens.sort(key=self._issued.__contains__)
         if (token := next((each for each in tokens if not self._has_ended(each)), None)) is None:
             raise HttpError(429, "this login has ended recently; retry, or log in with a password")
+        self._issued.append(token)
         return self._cookie_response(token, SESSION_S, {"edit_token": _edit_token(self._access.keys[0], token)})
 
     async def log_out(self, request: Request) -> Response:

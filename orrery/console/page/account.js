@@ -7,6 +7,7 @@ const { login, logout, logoutRedirect, passwords, user } = document.body.dataset
 
 async function logOut() {
   localStorage.removeItem(EDIT_TOKEN);
+  sessionStorage.clear();  // A page can keep a database login there.
   if (passwords) await fetch("/api/logout", { method: "POST" });
   if (logout) await fetch(logout, { method: "POST", redirect: "manual" });
   location.assign(logoutRedirect || "/");

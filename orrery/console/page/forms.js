@@ -10,15 +10,17 @@ import { displayed, editableParts } from "./long_text.js";
 
 const TYPING_MS = 250;
 
-/** Returns the functions that read and replace the text of a text area, and the `element` that selects a part of a long text. */
+/** Returns the functions that read and replace the text of a text area, and the `element` that selects a part of a long text.
+ *  Each text gets a new text area, which `area()` returns. Chromium's Undo would otherwise insert the earlier text into it. */
 export function textInParts(area) {
   const select = make("select", { ariaLabel: "Part", onchange: () => { keep(); show(select.selectedIndex); } });
   const element = make("span", { className: "parts" }, "The value is long, so the editor shows one part at a time. All parts are saved. ", select);
   let parts, current, shown;
   function show(index) {
     current = index;
-    area.value = parts[index];
-    area.scrollTop = 0;
+    const earlier = area;
+    area = Object.assign(earlier.cloneNode(), { value: parts[index] });
+    earlier.replaceWith(area);
     shown = area.value;
   }
   // A text area changes carriage returns, so an unchanged part stays as it was given.
@@ -31,7 +33,7 @@ export function textInParts(area) {
     element.hidden = parts.length === 1;
     show(0);
   }
-  return { element, write, read: () => { keep(); return parts.join(""); } };
+  return { element, write, area: () => area, read: () => { keep(); return parts.join(""); } };
 }
 
 /** Like `createField`, but shows the initial text of a text area in parts if it is long. */
@@ -39,7 +41,7 @@ function createDialogField(definition) {
   if (!definition.rows || !definition.value) return createField(definition);
   const field = createField({ ...definition, value: "" }), text = textInParts(field.control);
   text.write(definition.value);
-  return { ...field, element: make("div", { className: "field" }, field.element, text.element), read: text.read };
+  return { ...field, control: text.area(), element: make("div", { className: "field" }, field.element, text.element), read: text.read };
 }
 
 function createField(definition) {

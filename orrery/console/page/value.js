@@ -112,10 +112,9 @@ function parseHex(text) {
 
 /** Returns a field for `editDialog` that edits Base64 bytes as text or as hex. */
 export function valueField(encoded = "", { name = "value", label = "Value" } = {}) {
-  const area = make("textarea", { name, rows: 12, spellcheck: false, ariaLabel: label });
   const format = make("select", { name: `${name}_format`, ariaLabel: `Format of ${label}` }, make("option", {}, "Text"), make("option", {}, "Hex"));
   const problem = make("span", { className: "problem", role: "status" });
-  const parts = textInParts(area);
+  const parts = textInParts(make("textarea", { name, rows: 12, spellcheck: false, ariaLabel: label }));
   let current;
   const read = () => current === "Hex" ? parseHex(parts.read()) : new TextEncoder().encode(parts.read());
   function write(data) {
@@ -132,6 +131,7 @@ export function valueField(encoded = "", { name = "value", label = "Value" } = {
     }
   };
   write(fromBase64(encoded));
+  const area = parts.area();
   return { name, control: area, element: make("div", { className: "field" }, make("span", {}, label, " ", format, " ", problem), area, parts.element), read: () => toBase64(read()) };
 }
 

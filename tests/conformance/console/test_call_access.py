@@ -97,7 +97,7 @@ def test_a_logout_ends_the_session_of_a_copied_cookie(with_users):
     url = with_users[0][CONSOLE_VARIABLE].partition("/#")[0]
     send = partial(urllib3.request, timeout=60)
     for _ in range(2):
-        cookie = {"cookie": log_in(*with_users).headers["set-cookie"].partition(";")[0]}
+        cookie, other = ({"cookie": log_in(*with_users).headers["set-cookie"].partition(";")[0]} for _ in range(2))
         token = cookie["cookie"].partition("=")[2]
         as_password = urllib3.make_headers(basic_auth=f"ann:{token}")
         assert send("POST", f"{url}/api/login", headers=as_password).status == 401
@@ -105,6 +105,7 @@ def test_a_logout_ends_the_session_of_a_copied_cookie(with_users):
         assert send("POST", f"{url}/api/logout", headers=cookie).status == 200
         for headers in (cookie, {"authorization": f"Bearer {token}"}):
             assert send("GET", f"{url}/api/pages", headers=headers).status == 401
+        assert send("GET", f"{url}/api/pages", headers=other).status == 200
 
 
 def test_requests_and_fault_rules_need_the_permissions_of_logs_and_buttons(cluster, variables, with_users):

@@ -57,13 +57,31 @@ async def test_a_value_is_shown_and_edited(tab, variables, name):
             area.value = "{added}" + area.value;
             part.selectedIndex = part.length - 1;
             part.dispatchEvent(new Event("change"));
-            area.value += "{added}";
+            document.querySelector("dialog textarea").value += "{added}";
         }}""")
         await tab.submit("Save")
         await tab.expect("dialog.editor")
         byte = b"\xff" if name == "binary" else b"!"
         is_saved = client.execute(b"GETDEL", key.encode()) == byte + value + byte
         assert is_saved
+
+
+async def test_undo_does_not_move_text_between_parts(tab):
+    await tab.session.evaluate(r"""import("./forms.js").then(({ editDialog }) => {
+        window.lines = Array.from({ length: 25000 }, (_, at) => `line ${at}\n`).join("");
+        const fields = [{ name: "text", rows: 2, value: lines }];
+        editDialog("Edit", "Save", fields, values => { window.saved = values.text; });
+        const area = () => document.querySelector("dialog textarea"), part = document.querySelector(".parts select");
+        window.replaced = area().value;
+        area().select();
+        document.execCommand("insertText", false, "x");
+        part.selectedIndex = 1;
+        part.dispatchEvent(new Event("change"));
+        area().focus();
+        document.execCommand("undo");
+    })""")
+    await tab.submit("Save")
+    assert await tab.session.evaluate("saved === 'x' + lines.slice(replaced.length)")
 
 
 async def test_a_text_field_is_edited_in_parts_and_its_text_is_copied_unchanged(tab):
