@@ -9,7 +9,7 @@ from plugin.page_calls import SEARCH_S, ListPage
 from services.cache.operations.browsing.replies import digest_of
 from services.cache.operations.browsing.sources import START, Collection, Element, Keys
 
-COUNT_GROWTH, COUNT_MAX = 4, 2000
+COUNT_GROWTH = 4
 BATCH_BYTES = 1 << 20
 """The reply size that batches aim for. The first has one element, because the size of the elements is unknown."""
 PAGE_BYTES = 8 << 20
@@ -63,7 +63,7 @@ async def search(
         if not position or len(rows) == limit or held_bytes > PAGE_BYTES or time.monotonic() > end_s:
             break
         fitting = count * BATCH_BYTES // source.connection.reply_bytes
-        count = max(1, min(count * COUNT_GROWTH, fitting, COUNT_MAX))
+        count = max(1, min(count * COUNT_GROWTH, fitting, source.count_max))
     return ListPage(rows if source.is_ordered else sorted(rows), position, scanned)
 
 

@@ -45,6 +45,7 @@ class Keys:
     is_approximate: bool = False
     """Whether a name was returned without being compared with the whole pattern."""
     is_ordered = False
+    count_max = 2000
 
     async def read(self, cursor: str, count: int) -> tuple[str, list[Element]]:
         """Returns the next cursor, and the matches among about `count` keys."""
@@ -71,6 +72,8 @@ class Collection:
     connection: Connection
     key: bytes
     type: str
+    count_max = 32
+    """A node builds a reply at once, and small elements can be followed by very large ones."""
 
     @property
     def is_ordered(self) -> bool:

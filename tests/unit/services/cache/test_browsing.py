@@ -11,13 +11,14 @@ from services.cache import glob
 from services.cache.operations.browsing import replies
 from services.cache.operations.browsing.connection import REPLY_BYTES_MAX
 from services.cache.operations.browsing.search import search
-from services.cache.operations.browsing.sources import Element, Keys
+from services.cache.operations.browsing.sources import Collection, Element, Keys
 
 
 class LargeElements:
     """An endless list in which two elements exceed the limit of a reply."""
 
     is_ordered = True
+    count_max = Collection.count_max
 
     def __init__(self):
         self.connection = SimpleNamespace(reply_bytes=0)
@@ -32,6 +33,21 @@ class LargeElements:
 async def test_large_elements_are_read_one_at_a_time():
     page = await search(LargeElements(), "", 50, lambda each: each.name == b"2", within_s=60)
     assert (page.rows, page.next) == ([Element(b"2")], "3")
+
+
+async def test_small_elements_do_not_make_a_batch_of_large_ones_unbounded():
+    sizes, batches = [1] * 1400 + [1 << 20] * 1000, []
+
+    async def run_all(commands):
+        batch = sizes[commands[0][2] : commands[0][3] + 1]
+        batches.append(sum(batch))
+        connection.reply_bytes = sum(batch)
+        return [b""] * len(batch), len(sizes)
+
+    connection = SimpleNamespace(run=None, run_all=run_all)
+    page = await search(Collection(connection, b"key", "list"), "", 50, lambda _: False, within_s=60)
+    assert (page.next, sum(batches)) == ("", sum(sizes))
+    assert max(batches) <= 32 << 20
 
 
 def test_long_names_and_linear_patterns_match_as_the_regular_expression_does(monkeypatch):
