@@ -257,6 +257,8 @@ class TantivyIndex:
         if self._writer is None:
             slot_bytes = WRITER_BYTES_PER_SLOT * sum(self._state.capacity.values())
             self._writer = self._index.writer(WRITER_HEAP_BYTES + slot_bytes, 1)
+            # The first operation repeats the last commit's opstamp. A merge that is already due can lose it.
+            self._writer.delete_documents_by_query(tantivy.Query.empty_query())
         latest = dict(changes)
         if latest:
             self._writer.delete_documents_by_query(tantivy.Query.term_set_query(self._index.schema, "key", [*latest]))

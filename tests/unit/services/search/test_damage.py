@@ -1,5 +1,6 @@
 """An index with a damaged file is either discarded when it is opened, or returns the correct results."""
 
+import json
 import random
 import shutil
 
@@ -77,6 +78,34 @@ async def test_a_commit_that_a_crash_interrupted_can_be_repeated(indexes, tmp_pa
     for file in (tmp_path / "intact").glob("*.del"):
         shutil.copy(file, tmp_path / "crashed")
     assert await delete_in_copy("crashed") == expected
+
+
+async def test_a_merge_that_a_crash_interrupted_keeps_the_next_deletion(indexes, tmp_path):
+    index, path = await indexes.open("merging"), tmp_path / "merging"
+    for segment in range(7):
+        keys = [f"{segment}-{n}" for n in range(20 - segment)]
+        await index.write(lambda keys=keys: [(key, [Entry({"i:n": [1]}, b"")]) for key in keys])
+        await index.commit(segment + 1)
+    state = (path / "state.json").read_bytes()
+    await index.write(lambda: [("3-0", [])])
+    await index.commit(8)
+    await index.close()
+    # A copy of the smallest segment is the eighth, with which a merge is due.
+    metadata, copy_id = (path / "meta.json").read_text(), "00000000-0000-4000-8000-000000000000"
+    smallest = min(json.loads(metadata)["segments"], key=lambda each: each["max_doc"])
+    for file in [*path.glob(smallest["segment_id"].replace("-", "") + ".*")]:
+        shutil.copy(file, file.with_stem(copy_id.replace("-", "")))
+    added = json.dumps({**smallest, "segment_id": copy_id})
+    (path / "meta.json").write_text(metadata.replace('"segments": [', f'"segments": [{added},'))
+    (path / "state.json").write_bytes(state)
+
+    index = await indexes.open("merging")
+    count = index.snapshot.count(All())
+    await index.write(lambda: [("3-1", []), ("3-2", [Entry({"i:n": [2]}, b"")])])
+    await index.commit(9)
+    await index.close()
+    assert index.snapshot.count(All()) == count - 1
+    assert len(index.snapshot.segments()) <= 2
 
 
 @pytest.mark.parametrize("difference", [-1, 1])
