@@ -337,6 +337,8 @@ class Replica(Generic[ResultT]):
             if admit(origin, proposed_in, sequence, lowest):
                 if origin == own and proposed_in == incarnation and sequence in self._proposals.pending:
                     owners[index] = sequence
+                elif not origin:  # It is a command of `orrery recover`, which an earlier release would skip.
+                    self._host.snapshots.compact_through(self.group, index)
                 source = cast(bytes, memoryview(data)) if self._passes_views else data
                 commands.append((index, source[ENVELOPE_BYTES:]))
             else:

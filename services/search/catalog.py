@@ -63,6 +63,11 @@ class Index(Struct, frozen=True):
         return f"{self.id:016x}"
 
     @property
+    def primary_term(self) -> int:
+        """One more than the number of times that `orrery recover` has run. Each can reuse sequence numbers."""
+        return 1 + self.version // LOST_VERSIONS_MAX
+
+    @property
     def shard_keys(self) -> list[bytes]:
         return [shard_key(self.id, number) for number in range(int(self.settings["number_of_shards"]))]
 

@@ -28,7 +28,7 @@ from services.search.feeder import Feeder
 from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping, requires_routing
 from services.search.permissions import reject_denied_alias, to_security_exception
-from services.search.records import Change, Records, WriteDocuments, group_of
+from services.search.records import VERSION_MAX, Change, Records, WriteDocuments, group_of
 from services.search.result_size import NODE_BYTES_MAX, NodeMemory, ResultSize
 from services.search.work_budget import ThreadRequired, WorkBudget
 from services.search.writes import (
@@ -313,9 +313,11 @@ class DocumentStore:
             self._catalog.require_free_space()
         except SearchError as error:
             _fail((each for each in operations if each.action != "delete"), error)
-        keys, needs_routing = index.shard_keys, requires_routing(index.mappings)
+        keys, needs_routing, term = index.shard_keys, requires_routing(index.mappings), index.primary_term
         for each in operations:
-            write = each.write
+            write, each.primary_term = each.write, term
+            if each.if_primary_term is not None and each.if_primary_term != term:
+                write.if_sequence = VERSION_MAX  # No document has it.
             each.key, each.source = choose_shard(keys, write.routing or write.id), write.source
             if needs_routing and write.routing is None:
                 _fail([each], _routing_missing(index, write.id))

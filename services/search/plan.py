@@ -81,6 +81,7 @@ class Page(Struct, frozen=True):
     highlights: list[Highlight] = []
     version: bool = False
     seq_no: bool = False
+    primary_term: int = 1
     scores: bool = True
     stored_fields: list[str] = []
     """The names in `fields` that only `stored_fields` selects."""

@@ -49,6 +49,8 @@ class Operation(msgspec.Struct):
     index_id: int | None = None
     """The ID of the index, once it is known. Another index that takes the name must not receive the write."""
     requires_alias: bool = False
+    if_primary_term: int | None = None
+    primary_term: int = 1
 
     @property
     def creates_index(self) -> bool:

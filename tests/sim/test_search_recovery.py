@@ -56,6 +56,30 @@ async def _lead(replica):
         await asyncio.sleep(0.5)
 
 
+def test_a_condition_from_before_the_recovery_fails_and_no_log_keeps_its_command():
+    async def steps(books):
+        await books.add(1, "?refresh")
+        books.cluster.world.host(SURVIVOR).kill()
+        await asyncio.sleep(5)
+        lost = await books.call("PUT", "/_doc/lock", {"owner": "first"})
+        await recover(books.cluster, lambda host: host.wipe())
+        new = await books.call("PUT", "/_doc/lock?refresh", {"owner": "second"})
+        assert (new["_seq_no"], new["_primary_term"]) == (lost["_seq_no"], 2)
+        condition = f"/_doc/lock?if_seq_no={new['_seq_no']}&if_primary_term="
+        assert (await books.call("PUT", f"{condition}1", {"owner": "first"}))["status"] == 409
+        read = await books.call("GET", "/_doc/lock")
+        assert (read["_source"], read["_primary_term"]) == ({"owner": "second"}, 2)
+        hits = (await books.call("GET", "/_search?seq_no_primary_term=true"))["hits"]["hits"]
+        assert {each["_primary_term"] for each in hits} == {2}
+        assert (await books.call("PUT", f"{condition}2", {"owner": "third"}))["result"] == "updated"
+        for service in books.cluster.services.values():  # Release 0.4 would skip the command.
+            log = service.host.replicas[CATALOG_GROUP].group.log
+            entries = log.entries(log.first_index(), log.last_index() + 1, 1 << 30)
+            assert not any(b"SkipCatalogVersions" in each.data for each in entries)
+
+    run_books(steps, nodes=3)
+
+
 def test_members_that_lost_their_logs_do_not_keep_their_indexes():
     def corrupt_log(host):
         host.disk.flip_bit(min(path for path in host.disk.paths() if "raft/wal/" in path), 8 * 300)

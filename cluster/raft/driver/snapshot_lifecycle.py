@@ -113,6 +113,19 @@ class SnapshotLifecycle:
         if is_idle and log.first_index() <= log.snapshot().index == group.snapshot.index == applied_index:
             await self._drop_trailing_entries(group).wait()
 
+    def compact_through(self, group: RaftGroup, index: int) -> None:
+        """Starts to drop the entries up to `index`, so that this member neither replays nor sends them again."""
+        self._host.spawn(self._compact_through(group, index), "raft-compaction")
+
+    async def _compact_through(self, group: RaftGroup, index: int) -> None:
+        log = group.log
+        while self._host.groups.get(group.group_id) is group and log.first_index() <= index:
+            if log.snapshot().index < index:
+                self.take_snapshot(group)
+            elif log.snapshot() == group.snapshot and not (group.is_restoring or group.taking_snapshot):
+                await self._drop_trailing_entries(group).wait()
+            await asyncio.sleep(RETRY_INTERVAL_S)
+
     def cancel_snapshot(self, group: RaftGroup) -> None:
         """Cancels the snapshot in progress, because the state is being replaced."""
         task = self._taking.get(group.group_id)

@@ -105,7 +105,8 @@ def _operation(action: str, index: str, document_id: str, source: bytes, options
         if write.routing and len(write.routing.encode()) > ID_BYTES_MAX:
             raise SearchError(INVALID, f"[routing] must not be longer than {ID_BYTES_MAX} bytes")
         if (sequence := long_option(options, "if_seq_no")) is not None:
-            write.if_sequence = sequence + 1 if long_option(options, "if_primary_term") == 1 else VERSION_MAX
+            write.if_sequence = min(sequence + 1, VERSION_MAX)
+            operation.if_primary_term = long_option(options, "if_primary_term") or 0
         kind = options.choice("version_type", ("internal", "external", "external_gte"), "internal")
         write.external_version, write.allows_equal_version = long_option(options, "version"), kind == "external_gte"
         if (kind == "internal") != (write.external_version is None) or (kind != "internal" and action == "update"):
@@ -144,7 +145,7 @@ def _result(operation: Operation) -> dict[str, Any]:
         "result": result,
         "_shards": _SHARDS,
         "_seq_no": sequence - 1,
-        "_primary_term": 1,
+        "_primary_term": operation.primary_term,
         "status": _STATUSES.get(result, 200),
     }
 
@@ -291,7 +292,7 @@ class DocumentApi:
             item["forced_refresh"] = True
         if operation.error is None and operation.update and operation.update.returned is not False:
             selection.option = operation.update.returned
-            item["get"] = {"_seq_no": item["_seq_no"], "_primary_term": 1, "found": True}
+            item["get"] = {"_seq_no": item["_seq_no"], "_primary_term": operation.primary_term, "found": True}
             if operation.source:
                 with suppress(SearchError):  # The client must learn that the write has succeeded.
                     item["get"]["_source"] = await self._selector.select(operation.source, selection)

@@ -161,7 +161,7 @@ class ReadApi:
         if read.version not in (None, document.version):
             detail = f"current version [{document.version}] is different than the one provided [{read.version}]"
             raise SearchError(CONFLICT, f"[{read.id}]: version conflict, {detail}", 409)
-        found.update(_version=document.version, _seq_no=document.sequence - 1, _primary_term=1)
+        found.update(_version=document.version, _seq_no=document.sequence - 1, _primary_term=index.primary_term)
         if document.routing:
             found["_routing"] = document.routing
         if request.selection.option is False and not read.stored_fields:

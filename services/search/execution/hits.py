@@ -84,7 +84,7 @@ def _apply_options(
     if page.version:
         hit._version = document.version
     if page.seq_no:
-        hit._seq_no, hit._primary_term = document.seq_no, 1
+        hit._seq_no, hit._primary_term = document.seq_no, page.primary_term
     outermost: dict[str, Any] = {}
     level, parent = outermost, ""
     for path, offset in stored.nested:
