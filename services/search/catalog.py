@@ -64,7 +64,7 @@ class Index(Struct, frozen=True):
 
     @property
     def primary_term(self) -> int:
-        """One more than the number of times that `orrery recover` has run. Each can reuse sequence numbers."""
+        """A number that each recovery and each restore raises, because they can reuse sequence numbers."""
         return 1 + self.version // LOST_VERSIONS_MAX
 
     @property
@@ -341,8 +341,13 @@ class SkipVersions(Command[Catalog, None], tag="SkipCatalogVersions"):
     """Follows `orrery recover`. Documents can refer to versions that are lost, and would wait for them forever."""
 
     def apply(self, state: Catalog) -> None:
-        state.version += LOST_VERSIONS_MAX
-        state.indexes = {name: replace(each, version=state.version) for name, each in state.indexes.items()}
+        raise_primary_term(state, 1)
+
+
+def raise_primary_term(state: Catalog, count: int) -> None:
+    """Raises the primary term of all indexes, including future ones, by `count`."""
+    state.version += count * LOST_VERSIONS_MAX
+    state.indexes = {name: replace(each, version=state.version) for name, each in state.indexes.items()}
 
 
 class ReadCatalog(Query[Catalog, Catalog], tag="ReadCatalog"):

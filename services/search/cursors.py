@@ -190,6 +190,7 @@ def compile_cursors(
                 is_strict=scope.is_exact,
                 whole_source=scope.is_write,
                 aliases=index.aliases,
+                primary_term=index.primary_term,
                 allows_expensive=scope.allows_expensive,
                 boost=scope.boosts.get(index.name, 1) if scope.boosts else 1,
                 report_size=plan_sizes.append,
@@ -204,8 +205,6 @@ def compile_cursors(
             error = failure.detached()
             plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error
         else:
-            if plan.page.seq_no:
-                plan = replace(plan, page=replace(plan.page, primary_term=index.primary_term))
             for earlier in distinct[: -1 - _COMPARED_PLANS : -1]:
                 if plan == (shared := replace(earlier, index=index.name)):
                     plan = shared  # Similar indexes keep one copy of a large query.

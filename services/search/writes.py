@@ -102,6 +102,9 @@ def conflict_error(operation: Operation, version: int, sequence: int) -> SearchE
     write = conditional_write(operation)
     if write.must_create:
         detail = f"document already exists (current version [{version}])"
+    elif operation.if_primary_term not in (None, operation.primary_term):
+        detail = f"required primary term [{operation.if_primary_term}], "
+        detail += f"but the current document has seqNo [{sequence - 1}] and primary term [{operation.primary_term}]"
     elif write.if_sequence is not None:
         detail = f"required seqNo [{write.if_sequence - 1}], but the current document has seqNo [{sequence - 1}]"
     else:

@@ -174,6 +174,20 @@ def test_a_swapped_alias_has_its_documents(monkeypatch):
     assert_passes(check_backup(monkeypatch, "search", ["search"]))
 
 
+def test_a_search_restore_raises_the_primary_term(monkeypatch):
+    find_problem, terms = SearchRestoreCheck.find_problem, set()
+
+    async def read_terms(check):
+        problem = await find_problem(check)
+        found = await check._call("POST", "_search?seq_no_primary_term=true", {}, 200)
+        terms.update(hit["_primary_term"] for hit in found["hits"]["hits"])
+        return problem
+
+    monkeypatch.setattr(SearchRestoreCheck, "find_problem", read_terms)
+    assert_passes(check_backup(monkeypatch, "search", ["search"]))
+    assert terms == {101}
+
+
 def test_a_search_backup_starts_again_if_an_index_is_dropped_before_it_is_read(monkeypatch):
     catalog_reads = []
 

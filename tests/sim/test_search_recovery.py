@@ -70,6 +70,8 @@ def test_a_condition_from_before_the_recovery_fails_and_no_log_keeps_its_command
         read = await books.call("GET", "/_doc/lock")
         assert (read["_source"], read["_primary_term"]) == ({"owner": "second"}, 2)
         hits = (await books.call("GET", "/_search?seq_no_primary_term=true"))["hits"]["hits"]
+        body = {"aggs": {"top": {"top_hits": {"seq_no_primary_term": True}}}}
+        hits += (await books.call("POST", "/_search", body))["aggregations"]["top"]["hits"]["hits"]
         assert {each["_primary_term"] for each in hits} == {2}
         assert (await books.call("PUT", f"{condition}2", {"owner": "third"}))["result"] == "updated"
         for service in books.cluster.services.values():  # Release 0.4 would skip the command.

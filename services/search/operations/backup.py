@@ -4,7 +4,7 @@ An alias is written after its documents, and a mapping before them. The catalog 
 the indexes and aliases from before the documents were read, with the mappings from afterwards.
 """
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 
@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.raft.driver.snapshots import SnapshotStore
+from cluster.replica.bootstrap import BootstrapState
 from cluster.replica.command_machine import StructStateMachine
 from cluster.replica.commands import encode
 from cluster.replica.record_machine import decode_snapshot_records
@@ -22,12 +23,14 @@ from plugin.backup.service import ServiceBackup
 from plugin.backup.source import PeerClient
 from plugin.errors import OperatorError
 from runtime import Disk
-from services.search.catalog import Catalog, Index, SkipVersions
+from services.search.catalog import Catalog, Index, SkipVersions, raise_primary_term
 from services.search.records import Header
 
 CATALOG_GROUP = 1
 ATTEMPTS_MAX = 5
 """Maximum backup attempts. An attempt fails if the documents of a deleted index are dropped before it has read them."""
+PRIMARY_TERMS_AHEAD = 100
+"""The terms that a restore skips. The old cluster can have been recovered after the backup."""
 _CATALOG_FILE = "search-catalog"
 
 
@@ -56,6 +59,11 @@ class SearchBackup(ServiceBackup):
             await backup.add_file(last.file, _snapshot_file(scratch, Catalog(after.version, indexes, before.templates)))
             return {CATALOG_GROUP: replace(last, taken_ms=(first.taken_ms[0], last.taken_ms[1])), **records}
         raise OperatorError("search indexes keep being deleted before the backup can read them; try again")
+
+    async def transform_snapshots_for_restore(self, seeds: list[BootstrapState], taken_ms: int) -> list[BootstrapState]:
+        if self.is_exact:
+            return seeds
+        return [await _with_later_primary_term(seed) if seed.group == CATALOG_GROUP else seed for seed in seeds]
 
     def recovery_commands(self, group: int) -> Sequence[bytes]:
         return [encode(SkipVersions())] if group == CATALOG_GROUP else []
@@ -98,6 +106,18 @@ def _is_complete(index: Index, headers: Mapping[bytes, Header]) -> bool:
     A shard that was never written cannot be distinguished from a dropped one.
     """
     return all(key in headers and headers[key].mapping_version <= index.version for key in index.shard_keys)
+
+
+async def _with_later_primary_term(seed: BootstrapState) -> BootstrapState:
+    assert seed.state is not None
+    catalog = msgspec.msgpack.decode(b"".join([chunk async for chunk in seed.state()]), type=Catalog)
+    raise_primary_term(catalog, PRIMARY_TERMS_AHEAD)
+
+    async def state() -> AsyncGenerator[bytes, None]:
+        for chunk in StructStateMachine(catalog).snapshot():
+            yield chunk
+
+    return seed._replace(state=state)
 
 
 async def _download_catalog(scratch: Disk, name: str, pieces: AsyncIterator[bytes]) -> None:

@@ -111,6 +111,7 @@ class QueryCompiler:
         """Whether the plan has an option that nodes of earlier releases would ignore."""
         self.main_query: q.Query = q.NOTHING
         """The request's query, which `top_hits` highlights."""
+        self.primary_term = 1
         self._nested_depth = 0
 
     @cached_property

@@ -67,7 +67,8 @@ def compile_page(
             compiler, options.object("highlight"), compiler.main_query if query is NOTHING else query
         ),
         version=options.flag("version"),
-        seq_no=options.flag("seq_no_primary_term"),
+        seq_no=(seq_no := options.flag("seq_no_primary_term")),
+        primary_term=compiler.primary_term if seq_no else 1,
         scores=options.flag("track_scores") or explain or not sort or any(key.key == SCORE for key in sort),
         explain=explain,
     )

@@ -92,6 +92,7 @@ def compile_search(
     is_strict: bool = False,
     whole_source: bool = False,
     aliases: Collection[str] = (),
+    primary_term: int = 1,
     allows_expensive: bool = True,
     boost: float = 1,
     report_size: Callable[[int], None] | None = None,
@@ -104,6 +105,7 @@ def compile_search(
     `report_size` receives the estimated memory of the plan, without the values that it copies from the request.
     """
     options, compiler = Options("search", body), QueryCompiler(mapping, now_ms, is_strict=is_strict)
+    compiler.primary_term = primary_term
     compiler.leaves.index = index
     compiler.leaves.aliases = aliases
     compiler.leaves.allows_expensive = allows_expensive
