@@ -19,7 +19,7 @@ from cluster.pipeline.faults.rule import PARTIAL, STALE
 from cluster.service.members import ClusterIdentity
 from runtime import Runtime
 from services.search.aggregations.kinds import may_grow_in_merge
-from services.search.catalog import Target, index_not_found
+from services.search.catalog import Catalog, Target, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.contexts import Points, Scrolls
 from services.search.cursors import Cursor, Scroll, SearchScope, TimedSnapshot, compile_cursors
@@ -168,6 +168,25 @@ class Searches:
         except ThreadRequired:
             pass
         return await self._indexes.run(step)
+
+    async def remapped_targets(self, search: Scroll, targets: list[Target], catalog: Catalog) -> list[Target]:
+        """Returns the targets with their current mappings if any has changed since `catalog`, or an empty list.
+
+        The snapshots of a search that has run can contain documents that only those mappings describe.
+        """
+        has_remote_result = any(each.opened is None and each.result is not None for each in search.cursors)
+        current = await self._catalog.read(fresh=has_remote_result)
+        if current.version <= catalog.version:
+            return []
+        remapped, has_changed = [], False
+        for entry, alias_filter in targets:
+            latest = current.indexes.get(entry.name, entry)
+            if latest.id == entry.id and latest.version > entry.version:
+                remapped.append(Target(replace(latest, aliases=entry.aliases), alias_filter))
+                has_changed = True
+            else:
+                remapped.append(Target(entry, alias_filter))
+        return remapped if has_changed else []
 
     async def first_page(
         self,

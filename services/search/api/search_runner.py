@@ -46,6 +46,10 @@ def _apply_scope_options(
     return {key: value for key, value in body.items() if key not in SCOPE_OPTIONS}
 
 
+ATTEMPTS_MAX = 5
+"""How often a search runs if new fields change its plan while it waits for the indexes."""
+
+
 class SearchRunner:
     """Converts a search request to calls of the coordinator. Its methods raise the exceptions in `FAILURES`."""
 
@@ -96,8 +100,6 @@ class SearchRunner:
             search = await self.prepare(call, catalog, targets, body, scope)
         if is_scroll:
             _prepare_scroll(search, targets, index)
-        if page_bytes_max:
-            search.limit_pages(page_bytes_max)
         timeout_s = self.searches.timeout_s
         if (timeout := body.get("timeout")) is None:
             timeout = -1 if is_scroll else cluster_setting(catalog, "search.default_search_timeout")
@@ -106,15 +108,31 @@ class SearchRunner:
         if call.faults is not None:
             call.faults.indexes = {each.entry.name: each.entry for each in targets}
             call.faults.has_timeout = has_timeout and not is_scroll and not is_count
-        page = await self.searches.first_page(
-            search,
-            joined,
-            timeout_s,
-            is_scroll=is_scroll,
-            typed_keys=call.flag("typed_keys"),
-            partial_results=options.flag("allow_partial_search_results", True),
-            faults=call.faults,
-        )
+        for _ in range(ATTEMPTS_MAX):
+            if page_bytes_max:
+                search.limit_pages(page_bytes_max)
+            plans = [each.plan for each in search.cursors]
+            page = await self.searches.first_page(
+                search,
+                joined,
+                timeout_s,
+                is_scroll=is_scroll,
+                typed_keys=call.flag("typed_keys"),
+                partial_results=options.flag("allow_partial_search_results", True),
+                faults=call.faults,
+            )
+            # The snapshots of a point in time are older than the mappings.
+            if extra or not (targets := await self.searches.remapped_targets(search, targets, catalog)):
+                break
+            again = await self.prepare(call, catalog, targets, body, scope)
+            if [each.plan for each in again.cursors] == plans:
+                break
+            search = again
+            if is_scroll:
+                _prepare_scroll(search, targets, index)
+        else:
+            if is_scroll:  # Operations by query scroll. Other searches only misjudge the concurrent writes.
+                raise SearchError("rejected_execution_exception", "the mapping keeps changing; try again", 429)
         if failures := page["_shards"].get("failures"):
             call.failure = call.failure or failures[0]["reason"]
         if "aggregations" in page and (limit := cluster_setting(catalog, _MAX_BUCKETS)) != DEFAULTS[_MAX_BUCKETS]:

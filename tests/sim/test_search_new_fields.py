@@ -1,0 +1,39 @@
+"""A search whose snapshot contains a document with a field that was unmapped when the search began."""
+
+import asyncio
+
+import pytest
+
+from services.search import feeder
+from services.search.engine.simulated import SimulatedIndex
+from tests.sim.test_search_feeder import run_books
+
+UNLESS_KEPT = {"query": {"bool": {"must_not": {"term": {"keep": True}}}}}
+NESTED_LINES = {"dynamic_templates": [{"lines": {"match": "lines", "mapping": {"type": "nested"}}}]}
+KEPT = {"keep": True, "lines": [{"sku": "a"}, {"sku": "b"}]}
+
+
+@pytest.mark.parametrize("path", ["/_delete_by_query", "/_update_by_query", "/_search"])
+@pytest.mark.parametrize("properties", [{}, {"keep": {"type": "boolean"}}], ids=["new field", "new nested field"])
+def test_a_concurrent_write_of_a_new_field_does_not_match(monkeypatch, path, properties):
+    monkeypatch.setattr(feeder, "BATCH_CHANGES_MAX", 1)
+    write = SimulatedIndex.write
+
+    async def write_slowly(index, changes):
+        await asyncio.sleep(0.1)
+        await write(index, changes)
+
+    async def steps(books):
+        await books.call("PUT", "/_mapping", {"dynamic": True, "properties": properties, **NESTED_LINES})
+        await books.add(1, "?refresh")
+        assert await books.count() == 1
+        monkeypatch.setattr(SimulatedIndex, "write", write_slowly)
+        await books.add(2, "?refresh")
+        operation = asyncio.ensure_future(books.call("POST", path, UNLESS_KEPT))
+        await asyncio.sleep(0.05)
+        assert (await books.call("PUT", "/_doc/kept", KEPT))["result"] == "created"
+        response = await operation
+        assert (response["hits"]["total"]["value"] if "hits" in response else response["total"]) == 3
+        assert (await books.call("GET", "/_doc/kept"))["_source"] == KEPT
+
+    run_books(steps)
