@@ -23,6 +23,8 @@ class ServicePages:
     """The pages in the navigation bar: the title of each, by name. Other pages are reached by links."""
     api_paths: re.Pattern[str] | None = None
     """The URL paths that the pages may request with GET. They must not modify data."""
+    added_query: str = ""
+    """Parameters that follow those of each request, and so override them."""
     libraries: Mapping[str, str] = field(default_factory=dict)
     """A map from served file names to files of installed Python packages, given as `package/path`."""
     port: str = ""

@@ -236,7 +236,8 @@ class Console(RestDispatcher):
             raise HttpError(404, "not found")
         api = self._service_api_client(service, self._calls.operator_http)
         api.port = pages.port
-        status, body = await api.forward(f"/{path}?{request.query}")
+        query = request.query.partition("#")[0] + pages.added_query  # The client would drop a fragment.
+        status, body = await api.forward(f"/{path}?{query}")
         return Response(status, body, content_type=_JSON)
 
     def _service_api_client(self, service: str, http: HttpClient) -> ServiceApiClient:

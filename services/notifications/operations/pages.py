@@ -13,6 +13,7 @@ PAGES = ServicePages(
         r"/api/v1/(?:messages|search|message/[\w-]{1,100}(?:/headers|/raw|/part/[0-9.]{1,100})?)"
         r"|/view/[\w-]{1,100}\.html"
     ),
+    added_query="&peek=true",  # Without it, a request marks the message as read.
     port="mail",
     kind=INBOX,
 )

@@ -152,6 +152,10 @@ def test_the_tools_and_ses_work_with_tls_and_users(tmp_path, to, monkeypatch):
         aws.command("users", "grants", "add", "sender", "notifications", "read", "--kind=inbox")
         wait_for("the page can read", lambda: status("services/notifications/api/v1/messages") == 200, 30)
         assert status("views/notifications/0") == 403
+        unread = send_as_ann()["MessageId"]
+        for query in ("", "?peek=false"):
+            assert status(f"services/notifications/api/v1/message/{unread}{query}") == 200
+        assert json.loads(aws.command("mail", "wait", "--json"))["ID"] == unread
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
