@@ -225,5 +225,16 @@ def source_value(field: Field, value: Any) -> Any:
     if field.type == "completion":
         return value.text
     if field.bound is not None:
-        return {key: source_value(field.bound, each) for key, each in zip(("gte", "lte"), value, strict=True)}
+        bounds = zip(("gte", "lte"), value, range_extremes(field.bound.type), strict=True)
+        return {key: source_value(field.bound, each) for key, each, extreme in bounds if each != extreme}
     return display_value(field.type, value, field.format)
+
+
+def range_extremes(kind: str) -> tuple[Any, Any]:
+    """Returns the values that stand for the missing bounds of a range."""
+    if kind == "ip":
+        return "0" * 32, "f" * 32
+    if kind in ("float", "double"):
+        return -math.inf, math.inf
+    limit = 2 ** (INTEGER_BITS.get(kind, 64) - 1)
+    return -limit, limit - 1

@@ -8,7 +8,7 @@ from typing import Any
 
 from services.search.errors import SearchError
 from services.search.mapping.dates import parse_date_math
-from services.search.mapping.fields import INTEGER_BITS, Field, encode_address
+from services.search.mapping.fields import Field, encode_address, range_extremes
 from services.search.mapping.geo import encode_point, normalize_point, parse_point
 
 
@@ -30,15 +30,6 @@ def parse_structured(field: Field, value: Any) -> list[Any]:
     return [point]
 
 
-def _extremes(kind: str) -> tuple[Any, Any]:
-    if kind == "ip":
-        return "0" * 32, "f" * 32
-    if kind in ("float", "double"):
-        return -math.inf, math.inf
-    limit = 2 ** (INTEGER_BITS.get(kind, 64) - 1)
-    return -limit, limit - 1
-
-
 def _adjacent(kind: str, value: Any, step: int) -> Any:
     """Returns the next value of a type in the direction of `step`, which is 1 or -1."""
     if kind == "ip":
@@ -57,7 +48,7 @@ def _parse_range(bound: Field, value: Any) -> tuple[Any, Any]:
         return encode_address(network[0]), encode_address(network[-1])
     if not isinstance(value, dict) or value.keys() - {"gt", "gte", "lt", "lte"}:
         raise ValueError("expected an object with [gt], [gte], [lt] or [lte]")
-    bounds = list(_extremes(bound.type))
+    bounds = list(range_extremes(bound.type))
     for operator, each in value.items():
         if each is None:
             continue

@@ -25,10 +25,20 @@ from services.search.mapping.documents import (
     repair_surrogates,
     validate_document,
 )
-from services.search.mapping.fields import IGNORED, MARKS, NODE, RANGE_TYPES, RANGES_MAX, display_value, range_keys
+from services.search.mapping.fields import (
+    IGNORED,
+    MARKS,
+    NODE,
+    RANGE_TYPES,
+    RANGES_MAX,
+    display_value,
+    range_keys,
+    source_value,
+)
 from services.search.mapping.geo import decode_point
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
+from services.search.mapping.structured import parse_structured
 
 VECTOR = {"type": "knn_vector", "dimension": 2, "method": {"name": "hnsw", "space_type": "cosinesimil"}}
 CATEGORIES = {"type": "completion", "contexts": [{"name": "kind", "type": "category", "path": "kind"}]}
@@ -332,3 +342,11 @@ def test_iso_formats_have_the_camel_case_names_of_elasticsearch_7(name):
 @pytest.mark.parametrize("name", ["+01:00", "GMT+01:00", "UTC+1", "+1:00"])
 def test_an_offset_can_have_javas_prefix(name):
     assert time_zone(name).utcoffset(None).total_seconds() == 3600
+
+
+@pytest.mark.parametrize(("kind", "bound"), [("date", "2024-01-01T00:00:00.000Z"), ("long", 3), ("double", 1.5)])
+@pytest.mark.parametrize("operator", ["gte", "lte"])
+def test_the_missing_bound_of_a_range_is_not_returned(kind, bound, operator):
+    field = mapped({"type": f"{kind}_range"}).fields["f"]
+    (parsed,) = parse_structured(field, {operator: bound})
+    assert source_value(field, parsed) == {operator: bound}
