@@ -102,6 +102,8 @@ def conflict_error(operation: Operation, version: int, sequence: int) -> SearchE
     write = conditional_write(operation)
     if write.must_create:
         detail = f"document already exists (current version [{version}])"
+    elif operation.if_primary_term is not None and not sequence:
+        detail = f"required primary term [{operation.if_primary_term}], but no document was found"
     elif operation.if_primary_term not in (None, operation.primary_term):
         detail = f"required primary term [{operation.if_primary_term}], "
         detail += f"but the current document has seqNo [{sequence - 1}] and primary term [{operation.primary_term}]"
