@@ -18,7 +18,9 @@ from services.search.work_budget import ThreadRequired, WorkBudget, charge_inlin
 
 
 def plans(*types):
-    targets = [(SimpleNamespace(name=str(at), aliases={}, shard_keys=[b"0"]), None) for at in range(len(types))]
+    targets = [
+        (SimpleNamespace(name=str(at), aliases={}, shard_keys=[b"0"], primary_term=1), None) for at in range(len(types))
+    ]
     mappings = [Mapping({}, {"properties": {"n": {"type": each}}}) for each in types]
     body = {"query": {"terms": {"n": [1, 2]}}}
     search = compile_cursors(targets, mappings, body, SearchScope(), 0, now_s=count().__next__, timeout_s=10)
@@ -38,7 +40,7 @@ def test_compilation_ends_at_the_time_limit():
 
 
 def compile_on_many_fields(query, *, is_deletion, now_s=lambda: 0):
-    targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"]), None)]
+    targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"], primary_term=1), None)]
     mapping = Mapping({}, {"properties": {f"t{number}": {"type": "keyword"} for number in range(900)}})
     scope = SearchScope(is_write=is_deletion, is_exact=is_deletion)
     return compile_cursors(targets, [mapping], {"query": query}, scope, 0, now_s=now_s, timeout_s=5)
@@ -122,7 +124,7 @@ def test_dynamic_date_formats_and_source_patterns_leave_the_event_loop():
 
 def test_a_large_alias_filter_leaves_the_event_loop():
     alias_filter = {"bool": {"should": [{"range": {"d": {"gte": "now" + "/d" * 100}}}] * 50}}
-    targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"]), alias_filter)]
+    targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"], primary_term=1), alias_filter)]
     step = partial(compile_cursors, targets, [Mapping({}, {})], {}, SearchScope(), 0, now_s=int, timeout_s=5)
     with pytest.raises(ThreadRequired):
         WorkBudget(asyncio.Lock()).run_inline(step)
@@ -144,7 +146,7 @@ def test_only_small_sources_are_parsed_on_the_event_loop_if_a_value_has_many_con
 
 def test_a_slow_step_leaves_the_event_loop_even_if_it_charges_nothing():
     mapping = Mapping({}, {"properties": {f"d{number}": {"type": "date"} for number in range(100)}})
-    targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"]), None)]
+    targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"], primary_term=1), None)]
     body = {"query": {"query_string": {"query": "2020"}}}
     for step in (
         partial(compile_cursors, targets, [mapping], body, SearchScope(), 0, now_s=int, timeout_s=5),

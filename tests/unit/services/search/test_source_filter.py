@@ -47,7 +47,7 @@ def test_patterns_whose_text_is_not_in_the_path_are_skipped(matcher):
 
 async def mget(documents, **parameters):
     async def read_catalog():
-        return SimpleNamespace(single=lambda name, *_: SimpleNamespace(name=name))
+        return SimpleNamespace(single=lambda name, *_: SimpleNamespace(name=name, primary_term=1))
 
     async def read_barrier(_):
         pass
