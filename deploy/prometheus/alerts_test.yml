@@ -22,7 +22,7 @@ tests:
     alert_rule_test:
       - eval_time: 3m
         alertname: NoLeader
-        exp_alerts: [{exp_labels: {service: kv}}, {exp_labels: {service: documents}}]
+        exp_alerts: [{exp_labels: {service: documents}}, {exp_labels: {service: kv}}]
   - interval: 30s
     input_series:  # The allocator of documents changes nodes. search has lacked replicas for less than 10 minutes.
       - {series: 'orrery_placement_missing_replicas{service="documents", node="documents-1"}', values: '2x10 0x29'}
