@@ -140,6 +140,8 @@ class SearchScope(Struct):
     """Counts the memory of the plans."""
     decoded_bytes: int = 0
     """The estimated memory of the decoded request. Each distinct plan can copy its values."""
+    now_ms: int = 0
+    """The value of `now`, which is equal in each compilation of a search."""
 
     def keys(self, index: Index) -> list[bytes]:
         keys = index.shard_keys

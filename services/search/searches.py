@@ -20,7 +20,7 @@ from cluster.service.members import ClusterIdentity
 from runtime import Runtime
 from services.search.aggregations.kinds import may_grow_in_merge
 from services.search.catalog import Catalog, Target, index_not_found
-from services.search.catalog_store import CatalogStore
+from services.search.catalog_store import CatalogStore, same_index
 from services.search.contexts import Points, Scrolls
 from services.search.cursors import Cursor, Scroll, SearchScope, TimedSnapshot, compile_cursors
 from services.search.documents import FAILURES, DocumentStore, to_search_error
@@ -160,7 +160,7 @@ class Searches:
         mappings = [await self._catalog.mapping(target.entry, budget) for target in targets]
         is_large = is_large or (len(mappings) > 1 and sum(len(each.fields) for each in mappings) > INLINE_FIELDS_MAX)
         step = partial(
-            compile_cursors, targets, mappings, body, scope, self.now_ms(), now_s=self._now_s, timeout_s=self.timeout_s
+            compile_cursors, targets, mappings, body, scope, scope.now_ms, now_s=self._now_s, timeout_s=self.timeout_s
         )
         try:
             if not is_large:
@@ -169,7 +169,9 @@ class Searches:
             pass
         return await self._indexes.run(step)
 
-    async def remapped_targets(self, search: Scroll, targets: list[Target], catalog: Catalog) -> list[Target]:
+    async def remapped_targets(
+        self, search: Scroll, targets: list[Target], catalog: Catalog, *, is_scroll: bool
+    ) -> list[Target]:
         """Returns the targets with their current mappings if any has changed since `catalog`, or an empty list.
 
         The snapshots of a search that has run can contain documents that only those mappings describe.
@@ -180,7 +182,7 @@ class Searches:
             return []
         remapped, has_changed = [], False
         for entry, alias_filter in targets:
-            latest = current.indexes.get(entry.name, entry)
+            latest = same_index(current, entry) if is_scroll else current.indexes.get(entry.name, entry)
             if latest.id == entry.id and latest.version > entry.version:
                 remapped.append(Target(replace(latest, aliases=entry.aliases), alias_filter))
                 has_changed = True

@@ -6,6 +6,7 @@ import pytest
 
 from services.search import feeder
 from services.search.engine.simulated import SimulatedIndex
+from services.search.searches import Searches
 from tests.sim.test_search_feeder import run_books
 
 UNLESS_KEPT = {"query": {"bool": {"must_not": {"term": {"keep": True}}}}}
@@ -17,7 +18,11 @@ KEPT = {"keep": True, "lines": [{"sku": "a"}, {"sku": "b"}]}
 @pytest.mark.parametrize("properties", [{}, {"keep": {"type": "boolean"}}], ids=["new field", "new nested field"])
 def test_a_concurrent_write_of_a_new_field_does_not_match(monkeypatch, path, properties):
     monkeypatch.setattr(feeder, "BATCH_CHANGES_MAX", 1)
-    write = SimulatedIndex.write
+    write, first_page, allows_partial = SimulatedIndex.write, Searches.first_page, []
+
+    def record_attempt(*arguments, **options):
+        allows_partial.append(options["partial_results"])
+        return first_page(*arguments, **options)
 
     async def write_slowly(index, changes):
         await asyncio.sleep(0.1)
@@ -28,6 +33,7 @@ def test_a_concurrent_write_of_a_new_field_does_not_match(monkeypatch, path, pro
         await books.add(1, "?refresh")
         assert await books.count() == 1
         monkeypatch.setattr(SimulatedIndex, "write", write_slowly)
+        monkeypatch.setattr(Searches, "first_page", record_attempt)
         await books.add(2, "?refresh")
         operation = asyncio.ensure_future(books.call("POST", path, UNLESS_KEPT))
         await asyncio.sleep(0.05)
@@ -35,5 +41,6 @@ def test_a_concurrent_write_of_a_new_field_does_not_match(monkeypatch, path, pro
         response = await operation
         assert (response["hits"]["total"]["value"] if "hits" in response else response["total"]) == 3
         assert (await books.call("GET", "/_doc/kept"))["_source"] == KEPT
+        assert allows_partial == [path == "/_search"] * 2
 
     run_books(steps)

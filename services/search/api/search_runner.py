@@ -108,7 +108,8 @@ class SearchRunner:
         if call.faults is not None:
             call.faults.indexes = {each.entry.name: each.entry for each in targets}
             call.faults.has_timeout = has_timeout and not is_scroll and not is_count
-        for _ in range(ATTEMPTS_MAX):
+        partial_results, attempts = options.flag("allow_partial_search_results", True), 0
+        while True:
             if page_bytes_max:
                 search.limit_pages(page_bytes_max)
             plans = [each.plan for each in search.cursors]
@@ -118,21 +119,24 @@ class SearchRunner:
                 timeout_s,
                 is_scroll=is_scroll,
                 typed_keys=call.flag("typed_keys"),
-                partial_results=options.flag("allow_partial_search_results", True),
+                partial_results=partial_results,
                 faults=call.faults,
             )
-            # The snapshots of a point in time are older than the mappings.
-            if extra or not (targets := await self.searches.remapped_targets(search, targets, catalog)):
+            if extra:  # The snapshots of a point in time are older than the mappings.
                 break
-            again = await self.prepare(call, catalog, targets, body, scope)
+            if not (targets := await self.searches.remapped_targets(search, targets, catalog, is_scroll=is_scroll)):
+                break
+            scope.input_size = None  # The first plans are counted.
+            again = await self._compile(call, targets, body, scope)
             if [each.plan for each in again.cursors] == plans:
+                break
+            if (attempts := attempts + 1) == ATTEMPTS_MAX or call.elapsed_ms() > 1000 * timeout_s:
+                if is_scroll:  # Operations by query scroll. Other searches only misjudge the concurrent writes.
+                    raise SearchError("rejected_execution_exception", "the mapping has changed; try again", 429)
                 break
             search = again
             if is_scroll:
                 _prepare_scroll(search, targets, index)
-        else:
-            if is_scroll:  # Operations by query scroll. Other searches only misjudge the concurrent writes.
-                raise SearchError("rejected_execution_exception", "the mapping keeps changing; try again", 429)
         if failures := page["_shards"].get("failures"):
             call.failure = call.failure or failures[0]["reason"]
         if "aggregations" in page and (limit := cluster_setting(catalog, _MAX_BUCKETS)) != DEFAULTS[_MAX_BUCKETS]:
@@ -146,13 +150,17 @@ class SearchRunner:
     ) -> Scroll:
         """Fetches the documents that the body refers to, and compiles a search of the indexes."""
         scope.allows_expensive = cluster_setting(catalog, "search.allow_expensive_queries") == "true"
-        if not scope.is_write and any(each.entry.aliases for each in targets):
-            # A query on `_index` must not reveal a denied alias. In a write, such an alias still protects its indexes.
-            targets = [Target(entry.without_denied_aliases(call.caller, "read"), own) for entry, own in targets]
         if may_have_lookups(call.body) and not scope.is_exact:
             default_index = targets[0].entry.name if len(targets) == 1 else ""
             call.fetched_bytes += await self._lookups.fetch(catalog, call, body, default_index)
         scope.input_size, scope.decoded_bytes = call.input_size, call.decoded_bytes
+        scope.now_ms = self.searches.now_ms()
+        return await self._compile(call, targets, body, scope)
+
+    async def _compile(self, call: Call, targets: list[Target], body: dict[str, Any], scope: SearchScope) -> Scroll:
+        if not scope.is_write and any(each.entry.aliases for each in targets):
+            # A query on `_index` must not reveal a denied alias. In a write, such an alias still protects its indexes.
+            targets = [Target(entry.without_denied_aliases(call.caller, "read"), own) for entry, own in targets]
         is_large = (len(call.body) + call.fetched_bytes) * max(1, len(targets)) > INLINE_BODY_BYTES_MAX
         return await self.searches.prepare(targets, body, scope, is_large=is_large)
 
