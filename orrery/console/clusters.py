@@ -10,13 +10,11 @@ from orrery.registry_discovery import RegistryDiscovery, sort_nodes
 from orrery.registry_health import fetch_registry_health
 from orrery.status import (
     InjectedFaults,
-    ProcessInfo,
     StatusReport,
     StatusRow,
     collect_status,
     fetch_process_info,
     with_health_and_quorum,
-    with_placement,
 )
 from orrery.supervisor import unready_reason
 from plugin.errors import OperatorError
@@ -75,7 +73,7 @@ class DiscoveredCluster(LocalCluster):
 
     def status_report(self, nodes: Sequence[Node]) -> StatusReport:
         with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
-            rows = with_placement(list(pool.map(_status_row, nodes)))
+            rows = list(pool.map(_status_row, nodes))
         return with_health_and_quorum(
             rows, fetch_registry_health(nodes, [row.node for row in rows if row.pid is not None])
         )
@@ -93,11 +91,11 @@ class _DiscoveredServiceApi(ServiceApiClient):
         return (node for node in list(self._nodes.values()) if node.service.name == self.service)
 
 
-def _status_row(node: Node) -> tuple[StatusRow, ProcessInfo]:
+def _status_row(node: Node) -> StatusRow:
     info = fetch_process_info(node)
     answers = info.pid is not None
     problem = (unready_reason(node) or "") if answers else f"{node.address('admin')} does not respond"
-    row = StatusRow(
+    return StatusRow(
         service=node.service.name,
         node=node.name,
         pid=info.pid,
@@ -112,4 +110,3 @@ def _status_row(node: Node) -> tuple[StatusRow, ProcessInfo]:
         missing_replicas=info.missing_replicas,
         faults=InjectedFaults(paused=False, cut_to=[]),
     )
-    return row, info

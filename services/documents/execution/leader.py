@@ -110,7 +110,9 @@ class LeaderTasks:
                 await shard.propose(DeleteDecisions(unused))
 
     async def _lock_holders(self) -> set[Transaction]:
-        return {holder for each in await self._store.all_shards(fresh=True) for holder in each.locks.values()}
+        holders: set[Transaction] = set()
+        await self._store.visit_shards(lambda state: holders.update(state.locks.values()), fresh=True)
+        return holders
 
     async def _trim_streams(self, shard: Shard[ItemShard]) -> None:
         start, before_ms = records.CHANGE, self._cutoff_ms(self._settings.stream_retention_s)
