@@ -109,6 +109,7 @@ class SearchRunner:
             call.faults.indexes = {each.entry.name: each.entry for each in targets}
             call.faults.has_timeout = has_timeout and not is_scroll and not is_count
         partial_results, attempts = options.flag("allow_partial_search_results", True), 0
+        deadline_s = call.now_s() + timeout_s
         while True:
             if page_bytes_max:
                 search.limit_pages(page_bytes_max)
@@ -130,7 +131,7 @@ class SearchRunner:
             again = await self._compile(call, targets, body, scope)
             if [each.plan for each in again.cursors] == plans:
                 break
-            if (attempts := attempts + 1) == ATTEMPTS_MAX or call.elapsed_ms() > 1000 * timeout_s:
+            if (attempts := attempts + 1) == ATTEMPTS_MAX or call.now_s() > deadline_s:
                 if is_scroll:  # Operations by query scroll. Other searches only misjudge the concurrent writes.
                     raise SearchError("rejected_execution_exception", "the mapping has changed; try again", 429)
                 break
