@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -12,7 +12,8 @@ import msgspec
 
 from cluster.deployment.topology import Node, client_certificate
 from net.bearer import with_token
-from net.http import BadResponse, HttpClient, HttpError, Url
+from net.http import BadResponse, HttpClient, HttpError, Response, Url
+from net.http.client_connection import StreamedResponse
 from net.security.tls import TlsFiles, TlsSection
 from plugin.credentials import local_cluster_token
 from plugin.errors import OperatorError
@@ -26,6 +27,7 @@ T = TypeVar("T")
 CHUNK_BYTES = 64 * 1024
 STREAM_BYTES_MAX = 4 << 20
 FORWARDED_BYTES_MAX = 32 << 20
+RELAY_BUFFER_BYTES_MAX = 1 << 20
 READINESS_S_MAX = 2.0
 _CONNECT_ERRORS = (ConnectionRefusedError, socket.gaierror, ssl.SSLCertVerificationError)
 """The errors that occur only while a connection is opened. A timeout can also occur after a request was sent."""
@@ -65,14 +67,35 @@ async def fetch_stream_messages(http: HttpClient, url: Url) -> list[Any]:
     return [line["result"] for line in lines if "result" in line]
 
 
-async def _read_response(http: HttpClient, url: Url, method: str = "GET", data: bytes = b"") -> tuple[int, bytes]:
+async def _read_body(reply: StreamedResponse) -> bytes:
     body = bytearray()
-    async with await http.request(method, url, [("host", url.authority)], data) as reply:
+    async with reply:
         while chunk := await reply.stream.read(CHUNK_BYTES):
             body += chunk
             if len(body) > FORWARDED_BYTES_MAX:
                 raise HttpError(502, f"the response exceeds {FORWARDED_BYTES_MAX >> 20} MiB: narrow the query")
-    return reply.status, bytes(body)
+    return bytes(body)
+
+
+async def _read_response(http: HttpClient, url: Url, method: str = "GET", data: bytes = b"") -> tuple[int, bytes]:
+    reply = await http.request(method, url, [("host", url.authority)], data)
+    return reply.status, await _read_body(reply)
+
+
+async def _stream_body(reply: StreamedResponse) -> AsyncGenerator[bytes, None]:
+    async with reply:
+        yield b""
+        while chunk := await reply.stream.read(CHUNK_BYTES):
+            yield chunk
+
+
+async def _relay_response(http: HttpClient, url: Url) -> Response:
+    reply = await http.request("GET", url, [("host", url.authority)])
+    length = int(reply.headers.get("content-length", "0"))
+    if not RELAY_BUFFER_BYTES_MAX < length <= FORWARDED_BYTES_MAX:
+        return Response(reply.status, await _read_body(reply), "application/json")
+    await anext(chunks := _stream_body(reply))  # Only a generator that has started closes the reply.
+    return Response(reply.status, chunks, "application/json", length=length)
 
 
 class ServiceApiClient:
@@ -106,6 +129,10 @@ class ServiceApiClient:
         """Sends a request to any node that responds, and returns the status and body. Raises HttpError if none does."""
         call = partial(_read_response, method=method, data=data)
         return await self._call_any_node(target, call, is_read=method == "GET")
+
+    async def relay(self, target: str) -> Response:
+        """Like `forward` for a GET request, but streams a large body, so that a slow client holds no memory."""
+        return await self._call_any_node(target, _relay_response)
 
     async def _call_any_node(
         self, target: str, call: Callable[[HttpClient, Url], Awaitable[T]], *, is_read: bool = True

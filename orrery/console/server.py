@@ -237,8 +237,7 @@ class Console(RestDispatcher):
         api = self._service_api_client(service, self._calls.operator_http)
         api.port = pages.port
         query = request.query.partition("#")[0] + pages.added_query  # The client would drop a fragment.
-        status, body = await api.forward(f"/{path}?{query}")
-        return Response(status, body, content_type=_JSON)
+        return await api.relay(f"/{path}?{query}")
 
     def _service_api_client(self, service: str, http: HttpClient) -> ServiceApiClient:
         """Returns an API client that prefers the nodes with the fewest faults; an isolated node has stale data."""

@@ -51,6 +51,8 @@ async def details_of(mail: Mail) -> dict[str, object]:
         "Inline": [await _describe_part(mail, part) for part in mail.inline],
         "Attachments": [await _describe_part(mail, part) for part in mail.attachments],
     }
+    if mail.is_truncated:
+        fields["Truncated"] = True
     try:
         date = parsedate_to_datetime(mail.header.get("date")[:200])
     except (ValueError, OverflowError, IndexError):

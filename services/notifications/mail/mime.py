@@ -76,6 +76,8 @@ class Mail:
         self.raw = raw
         self.header = Header(raw, 0, len(raw))
         self.parts: list[Part] = []
+        self.is_truncated = False
+        """Whether a call of `body` has reached TEXT_BYTES_MAX."""
         self.pace = CooperativeYielder(turns).record_work
         self._parts_left, self._matches_left = PARTS_MAX, BOUNDARY_MATCHES_MAX
 
@@ -161,9 +163,11 @@ class Mail:
         parts = [part for part in self.parts if part.is_body and part.content_type == content_type]
         for part in [part for part in parts if not part.file_name] or parts[:1]:
             if left <= 0:
+                self.is_truncated = True
                 break
             data = bytearray()
             async for piece in self.slices(part):
+                self.is_truncated |= len(piece) > left - len(data)
                 data += piece[: left - len(data)]
             left -= len(data)
             pieces += ["\n"] * bool(pieces)

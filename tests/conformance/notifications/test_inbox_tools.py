@@ -158,11 +158,22 @@ def test_the_tools_and_ses_work_with_tls_and_users(tmp_path, to, monkeypatch):
         assert json.loads(aws.command("mail", "wait", "--json"))["ID"] == unread
 
 
+def test_the_console_relays_large_mail_and_marks_truncated_text(aws, to):
+    api = aws.env["ORRERY_CONSOLE_URL"].partition("/#")[0] + "/api/services/notifications/api/v1/message"
+    for lines, is_truncated in ((4096, False), (4097, True)):
+        raw = b"Subject: long\r\n\r\n" + (b"x" * 1022 + b"\r\n") * lines
+        sent = MailClient(aws.env).send(raw, to)
+        assert urllib3.request("GET", f"{api}/{sent}/raw", timeout=60).data.endswith(raw)
+        message = urllib3.request("GET", f"{api}/{sent}", timeout=60).json()
+        assert (len(message["Text"]), "Truncated" in message) == (4 << 20, is_truncated)
+
+
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
 async def test_the_console_shows_mail_without_scripts_or_requests(aws, handle, to, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        html = f"""<meta http-equiv="refresh" content="0; url={url}/refresh"><link rel="preconnect" href="{url}">
+        html = f"""<html dir=rtl onclick="top.hasRun = true">
+            <meta http-equiv="refresh" content="0; url={url}/refresh"><link rel="preconnect" href="{url}">
             <link rel="stylesheet" href="{url}/css"><style>@import "{url}/import"; h1 {{ color: rgb(1, 2, 3) }}</style>
             <body style="margin: 30px; background: url({url}/background)"><h1>Receipt</h1>
             <script>top.hasRun = true</script><script src="{url}/script"></script><svg onload="top.hasRun = true"></svg>
@@ -190,6 +201,7 @@ async def test_the_console_shows_mail_without_scripts_or_requests(aws, handle, t
             await until(lambda: session.evaluate(f"{FRAME}.querySelector('#remote').complete"), within_s=WITHIN_S)
             style = f"[getComputedStyle({FRAME}.querySelector('h1')).color, getComputedStyle({FRAME}.body).margin]"
             assert await session.evaluate(style) == ["rgb(1, 2, 3)", "30px"]
+            assert await session.evaluate(f"{FRAME}.dir") == "rtl"
             assert "data:image/png" in await session.evaluate(f"{FRAME}.querySelector('#css').style.backgroundImage")
             clicks = f"window.opened = []; open = url => opened.push(url); {FRAME}.querySelectorAll('a, button')"
             assert await session.evaluate(f"{clicks}.forEach(each => each.click()); opened") == [f"{url}/link"]

@@ -13,8 +13,13 @@ async function sandbox(page, id) {
   const html = await (await page.getBlob(`/view/${encodeURIComponent(id)}.html?peek=true`)).text();  // It embeds the cid: images.
   const frame = make("iframe", { title: "HTML of the message", sandbox: "allow-same-origin", src: "frame.html" });
   frame.addEventListener("load", () => {
-    const shown = frame.contentDocument, root = shown.implementation.createHTMLDocument().documentElement;
+    const shown = frame.contentDocument, inert = shown.implementation.createHTMLDocument();
+    const root = inert.documentElement;
     root.innerHTML = html;  // A document without a window loads nothing.
+    // The parser of a fragment drops the attributes of <html>.
+    const startTag = /<html\s([^<>]{0,1000})>/i.exec(html.slice(0, 4096)), probe = inert.createElement("div");
+    probe.innerHTML = `<p ${startTag?.[1] ?? ""}>`;
+    for (const name of ["dir", "lang"]) root.setAttribute(name, probe.firstElementChild?.getAttribute(name) ?? "");
     // No policy prevents the connections that <link rel=preconnect> and nested frames open in advance.
     for (const element of root.querySelectorAll("link, meta, base, script, iframe, frame, object, embed")) Element.prototype.remove.call(element);
     shown.addEventListener("click", event => {
@@ -55,6 +60,7 @@ async function showMessage(page, id, element, report) {
     make("p", { className: "files" }, ...[...message.Attachments, ...message.Inline].map(part =>
       file(`/part/${part.PartID}`, part.FileName || "attachment", `${part.FileName || part.ContentType} (${bytes(part.Size)})`)),
     file("/raw", `${message.ID}.eml`, `Source (${bytes(message.Size)})`)),
+    message.Truncated ? make("p", { className: "problem" }, "The text is cut after 4 MiB. The source is complete.") : "",
     make("p", { className: "tabs" }, ...tabs), content);
   tabs[0].click();
 }
