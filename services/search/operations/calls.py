@@ -10,6 +10,7 @@ from msgspec import Meta, Raw, Struct, field
 
 from net.http import HttpError
 from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, Call, CallContext, Value
+from services.search.mapping.settings import SHARDS_MAX
 
 PREVIEW_FIELDS, PREVIEW_DEPTH_MAX, HIGHLIGHT_BYTES_MAX, DETAILS_BYTES_MAX = 8, 8, 1000, 32 << 10
 PARSED_SOURCE_BYTES_MAX = 64 << 10
@@ -34,6 +35,7 @@ class _GetMapping(Struct):
 
 class _GetDocument(_GetMapping):
     id: str
+    routing: str | None = None
 
 
 class _Search(Struct):
@@ -88,6 +90,7 @@ class _Responses(Struct):
 class _HitRow(Struct):
     index: str
     id: str
+    routing: str | None
     score: float | None
     fields: list[tuple[str, Value]]
     highlights: list[tuple[str, Value]]
@@ -128,11 +131,12 @@ async def _get_mapping(context: CallContext, asked: _GetMapping) -> Value:
 
 
 async def _get_document(context: CallContext, asked: _GetDocument) -> Value:
-    """Searches for the ID, because a GET request would need the document's routing."""
-    response = await _run_search(context, asked.index, {"query": {"ids": {"values": [asked.id]}}, "size": 1})
-    if not response.hits.hits:
-        raise HttpError(404, "the document does not exist")
-    return Value.of(bytes(response.hits.hits[0].get("_source", b"")))
+    """Searches for the ID, which a path could not always contain. Each shard can have a document with that ID."""
+    response = await _run_search(context, asked.index, {"query": {"ids": {"values": [asked.id]}}, "size": SHARDS_MAX})
+    for hit in response.hits.hits:
+        if msgspec.json.decode(hit.get("_routing", b"null")) == asked.routing:
+            return Value.of(bytes(hit.get("_source", b"")))
+    raise HttpError(404, "the document does not exist")
 
 
 def _flatten(source: bytes, prefix: str = "", depth: int = 0) -> Iterator[tuple[str, bytes]]:
@@ -146,8 +150,8 @@ def _flatten(source: bytes, prefix: str = "", depth: int = 0) -> Iterator[tuple[
 
 
 def _to_row(hit: dict[str, Raw]) -> _HitRow:
-    index, name, score, marked = (
-        msgspec.json.decode(hit.get(key, b"null")) for key in (*_SHOWN_IN_ROW[:3], "highlight")
+    index, name, score, routing, marked = (
+        msgspec.json.decode(hit.get(key, b"null")) for key in (*_SHOWN_IN_ROW[:3], "_routing", "highlight")
     )
     source = bytes(hit.get("_source", b"{}"))
     try:
@@ -160,6 +164,7 @@ def _to_row(hit: dict[str, Raw]) -> _HitRow:
     return _HitRow(
         index,
         name,
+        routing,
         score,
         [(key, Value.of(text, PREVIEW_BYTES)) for key, text in fields[:PREVIEW_FIELDS]],
         [(key, Value.of(text, HIGHLIGHT_BYTES_MAX)) for key, text in highlights[:PREVIEW_FIELDS]],

@@ -1,5 +1,6 @@
 """The search page."""
 
+import asyncio
 import json
 from base64 import b64decode
 
@@ -69,6 +70,17 @@ async def test_hits_are_paged_beyond_the_result_window(tab, variables):
     await tab.expect(IDS, *names[117:67:-1])
     await tab.click(".data-list button", "Next")
     await tab.expect(IDS, *names[67:64:-1])
+
+
+async def test_documents_with_the_same_id_differ_by_routing(tab, variables):
+    load(variables, "routed", {"1": {"tenant": "none"}}, number_of_shards=3)
+    for tenant in "fgh":
+        url = f"{variables['OPENSEARCH_URL']}/routed/_doc/2?routing={tenant}&refresh=true"
+        assert (await asyncio.to_thread(urllib3.request, "PUT", url, json={"tenant": tenant}, timeout=60)).status == 201
+    await tab.visit(variables["ORRERY_CONSOLE_URL"].replace("#", "?page=search/search&index=routed#"))
+    for tenant in ("f", "g", "h", "none"):
+        await tab.click(".fields > span", f"tenant {tenant}")
+        await tab.expect_text(".data-detail pre", f'"tenant": "{tenant}"')
 
 
 @pytest.mark.parametrize("option", ["collapse", "rescore"])

@@ -41,7 +41,7 @@ function mappedFields({ properties, fields }, prefix = "") {
 export default function show(page) {
   const summary = make("p", { className: "summary quiet" }), warning = make("p", { className: "problem", role: "status" });
   const parts = make("div", { className: "parts" });
-  const idOf = hit => JSON.stringify([hit.index, hit.id]);
+  const idOf = hit => JSON.stringify([hit.index, hit.id, hit.routing]);
   const list = new DataList(page, {
     label: "Hits",
     empty: "No documents match.",
@@ -62,7 +62,7 @@ export default function show(page) {
   const close = () => make("button", { type: "button", onclick: () => list.select("") }, "Close");
   const detail = new Detail(page, "item", async (item, signal) => {
     if (item === MAPPING) return loadMapping(page.parameter("index"), signal);
-    const [index, id] = JSON.parse(item), source = await page.call("document", { index, id }, signal);
+    const [index, id, routing] = JSON.parse(item), source = await page.call("document", { index, id, routing }, signal);
     const details = list.rows.find(hit => idOf(hit) === item)?.details;
     return {
       title: displayText(id), facts: { Index: index }, actions: [close()],
