@@ -87,11 +87,20 @@ def run_query(
                 is_rewritten = True
             if is_rewritten:
                 ((sql,),) = database.execute("SELECT json_deserialize_sql(?)", [json.dumps(tree)]).fetchall()
-            relation = database.sql(sql)
+            relation = database.sql(_without_terminator(sql))
             return to_arrow(relation if rows_max is None else relation.limit(rows_max), is_for_display=is_for_display)
     except duckdb.Error as error:
         failure = next((dataset.failure for dataset in datasets if dataset.failure), "")
         raise QueryError(failure or str(error).partition("\n\nAt:")[0]) from error
+
+
+def _without_terminator(sql: str) -> str:
+    """Removes the semicolon and the comments after a statement, because `limit` makes the text a subquery."""
+    text = sql.encode()
+    tokens = [start for start, kind in duckdb.tokenize(sql) if kind.name != "comment"]
+    while tokens and text.startswith(b";", tokens[-1]):
+        text = text[: tokens.pop()]
+    return text.decode()
 
 
 def find_table(catalog: Catalog, names: Sequence[tuple[str, str]]) -> Table:

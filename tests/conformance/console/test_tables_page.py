@@ -88,6 +88,12 @@ def test_values_are_shown_as_duckdb_has_them(variables):
     assert result["columns"][0] == {"name": "v", "type": "UHUGEINT"}
 
 
+@pytest.mark.parametrize("end", ["; -- comment", " -- comment;", ";; /* ; */"])
+def test_a_comment_can_follow_the_statement(variables, end):
+    result = call(variables, "tables/query", sql=f"SELECT 'é;' AS v{end}").json()
+    assert b64decode(result["rows"][0][0]["data"]).decode() == "é;"
+
+
 def test_a_query_cannot_use_files_or_unlimited_memory(variables, tmp_path):
     (file := tmp_path / "private.csv").write_text("secret\n1\n")
     for sql, error in (
