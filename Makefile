@@ -333,6 +333,7 @@ bench-kv-latency: ## measure single-client write latency (needs etcd-server)
 bench-lock: ## measure lock throughput and latency (needs etcd-server)
 bench-notifications: moto-peer ## compare the fan-out from SNS to five queues with moto's server, and measure the memory of an idle node
 bench-objects: seaweedfs-peer ## compare the object store with SeaweedFS and nginx (needs wrk, nginx)
+bench-placement: ## compare the busiest node's data and CPU time on three and six nodes
 bench-postgres: ## compare pgbench through the postgres address, through PgBouncer and directly (needs postgresql, pgbouncer)
 bench-registry: ## measure the registry with 10,000 instances (needs etcd-server)
 bench-registry-dns: ## compare one registry node's DNS throughput with dnsmasq's (needs dnsperf, dnsmasq-base)

@@ -269,6 +269,18 @@ BENCHMARKS = {
         "--records 1000",
         timeout_s=300,
     ),
+    "placement": Benchmark(
+        "Three and six nodes",
+        "bench.placement",
+        "Two clusters of three nodes receive the same data in five parts, from 96 connections that are divided evenly "
+        "among the nodes. After the first part, `orrery add` gives one of them six nodes. The CPU time is that of the "
+        "last part, until all nodes are idle. Stored bytes are the disk space after a clean stop, without the Raft "
+        "log, whose size does not depend on the amount of data. Documents are items of 250 bytes in one table, search "
+        "has one index of four shards, and objects have 1 KiB, so that they are stored in the metadata of 24 buckets.",
+        "",
+        "--scale 0.01 search",
+        timeout_s=2400,
+    ),
     "console": Benchmark(
         "Console",
         "bench.console",

@@ -128,8 +128,8 @@ class ServiceSpec:
     """The protocols of the client port, each with the prefix that precedes its `host:port`."""
     room: int = 5
     """The number of processes that fit in the service's port range, which starts at `first_port`."""
-    further_port: int = 0
-    """The start offset of a second port range, for three more processes than the first holds; 0 if none."""
+    further_ports: tuple[int, ...] = ()
+    """The offset of the first port of each further process, beyond those that fit in the service's port range."""
     more_ports: Mapping[str, PortSpec] = field(default_factory=dict)
     """Ports other than client, admin and membership, by name. Each non-internal port is also an endpoint."""
     outside: ExternalListener | None = None
@@ -140,6 +140,8 @@ class ServiceSpec:
     """The endpoint that serves the service's AWS API, or empty if it has none."""
     has_members: bool = False
     """Whether the service is replicated, so that its processes know all members by their `peer` port."""
+    has_placement: bool = False
+    """Whether the replicas of the service's shards move between its members, so that no member needs to have all."""
     runs_external_server: bool = False
     """Whether each process supervises an installed program, which `operations/installation.py` checks. Such a service
     is not part of `all` or of the simulator, and has fixed members. It requires `needs` and `extra_modules` only with

@@ -13,8 +13,8 @@ from plugin.local.nodes import cluster_nodes, require_running_cluster, resolve_n
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from runtime.terminal import Progress, print_error
 
-EXTRA_NODES_MAX = 3
-"""The number of processes that a service can have in its second port range (`ServiceSpec.further_port`)."""
+REPLICAS = 3
+"""The number of nodes up to which each has every shard."""
 
 
 def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str | None) -> int:
@@ -55,6 +55,8 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
         report = Progress([name]).update
         started = supervisor.start(name, report)
     supervisor.wait_ready(started, [name], report, within_s=wait)
+    if node.service.has_placement and _count_nodes(started, service) > REPLICAS:
+        print(f"Rebalancing of {service} continues in the background; `orrery status` shows the moves.")
     print(f"{name} is running. Run `orrery env` again to update the addresses in your shell.")
     return 0
 
@@ -78,12 +80,14 @@ def remove(directory: ClusterDirectory, *, node: str, registry: str | None) -> i
     supervisor, state = Supervisor(directory), directory.require_state()
     spec = resolve_node(state, node).service
     _require_resizable(state, spec.name)
-    if sum(other.service == spec.name for other in state.nodes.values()) == 1:
+    if _count_nodes(state, spec.name) == 1:
         raise OperatorError(f"{node} is the only process of {spec.name}", code=2)
     is_running = bool(supervisor.running_nodes(state))
     changes = MembershipAdmin.for_local_cluster(directory, cluster_nodes(state))
     if spec.has_members:
         require_running_cluster(directory, state)
+        if spec.has_placement and _count_nodes(state, spec.name) > REPLICAS:
+            print(f"Moving the replicas of {node} to other nodes. If this is interrupted, run it again.", flush=True)
         # Without the lock: moving data can take hours, and other commands must keep working.
         changes.remove(spec.name, node)
     with directory.locked_state() as state:
@@ -101,6 +105,10 @@ def remove(directory: ClusterDirectory, *, node: str, registry: str | None) -> i
         print_error(f"warning: {node} may still be listed in the registry: the cluster is stopped")
     print(f"{node} is removed.")
     return 0
+
+
+def _count_nodes(state: ClusterState, service: str) -> int:
+    return sum(node.service == service for node in state.nodes.values())
 
 
 def _require_resizable(state: ClusterState, service: str) -> None:
@@ -122,7 +130,7 @@ def _next_node_name(state: ClusterState, service: str) -> str:
 def unused_node_names(state: ClusterState, service: str) -> list[str]:
     """Returns the unused names for processes of a service. The name of a removed founding member is not reused."""
     spec = SERVICES[service]
-    numbers = range(1, spec.room + (EXTRA_NODES_MAX if spec.further_port else 0) + 1)
+    numbers = range(1, spec.room + len(spec.further_ports) + 1)
     names = [f"{service}-{number}" for number in numbers]
     return [name for name in names if name not in state.nodes and name not in state.left]
 

@@ -1,4 +1,4 @@
-"""`orrery recover`: rebuilds a service from one member after a majority has permanently lost its disks."""
+"""`orrery recover`: rebuilds a service from its surviving data after a majority has permanently lost its disks."""
 
 import argparse
 
@@ -9,7 +9,12 @@ MOVE = "move the data directories elsewhere, except for any `drives` in them. Th
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
     """Declares the arguments of `orrery recover`."""
-    command.add_argument("node", metavar="NODE", help="a process that still has its data, such as kv-3")
+    command.add_argument(
+        "node",
+        metavar="NODE",
+        help="a process that still has its data, such as kv-3; if the service's shards are on different nodes,"
+        " each continues from its newest replica on any node",
+    )
     command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     command.add_argument(
         "--wait", metavar="S", type=float, default=600.0, help="seconds for the others to get the data (default: 600)"
@@ -20,13 +25,13 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     """Recovers from quorum loss by restarting the service from `node`'s data, which the others then replicate."""
     import asyncio
-    from datetime import datetime
 
     from cluster.raft.driver.errors import ReplicaCorrupted
     from cluster.raft.driver.quorum_loss import counts_in_any_quorum, has_other_commits
     from cluster.service.members import member_id
     from orrery.backup.service import service_backup
     from orrery.commands import confirm
+    from orrery.recover_shards import has_moved_shards, last_write, recover_shards
     from orrery.supervisor import Supervisor, unready_reason
     from plugin.errors import OperatorError
     from plugin.local.nodes import resolve_node
@@ -43,6 +48,8 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         advice = f"after `orrery stop {node}` and `orrery start {service}`, the members without data copy it"
         raise OperatorError(f"{service} has no Raft log to recover; {advice}", code=2)
     nodes = [name for name, each in state.nodes.items() if each.service == service]
+    if spec.has_placement and has_moved_shards(directory, nodes):
+        return recover_shards(supervisor, service, yes=yes, wait_s=wait)
     running = supervisor.running_nodes(state)
 
     corrupt: set[str] = set()
@@ -64,10 +71,6 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     if 2 * len(left) > len(nodes):
         raise OperatorError(f"a majority of {service} has its data: `orrery start {' '.join(left)}` is enough", code=2)
 
-    def last_write(name: str) -> str:
-        times = [log.stat().st_mtime for log in directory.data_path(name).glob("raft/wal/*")]
-        return f"{datetime.fromtimestamp(max(times)).astimezone():%F %T}" if times else "an unknown time"
-
     def would_diverge(name: str) -> bool:
         if name == node or name in corrupt or not (directory.data_path(name) / "raft/wal").exists():
             return False
@@ -75,10 +78,10 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
         return asyncio.run(has_other_commits(other, survivor, "raft"))
 
     if len(left) > 1:
-        times = ", ".join(f"{name} (last written at {last_write(name)})" for name in left)
+        times = ", ".join(f"{name} (last written at {last_write(directory, name)})" for name in left)
         raise OperatorError(f"several members have data: {times}. Keep the newest, stop the others, and {MOVE}", code=2)
     if not confirm(
-        f"{service} will be rebuilt from the data of {node}, last written at {last_write(node)}."
+        f"{service} will be rebuilt from the data of {node}, last written at {last_write(directory, node)}."
         " Writes that it did not receive are lost, as is data stored only on the lost disks.",
         yes=yes,
     ):

@@ -1,8 +1,9 @@
-"""Rolling restarts that never take a Raft quorum away from a service."""
+"""Rolling restarts that never take a Raft quorum away from a service or from one of its shards."""
 
 import time
 from collections.abc import Sequence
 
+from orrery.status import fetch_placement
 from orrery.supervisor import POLL_S, ProgressCallback, Supervisor, unready_reason
 from plugin.errors import OperatorError
 from plugin.local.nodes import resolve_node
@@ -38,7 +39,7 @@ def _restart(supervisor: Supervisor, name: str, report: ProgressCallback, wait_s
         # The check and the stop share the lock. Otherwise two commands could each stop one member.
         with supervisor.directory.locked_state() as state:
             _require_quorum_without(state, name, ())
-            unready = _unready_peers(state, name)
+            unready = _unready_peers(state, name) or _peers_needed_by_shards(state, name)
             is_late = time.monotonic() > deadline_s
             # A service without any ready member has nothing to lose, and a restart may be what repairs it.
             if not unready or (is_late and _is_unavailable(state, name)):
@@ -93,6 +94,28 @@ def _unready_peers(state: ClusterState, name: str) -> list[str]:
     active = [peer for peer in peers if state.nodes[peer].is_active]
     unready = [peer for peer in active if unready_reason(resolve_node(state, peer)) is not None]
     return unready if len(active) - len(unready) < needed else []
+
+
+def _peers_needed_by_shards(state: ClusterState, name: str) -> list[str]:
+    """Returns the peers whose replicas must catch up, or a shard of node `name` would lose its majority with it.
+
+    Raises OperatorError if such a peer is not running.
+    """
+    if not resolve_node(state, name).service.has_placement or not state.nodes[name].is_active:
+        return []
+    members = _quorum_members(state, state.nodes[name].service)
+    active = [resolve_node(state, member) for member in members if state.nodes[member].is_active]
+    if (placement := fetch_placement(active)) is None:
+        return []
+    ready = {node.name for node in active if node.name == name or unready_reason(node) is None}
+    down = set(members) - ready
+    for shard in placement.shards:
+        if needed := shard.needed_without(name, down):
+            if stopped := [peer for peer in needed if peer in members and not state.nodes[peer].is_active]:
+                cause = f"shard {shard.group} has a replica on {stopped[0]}, which is not running"
+                raise _quorum_error(state, name, cause, f"Run `orrery start {' '.join(stopped)}` first")
+            return needed
+    return []
 
 
 def _is_unavailable(state: ClusterState, name: str) -> bool:

@@ -2,6 +2,7 @@
 
 import sys
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -14,6 +15,15 @@ from cluster.deployment.topology import Node
 from cluster.pipeline.faults.messages import RULES_NOTICE
 from orrery.layout import pending_settings
 from orrery.logs import find_exit_cause
+from orrery.placement_status import (
+    PlacementStatus,
+    TableCopy,
+    missing_message,
+    move_messages,
+    newest_placement,
+    placement_rows,
+    unavailable_message,
+)
 from orrery.registry_health import RegistryHealth, fetch_registry_health
 from orrery.supervisor import unready_reason
 from plugin.admin_client import Unreachable, admin_request
@@ -48,6 +58,8 @@ class ProcessInfo(msgspec.Struct, frozen=True):
     notices: list[str] = []
     replicas: list[str] = []
     missing_replicas: list[str] = []
+    placement: PlacementStatus | None = None
+    placement_table: TableCopy | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,11 +88,13 @@ class StatusRow:
     notices: list[str]
     """Warnings from a process that may still be ready, one sentence each."""
     majority: bool | None = None
-    """Whether the service has a quorum and a leader, which writes require. None for a service without Raft members."""
+    """Whether the service and each of its shards have a quorum and a leader. None without Raft members."""
     replicas: list[str] = field(default_factory=list)
     """The nodes that should hold the service's Raft replicas. Empty if it has none, or if no member responds."""
     missing_replicas: list[str] = field(default_factory=list)
     """The nodes in `replicas` that do not count in a quorum: they are down, are catching up, or have been removed."""
+    placement: PlacementStatus | None = None
+    """The nodes of each shard of the service, or None if its replicas do not move."""
     faults: InjectedFaults
     pending_settings: dict[str, Value] = field(default_factory=dict)
     """Settings from `orrery up --set` that the running process gets at its next start."""
@@ -108,8 +122,29 @@ def collect_status(directory: ClusterDirectory, state: ClusterState) -> StatusRe
     ]
     with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
         asked = pool.submit(fetch_registry_health, nodes, living)
-        rows = list(pool.map(lambda node: _status_row(directory, state, node), nodes))
+        rows = with_placement(list(pool.map(lambda node: _status_row(directory, state, node), nodes)))
         return with_health_and_quorum(rows, asked.result())
+
+
+def with_placement(reports: Sequence[tuple[StatusRow, ProcessInfo]]) -> list[StatusRow]:
+    """Returns the rows, each with the placement of its service."""
+    placements = {
+        service: placement_of({row.node: info for row, info in reports if row.service == service})
+        for service in {row.service for row, _ in reports}
+    }
+    return [replace(row, placement=placements[row.service]) for row, _ in reports]
+
+
+def placement_of(infos: dict[str, ProcessInfo]) -> PlacementStatus | None:
+    """Returns the placement of a service's shards, given the information of its nodes by name."""
+    placement = newest_placement(info.placement or info.placement_table for info in infos.values())
+    return placement and placement.with_live_nodes({node for node, info in infos.items() if info.pid is not None})
+
+
+def fetch_placement(nodes: Sequence[Node]) -> PlacementStatus | None:
+    """Asks some nodes of one service for the placement of its shards. The other nodes count as unavailable."""
+    with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
+        return placement_of(dict(zip((node.name for node in nodes), pool.map(fetch_process_info, nodes), strict=True)))
 
 
 def with_health_and_quorum(rows: list[StatusRow], registry: RegistryHealth) -> StatusReport:
@@ -130,7 +165,7 @@ def with_health_and_quorum(rows: list[StatusRow], registry: RegistryHealth) -> S
     return StatusReport(rows, registry)
 
 
-def _status_row(directory: ClusterDirectory, state: ClusterState, node: Node) -> StatusRow:
+def _status_row(directory: ClusterDirectory, state: ClusterState, node: Node) -> tuple[StatusRow, ProcessInfo]:
     known = state.nodes[node.name]
     alive = is_alive(known.pid, known.start)
     paused = alive and known.pid is not None and is_process_suspended(known.pid)
@@ -148,7 +183,7 @@ def _status_row(directory: ClusterDirectory, state: ClusterState, node: Node) ->
             problem = find_exit_cause(
                 directory.log_path(state.colocated_nodes(node.name)[0]), known.started_wall_s
             ) or ("its log shows no error; it may have been killed by a user or for lack of memory")
-    return StatusRow(
+    row = StatusRow(
         service=known.service,
         node=node.name,
         pid=known.pid if alive else None,
@@ -164,10 +199,17 @@ def _status_row(directory: ClusterDirectory, state: ClusterState, node: Node) ->
         faults=InjectedFaults(paused, [target for source, target in state.cuts if source == node.name]),
         pending_settings=pending_settings(directory, state, node.name) if alive else {},
     )
+    return row, info
 
 
 def _has_majority(service: str, rows: list[StatusRow]) -> bool:
-    return has_quorum(service, rows) and any(row.role == "leader" for row in rows if row.service == service)
+    placement = _service_placement(service, rows)
+    has_leader = any(row.role == "leader" for row in rows if row.service == service)
+    return has_quorum(service, rows) and has_leader and not (placement and placement.leaderless)
+
+
+def _service_placement(service: str, rows: list[StatusRow]) -> PlacementStatus | None:
+    return next((row.placement for row in rows if row.service == service), None)
 
 
 def _service_replicas(service: str, rows: list[StatusRow]) -> tuple[list[str], list[str]]:
@@ -204,7 +246,10 @@ def fetch_process_info(node: Node) -> ProcessInfo:
 
 def format_status(report: StatusReport) -> str:
     """Formats the report: the table, the problems, and the source of the health column."""
+    placements = {row.service: row.placement for row in report.rows if row.placement is not None}
     parts = [_format_table(report.rows)]
+    if cells := [cell for placement in placements.values() for cell in placement_rows(placement)]:
+        parts.append(format_table(("NODE", "ZONE", "REPLICAS", "LEADERS", "SIZE", "MOVES"), cells, sys.stdout))
     troubles = [f"{row.node} {row.state}: {row.problem}" for row in report.rows if row.problem]
     troubles += [f"{row.node}: {notice}" for row in report.rows for notice in row.notices if notice != RULES_NOTICE]
     if nodes := report.nodes_with_fault_rules:
@@ -213,6 +258,8 @@ def format_status(report: StatusReport) -> str:
     troubles += [_no_majority_message(name, report.rows) for name, majority in services.items() if majority is False]
     degraded = {row.service: row for row in report.rows if row.missing_replicas}
     troubles += [missing_replicas_message(row, report.rows) for row in degraded.values()]
+    for service, placement in placements.items():
+        troubles += filter(None, [missing_message(service, placement), *move_messages(service, placement)])
     troubles += [
         f"{row.node} does not reach {', '.join(row.faults.cut_to)}; `orrery heal` restores the links"
         for row in report.rows
@@ -241,7 +288,15 @@ def format_status(report: StatusReport) -> str:
 
 
 def has_quorum(service: str, rows: list[StatusRow]) -> bool:
-    """Returns whether enough members are participating to elect a leader."""
+    """Returns whether enough members are participating to elect a leader in every Raft group."""
+    placement = _service_placement(service, rows)
+    return _has_unplaced_quorum(service, rows) and (placement is None or placement.has_majorities)
+
+
+def _has_unplaced_quorum(service: str, rows: list[StatusRow]) -> bool:
+    """Returns whether the Raft groups that do not move have a quorum. The object store can have no such group."""
+    if _service_placement(service, rows) and not any(row.replicas for row in rows if row.service == service):
+        return True
     roles = _replica_roles(service, rows)
     return _count_participating_members(roles) > len(roles) // 2
 
@@ -249,7 +304,10 @@ def has_quorum(service: str, rows: list[StatusRow]) -> bool:
 def _no_majority_message(service: str, rows: list[StatusRow]) -> str:
     roles = _replica_roles(service, rows)
     there, needed = _count_participating_members(roles), len(roles) // 2 + 1
-    if there >= needed:
+    if _has_unplaced_quorum(service, rows):
+        placement = _service_placement(service, rows)
+        if placement is not None and (message := unavailable_message(service, placement)):
+            return message
         return f"{service} has no leader now and rejects writes: its members are electing one or are partitioned."
     follows = ", and the registry receives no updates" if service == "kv" else ""
     return (
@@ -263,7 +321,8 @@ def missing_replicas_message(row: StatusRow, rows: list[StatusRow]) -> str:
     states = {each.node: "not voting yet" if each.state == "running" else each.state for each in rows}
     missing = ", ".join(f"{node} ({states.get(node, 'removed')})" for node in row.missing_replicas)
     available = len(row.replicas) - len(row.missing_replicas)
-    message = f"{row.service} has {available} of {len(row.replicas)} replicas; missing: {missing}."
+    replicas = "replicas" if row.placement is None else "replicas of its catalog"
+    message = f"{row.service} has {available} of {len(row.replicas)} {replicas}; missing: {missing}."
     if not states.keys() >= set(row.missing_replicas):
         message += " To regain the replicas of a removed node, restore a backup into a new cluster."
     return message

@@ -13,6 +13,8 @@ from cluster.spec import ServiceSpec
 from orrery.layout import node_names
 from tools.kubernetes_workloads import (
     PART_OF,
+    SPREAD_LABELS,
+    ZONE_LABEL,
     Manifest,
     backup_cron_job,
     console_resources,
@@ -65,6 +67,10 @@ def kubernetes_files() -> dict[str, str]:
         "users/kustomization.yaml": _file(
             "Requires clients to log in; see docs/users.md. List it after all other components.",
             _users_component(nodes),
+        ),
+        "zones/kustomization.yaml": _file(
+            "Spreads replicas over zones, on Kubernetes 1.35 or later. List it after the services' components.",
+            _zones_component(),
         ),
         "tls/kustomization.yaml": _file("Enables TLS with the certificate in the Secret orrery-tls.", _tls_component()),
     }
@@ -149,6 +155,17 @@ def _users_component(nodes: Sequence[Node]) -> Manifest:
         for patch in users_patches(variable)
     ]
     return {**_COMPONENT, "patches": [servers, *commands]}
+
+
+def _zones_component() -> Manifest:
+    # Kubernetes copies this label from the machine to the pod when it schedules the pod.
+    zone = {"fieldRef": {"fieldPath": f"metadata.labels['{ZONE_LABEL}']"}}
+    spread = f"/spec/template/spec/topologySpreadConstraints/{SPREAD_LABELS.index(ZONE_LABEL)}/whenUnsatisfiable"
+    patches = []
+    for name in (name for name in all_services() if SERVICES[name].has_placement):
+        variable = {"name": f"ORRERY_{name.upper()}__ZONE", "valueFrom": zone}
+        patches.append(_json_patch({f"{_CONTAINER}/env/-": variable, spread: "DoNotSchedule"}, name=name))
+    return {**_COMPONENT, "patches": patches}
 
 
 def _tls_component() -> Manifest:

@@ -10,6 +10,8 @@ from tools.compose import KEYS_FILE, as_variables
 Manifest: TypeAlias = dict[str, Any]
 
 PART_OF = {"app.kubernetes.io/part-of": "orrery"}
+ZONE_LABEL = "topology.kubernetes.io/zone"
+SPREAD_LABELS = ("kubernetes.io/hostname", ZONE_LABEL)
 _USER_ID = 10379
 _MOUNTS: dict[str, Manifest] = {
     "data": {"mountPath": "/var/lib/orrery"},
@@ -137,9 +139,7 @@ def _stateful_set(spec: ServiceSpec, nodes: Sequence[Node]) -> Manifest:
         ["keys", "tls", "scratch", *([] if spec.has_members else ["data"])],
         # Longer than a node needs to transfer leadership, leave the cluster and close its log.
         terminationGracePeriodSeconds=30,
-        topologySpreadConstraints=[
-            {"topologyKey": key, **spread} for key in ("kubernetes.io/hostname", "topology.kubernetes.io/zone")
-        ],
+        topologySpreadConstraints=[{"topologyKey": key, **spread} for key in SPREAD_LABELS],
     )
     pod["securityContext"]["fsGroupChangePolicy"] = "OnRootMismatch"
     stateful_set: Manifest = {

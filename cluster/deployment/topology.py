@@ -80,7 +80,7 @@ class Node:
         before = int(name.rpartition("-")[2]) - 1
         first = port_base + spec.first_port + PORTS_PER_NODE * before
         if before >= spec.room:
-            first = port_base + spec.further_port + PORTS_PER_NODE * (before - spec.room)
+            first = port_base + spec.further_ports[before - spec.room]
         ports = {port: first + each.offset for port, each in spec.ports.items()}
         return Node(name, spec, host, ports, certificates=certificates)
 

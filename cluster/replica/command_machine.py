@@ -9,7 +9,7 @@ from typing import Generic, TypeVar, cast
 import msgspec
 
 from cluster.replica.commands import CommandRefused, Query, ResultT, StateCodec, StateT, Steps
-from cluster.replica.interface import DeferredCommandResult
+from cluster.replica.interface import DeferredCommandResult, ReplicaStopped
 from runtime.decode_errors import DECODE_ERRORS
 
 StructT = TypeVar("StructT", bound=msgspec.Struct)
@@ -26,6 +26,8 @@ class CommandStateMachine(Generic[StateT]):
     def __init__(self, state: StateT) -> None:
         self.state = state
         self.codec = StateCodec(type(state))
+        self.is_removed = False
+        """Whether the replica has been removed from this member, so that its storage is closed."""
 
     def apply(self, commands: Sequence[tuple[int, bytes]], asked: Container[int] = ()) -> list[object]:
         """Applies commands in order. Long-running commands yield to the event loop."""
@@ -75,13 +77,15 @@ class CommandStateMachine(Generic[StateT]):
     async def run_query(self, query: Query[StateT, ResultT]) -> ResultT:
         """Runs a query on the current state. Raises CommandRefused."""
         while True:
+            if self.is_removed:
+                raise ReplicaStopped("the replica has been removed from this node")
             state = self.state
             answer = query.answer(state)
             if type(answer) is not GeneratorType:
                 return cast("ResultT", answer)
             try:
                 # Restart the query if a snapshot replaces the state meanwhile.
-                while self.state is state:
+                while self.state is state and not self.is_removed:
                     next(answer)
                     await asyncio.sleep(0)
             except StopIteration as end:

@@ -77,6 +77,11 @@ class Command(msgspec.Struct, Generic[StateT, ResultT_co], frozen=True, tag=True
 class Query(msgspec.Struct, Generic[StateT, ResultT_co], frozen=True, tag=True):
     """The base class of read-only requests to a replicated state machine."""
 
+    is_local: ClassVar[bool] = False
+    """Whether the result cannot be sent to another member."""
+    is_load: ClassVar[bool] = True
+    """Whether the query counts in the load by which a range shard splits. An internal poll does not."""
+
     def answer(self, state: StateT) -> ResultT_co | Steps[ResultT_co]:
         """Computes the query's result from `state`, optionally in steps between commands. Raises CommandRefused."""
         raise NotImplementedError

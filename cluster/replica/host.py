@@ -22,6 +22,7 @@ there. The service starts it after opening its replicas.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
@@ -51,6 +52,8 @@ class ReplicaHost:
         self.may_rebuild = may_rebuild
         """Whether lost data can be rebuilt from the other members."""
         self.replicas: dict[int, Replica[Any]] = {}
+        self.first_group = 0
+        """The group that holds the member table, which is the first that the service opens."""
         self.on_replica_opened: list[Callable[[Replica[Any]], None]] = []
         """Callbacks that receive each newly opened replica."""
         self.on_replica_removed: list[Callable[[Replica[Any]], None]] = []
@@ -62,7 +65,8 @@ class ReplicaHost:
         self._voters = tuple(voters)
         self._names = names
         self._disk = disk
-        self._removing = asyncio.Lock()
+        self._removing: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._returning = asyncio.Lock()
 
     @staticmethod
     async def open(
@@ -125,13 +129,15 @@ class ReplicaHost:
         overrides the group's initial members, except on a joining member; they must suffice to rebuild a lost one.
         A group that a split creates has an `origin` instead. Raises GroupRemoved if the group has been removed.
         """
+        self.first_group = self.first_group or group_id
+        if origin is not None and origin.may_return and self.is_removed(group_id):
+            async with self._returning:
+                await self.raft.begin_incarnation()
         leadership_log = LeadershipLogger(group_id, self._names, asyncio.get_running_loop().time())
         replica = Replica(state_machine, self.raft, leadership_log, durable)
         voters = () if origin is not None else self._voters and (voters or self._voters)
         replica.bind(await self.raft.add_group(group_id, replica, voters=voters, origin=origin))
         self.replicas[group_id] = replica
-        if origin is not None:
-            self.split_groups.add(group_id)
         for callback in self.on_replica_opened:
             callback(replica)
         return replica
@@ -149,15 +155,20 @@ class ReplicaHost:
         Raises ValueError for the first group, which holds the member table, and for a range shard, whose keys would
         have no owner. Raises HostStopped, SyncFailed, OSError.
         """
-        if group_id == next(iter(self.replicas), group_id) or group_id in self.child_groups:
+        if self.first_group in (0, group_id) or group_id in self.child_groups:
             raise ValueError(f"Raft group {group_id} cannot be removed: it is the first group or a range shard")
-        async with self._removing:
+        await self.delete_replica(group_id, state_directory)
+
+    async def delete_replica(self, group_id: int, state_directory: str) -> None:
+        """Does the work of `remove_replica` for any group, such as a shard that has moved to other members."""
+        async with self._removing[group_id]:
             if not self.is_removed(group_id):
                 await self.raft.tombstones.write(group_id, state_directory)
                 failpoint(TOMBSTONE_WRITTEN)
             await self.raft.remove_group(group_id)
             if (replica := self.replicas.pop(group_id, None)) is not None:
                 self.split_groups.discard(group_id)
+                self.child_groups.pop(group_id, None)
                 replica.on_removed()
                 for callback in self.on_replica_removed:
                     callback(replica)

@@ -28,6 +28,12 @@ class Overloaded(ReplicaError):
     definite = True
 
 
+class CommandTooLarge(ReplicaError):
+    """The command does not fit in a log entry or a message, and was never proposed."""
+
+    definite = True
+
+
 class ProposalTimeout(ReplicaError):
     """The outcome was not known in time. The command may still be applied."""
 

@@ -1,4 +1,4 @@
-"""The replicated table of a service's members and their addresses.
+"""The replicated table of a service's members and their addresses, and of the members that hold each shard.
 
 Every replica and snapshot stores the table alongside the service's state: see `Replica.members`. It is empty until the
 first membership change; until then the members are those in the configuration.
@@ -10,12 +10,15 @@ import struct
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder
+from msgspec.structs import replace
 
 from cluster.replica.commands import Command, CommandRefused, Query, StateCodec, encode
 from runtime.decode_errors import DECODE_ERRORS
 
 _HEAD = struct.Struct("<8sI")
 _MAGIC = b"ORRYMEMB"
+STILL_NEEDED = "StillNeeded"
+"""The error code for a member that cannot be removed yet. Retrying eventually succeeds."""
 
 
 class MemberEntry(Struct, frozen=True):
@@ -25,12 +28,48 @@ class MemberEntry(Struct, frozen=True):
     address: str
 
 
-class MemberTable(Struct):
+class Placement(Struct, frozen=True, omit_defaults=True):
+    """The members that should hold a shard. The shard's leader changes its Raft configuration to match."""
+
+    voters: tuple[int, ...]
+    epoch: int = 1
+    """A number that increases with every change."""
+    joining: int = 0
+    """The voter to which a replica is moving, or 0."""
+    leaving: tuple[int, ...] = ()
+    """The former voters that must keep their replicas, because the Raft configuration may still have them."""
+    state: str = ""
+    """The name of the state, if this is one of its range shards."""
+    low: bytes = b""
+    """The lowest routing key of a range shard."""
+
+    @property
+    def is_moving(self) -> bool:
+        return bool(self.joining or self.leaving)
+
+    @property
+    def holders(self) -> tuple[int, ...]:
+        return self.voters + self.leaving
+
+
+class MemberTable(Struct, omit_defaults=True):
     """The members of a replicated service, by member ID."""
 
     present: dict[int, MemberEntry] = {}
     removed: dict[int, str] = {}
     """The names of removed members. Their IDs are never reused, because their votes and acknowledgements are lost."""
+    replicas: int = 0
+    """The number of replicas of each shard. While it is 0, every member has every shard."""
+    shards: dict[int, Placement] = {}
+    """The placement of each shard, by Raft group. A shard that a split has just created is missing."""
+    zones: dict[int, str] = {}
+    version: int = 0
+    """A number that increases with every change once `replicas` is set."""
+
+    def shards_to_move(self, member: int) -> list[int]:
+        """Returns the shards that must move off a member before it can be removed."""
+        shards = self.shards.items()
+        return [group for group, each in shards if member in each.holders and len(each.voters) < len(self.present)]
 
     def encode(self) -> bytes:
         """Encodes the table. The result is empty before the first change, because earlier releases have no table."""
@@ -76,7 +115,9 @@ class AddMember(Command[MemberTable, int], tag="AddMember"):
             raise CommandRefused("NotFounded", "the initial members have not been recorded")
         if member in state.removed:
             raise CommandRefused("MemberRemoved", f"member {member:x} was removed and cannot rejoin")
-        state.present[member] = MemberEntry(self.name, self.address)
+        if state.present.get(member) != (entry := MemberEntry(self.name, self.address)):
+            state.present[member] = entry
+            state.version += bool(state.replicas)
         return member
 
 
@@ -92,7 +133,43 @@ class RemoveMember(Command[MemberTable, None], tag="RemoveMember"):
             raise CommandRefused("NoSuchMember", f"{self.id:x} is not a member")
         if len(state.present) == 1:
             raise CommandRefused("LastMember", "it is the only member")
+        if shards := state.shards_to_move(self.id):
+            raise CommandRefused(STILL_NEEDED, f"moving the replicas of shards to other nodes: {len(shards)} left")
         state.removed[self.id] = state.present.pop(self.id).name
+        state.zones.pop(self.id, None)
+        state.version += bool(state.replicas)
+        for group, each in state.shards.items():
+            if self.id in each.voters:  # Every member has the shard, so no other can take the replica.
+                voters = tuple(voter for voter in each.voters if voter != self.id)
+                joining = each.joining if each.joining in voters else 0
+                state.shards[group] = replace(each, voters=voters, joining=joining, epoch=each.epoch + 1)
+
+
+class SetPlacement(Command[MemberTable, None], tag="SetPlacement"):
+    """Changes the placement, unless the table has changed since `version`. The first change enables placement."""
+
+    version: int
+    members: tuple[int, ...]
+    """The members that the proposer knew. The version does not cover them before the first change."""
+    replicas: int
+    shards: dict[int, Placement]
+    zones: dict[int, str]
+
+    def apply(self, state: MemberTable) -> None:
+        if self.version == state.version and state.present.keys() == set(self.members):
+            state.replicas = self.replicas
+            state.shards.update(self.shards)
+            state.zones.update(self.zones)
+            state.version += 1
+
+
+class ReadTable(Query[MemberTable, MemberTable | None], tag="ReadTable"):
+    """Returns the table, or None if the caller already has its version."""
+
+    version: int
+
+    def answer(self, state: MemberTable) -> MemberTable | None:
+        return None if state.version == self.version > 0 else state
 
 
 class ListMembers(Query[MemberTable, dict[int, MemberEntry]], tag="PresentMembers"):

@@ -1,8 +1,8 @@
 """A state that is sharded by ranges of routing keys, and whose shards split while they serve requests.
 
-Every member has a replica of every shard, and derives its range map from the descriptors of those replicas. The map may
-be stale. A shard then rejects the request without effect, the member has by then applied the split, and the request is
-redirected to the child.
+A member derives its range map from the descriptors of its replicas, and from the placement table if there is one. The
+map may be stale. A shard then rejects the request without effect and reports its splits, and the request is redirected
+to the child.
 
 Each member applies a split in these steps, and repeats them after a crash until step 2 is durable:
 
@@ -19,21 +19,36 @@ import asyncio
 import logging
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import pairwise
+from math import inf
 from typing import NamedTuple, cast
+
+from msgspec import Raw
+from msgspec.msgpack import Decoder, encode
 
 from cluster.jobs import spawn_job
 from cluster.raft.core import ProposalDropped
 from cluster.raft.core.types import Configuration, Role, SnapshotMeta
-from cluster.raft.driver.startup import GroupOrigin
-from cluster.replica.commands import Command, CommandRefused, Query, ResultT, result_or_raise
-from cluster.replica.interface import NoLeader, ReplicaError
+from cluster.raft.driver.startup import MOVED_HERE, GroupOrigin
+from cluster.replica.commands import (
+    Command,
+    CommandRefused,
+    Query,
+    ResultT,
+    StateCodec,
+    result_decoder,
+    result_or_raise,
+)
+from cluster.replica.interface import CommandTooLarge, NoLeader, ReplicaStopped
+from cluster.replica.member_table import Placement
 from cluster.replica.range_machine import RangeMachine, encode_routed, encode_split, range_machine
 from cluster.replica.range_state import RangeStateT, ShardDescriptor, SpansShards, Split, WrongShard
 from cluster.replica.record_machine import RecordStateMachine
 from cluster.replica.replica import COMMAND_BYTES_MAX
-from cluster.replica.shards import Shard, ShardSet, ShardStore
+from cluster.replica.shard_router import RETRY_INTERVAL_S, ShardCall, ShardReply, reply_with
+from cluster.replica.shards import Routing, Shard, ShardSet, ShardStore
 from cluster.replica.split_policy import SplitPolicy, choose_split_key, sample_sizes
 from cluster.replica.state import PROPOSE_TIMEOUT_S, QUERY_TIMEOUT_S
 from runtime.failpoints import failpoint, register
@@ -55,12 +70,6 @@ CHILD_OPENED = register("split.child_opened")
 _log = logging.getLogger(__name__)
 
 
-class CommandTooLarge(ReplicaError):
-    """The command does not fit in a log entry, and was never proposed."""
-
-    definite = True
-
-
 class ShardStatistics(NamedTuple):
     """The range, size and load of a shard, as this member sees them."""
 
@@ -68,6 +77,10 @@ class ShardStatistics(NamedTuple):
     leader: int
     size_bytes: int
     requests_per_s: float
+
+
+_STATISTICS = Decoder(ShardStatistics)
+_NOT_OWNED = WrongShard("the shard does not own the routing key")
 
 
 class RangeShards(ShardSet[RangeStateT]):
@@ -80,11 +93,20 @@ class RangeShards(ShardSet[RangeStateT]):
         directory: str,
         kind: type[RangeStateT],
         policy: SplitPolicy,
+        *,
+        routing: Routing | None = None,
     ) -> None:
-        super().__init__(store, members)
+        super().__init__(store, members, routing)
         self.policy = policy
-        self.by_group: dict[int, Shard[RangeStateT]] = {}
+        self.spread_bytes_max: float = inf
+        """The size above which a shard splits because it is too large to be spread evenly over the members."""
+        self.low_key_by_group: dict[int, bytes] = {}
+        """The lowest routing key of each shard that this member knows of. A shard always owns that key."""
         self._directory = directory
+        self._codec = StateCodec(kind)
+        self._initial: dict[int, ShardDescriptor] = {}
+        self._splits: dict[int, Split] = {}
+        """The known splits, by the group that they created."""
         self._kind = kind
         self._group_by_low_key: dict[bytes, int] = {}
         self._low_keys: list[bytes] = []
@@ -98,9 +120,23 @@ class RangeShards(ShardSet[RangeStateT]):
             raise ValueError("the shard boundaries must be non-empty and in ascending order")
         for group, (low, high) in enumerate(zip(lows, [*boundaries, None], strict=True), first_group):
             self._group_by_low_key[low] = group
-            make_machine = partial(self._make_machine, initial=ShardDescriptor(group, low, high))
-            self._add(await self._store.open(group, self._path(group), self._kind, make_machine=make_machine))
+            self._initial[group] = ShardDescriptor(group, low, high)
+            if not self._is_moved_away(group):
+                await self._open_group(group, None)
         await self._open_missing_children()
+        if self._routing is not None:
+            for group in self._store.host.raft.recovered_groups:  # The parents of these shards are on other members.
+                if group not in self.by_group and await self._store.runtime.disk.exists(self._path(group)):
+                    await self._open_group(group, MOVED_HERE)
+            self._routing.view.observers.append(self._update_shards)
+            self._update_shards()
+
+    async def _open_group(self, group: int, origin: GroupOrigin | None) -> None:
+        """Opens a shard from its log, or as an empty replica if it has none."""
+        make_machine = partial(self._make_machine, initial=self._initial.get(group))
+        self._add(
+            await self._store.open(group, self._path(group), self._kind, origin=origin, make_machine=make_machine)
+        )
 
     async def run(self) -> None:
         """Balances the leaders, opens the children that snapshots name, and splits shards, until it is cancelled."""
@@ -126,13 +162,17 @@ class RangeShards(ShardSet[RangeStateT]):
         The command may access only records of these keys. Raises SpansShards if no single shard owns them all.
         """
         low, high = (keys, keys) if isinstance(keys, bytes) else (min(keys), max(keys))
-        data = encode_routed(low, high, self.shards[0].machine.codec.encode(command))
+        data = encode_routed(low, high, self._codec.encode(command))
         if len(data) > COMMAND_BYTES_MAX:
             raise CommandTooLarge(f"the command has {len(data)} bytes; the limit is {COMMAND_BYTES_MAX}")
         for _ in range(REDIRECTS_MAX):
-            shard = self.by_group.get(self.group_for(low)) or await self._wait_for_shard(low)
+            shard = self.serving(self.group_for(low)) or await self._wait_for_shard(low)
             if low != high and self.group_for(high) != self.group_for(low):
                 raise SpansShards("the routing keys belong to different shards")
+            if shard is None:
+                if (reply := await self._call_owner(ShardCall(self.group_for(low), "propose", data))) is not None:
+                    return cast("ResultT", reply.value(result_decoder(type(command)), CommandRefused))
+                continue
             if not shard.state.descriptor.group:
                 # The result of a command that arrives as part of the first snapshot would be unknown.
                 await shard.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
@@ -149,27 +189,71 @@ class RangeShards(ShardSet[RangeStateT]):
         A scan reads up to `state.descriptor.high`, and continues with another query for that key.
         """
         for _ in range(REDIRECTS_MAX):
-            shard = self.by_group.get(self.group_for(key)) or await self._wait_for_shard(key)
-            machine = range_machine(shard.machine)
-            if fresh or not machine.state.descriptor.group or shard.replica.recovery_status:
-                await shard.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
-            if not machine.owns(key, key):
+            shard = self.serving(self.group_for(key)) or await self._wait_for_shard(key)
+            if shard is None:
+                if query.is_local:
+                    raise NoLeader("the shard has moved to other nodes during the request")
+                call = ShardCall(self.group_for(key), "query", self._codec.encode(query), key, fresh)
+                if (reply := await self._call_owner(call)) is not None:
+                    return cast("ResultT", reply.value(result_decoder(type(query)), CommandRefused))
                 continue
-            machine.load.record(key)
-            # A split can happen between the steps of a long-running query.
             try:
-                result = await machine.run_query(query)
-            except CommandRefused:
-                if machine.owns(key, key):
+                if (result := await self._query_replica(shard, key, query, fresh=fresh)) is not _NOT_OWNED:
+                    return cast("ResultT", result)
+            except ReplicaStopped:
+                if not self._is_moved_away(shard.group):
                     raise
-            else:
-                if machine.owns(key, key):
-                    return result
+                await asyncio.sleep(RETRY_INTERVAL_S)
         raise WrongShard(f"the query was redirected {REDIRECTS_MAX} times")
+
+    @staticmethod
+    async def _query_replica(
+        shard: Shard[RangeStateT], key: bytes, query: Query[RangeStateT, object], *, fresh: bool
+    ) -> object:
+        """Returns the result of a query, or `_NOT_OWNED`."""
+        machine = range_machine(shard.machine)
+        if fresh or not machine.state.descriptor.group or shard.replica.recovery_status:
+            await shard.replica.read_barrier(timeout_s=QUERY_TIMEOUT_S)
+        if not machine.owns(key, key):
+            return _NOT_OWNED
+        if query.is_load:
+            machine.load.record(key)
+        # A split can happen between the steps of a long-running query.
+        try:
+            result = await machine.run_query(query)
+        except CommandRefused:
+            if machine.owns(key, key):
+                raise
+            return _NOT_OWNED
+        return result if machine.owns(key, key) else _NOT_OWNED
+
+    async def _call_owner(self, call: ShardCall) -> ShardReply | None:
+        """Returns another member's reply, or None, without effect, if the request must be routed again."""
+        reply = await self._call_remote(call)
+        if reply is None or reply.splits is None:
+            return reply
+        self._splits.update((split.child, split) for split in reply.splits)
+        self._update_shards()
+        return None
+
+    async def _execute(self, shard: Shard[RangeStateT], call: ShardCall) -> ShardReply:
+        leader = shard.replica.leadership.leader
+        if call.action == "statistics":
+            return ShardReply(Raw(encode(self.statistics(shard))), leader=leader)
+        if not shard.state.descriptor.group:  # It is waiting for its first snapshot.
+            return ShardReply()
+        if call.action == "propose":
+            reply = await super()._execute(shard, call)
+        else:
+            query = self._codec.decode_query(call.data)
+            reply = await reply_with(self._query_replica(shard, call.key, query, fresh=call.fresh), leader)
+        if reply.error is not None and reply.error[0] == WrongShard.__name__:
+            return ShardReply(splits=shard.state.descriptor.splits, leader=leader)
+        return reply
 
     def local_state(self, key: bytes) -> RangeStateT | None:
         """Returns the possibly stale state that owns a routing key, or None if a `query` would have to wait for it."""
-        shard = self.by_group.get(self.group_for(key))
+        shard = self.serving(self.group_for(key))
         if shard is None:
             return None
         machine = range_machine(shard.machine)
@@ -178,17 +262,63 @@ class RangeShards(ShardSet[RangeStateT]):
         machine.load.record(key)
         return machine.state
 
-    async def _wait_for_shard(self, key: bytes) -> Shard[RangeStateT]:
-        while (shard := self.by_group.get(self.group_for(key))) is None:
+    async def _wait_for_shard(self, key: bytes) -> Shard[RangeStateT] | None:
+        """Returns the local replica that owns a key once it is open, or None if other members must serve the key."""
+        while (shard := self.serving(self.group_for(key))) is None and not self.is_sparse:
             if not await wait_for_event(self._changed, QUERY_TIMEOUT_S):
                 raise NoLeader(f"Raft group {self.group_for(key)} is not open on this member yet")
         return shard
 
     def statistics(self, shard: Shard[RangeStateT]) -> ShardStatistics:
         """Returns a shard's statistics. It takes up to a few milliseconds."""
-        size_bytes = sum(size for _, size in sample_sizes(shard.state, shard.engine))
         rate = range_machine(shard.machine).load.requests_per_s
-        return ShardStatistics(shard.state.descriptor, shard.replica.leadership.leader, size_bytes, rate)
+        return ShardStatistics(shard.state.descriptor, shard.replica.leadership.leader, self.size_bytes(shard), rate)
+
+    async def statistics_of(self, group: int) -> ShardStatistics:
+        """Returns the statistics of a shard on any member. Raises ReplicaError."""
+        while (shard := self.serving(group)) is None:
+            if not self.is_sparse:
+                raise NoLeader(f"Raft group {group} is not open on this member yet")
+            if (reply := await self._call_remote(ShardCall(group, "statistics"))) is not None:
+                return cast("ShardStatistics", reply.value(_STATISTICS, CommandRefused))
+        return self.statistics(shard)
+
+    # Placement
+
+    def size_bytes(self, shard: Shard[RangeStateT]) -> int:
+        return sum(size for _, size in sample_sizes(shard.state, shard.engine))
+
+    def will_split(self, shard: Shard[RangeStateT]) -> bool:
+        return len(self._low_keys) < self.policy.shards_max and self._choose_split_key(shard) is not None
+
+    def known_groups(self) -> dict[int, Placement]:
+        known = {group: Placement((), state=self._directory, low=low) for group, low in self.low_key_by_group.items()}
+        for group, split in self._splits.items():
+            known[group] = Placement(tuple(sorted(split.log_ids)), state=self._directory, low=split.key)
+        return known
+
+    def holders(self, group: int) -> Sequence[int]:
+        split = self._splits.get(group)
+        return list(split.log_ids) if split and self.placement(group) is None else super().holders(group)
+
+    async def open_moved_replica(self, group: int) -> None:
+        low, own = self.low_key_by_group[group], self._store.host.raft.member_id
+        origin = MOVED_HERE
+        for shard in self.shards:
+            replica, placement = shard.replica, self.placement(shard.group)
+            if not shard.state.descriptor.contains(low) or replica.recovery_status or replica.group.is_restoring:
+                continue
+            # This is an ancestor that has not reached the split yet.
+            is_following = replica.leadership.leader and (placement is None or own in placement.voters)
+            if is_following or replica.status.applied_index < replica.status.commit_index:
+                return  # Applying the split is faster than receiving a snapshot.
+            if not self._is_moved_away(group):
+                # Its log is intact and older than the split, so an earlier log of the shard would still be there.
+                origin = GroupOrigin(SnapshotMeta(), is_first_log=True)
+        await self._open_missing_children()
+        async with self._opening:
+            if group not in self.by_group:
+                await self._open_group(group, origin)
 
     # Proposing splits
 
@@ -235,14 +365,18 @@ class RangeShards(ShardSet[RangeStateT]):
             self._limit_log_memory()
             for shard in self.shards:
                 range_machine(shard.machine).load.end_interval(elapsed_s, self.policy)
-            if len(self.shards) >= self.policy.shards_max or self.has_unopened_groups() or host.raft.disk_full_members:
+            is_at_limit = len(self._low_keys) >= self.policy.shards_max
+            if is_at_limit or self.has_unopened_groups() or host.raft.disk_full_members:
                 continue
             for shard in self.shards:
                 if shard.replica.leadership.is_self:
-                    key = choose_split_key(shard.state, shard.engine, range_machine(shard.machine).load, self.policy)
-                    if key is not None and self.try_split(key):
+                    if (key := self._choose_split_key(shard)) is not None and self.try_split(key):
                         break
                     await asyncio.sleep(0)
+
+    def _choose_split_key(self, shard: Shard[RangeStateT]) -> bytes | None:
+        policy = replace(self.policy, size_bytes_max=int(min(self.policy.size_bytes_max, self.spread_bytes_max)))
+        return choose_split_key(shard.state, shard.engine, range_machine(shard.machine).load, policy)
 
     # Applying splits
 
@@ -260,6 +394,8 @@ class RangeShards(ShardSet[RangeStateT]):
         """Performs steps 1 and 2 of a split, unless they were completed before a restart."""
         parent, host = self.by_group[parent_group], self._store.host
         async with self._opening:
+            if self._is_moved_away(split.child):  # The split is being replayed after a restart.
+                return
             if self._has_log(split.child):
                 await self._open_child(parent, split)
                 return
@@ -289,7 +425,7 @@ class RangeShards(ShardSet[RangeStateT]):
         """Returns whether this member cannot have voted in the child before.
 
         All groups share one write-ahead log. If the member's log in the parent is older than the split, then an earlier
-        log of the child would still be there.
+        log of the child would still be there, or its tombstone.
         """
         return split.log_ids.get(parent.replica.member_id) == parent.replica.group.core.recovery_state.log_id
 
@@ -304,7 +440,12 @@ class RangeShards(ShardSet[RangeStateT]):
 
     def _find_missing_child(self) -> tuple[Shard[RangeStateT], Split] | None:
         splits = ((shard, split) for shard in self.shards for split in shard.state.descriptor.splits)
-        return next(((shard, split) for shard, split in splits if split.child not in self.by_group), None)
+        return next(((shard, split) for shard, split in splits if self._lacks_child(split)), None)
+
+    def _lacks_child(self, split: Split) -> bool:
+        if split.child in self.by_group or self._is_moved_away(split.child):
+            return False
+        return not self.is_sparse or self._store.host.raft.member_id in split.log_ids
 
     async def _open_missing_children(self) -> None:
         async with self._opening:
@@ -312,13 +453,8 @@ class RangeShards(ShardSet[RangeStateT]):
                 await self._open_child(*missing)
 
     async def _open_child(self, parent: Shard[RangeStateT], split: Split) -> None:
-        """Opens a child from its log, or as an empty replica if it has none."""
         if split.child not in self.by_group:
-            origin = GroupOrigin(SnapshotMeta(), self._is_first_log(parent, split))
-            path = self._path(split.child)
-            self._add(
-                await self._store.open(split.child, path, self._kind, origin=origin, make_machine=self._make_machine)
-            )
+            await self._open_group(split.child, GroupOrigin(SnapshotMeta(), self._is_first_log(parent, split)))
 
     def _path(self, group: int) -> str:
         return f"{self._directory}/{group}"
@@ -326,20 +462,27 @@ class RangeShards(ShardSet[RangeStateT]):
     def _make_machine(
         self, opened: RecordStateMachine[RangeStateT], initial: ShardDescriptor | None = None
     ) -> RangeMachine[RangeStateT]:
-        return RangeMachine(opened, initial, self._create_child, self._update_range_map)
+        return RangeMachine(opened, initial, self._create_child, self._update_shards)
 
     def _add(self, shard: Shard[RangeStateT]) -> None:
-        self.by_group[shard.group] = shard
+        if shard.group in CHILD_GROUPS:
+            self._store.host.split_groups.add(shard.group)
         self._store.host.child_groups[shard.group] = lambda index: [
             split.child for split in shard.state.descriptor.splits if split.index <= index
         ]
-        self._update_range_map()
+        super()._add(shard)
 
-    def _update_range_map(self) -> None:
+    def _update_shards(self) -> None:
         # A shard keeps its lowest key forever, so the map only grows.
         groups = self._group_by_low_key
         for shard in self.by_group.values():
-            groups.update((split.key, split.child) for split in shard.state.descriptor.splits)
+            self._splits.update((split.child, split) for split in shard.state.descriptor.splits)
+            if shard.state.descriptor.group:
+                groups[shard.state.descriptor.low] = shard.group
+        groups.update((split.key, split.child) for split in self._splits.values())
+        placements = self._routing.view.table.shards if self._routing is not None else {}
+        groups.update((each.low, group) for group, each in placements.items() if each.state == self._directory)
         self._low_keys = sorted(groups)
-        self.shards = [self.by_group[groups[low]] for low in self._low_keys if groups[low] in self.by_group]
+        self.low_key_by_group = {groups[low]: low for low in self._low_keys}
+        self.shards = sorted(self.by_group.values(), key=lambda shard: self.low_key_by_group.get(shard.group, b""))
         self._notify_change()

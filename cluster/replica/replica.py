@@ -226,9 +226,9 @@ class Replica(Generic[ResultT]):
             and core.last_index - progress.match <= entries_behind_max
         )
 
-    def propose_member_change(self, change: MemberChange) -> None:
+    def propose_member_change(self, *changes: MemberChange) -> None:
         """Proposes a membership change. Leader only. Raises ProposalDropped, also if another change is pending."""
-        self.group.core.propose_configuration(ConfigurationChange((change,)))
+        self.group.core.propose_configuration(ConfigurationChange(changes))
         self._host.schedule(self.group)
 
     def propose_table_command(self, command: bytes) -> None:

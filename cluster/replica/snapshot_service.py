@@ -1,7 +1,7 @@
 """Serves snapshots of this process's Raft groups to `orrery backup`, and records when a backup last succeeded."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import suppress
 
 import grpc
@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry, Gauge
 from cluster.pb.orrery.replica.v1 import snapshots_pb2 as pb
 from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import SnapshotsServicer
 from cluster.replica.host import ReplicaHost
-from cluster.replica.interface import ReplicaError
+from cluster.replica.interface import ReplicaError, ReplicaStopped
 from runtime import Disk
 from storage.atomic_file import replace_file
 
@@ -54,12 +54,16 @@ class SnapshotService(BackupTimeRecorder):
     def __init__(self, host: ReplicaHost, disk: Disk, metrics: CollectorRegistry) -> None:
         super().__init__(disk, metrics)
         self._host = host
+        self.initial_shards: Callable[[], Collection[int]] = tuple
+        """Returns the shards that no split created, including those whose replicas are on other members."""
+        self.is_in_transit: Callable[[int], bool] = lambda group: False
+        """Returns whether the local replica of a group is still arriving, or is obsolete."""
 
     async def Groups(  # noqa: N802
         self, request: pb.GroupsRequest, context: "grpc.aio.ServicerContext[object, object]"
     ) -> pb.GroupsAnswer:
         return pb.GroupsAnswer(
-            groups=sorted(self._host.replicas.keys() - self._host.split_groups),
+            groups=sorted({*self.initial_shards(), *(self._host.replicas.keys() - self._host.split_groups)}),
             leads=sorted(number for number, replica in self._host.replicas.items() if replica.leadership.is_self),
         )
 
@@ -67,14 +71,17 @@ class SnapshotService(BackupTimeRecorder):
         self, request: pb.ReadSnapshotRequest, context: "grpc.aio.ServicerContext[object, object]"
     ) -> AsyncIterator[pb.SnapshotPiece]:
         replica = self._host.replicas.get(request.group)
-        if replica is None:
-            await context.abort(grpc.StatusCode.NOT_FOUND, f"there is no group {request.group}")
+        if replica is None or self.is_in_transit(request.group):
+            await context.abort(grpc.StatusCode.NOT_FOUND, f"it has no usable replica of Raft group {request.group}")
+        # The host forgets this function if the replica moves away during the export.
+        list_children = self._host.child_groups.get(request.group)
         try:
             await replica.read_barrier(timeout_s=BARRIER_S)
+            if self._host.is_removed(request.group):
+                raise ReplicaStopped("the replica has moved to another node")
             meta, source = await self._host.raft.snapshots.export(replica.group)
         except (ReplicaError, FileNotFoundError) as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
-        list_children = self._host.child_groups.get(request.group)
         children = list_children(meta.index) if list_children is not None else []
         try:
             for position in range(0, source.size, CHUNK_BYTES):

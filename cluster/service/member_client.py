@@ -7,9 +7,9 @@ import grpc.aio
 
 from cluster.replica.commands import Command, CommandRefused, ResultT
 from cluster.replica.interface import ReplicaError
-from cluster.replica.member_table import AddMember, ListMembers, MemberTable, RemoveMember
+from cluster.replica.member_table import STILL_NEEDED, AddMember, ListMembers, MemberTable, RemoveMember
 from cluster.replica.remote import RemoteStateClient
-from cluster.service.member_service import STILL_NEEDED, member_table_service_name
+from cluster.service.member_service import member_table_service_name
 from runtime import Randomness
 
 PAUSE_S = 0.5

@@ -80,6 +80,15 @@ class MemberReconciler:
         """Stops reconciling a Raft group that was removed."""
         self._replicas.remove(replica)
 
+    @property
+    def first_replica(self) -> Replica[Any] | None:
+        """The replica that stores the member list, if this process has one."""
+        return next(iter(self._replicas), None)
+
+    async def refresh_members(self) -> None:
+        """Waits until `members` has all committed changes. Raises ReplicaError."""
+        await self._replicas[0].read_barrier(timeout_s=RESPONSE_TIMEOUT_S)
+
     def members(self) -> Sequence[Member]:
         """Returns the member list; empty before the first change."""
         raise NotImplementedError
@@ -87,6 +96,10 @@ class MemberReconciler:
     def desired_voters(self, replica: Replica[Any]) -> frozenset[int]:
         """Returns the IDs in the member table, which should be a group's voters. Empty until membership changes."""
         return frozenset(member.id for member in self.members())
+
+    def replaced_voters(self, replica: Replica[Any], change: MemberChange) -> list[int]:
+        """Returns the voters that leave in the same joint change in which `change` promotes a learner."""
+        return []
 
     async def step_down(self) -> None:
         """A hook that runs before this member, which is being removed, transfers leadership. Empty by default."""
@@ -127,20 +140,18 @@ class MemberReconciler:
             return True
         ids = {member.id for member in known.members}
         self._identity.is_removed = self._identity.member.id not in ids
+        is_received = known is self._received_member_list and set(known.members) != set(self.members())
         others = [
             member
             for member in self._identity.members
             if member.id not in ids
-            and (
-                known is self._received_member_list
-                or any(member.id in replica.current_and_pending_members for replica in self._replicas)
-            )
+            and (is_received or any(member.id in replica.current_and_pending_members for replica in self._replicas))
         ]
         self._identity.set_members((*others, *known.members))
         return not (others and self._replicas)
 
     def _newest_member_list(self) -> KnownMembers:
-        index = self._replicas[0].status.applied_index if self._replicas else 0
+        index = 0 if (first := self.first_replica) is None else first.status.applied_index
         return (
             self._received_member_list
             if self._received_member_list.index > index
@@ -166,9 +177,9 @@ class MemberReconciler:
 
     def unresponsive_members(self) -> list[Member]:
         """Returns the members that lag in or are absent from the first Raft group. Empty unless this is its leader."""
-        if not self._replicas or not self._replicas[0].leadership.is_self:
+        if (first := self.first_replica) is None or not first.leadership.is_self:
             return []
-        following = self._replicas[0].current_and_pending_members - self._replicas[0].lagging_members
+        following = first.current_and_pending_members - first.lagging_members
         return [member for member in self.members() if member.id not in following]
 
     async def _exchange_member_lists(self, member: Member) -> None:
@@ -198,8 +209,7 @@ class MemberReconciler:
         if self._identity.member.id not in {member.id for member in self.members()}:
             return  # The first group may not serve it; others finish.
         try:
-            # The local member list may be stale.
-            await self._replicas[0].read_barrier(timeout_s=RESPONSE_TIMEOUT_S)
+            await self.refresh_members()
         except ReplicaError:
             return
         await asyncio.gather(*map(self._propose_next_change, led))
@@ -218,13 +228,20 @@ class MemberReconciler:
         change = self.next_change(replica)
         if change is None or not replica.leadership.is_self or change.member == replica.member_id:
             return
-        if change.kind is ChangeKind.REMOVE:
-            left = replica.configuration.voters - {change.member}
+        if replica.configuration.voters_outgoing:  # The leader leaves a joint configuration by itself.
+            return
+        replaced, wanted = self.replaced_voters(replica, change), self.desired_voters(replica)
+        if replica.member_id in replaced:  # It transfers its leadership first.
+            return
+        if change.kind is ChangeKind.REMOVE or replaced:
+            left = (replica.configuration.voters | {change.member}) - {*(replaced or [change.member])}
             enough = len(left) // 2  # Plus this member.
             if len(await self.wait_for_acks(replica, left - {replica.member_id}, enough)) < enough:
                 return
+        if wanted != self.desired_voters(replica) or change != self.next_change(replica):
+            return  # The table or the configuration has changed during the wait.
         try:
-            replica.propose_member_change(change)
+            replica.propose_member_change(change, *(MemberChange(ChangeKind.REMOVE, each) for each in replaced))
         except ProposalDropped as dropped:
             _log.debug("a membership change was postponed", extra={"reason": str(dropped)})
 

@@ -13,9 +13,11 @@ from typing import Any, cast
 import grpc.aio
 
 from cluster.raft.core import ProposalDropped
+from cluster.raft.core.configuration import ChangeKind, MemberChange
 from cluster.replica.commands import Command, CommandRefused, Query, ResultT, encode
 from cluster.replica.interface import NoLeader, ReplicaError
 from cluster.replica.member_table import (
+    STILL_NEEDED,
     AddMember,
     ListMembers,
     MemberEntry,
@@ -26,12 +28,10 @@ from cluster.replica.member_table import (
 from cluster.replica.remote import RemoteStateClient
 from cluster.replica.replica import Replica
 from cluster.replica.state import PROPOSE_TIMEOUT_S, QUERY_TIMEOUT_S
+from cluster.replica.table_view import TableView
 from cluster.service.member_reconciler import POLL_INTERVAL_S, RESPONSE_TIMEOUT_S, MemberReconciler
 from cluster.service.members import ClusterIdentity, Member
 from net.http.address import check_address
-
-STILL_NEEDED = "StillNeeded"
-"""The error code for a member that cannot be removed yet. Retrying eventually succeeds."""
 
 REMOVAL_POLLS_MAX = 30
 
@@ -46,22 +46,25 @@ class MemberService:
 
     def __init__(
         self,
-        service: str,
+        name: str,
         identity: ClusterIdentity,
         replicas: Mapping[int, Replica[Any]],
+        view: TableView,
         channel: Callable[[int], grpc.aio.Channel | None],
         removal_blocker: Callable[[Member], Awaitable[str]],
     ) -> None:
         """Creates the service. `replicas` holds this process's Raft replicas once it serves. `removal_blocker` returns
         why a member cannot be removed yet.
         """
-        self._name = member_table_service_name(service)
+        self._name = name
+        self._view = view
         self._identity = identity
         self._replicas = replicas
         self._channel = channel
         self._removal_blocker = removal_blocker
         self.has_unopened_groups: Callable[[], bool] = lambda: False
         """Returns whether a split is creating a Raft group, which may still include a removed member."""
+        self.before_change: Callable[[Command[MemberTable, Any]], Awaitable[None]] | None = None
 
     async def query(self, query: Query[MemberTable, ResultT], *, fresh: bool = True) -> ResultT:
         """Runs a query on the replicated member table. Raises ReplicaError."""
@@ -80,6 +83,8 @@ class MemberService:
             except ValueError as error:  # Every member would try to connect to it.
                 raise CommandRefused("BadAddress", str(error)) from None
             await self._require_others_reachable(command.name)
+        if self.before_change is not None:
+            await self.before_change(command)
         if isinstance(command, RemoveMember):
             leaving = self._identity.member_by_id(command.id)
             if leaving is not None and (reason := await self._removal_blocker(leaving)):
@@ -96,7 +101,12 @@ class MemberService:
     async def _wait_until_removed(self, member: int) -> None:
         """Waits until a removed member has left all groups. Raises CommandRefused."""
         for _ in range(REMOVAL_POLLS_MAX):
-            is_member = any(member in replica.current_and_pending_members for replica in self._replicas.values())
+            placements = self._view.table.shards
+            is_member = any(
+                member in replica.current_and_pending_members
+                for group, replica in self._replicas.items()
+                if group not in placements or replica.member_id in placements[group].voters
+            )
             if not is_member and not self.has_unopened_groups():
                 return
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -105,9 +115,9 @@ class MemberService:
     @property
     def _member_table_replica(self) -> Replica[Any]:
         """The replica whose log holds the member table. Raises NoLeader."""
-        for replica in self._replicas.values():
-            return replica
-        raise NoLeader("this process has no replica")
+        if (replica := self._view.replica) is None or (self._view.table.replicas and self._view.is_remote):
+            raise NoLeader("this process has no replica with a leader")
+        return replica
 
     def _initial_members_command(self) -> SetInitialMembers:
         return SetInitialMembers(
@@ -116,7 +126,7 @@ class MemberService:
 
     def _copy_member_table(self) -> MemberTable:
         """Returns a copy of the member table, filled with the initial members if it has never been changed."""
-        table = deepcopy(self._member_table_replica.members) if self._replicas else MemberTable()
+        table = deepcopy(self._view.table)
         self._initial_members_command().apply(table)
         return table
 
@@ -164,25 +174,49 @@ class MemberTableReconciler(MemberReconciler):
         replicas: Sequence[Replica[Any]],
         channel: Callable[[str], grpc.aio.Channel],
         server: grpc.aio.Server,
+        *,
+        view: TableView,
         replica_nodes: Mapping[int, Collection[str]],
+        is_placed: Callable[[int], bool],
         step_down: Callable[[], Awaitable[None]],
     ) -> None:
         """Creates a reconciler. `replica_nodes` lists the nodes of each Raft group that is not on all members.
         `step_down` is called before a removed member transfers its leadership.
         """
         super().__init__(identity, replicas, channel, server)
+        self._view = view
         self._replica_nodes = replica_nodes
+        self._is_placed = is_placed
         self._step_down = step_down
-        if replicas:
-            replicas[0].on_members = self.request_reconcile
+        view.observers.append(self.request_reconcile)
+
+    @property
+    def first_replica(self) -> Replica[Any] | None:
+        return self._view.replica
+
+    async def refresh_members(self) -> None:
+        await self._view.refresh()
 
     async def step_down(self) -> None:
         await self._step_down()
 
     def members(self) -> list[Member]:
-        present = self._replicas[0].members.present if self._replicas else {}
-        return [Member(member, entry.name, entry.address) for member, entry in present.items()]
+        return [Member(member, entry.name, entry.address) for member, entry in self._view.table.present.items()]
 
     def desired_voters(self, replica: Replica[Any]) -> frozenset[int]:
-        names = self._replica_nodes.get(replica.group.group_id)
+        if self._is_placed(group := replica.group.group_id):
+            # A shard that has just split off keeps its voters until the table has it.
+            placement = self._view.table.shards.get(group)
+            return frozenset(placement.voters if placement else ())
+        names = self._replica_nodes.get(group)
         return frozenset(member.id for member in self.members() if names is None or member.name in names)
+
+    def can_remove(self, replica: Replica[Any], member: int) -> bool:
+        configuration = replica.configuration
+        is_moving = self._is_placed(replica.group.group_id) and not self.desired_voters(replica) <= configuration.voters
+        return not (is_moving and member in configuration.voters) and super().can_remove(replica, member)
+
+    def replaced_voters(self, replica: Replica[Any], change: MemberChange) -> list[int]:
+        if change.kind is not ChangeKind.ADD_VOTER or not self._is_placed(replica.group.group_id):
+            return []
+        return sorted(replica.configuration.voters - self.desired_voters(replica))

@@ -13,7 +13,7 @@ All internal traffic uses `internal_port`, which accepts only processes that hav
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import grpc.aio
 from prometheus_client import Gauge
@@ -24,7 +24,7 @@ from cluster.raft.core.types import RecoveryStage, Role
 from cluster.raft.driver import HostOptions
 from cluster.raft.driver.stream_transport import StreamTransport
 from cluster.replica.command_machine import StructStateMachine, StructT
-from cluster.replica.commands import CommandRefused
+from cluster.replica.commands import Command, CommandRefused
 from cluster.replica.host import ReplicaHost
 from cluster.replica.interface import DurableState
 from cluster.replica.member_table import MemberTable
@@ -32,6 +32,7 @@ from cluster.replica.remote import RemoteStateClient, serve_state
 from cluster.replica.replica import Replica
 from cluster.replica.snapshot_service import SnapshotService
 from cluster.replica.state import LocalReplicatedState, ReplicatedState, StateReplica
+from cluster.replica.table_view import TableView
 from cluster.service.cluster_clocks import RetentionClock
 from cluster.service.config import ReplicatedConfig
 from cluster.service.data_directory import claim_data_directory
@@ -78,6 +79,8 @@ class ReplicatedService(Service[ConfigT]):
     """
     host: ReplicaHost
     """The replica host, which owns the Raft log and its groups. It is available after `open`."""
+    table_view: TableView
+    snapshot_service: SnapshotService
 
     def __init__(
         self,
@@ -160,7 +163,7 @@ class ReplicatedService(Service[ConfigT]):
             progress=self.process.progress.callback_for_step("reading the log: byte"),
         )
         await self._generation.open(self.host.raft)
-        snapshots = SnapshotService(self.host, runtime.disk, self.process.metrics)
+        snapshots = self.snapshot_service = SnapshotService(self.host, runtime.disk, self.process.metrics)
         await snapshots.load_last_backup_time()
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
         self._own_replicas = self.host.replicas
@@ -171,9 +174,12 @@ class ReplicatedService(Service[ConfigT]):
         self.host.on_replica_removed.append(self._on_replica_removed)
         self.host.raft.disk_full_members = self.full_disks.members
         if self.has_member_table:
-            members = MemberService(self.name, self.identity, self._own_replicas, self.channel, self._check_removal)
+            name = member_table_service_name(self.name)
+            view = self.table_view = TableView(name, self.host, self.identity.addresses, self.channel)
+            members = MemberService(name, self.identity, self._own_replicas, view, self.channel, self._check_removal)
             members.has_unopened_groups = self.has_unopened_groups
-            serve_state(self.internal_port.server, member_table_service_name(self.name), MemberTable, members)
+            members.before_change = self.before_member_change
+            serve_state(self.internal_port.server, name, MemberTable, members)
         groups = Gauge(
             "orrery_raft_groups",
             "Number of Raft groups, by this member's role.",
@@ -188,8 +194,15 @@ class ReplicatedService(Service[ConfigT]):
         return False
 
     def new_groups(self) -> Collection[int]:
-        """Returns the Raft groups that have just been created, and need no leader yet for this member to be ready."""
+        """Returns the Raft groups that are being created or moved, and need no leader for this member to be ready."""
         return ()
+
+    def is_placed(self, group: int) -> bool:
+        """Returns whether the placement table decides the voters of a local Raft group."""
+        return False
+
+    async def before_member_change(self, command: Command[MemberTable, Any]) -> None:
+        """Lets a subclass prepare for an operator's change. It is called again for each retry. Raises ReplicaError."""
 
     def _on_replica_removed(self, replica: Replica[object]) -> None:
         self.durable_states[:] = [state for state in self.durable_states if state is not replica.durable]
@@ -237,8 +250,10 @@ class ReplicatedService(Service[ConfigT]):
                 replicas,
                 self.internal_channel,
                 self.internal_port.server,
-                self.replica_nodes,
-                self.step_down,
+                view=self.table_view,
+                replica_nodes=self.replica_nodes,
+                is_placed=self.is_placed,
+                step_down=self.step_down,
             )
             self.host.on_replica_opened.append(reconciler.add_replica)
             self.host.on_replica_removed.append(reconciler.remove_replica)
@@ -291,7 +306,7 @@ class ReplicatedService(Service[ConfigT]):
 
     def role(self) -> tuple[str, str]:
         """Returns this member's role or recovery stage in its first Raft group, and that group's leader's name."""
-        first = next(iter(self._own_replicas.values()), None)
+        first = self._own_replicas.get(self.host.first_group) if self._own_replicas else None
         if first is None:
             return "", ""
         leadership, stage = first.leadership, self.recovery_stage()
@@ -305,7 +320,10 @@ class ReplicatedService(Service[ConfigT]):
 
     def recovery_stage(self) -> RecoveryStage:
         """Returns the recovery stage of the first Raft group that is still recovering, or SETTLED if none is."""
-        stages = (group.core.recovery_state.stage for group in self.host.raft.groups.values())
+        new = self.new_groups() if any(map(self.is_placed, self._own_replicas)) else ()
+        stages = (
+            group.core.recovery_state.stage for number, group in self.host.raft.groups.items() if number not in new
+        )
         return next((stage for stage in stages if stage is not RecoveryStage.SETTLED), RecoveryStage.SETTLED)
 
     def checks(self) -> list[Check]:
@@ -350,7 +368,8 @@ class ReplicatedService(Service[ConfigT]):
         missing: set[str] = set()
         members = self.identity.members
         for group, replica in self._own_replicas.items():
-            if voters := replica.configuration.voters:  # Empty until a new member has received the log.
+            # The voters are empty until a new member has received the log.
+            if (voters := replica.configuration.voters) and not self.is_placed(group):
                 nodes = set(self.replica_nodes.get(group) or (member.name for member in members))
                 expected |= nodes
                 missing |= nodes - {member.name for member in members if member.id in voters}

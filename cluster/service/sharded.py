@@ -15,10 +15,11 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any
 
+from cluster.replica.fixed_shards import FixedShards
 from cluster.replica.range_shards import RangeShards
 from cluster.replica.range_state import RangeStateT
 from cluster.replica.record_machine import RecordStateT
-from cluster.replica.shards import FixedShards, MakeMachine, ShardStore
+from cluster.replica.shards import MakeMachine, Routing, ShardSet, ShardStore
 from cluster.replica.space_reclaimer import SpaceReclaimer
 from cluster.replica.split_policy import SplitPolicy
 from cluster.service.process import Process
@@ -42,6 +43,8 @@ class ShardedService(ReplicatedService[ConfigT]):
 
     shard_store: ShardStore
     """The store that opens shards. It is available after `open`."""
+    routing: Routing | None = None
+    """The means to reach shards on other members. Only a `PlacedService` has them."""
 
     def __init__(self, process: Process, config: ConfigT, engine_budget: LsmOptions = ENGINE_BUDGET) -> None:
         """Creates the service. The memtable and cache sizes in `engine_budget` are totals for the process."""
@@ -69,14 +72,16 @@ class ShardedService(ReplicatedService[ConfigT]):
         The caller starts the `run` method of the result if there are several. The members in `nodes` (default: all)
         have replicas, and only they may call this method. Raises OSError.
         """
-        state: FixedShards[RecordStateT] = FixedShards(self.shard_store, partial(self._member_ids, nodes))
         paths = [directory] if count is None else [f"{directory}/{number}" for number in range(count)]
-        for group, path in enumerate(paths, first_group):
-            if nodes:
-                self.replica_nodes[group] = nodes
-            voters = self._member_ids(nodes)
-            shard = await self.shard_store.open(group, path, kind, voters=voters, make_machine=make_machine)
-            state.shards.append(shard)
+        path_by_group, members = dict(enumerate(paths, first_group)), partial(self._member_ids, nodes)
+        routing = None if nodes else self.routing
+        state = FixedShards(self.shard_store, members, kind, path_by_group, make_machine=make_machine, routing=routing)
+        self.host.first_group = self.host.first_group or first_group
+        if nodes:
+            self.replica_nodes.update(dict.fromkeys(path_by_group, nodes))
+        await state.open()
+        if routing is not None:
+            self._on_state_opened(state)
         return state
 
     async def replicate_ranges(
@@ -88,15 +93,20 @@ class ShardedService(ReplicatedService[ConfigT]):
         boundaries: Sequence[bytes] = (),
         policy: SplitPolicy = DEFAULT_POLICY,
     ) -> RangeShards[RangeStateT]:
-        """Opens range shards on all members. The caller must start the `run` method of the result.
+        """Opens range shards. The caller must start the `run` method of the result.
 
         `boundaries` separate the initial shards, which use consecutive Raft groups. They are part of the stored format
         and must never change. Raises OSError, ValueError.
         """
-        shards = RangeShards(self.shard_store, self._member_ids, directory, kind, policy)
+        shards = RangeShards(self.shard_store, self._member_ids, directory, kind, policy, routing=self.routing)
+        self.host.first_group = self.host.first_group or first_group
         await shards.open(first_group, boundaries)
         self._range_states.append(shards)
+        self._on_state_opened(shards)
         return shards
+
+    def _on_state_opened(self, state: ShardSet[Any]) -> None:
+        """Lets `PlacedService` take over a state whose replicas can move."""
 
     def has_unopened_groups(self) -> bool:
         return any(shards.has_unopened_groups() for shards in self._range_states)

@@ -7,8 +7,11 @@ groups:
         expr: up{job="orrery"} == 0
         for: 1m
       - alert: NoLeader
-        expr: sum by (service) (orrery_raft_groups{role="leader"}) < max by (service) (sum by (service, node) (orrery_raft_groups))
+        expr: sum by (service) (orrery_raft_groups{role="leader"}) < max by (service) (orrery_placement_raft_groups or sum by (service, node) (orrery_raft_groups))
         for: 1m
+      - alert: MissingReplicas
+        expr: max by (service) (orrery_placement_missing_replicas) > 0
+        for: 10m
       - alert: DiskNearlyFull
         expr: orrery_disk_free_bytes < 2 * orrery_disk_kept_free_bytes
         for: 1m

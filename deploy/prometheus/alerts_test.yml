@@ -13,10 +13,25 @@ tests:
     input_series:
       - {series: 'orrery_raft_groups{service="kv", node="kv-1", role="leader"}', values: '1 0x40'}
       - {series: 'orrery_raft_groups{service="kv", node="kv-1", role="follower"}', values: '0 1x40'}
+      # No node has all three groups of documents or search. One group of documents has no leader.
+      - {series: 'orrery_raft_groups{service="documents", node="documents-1", role="leader"}', values: '2x40'}
+      - {series: 'orrery_placement_raft_groups{service="documents", node="documents-1"}', values: '3x40'}
+      - {series: 'orrery_raft_groups{service="search", node="search-1", role="leader"}', values: '2x40'}
+      - {series: 'orrery_raft_groups{service="search", node="search-2", role="leader"}', values: '1x40'}
+      - {series: 'orrery_placement_raft_groups{service="search", node="search-1"}', values: '3x40'}
     alert_rule_test:
       - eval_time: 3m
         alertname: NoLeader
-        exp_alerts: [{exp_labels: {service: kv}}]
+        exp_alerts: [{exp_labels: {service: documents}}, {exp_labels: {service: kv}}]
+  - interval: 30s
+    input_series:  # The allocator of documents changes nodes. search has lacked replicas for less than 10 minutes.
+      - {series: 'orrery_placement_missing_replicas{service="documents", node="documents-1"}', values: '2x10 0x29'}
+      - {series: 'orrery_placement_missing_replicas{service="documents", node="documents-2"}', values: '0x10 2x29'}
+      - {series: 'orrery_placement_missing_replicas{service="search", node="search-1"}', values: '0x8 2x31'}
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: MissingReplicas
+        exp_alerts: [{exp_labels: {service: documents}}]
   - interval: 30s
     input_series:
       - {series: 'orrery_disk_free_bytes{node="kv-1"}', values: '15x40'}

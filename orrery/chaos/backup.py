@@ -53,6 +53,7 @@ class BackupCheck:
         targets = [target for name in self._checks for target in SERVICES[name].refers_to if target in site.addresses]
         self._services = ",".join(dict.fromkeys([*self._checks, *targets]))
         self._is_complete = False
+        self.may_begin: Callable[[], bool] = lambda: True
 
     async def back_up_during(self, inject_faults: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Starts the checks' clients, and takes a backup while `inject_faults` runs. Raises RecoveryFailed."""
@@ -89,6 +90,8 @@ class BackupCheck:
     async def _back_up(self, faults: "asyncio.Task[None]") -> None:
         """Repeats the backup until it succeeds, and then stops the checks' clients. Raises RecoveryFailed."""
         await asyncio.sleep(FAULT_INTERVAL_S)  # The backup begins with the first fault.
+        while not self.may_begin() and not faults.done():  # noqa: ASYNC110
+            await asyncio.sleep(POLL_INTERVAL_S)
         remaining = ATTEMPTS_WITHOUT_FAULTS
         while True:
             remaining -= faults.done()

@@ -33,6 +33,13 @@ def add_arguments(chaos: argparse.ArgumentParser) -> None:
     chaos.add_argument(
         "--hold", metavar="S", type=float, help="seconds per fault (default: 5, and more to outlast a leader's lease)"
     )
+    chaos.add_argument(
+        "--grow-to",
+        metavar="N",
+        type=int,
+        help="on a temporary cluster, grow documents, search and objects to N nodes during the first faults, and shrink"
+        " them to three during further faults after --duration",
+    )
     chaos.add_argument("--seed", metavar="N", type=int, help="seed of the fault schedule (default: random)")
     chaos.add_argument("--no-backup", action="store_true", help="do not back up and restore the cluster")
     chaos.add_argument("--json", action="store_true", help="print JSON; progress goes to stderr")
@@ -47,6 +54,7 @@ def run(
     seed: int | None,
     json: bool,
     no_backup: bool = False,
+    grow_to: int | None = None,
 ) -> int:
     """Runs the chaos test and returns the exit code."""
     from orrery.chaos.run import run as run_chaos
@@ -61,4 +69,5 @@ def run(
         seed=seed,
         as_json=json,
         checks_backup=not no_backup,
+        grow_to=grow_to,
     )

@@ -43,17 +43,17 @@ def stop_nodes(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
 
 def start_nodes(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
     """Starts processes and waits until they are ready."""
-    _run_orrery(directory, "start", *nodes, "--wait", f"{START_S_MAX:g}")
+    run_orrery(directory, "start", *nodes, "--wait", f"{START_S_MAX:g}")
 
 
 def restart_nodes(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
     """Performs a rolling restart."""
-    _run_orrery(directory, "restart", *nodes, "--wait", f"{START_S_MAX:g}")
+    run_orrery(directory, "restart", *nodes, "--wait", f"{START_S_MAX:g}")
 
 
 def add_member(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
     """Adds a member process to the service that `nodes[0]` belongs to."""
-    _run_orrery(directory, "add", directory.require_state().nodes[nodes[0]].service, "--wait", f"{START_S_MAX:g}")
+    run_orrery(directory, "add", directory.require_state().nodes[nodes[0]].service, "--wait", f"{START_S_MAX:g}")
 
 
 def remove_member(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
@@ -62,10 +62,10 @@ def remove_member(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
     service = state.nodes[nodes[0]].service
     is_founder = SERVICES[service].has_members and nodes[0] not in state.member_ids
     newest = [name for name, node in state.nodes.items() if node.service == service][-1]
-    _run_orrery(directory, "remove", newest if is_founder and not unused_node_names(state, service) else nodes[0])
+    run_orrery(directory, "remove", newest if is_founder and not unused_node_names(state, service) else nodes[0])
 
 
-def _run_orrery(directory: ClusterDirectory, *argv: str) -> None:
+def run_orrery(directory: ClusterDirectory, *argv: str) -> None:
     """Runs `orrery` in a subprocess, because starting a node forks and this process has threads. Raises
     OperatorError.
     """

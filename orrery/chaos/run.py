@@ -25,6 +25,7 @@ from net.bearer import with_token
 from net.security.tls import TlsFiles, TlsNet, TlsSection
 from orrery.chaos.backup import BackupCheck
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS, PARTITIONS
+from orrery.chaos.resize import resized_services
 from orrery.chaos.runner import POLL_INTERVAL_S, ChaosOutcome, ChaosRun, nodes_with_fault_rules, unready_reasons
 from orrery.layout import PORT_SPAN
 from orrery.owned_files import hide_from_git
@@ -55,6 +56,7 @@ def run(
     seed: int | None,
     as_json: bool,
     checks_backup: bool = True,
+    grow_to: int | None = None,
 ) -> int:
     """Runs the chaos test and returns the exit code. Raises OperatorError if the run cannot start."""
     with_traffic = services_with_module("operations.traffic")
@@ -62,6 +64,10 @@ def run(
     _require_known_names(names, (*FAULTS, *DESTRUCTIVE_FAULTS), "fault")
     if not names:
         raise OperatorError("--faults must name at least one fault", code=2)
+    if grow_to is not None and "members" in names:
+        raise OperatorError("--grow-to cannot be combined with the fault members", code=2)
+    resized = [] if grow_to is None else resized_services(services or default_services(), grow_to)
+    losses = [name for name in names if name in DESTRUCTIVE_FAULTS] + ["--grow-to"] * bool(resized)
     seed = random.randrange(SEED_MAX) if seed is None else seed
     stream = sys.stderr if as_json else sys.stdout
 
@@ -70,7 +76,7 @@ def run(
 
     home = ClusterDirectory(data_dir)
     with (
-        _target_cluster(home, services, names, print_line) as directory,
+        _target_cluster(home, services, losses, print_line) as directory,
         tempfile.TemporaryDirectory(prefix="orrery-chaos-backup-") as scratch,
     ):
         # Connections fail constantly during a run, so logging would be noise.
@@ -89,7 +95,9 @@ def run(
         playing = ChaosRun(directory, site, chosen, histories, print_line)
         backed_up = chosen if checks_backup and "wipe" not in names else ()
         backup = BackupCheck(directory, site, backed_up, Path(scratch), playing.log_progress)
-        if not _run_interruptible(playing, backup, partial(playing.inject_faults, names, duration_s, hold_s, seed)):
+        backup.may_begin = lambda: not playing.is_growing
+        inject_faults = partial(playing.inject_faults, names, duration_s, hold_s, seed, resized, grow_to or 0)
+        if not _run_interruptible(playing, backup, inject_faults):
             print_line("Interrupted; everything is healed.")
             return INTERRUPTED
         outcome = playing.check_histories()
@@ -135,12 +143,12 @@ def _run_interruptible(
 
 @contextmanager
 def _target_cluster(
-    home: ClusterDirectory, services: Sequence[str], names: Sequence[str], tell: Callable[[str], None]
+    home: ClusterDirectory, services: Sequence[str], losses: Sequence[str], tell: Callable[[str], None]
 ) -> Iterator[ClusterDirectory]:
-    """Yields the running cluster, or a temporary cluster that is removed afterwards."""
+    """Yields the running cluster, or a temporary cluster that is removed afterwards. `losses` need the latter."""
     known = home.load()
     if known is not None and Supervisor(home).running_nodes(known):
-        if losses := [name for name in names if name in DESTRUCTIVE_FAULTS]:
+        if losses:
             raise OperatorError(
                 f"{', '.join(losses)} destroys data; stop this cluster, and chaos starts its own", code=2
             )

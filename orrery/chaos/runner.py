@@ -19,8 +19,10 @@ from lab.checkers.history import read_history
 from lab.checkers.verdict import CheckLimits, Validity
 from lab.sim.scenario_config import InvariantViolation
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS, KILLS, Fault, choose_targets, fault_rounds, heal_and_restart
+from orrery.chaos.resize import additions, during_change, removals
 from orrery.layout import services_with_dependencies
-from orrery.status import fetch_process_info
+from orrery.placement_status import missing_message, unavailable_message
+from orrery.status import fetch_placement, fetch_process_info
 from orrery.supervisor import unready_reason
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic, client_addresses
 from plugin.errors import OperatorError
@@ -141,6 +143,8 @@ class ChaosRun:
             )
             for name in services
         ]
+        self.is_growing = False
+        """Whether nodes remain to be added."""
         self._began_s = time.monotonic()
         self._first_violations: dict[str, str] = {}
         self._clients: list[asyncio.Task[None]] = []
@@ -199,9 +203,23 @@ class ChaosRun:
             self._first_violations.setdefault(traffic.service, str(error))
             self.log_progress(f"{traffic.service}: {error}")
 
-    async def inject_faults(self, names: Sequence[str], duration_s: float, hold_s: float | None, seed: int) -> None:
-        """Injects faults one at a time for `duration_s`, and at least one round. `hold_s` overrides their durations."""
+    async def inject_faults(
+        self,
+        names: Sequence[str],
+        duration_s: float,
+        hold_s: float | None,
+        seed: int,
+        resized: Sequence[str] = (),
+        size: int = 0,
+    ) -> None:
+        """Injects faults one at a time for `duration_s`, and at least one round. `hold_s` overrides their durations.
+
+        The `resized` services grow to `size` nodes, by one node before each of the first faults. At the end, they lose
+        one node during each further fault.
+        """
         source = random.Random(seed)
+        growing, shrinking = additions(resized, size), removals(resized, size, source)
+        self.is_growing = bool(growing)
         kinds = {**FAULTS, **DESTRUCTIVE_FAULTS}
         end_s = time.monotonic() + duration_s
         # A service with one node may run without its dependencies.
@@ -210,19 +228,25 @@ class ChaosRun:
         rounds = fault_rounds(targets, names, self._failover_limits_s(), source)
         first = next(rounds)
         for number, step in enumerate(chain(first, chain.from_iterable(rounds))):
-            if time.monotonic() > end_s and number >= len(first):
+            change = growing.pop(0) if growing else None
+            is_over = change is None and time.monotonic() > end_s and number >= len(first)
+            if is_over and (change := next(shrinking, None)) is None:
                 return
             await asyncio.sleep(FAULT_INTERVAL_S)
             state = self._directory.require_state()
             leaders = await asyncio.to_thread(_leader_names, cluster_nodes(state))
             nodes = [node for node, known in state.nodes.items() if known.service == step.service]
             fault = replace(kinds[step.fault], hits="leader") if step.hits_leader else kinds[step.fault]
+            if change is not None:
+                self.log_progress(str(change))
+                nodes, fault = [node for node in nodes if node != change.leaving], during_change(fault, change)
             hit = list(choose_targets(nodes, leaders, fault, source))
             leads = hit[0] in leaders and len(hit) == 1
             self.log_progress(f"{step.fault} {' '.join(hit)}{' (leader)' if leads else ''}")
             await self.inject_and_heal(
                 step.fault, fault, hit, step.hold_s if hold_s is None else hold_s, hits_leader=leads
             )
+            self.is_growing = bool(growing)
 
     def _failover_limits_s(self) -> dict[str, float]:
         """Returns the limit of each service that has one, and has a second node to fail over to."""
@@ -263,12 +287,15 @@ class ChaosRun:
             each.history.record_fault(what, whom)
 
     async def _wait_for_recovery(self) -> None:
-        """Waits until all processes are ready and all services acknowledge writes. Raises RecoveryFailed."""
+        """Waits until all processes are ready, no shard lacks a replica, and all services acknowledge writes.
+
+        The next fault then takes at most one replica of each shard, unless it hits all nodes. Raises RecoveryFailed.
+        """
         began_s = time.monotonic()
         nodes = cluster_nodes(self._directory.require_state())
         for service, addresses in client_addresses(nodes).items():
             self._site.addresses[service][:] = addresses
-        while missing := await asyncio.to_thread(unready_reasons, nodes):
+        while missing := await asyncio.to_thread(lambda: unready_reasons(nodes) or _degraded_shards(nodes)):
             if time.monotonic() > began_s + RECOVERY_S_MAX:
                 raise RecoveryFailed(f"not recovered {RECOVERY_S_MAX:g} s after the fault: {missing}")
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -350,6 +377,17 @@ def nodes_with_fault_rules(directory: ClusterDirectory) -> list[str]:
     state = directory.require_state()
     active = (node for node in cluster_nodes(state) if state.nodes[node.name].is_active)
     return [node.name for node in active if RULES_NOTICE in fetch_process_info(node).notices]
+
+
+def _degraded_shards(nodes: Sequence[Node]) -> str:
+    """Returns a description of the shards that lack a leader or a replica, or an empty string."""
+    for service in dict.fromkeys(node.service.name for node in nodes if node.service.has_placement):
+        if (placement := fetch_placement([node for node in nodes if node.service.name == service])) is not None:
+            if not placement.is_current:
+                return f"no node of {service} runs the allocator"
+            if message := unavailable_message(service, placement) or missing_message(service, placement):
+                return message
+    return ""
 
 
 def unready_reasons(nodes: Sequence[Node]) -> str:

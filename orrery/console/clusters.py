@@ -10,11 +10,13 @@ from orrery.registry_discovery import RegistryDiscovery, sort_nodes
 from orrery.registry_health import fetch_registry_health
 from orrery.status import (
     InjectedFaults,
+    ProcessInfo,
     StatusReport,
     StatusRow,
     collect_status,
     fetch_process_info,
     with_health_and_quorum,
+    with_placement,
 )
 from orrery.supervisor import unready_reason
 from plugin.errors import OperatorError
@@ -73,7 +75,7 @@ class DiscoveredCluster(LocalCluster):
 
     def status_report(self, nodes: Sequence[Node]) -> StatusReport:
         with ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX) as pool:
-            rows = list(pool.map(_status_row, nodes))
+            rows = with_placement(list(pool.map(_status_row, nodes)))
         return with_health_and_quorum(
             rows, fetch_registry_health(nodes, [row.node for row in rows if row.pid is not None])
         )
@@ -91,11 +93,11 @@ class _DiscoveredServiceApi(ServiceApiClient):
         return (node for node in list(self._nodes.values()) if node.service.name == self.service)
 
 
-def _status_row(node: Node) -> StatusRow:
+def _status_row(node: Node) -> tuple[StatusRow, ProcessInfo]:
     info = fetch_process_info(node)
     answers = info.pid is not None
     problem = (unready_reason(node) or "") if answers else f"{node.address('admin')} does not respond"
-    return StatusRow(
+    row = StatusRow(
         service=node.service.name,
         node=node.name,
         pid=info.pid,
@@ -110,3 +112,4 @@ def _status_row(node: Node) -> StatusRow:
         missing_replicas=info.missing_replicas,
         faults=InjectedFaults(paused=False, cut_to=[]),
     )
+    return row, info

@@ -8,6 +8,7 @@ import msgspec
 
 from cluster.deployment.topology import Node
 from orrery.console.samples import MetricsSample, ProcessRates, aggregate_by_service
+from orrery.placement_status import PlacementStatus, missing_message, move_messages, placement_rows, unavailable_message
 from orrery.status import StatusReport, StatusRow, has_quorum, missing_replicas_message
 
 
@@ -77,6 +78,13 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     """The warning that `orrery status` prints."""
 
 
+class PlacementTable(msgspec.Struct, frozen=True):
+    """The placement of a service's shards, as `orrery status` prints it."""
+
+    rows: list[tuple[str, ...]]
+    notes: list[str]
+
+
 class ProcessCondition(msgspec.Struct, frozen=True):
     """The state of a process in the console's history. The console shows each change as an event."""
 
@@ -118,6 +126,8 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
     """The services that have missing replicas. A removed node's replica is missing although all processes run."""
     has_fault_rules: bool = False
     """Whether a node has fault rules. The rules can name keys, so they need more permissions than a snapshot."""
+    placement: dict[str, PlacementTable] = {}
+    """The services whose replicas move between their nodes."""
 
     @property
     def history_entry(self) -> HistoryEntry:
@@ -170,6 +180,9 @@ def build_snapshot(
             if peer in owners and owners[peer] != row.node:
                 traffic[row.node, owners[peer]] += sent
                 traffic[owners[peer], row.node] += rates.received.get(peer, 0.0)
+    placements = {row.service: row.placement for row in report.rows if row.placement is not None}
+    degraded = {row.service: _replica_status(row, report.rows) for row in report.rows if row.missing_replicas}
+    degraded |= {service: _shard_replica_status(service, each) for service, each in placements.items() if each.missing}
     return ClusterSnapshot(
         moment=PlotPoint(at_s, **aggregate_by_service(known)),
         processes=processes,
@@ -177,9 +190,20 @@ def build_snapshot(
         cuts=[(row.node, target) for row in report.rows for target in row.faults.cut_to],
         lacks={row.service: _unwritable_reason(row, report.rows) for row in report.rows if row.majority is not None},
         registry=report.registry.problem,
-        degraded={row.service: _replica_status(row, report.rows) for row in report.rows if row.missing_replicas},
+        degraded=degraded,
         has_fault_rules=bool(report.nodes_with_fault_rules),
+        placement={service: _placement_table(service, each) for service, each in placements.items()},
     )
+
+
+def _placement_table(service: str, placement: PlacementStatus) -> PlacementTable:
+    notes = [unavailable_message(service, placement), *move_messages(service, placement)]
+    return PlacementTable(placement_rows(placement), list(filter(None, notes)))
+
+
+def _shard_replica_status(service: str, placement: PlacementStatus) -> ReplicaStatus:
+    expected = placement.expected
+    return ReplicaStatus(expected - placement.missing, expected, missing_message(service, placement))
 
 
 def _replica_status(row: StatusRow, rows: list[StatusRow]) -> ReplicaStatus:

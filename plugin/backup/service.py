@@ -19,6 +19,7 @@ from cluster.replica.bootstrap import DIRECTORY, BootstrapState, write_bootstrap
 from cluster.replica.sessions import ENVELOPE, ENVELOPE_VERSION
 from plugin.backup.files import BackupReader, BackupWriter, GroupRecord
 from plugin.backup.source import PeerClient, PeerReplicaHost
+from plugin.errors import OperatorError
 from runtime import Disk, Runtime
 
 RESTORE_TERM_INCREMENT = 1_000_000
@@ -50,6 +51,8 @@ class ServiceBackup:
 
     restored_entry = DIRECTORY
     """The name in a member's data directory whose presence marks a restore as complete."""
+    first_group_directory = ""
+    """The directory of the first Raft group's state in a member's data directory, or empty if that is in memory."""
     has_foreign_users = False
     """Whether the file that `read_foreign_snapshot` has read contains users, so that the cluster needs `--users`."""
 
@@ -100,7 +103,10 @@ class ServiceBackup:
             finally:
                 call.cancel()
 
-        return await source.call_any_member(download)
+        try:
+            return await source.call_any_member(download)
+        except OperatorError as error:
+            raise OperatorError(f"cannot read Raft group {group}: {error}") from error
 
     async def find_object_etag(self, source: PeerClient, bucket: str, key: str) -> str | None:
         """Returns an object's ETag, if this service stores the object. Raises OperatorError."""
@@ -131,13 +137,13 @@ class ServiceBackup:
 
     async def recover_member(self, runtime: Runtime, member: int) -> None:
         """Makes a stopped member the only voter. Raises ReplicaCorrupted, InvalidWalRecord, OSError."""
+        await force_single_voter(runtime, DIRECTORY, member, self.recovery_entries)
 
-        def entries(group: int, term: int) -> list[bytes]:
-            # No member has the ID 0, and the term distinguishes this recovery from earlier ones.
-            commands = enumerate(self.recovery_commands(group), 1)
-            return [ENVELOPE.pack(ENVELOPE_VERSION, 0, term, number, 1) + command for number, command in commands]
-
-        await force_single_voter(runtime, DIRECTORY, member, entries)
+    def recovery_entries(self, group: int, term: int) -> list[bytes]:
+        """Returns `recovery_commands` as the data of log entries."""
+        # No member has the ID 0, and the term distinguishes this recovery from earlier ones.
+        commands = enumerate(self.recovery_commands(group), 1)
+        return [ENVELOPE.pack(ENVELOPE_VERSION, 0, term, number, 1) + command for number, command in commands]
 
     def required_settings(self, groups: Mapping[int, GroupRecord]) -> dict[str, int]:
         """Returns the settings, such as the shard count, that a cluster needs to read these Raft group snapshots."""

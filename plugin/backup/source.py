@@ -80,17 +80,21 @@ class PeerClient:
 
         It makes ROUNDS_MAX rounds, and further ones until `wait_s` seconds have passed since the end of the first.
         """
-        reason, report = "all are stopped", WaitReporter(self.clock.monotonic_s)
+        reason, report = "" if self.members else "all are stopped", WaitReporter(self.clock.monotonic_s)
         rounds, end_s = 0, 0.0
         while rounds < ROUNDS_MAX or self.clock.monotonic_s() < end_s:
             for member in tuple(self.members):
                 try:
                     return await ask(member)
                 except grpc.aio.AioRpcError as error:
+                    if error.code() is grpc.StatusCode.NOT_FOUND:  # The shard is on other members.
+                        reason = reason or _describe_error(member, error)
+                        continue
                     reason = _describe_error(member, error)
                     report(reason)
-                    # The next call starts with the member that responds to this one.
-                    self.members.append(self.members.pop(0))
+                    # The next call starts with a member that responds.
+                    self.members.remove(member)
+                    self.members.append(member)
             if not rounds:
                 end_s = self.clock.monotonic_s() + wait_s
             rounds += 1

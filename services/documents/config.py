@@ -5,12 +5,13 @@ from typing import Annotated
 from msgspec import Meta
 
 from cluster.aws.config import AwsSection
-from cluster.service.config import ReplicatedConfig, ReplicationSection
+from cluster.placement.config import PlacementSection
+from cluster.service.config import ReplicatedConfig
 from cluster.telemetry.config import AdminSection
 from net.http.address import split_address
 
 
-class DocumentsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class DocumentsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The [documents] section."""
 
     listen: str = "127.0.0.1:7640"

@@ -14,7 +14,7 @@ from cluster.replica.split_policy import SplitPolicy
 from cluster.replica.state import LocalReplicatedState
 from cluster.service import Process
 from cluster.service.features import Features
-from cluster.service.sharded import ShardedService
+from cluster.service.placed import PlacedService
 from net.http import Request, Response
 from net.rpc.factories import RpcOptions
 from runtime.tasks import TaskScope
@@ -48,7 +48,7 @@ INITIAL_BOUNDARIES = (b"\x55", b"\xaa")
 """The routing keys that separate the three initial shards. They are part of the stored format."""
 
 
-class DocumentsService(ShardedService[DocumentsConfig]):
+class DocumentsService(PlacedService[DocumentsConfig]):
     """The document store, which serves DynamoDB's API."""
 
     name = "documents"
@@ -125,5 +125,5 @@ class DocumentsService(ShardedService[DocumentsConfig]):
         scope.spawn(store.shards.run(), name="shards")
         scope.spawn(store.shards.run_on_leaders(leader_tasks.run), name="shard leaders")
         spawn_job(scope, "table changes", TableExecutor(store).run)
-        live_bytes = ShardSpace(store).live_bytes
+        live_bytes = ShardSpace(store, scope).live_bytes
         scope.spawn(self.space_reclaimer.run(store.shards, live_bytes, is_mostly_garbage), name="shard space")

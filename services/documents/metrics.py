@@ -11,6 +11,7 @@ from cluster.pipeline import OK, ClientProtocol, Result
 from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.metrics import BUCKETS_S, MetricAlias, code_label, operation_label
 from cluster.telemetry.series import Distribution
+from services.documents.state.queries import ReadProgress
 
 if TYPE_CHECKING:
     from cluster.replica.range_shards import RangeShards
@@ -78,5 +79,5 @@ class ShardCollector(Collector):
             labels, state = [str(shard.group)], shard.state
             size.add_metric(labels, self._shards.statistics(shard).size_bytes)
             locks.add_metric(labels, len(state.locks))
-            backlog.add_metric(labels, state.index_lag())
+            backlog.add_metric(labels, ReadProgress().answer(state).index_lag)
         yield from (size, locks, backlog)

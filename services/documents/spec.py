@@ -9,6 +9,8 @@ SPEC = ServiceSpec(
     aws_apis={"dynamodb": "dynamodb"},
     processes=3,
     first_port=640,
+    further_ports=(270, 280, 290, 300),
+    has_placement=True,
     standard_port=7640,
     endpoints={"documents": ""},
     more_ports={
@@ -16,6 +18,7 @@ SPEC = ServiceSpec(
         "dynamodb": PortSpec("documents.dynamodb_listen", 4, 8000, scheme="http://"),
     },
     has_members=True,
+    local_settings=("documents.zone",),
     standard_ports=(StandardPort("dynamodb", "dynamodb"),),
     aws_endpoint="dynamodb",
     environment=(

@@ -5,7 +5,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from cluster.service.config import ReplicatedConfig, ReplicationSection
+from cluster.placement.config import PlacementSection
+from cluster.service.config import ReplicatedConfig
 from cluster.telemetry.config import AdminSection
 from net.http.address import split_address
 from net.security.egress_filter import NETWORKS_DENIED
@@ -15,7 +16,7 @@ REPLICAS_MIN = 3
 """Minimum number of replicas. With fewer, a member's lost data could not be recovered from the others."""
 
 
-class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ObjectsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The `[objects]` configuration section."""
 
     listen: str = "127.0.0.1:9000"
@@ -25,8 +26,8 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
     grpc_listen: str = "127.0.0.1:9004"
     """host:port of the gRPC API. Clients reach it at the host of `advertise`."""
     shards: Annotated[int, Meta(ge=1, le=64)] = 3
-    """Number of Raft groups that the bucket metadata is sharded over. Use at least the number of processes, so that
-    each leads a group. Must be the same on every process and must never change, or existing buckets are not found.
+    """Number of Raft groups that the bucket metadata is sharded over. Use twice the number of processes that the
+    cluster will grow to. Must be the same on every process and must never change, or existing buckets are not found.
     """
     root_access_key: Annotated[str, Meta(min_length=1)] = ROOT_ACCESS_KEY
     """Access key ID of the root user, which has full access to every bucket."""
@@ -52,8 +53,6 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
     """Number of drives of this process: the directories drives/0, drives/1, ... in `data_dir`, each of which can be a
     separate mounted disk. Existing drives beyond this number stay in service.
     """
-    zone: str = ""
-    """Failure domain of this process, such as a rack. Empty: the process is its own zone."""
     data_shards: Annotated[int, Meta(ge=1, le=64)] = 4
     """Number of data fragments per stripe, each on a different drive. 1 selects replication instead of
     erasure coding.
@@ -80,7 +79,8 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
     """Length in seconds of a day in lifecycle rules. Shorten it only to test rules: objects then expire early."""
     metadata_nodes: tuple[str, ...] = ()
     """Names of at least three members that replicate the metadata; other members forward requests to them. Must be the
-    same on every process and must never change, and these members cannot be removed. Empty: all members.
+    same on every process and must never change, and these members cannot be removed. Empty: replicas move between
+    all members.
     """
     brokers: tuple[str, ...] = ()
     """host:port of the brokers' gRPC ports, for notifications to queues and topics. Empty: the cluster's brokers."""
@@ -103,6 +103,8 @@ class ObjectsSection(ReplicationSection, frozen=True, forbid_unknown_fields=True
             raise ValueError(f"metadata_nodes names {', '.join(unknown)}, which members does not list")
         if self.metadata_nodes and len(set(self.metadata_nodes)) < REPLICAS_MIN:
             raise ValueError(f"metadata_nodes must name at least {REPLICAS_MIN} members, or none")
+        if self.metadata_nodes and self.replicas:
+            raise ValueError("replicas cannot be set together with metadata_nodes, each of which has all replicas")
 
 
 class ObjectsConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):

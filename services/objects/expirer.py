@@ -11,7 +11,7 @@ from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.buckets import ListBuckets
 from services.objects.metadata.event_origins import attach_origin
 from services.objects.metadata.events import LIFECYCLE, EventOrigin
-from services.objects.metadata.interface import ALWAYS, Command, Metadata, WriteCondition
+from services.objects.metadata.interface import ALWAYS, Command, ShardedMetadata, WriteCondition
 from services.objects.metadata.objects import DeleteObject, DeleteResult, ListVersions
 from services.objects.metadata.uploads import AbortUpload, ListUploads
 from services.objects.notifications import configuration
@@ -41,8 +41,8 @@ _IGNORED_ERRORS = frozenset({
 class LifecycleExpirer:
     """Periodically scans all buckets that have lifecycle rules."""
 
-    def __init__(self, metadata: Metadata, clock: Clock, leads: Callable[[str], bool], day_s: float) -> None:
-        """Creates the expirer. `leads` tests for leadership of a bucket's shard. `day_s` is the length of a day."""
+    def __init__(self, metadata: ShardedMetadata, clock: Clock, leads: Callable[[int], bool], day_s: float) -> None:
+        """Creates the expirer. `leads` tests for leadership of a shard. `day_s` is the length of a day."""
         self._metadata = metadata
         self._clock = clock
         self._leads = leads
@@ -55,10 +55,17 @@ class LifecycleExpirer:
             await self.scan_buckets()
 
     async def scan_buckets(self) -> None:
+        for number in filter(self._leads, range(self._metadata.shard_count)):
+            try:
+                await self._scan_shard(number)
+            except S3Error as error:  # Retried in the next round.
+                _log.warning("lifecycle scan failed", extra={"shard": number, "error": str(error)})
+
+    async def _scan_shard(self, number: int) -> None:
         after = ""
-        while buckets := await self._metadata.query(ListBuckets(owner="", after=after), fresh=False):
+        while buckets := await self._metadata.query_number(number, ListBuckets(owner="", after=after), fresh=False):
             for bucket in buckets:
-                if SETTING in bucket.settings and self._leads(bucket.name):
+                if SETTING in bucket.settings and self._leads(number):
                     with job_item("lifecycle rules", bucket.name):
                         try:
                             await self._expire_bucket(bucket)
@@ -73,9 +80,9 @@ class LifecycleExpirer:
         while True:
             began_s = self._clock.monotonic_s()
             query = ListVersions(bucket=bucket.name, after=key, after_version_id=version_id, limit=PAGE_ROWS)
-            page = await self._metadata.query(query, fresh=False)
-            if page.bucket.number != bucket.number:
-                return  # The bucket was deleted and created again, so the rules do not apply.
+            page = await self._metadata.query(query)
+            if not _has_same_rules(page.bucket, bucket):
+                return
             expired = list(expiry.expired_versions(page.versions))
             if not page.next_key:
                 expired += expiry.finish()
@@ -100,8 +107,8 @@ class LifecycleExpirer:
         aborted, key, upload = 0, "", b""
         while True:
             query = ListUploads(bucket=bucket.name, after=key, after_upload=upload, limit=PAGE_ROWS)
-            page = await self._metadata.query(query, fresh=False)
-            if page.bucket.number != bucket.number:
+            page = await self._metadata.query(query)
+            if not _has_same_rules(page.bucket, bucket):
                 return aborted
             aborted += await self._propose_all(
                 [
@@ -129,6 +136,11 @@ class LifecycleExpirer:
                 raise
             return False
         return True
+
+
+def _has_same_rules(current: Bucket, scanned: Bucket) -> bool:
+    """Returns False if the rules have changed since the scan read them, or the bucket was deleted and created again."""
+    return current.number == scanned.number and current.settings.get(SETTING) == scanned.settings[SETTING]
 
 
 def _delete_command(bucket: Bucket, expired: ExpiredVersion, now_ms: int) -> Command[DeleteResult]:

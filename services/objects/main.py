@@ -22,7 +22,7 @@ from cluster.pb.orrery.objects.v1.objects_pb2_grpc import add_AdminServicer_to_s
 from cluster.replica.remote import serve_state
 from cluster.service import Process
 from cluster.service.members import Member
-from cluster.service.sharded import ShardedService
+from cluster.service.placed import PlacedService
 from cluster.telemetry import Check
 from net.rpc.bulk import BulkServer
 from net.rpc.response_budget import ResponseBudget
@@ -43,9 +43,9 @@ from services.objects.drives.remote import drive_handlers
 from services.objects.errors import S3Error
 from services.objects.expirer import LifecycleExpirer
 from services.objects.features import FEATURES
-from services.objects.metadata.cluster import ListDrives
-from services.objects.metadata.interface import Metadata, ShardState
-from services.objects.metadata.replicated import NAME, RemoteMetadata, ReplicatedMetadata
+from services.objects.metadata.interface import FIRST_GROUP, Metadata, ShardState
+from services.objects.metadata.placed import PlacedMetadata
+from services.objects.metadata.replicated import NAME, RemoteMetadata
 from services.objects.metrics import RepairMetrics, ShardMetrics
 from services.objects.notifications.duplicates import DuplicateEvents
 from services.objects.notifications.notifier import Notifier
@@ -62,8 +62,6 @@ from storage.lsm.options import LsmOptions
 
 _log = logging.getLogger(__name__)
 
-FIRST_GROUP = 1
-"""The Raft group ID of the first metadata shard. The other shards have consecutive IDs."""
 ENGINE_OPTIONS = LsmOptions(memtable_bytes_max=96 << 20, row_cache_bytes=48 << 20)
 """The engine options. The memory limits apply to all shards of a process together."""
 DATA_BYTES_MAX = 128 << 20
@@ -71,15 +69,15 @@ DATA_BYTES_MAX = 128 << 20
 UNUSED = {DriveState.DRAINING: "is draining", DriveState.GONE: "is marked gone: remove it, or set it active again"}
 
 
-class ObjectsService(ShardedService[ObjectsConfig]):
+class ObjectsService(PlacedService[ObjectsConfig]):
     """The object store service: metadata replicas, drives and listeners."""
 
     name = "objects"
     data_format = 2
     """The on-disk format version. Format 1 has no blob ID index, so its blobs would be garbage-collected."""
     _metadata: Metadata | None = None
-    _replicas: ReplicatedMetadata | None = None
-    """The local metadata replicas, if this process has any."""
+    replicas: PlacedMetadata | None = None
+    """The metadata with its local replicas, or None if `objects.metadata_nodes` excludes this process."""
     _root_user_task: "asyncio.Task[None] | None" = None
 
     def __init__(self, process: Process, config: ObjectsConfig) -> None:
@@ -122,8 +120,8 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         await super().open()
         members = self._metadata_members()
         if self.identity.member in members:
-            self._metadata = self._replicas = await self._open_replicas()
-            serve_state(self.internal_port.server, NAME, ShardState, self._replicas)
+            self._metadata = self.replicas = await self._open_replicas()
+            serve_state(self.internal_port.server, NAME, ShardState, self.replicas)
         else:
             # This node must also reject the removal of a metadata node, before it drains that node's drives.
             self.replica_nodes[FIRST_GROUP] = self.config.objects.metadata_nodes
@@ -166,8 +164,8 @@ class ObjectsService(ShardedService[ObjectsConfig]):
                 section.revoked_access_keys,
             )
             self._root_user_task = scope.spawn(root, name="root user")
-        if self._replicas is not None:
-            self._start_maintenance(self._replicas, scope)
+        if self.replicas is not None:
+            self._start_maintenance(self.replicas, scope)
 
     async def still_needed(self, member: Member) -> str:
         assert self._metadata is not None
@@ -176,12 +174,10 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         except S3Error as error:
             return str(error)
 
-    def _start_maintenance(self, replicas: ReplicatedMetadata, scope: TaskScope) -> None:
+    def _start_maintenance(self, replicas: PlacedMetadata, scope: TaskScope) -> None:
         """Starts leader balancing, lifecycle expiration, garbage collection and notifications."""
-        scope.spawn(self._shards.run(), name="balance")
-        expirer = LifecycleExpirer(
-            replicas, self.retention_clock, replicas.is_leader_for, self.config.objects.lifecycle_day_s
-        )
+        scope.spawn(replicas.shards.run(), name="balance")
+        expirer = LifecycleExpirer(replicas, self.retention_clock, replicas.leads, self.config.objects.lifecycle_day_s)
         spawn_job(scope, "lifecycle rules", expirer.run)
         collector = GarbageCollector(replicas, self.data.delete, self.retention_clock, self._blob_ids_being_read)
         spawn_job(scope, "garbage collection", collector.run)
@@ -189,7 +185,7 @@ class ObjectsService(ShardedService[ObjectsConfig]):
             replicas, self._sender, self.process.runtime, self.config.objects.region, self._duplicate_events
         )
         self.process.metrics.register(notifier)
-        scope.spawn(self._shards.run_on_leaders(notifier.run), name="notifications")
+        scope.spawn(replicas.shards.run_on_leaders(notifier.run), name="notifications")
 
     async def _blob_ids_being_read(self) -> set[bytes]:
         return await self.data.readers.pinned_blob_ids(self._peer_channels())
@@ -200,13 +196,11 @@ class ObjectsService(ShardedService[ObjectsConfig]):
 
     def _drive_list_version(self) -> int | None:
         """Returns the applied index of the local replica that stores the drives, or None if there is none."""
-        if self._replicas is None:
-            return None
-        shards = self._replicas.shards
-        return shards[ListDrives().shard(len(shards)) or 0].replica.status.applied_index
+        shard = None if self.replicas is None else self.replicas.shards.local(0)
+        return None if shard is None else shard.replica.status.applied_index
 
     def _start_repair_tasks(self, scrubbers: Sequence[Scrubber], scope: TaskScope) -> None:
-        section, clock, replicas = self.config.objects, self.process.runtime.clock, self._replicas
+        section, clock, replicas = self.config.objects, self.process.runtime.clock, self.replicas
         if replicas is None:
             RepairMetrics(self.process.metrics, None, [], scrubbers)
             return
@@ -222,11 +216,9 @@ class ObjectsService(ShardedService[ObjectsConfig]):
                 self.retention_clock,
                 section.check_interval_s,
             )
-            for number in range(len(replicas.shards))
+            for number in range(replicas.shard_count)
         ]
-        lost = DriveMonitor(
-            replicas, self.drives, clock, section.drive_lost_s, lambda: replicas.shards[0].replica.leadership.is_self
-        )
+        lost = DriveMonitor(replicas, self.drives, clock, section.drive_lost_s, partial(replicas.leads, 0))
         scope.spawn(repairs.run(), name="repairs")
         spawn_job(scope, "drive monitor", lost.run)
         for scanner in self._scanners:
@@ -237,13 +229,15 @@ class ObjectsService(ShardedService[ObjectsConfig]):
         names = self.config.objects.metadata_nodes
         return [member for member in self.identity.members if not names or member.name in names]
 
-    async def _open_replicas(self) -> ReplicatedMetadata:
+    async def _open_replicas(self) -> PlacedMetadata:
         section = self.config.objects
-        self._shards = await self.replicate_shards(
+        shards = await self.replicate_shards(
             FIRST_GROUP, "metadata", ShardState, section.shards, nodes=section.metadata_nodes
         )
-        ShardMetrics(self.process.metrics, self._shards.shards)
-        return ReplicatedMetadata(self._shards.shards)
+        ShardMetrics(self.process.metrics, shards.by_group)
+        metadata = PlacedMetadata(shards)
+        self.host.on_replica_opened.append(metadata.on_replica_opened)
+        return metadata
 
     def _add_s3_port(self, metadata: Metadata) -> None:
         section, runtime = self.config.objects, self.process.runtime

@@ -1,7 +1,7 @@
 """Prometheus metrics of the object store, computed at scrape time."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from prometheus_client import CollectorRegistry
@@ -13,7 +13,7 @@ from cluster.pipeline.core import UNKNOWN
 from cluster.pipeline.metrics import MetricAlias, status_label
 from cluster.replica.shards import Shard
 from cluster.telemetry.series import labelled_metric_family
-from services.objects.metadata.interface import ShardState
+from services.objects.metadata.interface import FIRST_GROUP, ShardState
 from services.objects.protection.repair_scanner import RepairScanner
 from services.objects.protection.repairs import RepairQueue
 from services.objects.protection.scrubber import Scrubber
@@ -29,7 +29,7 @@ class RepairMetrics(Collector):
         scanners: Sequence[RepairScanner],
         scrubbers: Sequence[Scrubber],
     ) -> None:
-        """Registers the repair metrics. `repairs` is None in a process without metadata replicas."""
+        """Registers the repair metrics. `repairs` is None in a process that never has metadata replicas."""
         self._repairs = repairs
         self._scanners = scanners
         self._scrubbers = scrubbers
@@ -88,12 +88,14 @@ class RepairMetrics(Collector):
 class ShardMetrics(Collector):
     """Metrics for the metadata shards and their storage engines."""
 
-    def __init__(self, registry: CollectorRegistry, shards: Sequence[Shard[ShardState]]) -> None:
-        self._shards = shards
+    def __init__(self, registry: CollectorRegistry, by_group: Mapping[int, Shard[ShardState]]) -> None:
+        """Registers the metrics. `by_group` has the local replicas, and is updated in place."""
+        self._by_group = by_group
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:
-        replicas = {str(number): shard.replica for number, shard in enumerate(self._shards)}
+        shards = {str(group - FIRST_GROUP): shard for group, shard in sorted(self._by_group.items())}
+        replicas = {number: shard.replica for number, shard in shards.items()}
         applied = [(number, replica.status.applied_index) for number, replica in replicas.items()]
         text = "Last Raft index of a metadata shard applied by this process."
         yield labelled_metric_family(CounterMetricFamily, "orrery_objects_metadata_applied", text, ("shard",), applied)
@@ -101,13 +103,13 @@ class ShardMetrics(Collector):
         text = "Whether this process leads a metadata shard."
         yield labelled_metric_family(GaugeMetricFamily, "orrery_objects_metadata_leads", text, ("shard",), leads)
         families: dict[str, CounterMetricFamily | GaugeMetricFamily] = {}
-        for number, shard in enumerate(self._shards):
+        for number, shard in shards.items():
             for measure in shard.disk.metrics():
                 kind = CounterMetricFamily if measure.is_counter else GaugeMetricFamily
                 family = families.setdefault(
                     measure.name, kind(f"orrery_{measure.name}", measure.text, labels=("shard",))
                 )
-                family.add_metric((str(number),), measure.value)
+                family.add_metric((number,), measure.value)
         yield from families.values()
 
 

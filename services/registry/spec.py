@@ -9,7 +9,7 @@ SPEC = ServiceSpec(
     processes=3,
     first_port=70,
     room=3,
-    further_port=430,
+    further_ports=(430, 440, 450),
     standard_port=8500,
     endpoints={"registry": "", "consul": "http://"},
     more_ports={"dns": PortSpec("dns.listen", 4, 8600, has_datagrams=True, takes_list=True)},

@@ -2,13 +2,15 @@
 
 Both keep snapshots in the memory of the node that opened them, to which other nodes forward requests. Only the user who
 opened one can use it, and every use checks the grants again.
+
+The snapshot of a shard on another node stays on that node, under a lease that `RemoteShards` renews.
 """
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import nullcontext
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -19,7 +21,7 @@ from services.search.cursors import Scroll
 from services.search.engine.interface import Snapshot
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
-from services.search.peers import ALL, PeerResponse, Peers, PointRequest, ScrollRequest
+from services.search.peers import ALL, LeaseRequest, PeerResponse, Peers, PointRequest, ScrollRequest
 from services.search.permissions import require_scroll
 from services.search.result_size import NODE_CHECK_BYTES, NodeMemory, decoded_size, too_large
 
@@ -28,6 +30,9 @@ SCROLLS_BYTES_MAX = POINTS_BYTES_MAX = 512 << 20
 FORWARDED_PAGES_MAX = 16
 """The pages that a node requests from one member at a time. Their size is unknown until they arrive."""
 POINTS_MAX = 300
+KEPT_SNAPSHOTS_MAX = 10_000
+LEASE_MARGIN_S = 90.0
+"""The time beyond a search's timeout for which a node keeps a snapshot without a request from its coordinator."""
 ValueT = TypeVar("ValueT")
 
 
@@ -51,12 +56,27 @@ class _Contexts(Generic[ValueT]):
         self._now_s = now_s
         self._timeout_s = timeout_s
         self._leases: dict[str, _Lease[ValueT]] = {}
+        self.release: Callable[[list[str]], None] = lambda _: None
+        """The function that receives the IDs of the remote snapshots of a value that has ended."""
 
     def __len__(self) -> int:
         return len(self._leases)
 
     def expire(self) -> None:
-        self._leases = {key: each for key, each in self._leases.items() if each.expires_s > self._now_s()}
+        now_s = self._now_s()
+        for key in [key for key, each in self._leases.items() if each.expires_s <= now_s]:
+            self._remove(key)
+
+    def remote_ids(self) -> Iterator[str]:
+        """Yields the IDs of the snapshots that other nodes keep for the values."""
+        for lease in self._leases.values():
+            yield from self._remote_ids(lease.value)
+
+    def _remote_ids(self, value: ValueT) -> list[str]:
+        return []
+
+    def _remove(self, key: str) -> None:
+        self.release(self._remote_ids(self._leases.pop(key).value))
 
     def _keep(self, value: ValueT, user: str, keep_alive_s: float, limit: int, plural: str) -> str:
         self.expire()
@@ -72,7 +92,7 @@ class _Contexts(Generic[ValueT]):
         keys = [*self._leases] if request.id == ALL else self._leases.keys() & {request.id}
         own = {key: each for key in keys if (each := self._leases[key]).user == request.user and each.expires_s > now_s}
         for key in own if request.clear else ():
-            del self._leases[key]
+            self._remove(key)
         return own
 
     def _use(self, request: ScrollRequest | PointRequest) -> ValueT:
@@ -84,7 +104,59 @@ class _Contexts(Generic[ValueT]):
         return lease.value
 
 
-class Scrolls(_Contexts[Scroll]):
+class _ScrollContexts(_Contexts[Scroll]):
+    """Searches between their pages, with a limit on their memory."""
+
+    def __init__(
+        self,
+        peers: Peers,
+        now_s: Callable[[], float],
+        timeout_s: float,
+        outdated_bytes: Callable[[Iterable[Mapping]], int],
+    ) -> None:
+        super().__init__(peers, now_s, timeout_s)
+        self._outdated_bytes = outdated_bytes
+
+    def _require_room(self, scroll: Scroll) -> None:
+        self.expire()
+        scrolls = [scroll, *(each.value for each in self._leases.values())]
+        kept_bytes = self._outdated_bytes(cursor.mapping for each in scrolls for cursor in each.cursors)
+        if kept_bytes + sum(each.request_bytes for each in scrolls) > SCROLLS_BYTES_MAX:
+            raise too_large("requests and outdated mappings of the node's open scrolls", SCROLLS_BYTES_MAX)
+        self.limit_rankings(scroll)
+
+    def limit_rankings(self, scroll: Scroll) -> None:
+        """Makes a scroll rank its next page again if the other scrolls keep too many matches."""
+        scroll.ranking_bytes = 0
+        if sum(each.value.ranking_bytes for each in self._leases.values()) > SCROLLS_BYTES_MAX:
+            scroll.release_rankings()
+        scroll.ranking_bytes = scroll.measure_rankings()
+
+
+class KeptSnapshots(_ScrollContexts):
+    """The searches of one shard each that this node keeps for other coordinators, who have checked the grants.
+
+    A snapshot stays readable after its replica has left the node.
+    """
+
+    def keep(self, scroll: Scroll) -> str:
+        """Registers a search and returns its ID. Raises SearchError."""
+        self._require_room(scroll)
+        return self._keep(scroll, "", self._timeout_s + LEASE_MARGIN_S, KEPT_SNAPSHOTS_MAX, "snapshots for other nodes")
+
+    def use(self, snapshot_id: str) -> Scroll:
+        """Returns a search and renews its lease. Raises SearchError."""
+        return self._use(ScrollRequest(snapshot_id, ""))
+
+    async def update_leases(self, request: LeaseRequest) -> PeerResponse:
+        for lease in filter(None, map(self._leases.get, request.renewed)):
+            lease.expires_s = self._now_s() + lease.keep_alive_s
+        for snapshot_id in request.released:
+            self._leases.pop(snapshot_id, None)
+        return PeerResponse()
+
+
+class Scrolls(_ScrollContexts):
     """The scrolls of all nodes."""
 
     def __init__(
@@ -96,28 +168,19 @@ class Scrolls(_Contexts[Scroll]):
         memory: NodeMemory,
         outdated_bytes: Callable[[Iterable[Mapping]], int],
     ) -> None:
-        super().__init__(peers, now_s, timeout_s)
+        super().__init__(peers, now_s, timeout_s, outdated_bytes)
         self._next_page = next_page
-        self._memory, self._outdated_bytes = memory, outdated_bytes
+        self._memory = memory
         self._forwarding = defaultdict[int, asyncio.Semaphore](lambda: asyncio.Semaphore(FORWARDED_PAGES_MAX))
         peers.handle(ScrollRequest, self._serve)
 
     def keep(self, scroll: Scroll, user: str, keep_alive_s: float) -> str:
         """Registers a scroll and returns its ID. Raises SearchError."""
-        self.expire()
-        scrolls = [scroll, *(each.value for each in self._leases.values())]
-        kept_bytes = self._outdated_bytes(cursor.mapping for each in scrolls for cursor in each.cursors)
-        if kept_bytes + sum(each.request_bytes for each in scrolls) > SCROLLS_BYTES_MAX:
-            raise too_large("requests and outdated mappings of the node's open scrolls", SCROLLS_BYTES_MAX)
-        self._limit_rankings(scroll)
+        self._require_room(scroll)
         return self._keep(scroll, user, keep_alive_s, SCROLLS_MAX, "scrolls")
 
-    def _limit_rankings(self, scroll: Scroll) -> None:
-        """Makes a scroll rank its next page again if the other scrolls keep too many matches."""
-        scroll.ranking_bytes = 0
-        if sum(each.value.ranking_bytes for each in self._leases.values()) > SCROLLS_BYTES_MAX:
-            scroll.release_rankings()
-        scroll.ranking_bytes = scroll.measure_rankings()
+    def _remote_ids(self, value: Scroll) -> list[str]:
+        return value.remote_ids()
 
     async def next_page(self, scroll_id: str, caller: Caller, keep_alive_s: float | None) -> bytes:
         """Returns the JSON of the next page. Raises SearchError and AccessDenied."""
@@ -147,7 +210,7 @@ class Scrolls(_Contexts[Scroll]):
         try:
             page = await self._next_page(scroll)
         finally:
-            self._limit_rankings(scroll)
+            self.limit_rankings(scroll)
         page = {"_scroll_id": request.id, "took": int((self._now_s() - started_s) * 1000), **page}
         return PeerResponse(json=msgspec.json.encode(page), indexes=[*scroll.index_ids], aliases=scroll.aliases)
 
@@ -169,17 +232,21 @@ class Point(Struct, frozen=True):
 _decode_points = msgspec.json.Decoder(dict[str, tuple[Point, float]]).decode
 
 
-class Points(_Contexts[tuple[Point, dict[bytes, Snapshot], dict[int, int]]]):
+_OpenPoint: TypeAlias = tuple[Point, dict[bytes, Snapshot | str], dict[int, int]]
+
+
+class Points(_Contexts[_OpenPoint]):
     """The points in time of all nodes, each with its snapshots and the sizes of its alias filters.
 
-    An empty shard has no snapshot. A size is keyed by its filter's identity, because points share an unchanged filter.
+    An empty shard has no snapshot, and a shard on another node has the ID of one. A size is keyed by its filter's
+    identity, because points share an unchanged filter.
     """
 
     def __init__(self, peers: Peers, now_s: Callable[[], float], timeout_s: float) -> None:
         super().__init__(peers, now_s, timeout_s)
         peers.handle(PointRequest, self._serve)
 
-    def keep(self, point: Point, snapshots: dict[bytes, Snapshot], user: str, keep_alive_s: float) -> str:
+    def keep(self, point: Point, snapshots: dict[bytes, Snapshot | str], user: str, keep_alive_s: float) -> str:
         """Registers a point in time and returns its ID. Raises SearchError."""
         self.expire()
         sizes = {key: size for each in self._leases.values() for key, size in each.value[2].items()}
@@ -191,8 +258,11 @@ class Points(_Contexts[tuple[Point, dict[bytes, Snapshot], dict[int, int]]]):
             raise too_large("alias filters of the node's points in time", POINTS_BYTES_MAX)
         return self._keep((point, snapshots, own), user, keep_alive_s, POINTS_MAX, "points in time")
 
-    def snapshot(self, request: PointRequest, key: bytes) -> Snapshot | None:
-        """Returns a snapshot of one of this node's points in time. Raises SearchError."""
+    def _remote_ids(self, value: _OpenPoint) -> list[str]:
+        return [each for each in value[1].values() if isinstance(each, str)]
+
+    def snapshot(self, request: PointRequest, key: bytes) -> Snapshot | str | None:
+        """Returns a snapshot of one of this node's points in time, or its ID on another node. Raises SearchError."""
         return self._use(request)[1].get(key)
 
     async def describe(self, request: PointRequest, caller: Caller) -> Point:

@@ -58,7 +58,7 @@ class TimedSnapshot(Struct):
 
 
 class Cursor(Struct, eq=False):
-    """A search of one shard. It has no snapshot if the shard is empty or has failed."""
+    """A search of one shard. It has no snapshot if the shard is empty, has failed or was searched on another node."""
 
     key: bytes
     plan: Plan
@@ -69,6 +69,8 @@ class Cursor(Struct, eq=False):
     error: SearchError | None = None
     point: PointRequest | None = None
     opened: tuple[TimedSnapshot, ShardSearch] | None = None
+    remote_id: str = ""
+    """The ID of the snapshot that another node keeps for this search."""
     offset: int = 0
     source_bytes_max: float = inf
     result: ShardResult | None = None
@@ -103,6 +105,10 @@ class Scroll(Struct, eq=False):
     """The estimated memory of the request and its plans."""
     ranking_bytes: int = 0
     """The last result of `measure_rankings`."""
+
+    def remote_ids(self) -> list[str]:
+        """Returns the IDs of the snapshots that other nodes keep for this search."""
+        return [each.remote_id for each in self.cursors if each.remote_id]
 
     def measure_rankings(self) -> int:
         """Returns the estimated memory of the matches that the shards keep for the next pages."""

@@ -16,19 +16,18 @@ from msgspec.structs import replace
 
 from cluster.pipeline import AccessDenied, Caller
 from cluster.replica import ReplicaError
-from cluster.replica.shards import FixedShards
 from runtime import Randomness
 from services.search.catalog import BLOCKS, Catalog, Index, choose_shard, index_not_found
 from services.search.catalog_store import ATTEMPTS_MAX, BLOCK_DELAY_S, CatalogStore, same_index
 from services.search.compatibility import require_compatible
 from services.search.engine.interface import IndexBusy, QueryFailed
-from services.search.errors import QUERY_SHARD, SearchError
+from services.search.errors import QUERY_SHARD, SearchError, ShardNotLocal
 from services.search.faults import RefreshPoints
-from services.search.feeder import Feeder
 from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping, requires_routing
 from services.search.permissions import reject_denied_alias, to_security_exception
-from services.search.records import VERSION_MAX, Change, Records, WriteDocuments, group_of
+from services.search.record_reads import DocumentReader, RecordReads
+from services.search.records import VERSION_MAX, Change, WriteDocuments
 from services.search.result_size import NODE_BYTES_MAX, NodeMemory, ResultSize
 from services.search.work_budget import ThreadRequired, WorkBudget
 from services.search.writes import (
@@ -175,18 +174,19 @@ class DocumentStore:
     def __init__(
         self,
         catalog: CatalogStore,
-        groups: FixedShards[Records],
-        feeder: Feeder,
+        reads: RecordReads,
+        throttle: Callable[[bytes, int], Awaitable[None]],
         random: Randomness,
         refresh_points: RefreshPoints | None = None,
         *,
         memory: NodeMemory,
     ) -> None:
+        """`throttle` can delay a batch. It receives the key of the shard and the number of writes."""
         self._memory = memory
         self.refresh_points = refresh_points
         self._catalog = catalog
-        self._groups = groups
-        self._feeder = feeder
+        self._reads = reads
+        self._throttle = throttle
         self._random = random
         self._mapping_retries = WeakValueDictionary[int, asyncio.Lock]()
         """Serializes an index's requests whose new fields met a conflict. Otherwise only one succeeds per attempt."""
@@ -194,19 +194,15 @@ class DocumentStore:
     def new_id(self) -> str:
         return urlsafe_b64encode(self._random.bytes(15)).decode()
 
-    async def read_barrier(self, keys: Iterable[bytes]) -> None:
-        """Waits until the local records of the shards include every acknowledged write. Raises ReplicaError."""
-        for group in sorted(set(map(group_of, keys))):
-            await self._groups.shards[group].read()
+    def reader(self) -> DocumentReader:
+        """Returns the reader for a new request."""
+        return DocumentReader(self._reads)
 
     def route(self, index: Index, document_id: str, routing: str | None) -> bytes:
         """Returns the key of a document's shard. Raises SearchError if the mapping requires a routing value."""
         if routing is None and requires_routing(index.mappings):
             raise _routing_missing(index, document_id)
         return index.route(routing or document_id)
-
-    def local_document(self, key: bytes, document_id: str) -> Change | None:
-        return self._feeder.records(key).document(key, document_id)
 
     async def visible_source(self, index: Index, source: bytes) -> bytes | None:
         """Returns the part of a source that the `_source` mapping exposes, or None if it is disabled."""
@@ -215,16 +211,12 @@ class DocumentStore:
         await asyncio.sleep(0)
         return await self._catalog.budget().run(partial(mapping.visible_source, source), [msgspec.Raw(source)])
 
-    def is_refreshed(self, key: bytes, document: Change) -> bool:
-        """Returns whether an explicit refresh has followed the write of a document."""
-        return document.sequence <= self._feeder.records(key).header(key).refreshed
-
     async def refresh(self, keys: Iterable[bytes]) -> int:
         """Makes all acknowledged writes visible to later searches on every node. Returns the number of failures."""
 
         async def refresh_shard(key: bytes) -> bool:
             try:
-                await self._groups.propose(WriteDocuments(key, 0, [], refresh=True))
+                await self._reads.groups.propose(WriteDocuments(key, 0, [], refresh=True))
             except ReplicaError:
                 return True
             return False
@@ -324,11 +316,6 @@ class DocumentStore:
         if not any(each.update for each in operations):
             await self._write_prepared(index, operations, refresh, budget)
             return
-        try:
-            await self.read_barrier(each.key for each in operations if each.update and each.error is None)
-        except FAILURES as error:
-            _fail(operations, error)
-            return
         with ResultSize("updated documents", NODE_BYTES_MAX).counted_in(self._memory) as merged:
             await self._write_updates(index, operations, refresh, budget, returned=returned, merged=merged)
 
@@ -343,10 +330,17 @@ class DocumentStore:
         merged: ResultSize,
     ) -> None:
         """Writes operations in parts, so that few updated documents are in memory at a time."""
-        start = 0
+        start, reader = 0, self.reader()
+        for each in operations if reader.fetches_ahead else ():
+            if each.update and each.error is None:
+                reader.expect(each.key, each.write.id)
         for end, each in enumerate(operations, 1):
             if each.update and each.error is None:
-                self._prepare_and_count(each, returned, merged)
+                try:
+                    self._prepare_and_count(each, await reader.read(each.key, each.write.id), returned, merged)
+                except ReplicaError as error:
+                    _fail(operations, error)
+                    return
                 await asyncio.sleep(0)
             if merged.used_bytes < MERGED_BYTES_MAX and end < len(operations):
                 continue
@@ -392,10 +386,12 @@ class DocumentStore:
         await asyncio.gather(*(self._write_shard(index, key, own, refresh) for key, own in by_shard.items()))
         return index
 
-    def _prepare_and_count(self, operation: Operation, returned: ResultSize, merged: ResultSize) -> None:
+    def _prepare_and_count(
+        self, operation: Operation, current: Change | None, returned: ResultSize, merged: ResultSize
+    ) -> None:
         """Prepares an update. It fails if the node or the response cannot hold its document."""
         assert operation.update is not None
-        prepare_update(operation, self.local_document(operation.key, operation.write.id))
+        prepare_update(operation, current)
         try:
             merged.add(len(operation.source))
             if operation.update.returned is not False:
@@ -457,19 +453,19 @@ class DocumentStore:
     async def _write_shard(self, index: Index, key: bytes, operations: list[Operation], refresh: bool) -> None:
         points = self.refresh_points
         if points and points.pipeline.fault_injector is not None and not refresh and points.is_due(index, key):
-            with suppress(ReplicaError):  # The write reports its own failure.
+            with suppress(ReplicaError, ShardNotLocal):  # The write reports its own failure.
                 started_s = points.pipeline.now_s()
-                await self.read_barrier([key])
-                await points.record(key, started_s)
+                if await self._reads.read_barrier(key):
+                    await points.record(key, started_s)
         for batch in command_batches(operations):
-            await self._feeder.throttle(key)
+            await self._throttle(key, len(batch))
             try:
                 writable_s = await self._catalog.require_writable(index, BLOCK_DELAY_S / 2)
             except FAILURES as error:
                 return _fail(operations, error)
             try:
                 command = WriteDocuments(key, index.version, [*map(conditional_write, batch)], refresh)
-                outcomes = await self._groups.propose(command)
+                outcomes = await self._reads.groups.propose(command)
             except ReplicaError as error:
                 # The later batches are not proposed, because this one could still be applied after them.
                 _fail(batch, error)

@@ -7,6 +7,7 @@ ILLEGAL_ARGUMENT = "illegal_argument_exception"
 TIMEOUT = "timeout_exception"
 MAPPER_PARSING = "mapper_parsing_exception"
 QUERY_SHARD = "query_shard_exception"
+NO_SHARD = "no_shard_available_action_exception"
 REASON_LENGTH_MAX = 1000
 
 
@@ -33,6 +34,22 @@ class SearchError(Exception):
     def body(self) -> dict[str, Any]:
         """Returns the body of an error response."""
         return {"error": {"root_cause": [self.cause()], **self.cause()}, "status": self.status}
+
+
+class ShardNotLocal(SearchError):
+    """This node has no replica of a shard that it may read. Another node can execute the request."""
+
+    def __init__(self) -> None:
+        super().__init__(NO_SHARD, "the node has no replica of the shard", 503)
+
+
+class IndexBehind(SearchError):
+    """This node's index of a shard lacks changes that a search must include."""
+
+    REASON = "the index of the shard is not up to date"
+
+    def __init__(self) -> None:
+        super().__init__(NO_SHARD, self.REASON, 503)
 
 
 def approximate(cause: str) -> SearchError:

@@ -1,6 +1,7 @@
 """Rejects a deletion whose fuzzy terms or phrase prefixes match more terms of an index than OpenSearch would search."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 
 from services.search.engine import query as q
 from services.search.engine.interface import Snapshot
@@ -29,12 +30,20 @@ def limited_leaves(query: q.Query) -> Iterator[tuple[_Limited, int]]:
             yield from limited_leaves(clause)
 
 
-def check_expansions(query: q.Query, snapshots: list[Snapshot]) -> None:
-    """Raises SearchError if a leaf has more terms in the shards of an index than OpenSearch would search. It blocks."""
-    for leaf, limit in limited_leaves(query):
+def expanded_terms(query: q.Query, snapshot: Snapshot) -> list[list[str]]:
+    """Returns the terms of each limited leaf in one shard, up to one more than the leaf's limit. It blocks."""
+    return [[*dict.fromkeys(_expanded_terms(leaf, snapshot))][: limit + 1] for leaf, limit in limited_leaves(query)]
+
+
+def check_expansions(query: q.Query, snapshots: list[Snapshot], remote: Sequence[list[list[str]]] = ()) -> None:
+    """Raises SearchError if a leaf has more terms in the shards of an index than OpenSearch would search. It blocks.
+
+    `remote` has the `expanded_terms` of the shards on other nodes.
+    """
+    for at, (leaf, limit) in enumerate(limited_leaves(query)):
         terms: set[str] = set()
-        for snapshot in snapshots:
-            terms.update(_expanded_terms(leaf, snapshot))
+        for own in chain((each[at] for each in remote), (_expanded_terms(leaf, each) for each in snapshots)):
+            terms.update(own)
             if len(terms) > limit:
                 kind = "fuzzy term" if isinstance(leaf, q.Fuzzy) else "phrase prefix"
                 raise approximate(f"a {kind} that matches more than {limit} terms of [{leaf.field[2:]}]")

@@ -58,7 +58,7 @@ class RefreshPoint(NamedTuple):
 
 
 class RefreshPoints:
-    """The states to which `stale` can return the shards that this node has written while it had an injector."""
+    """The states to which `stale` can return the local shards that this node has written while it had an injector."""
 
     def __init__(self, pipeline: Pipeline, feeder: Feeder) -> None:
         self.pipeline = pipeline
@@ -68,7 +68,8 @@ class RefreshPoints:
     def is_due(self, index: Index, key: bytes) -> bool:
         """Returns whether a write without a refresh must be preceded by `record`."""
         point = self._current(index, key)
-        return point is None or (not point.is_searchable and self._needs_snapshots())
+        is_missing = point is None or (not point.is_searchable and self._needs_snapshots())
+        return is_missing and self._feeder.is_local(key)
 
     async def record(self, key: bytes, taken_s: float) -> None:
         """Records the state of a shard whose records include all writes that were acknowledged before `taken_s`."""
@@ -94,7 +95,7 @@ class RefreshPoints:
         return (injector := self.pipeline.fault_injector) is not None and injector.has_rule_for(STALE)
 
     def _current(self, index: Index, key: bytes) -> RefreshPoint | None:
-        point = self._points.get(key)
+        point = self._points.get(key) if self._feeder.is_local(key) else None
         if point is None or point.sequence < self._feeder.records(key).header(key).refreshed:
             return None
         return point if self.pipeline.now_s() - point.taken_s < _refresh_interval_s(index) else None

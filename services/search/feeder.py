@@ -1,8 +1,11 @@
-"""Derives this replica's full-text indexes from the records.
+"""Derives this node's full-text indexes from the records of its replicas.
 
 An index advances its watermark only when it has reached the end of its shard's changes. At any earlier point it could
 lack a document whose only remaining change is later. A missing or damaged index opens with the watermark 0 and is
 rebuilt.
+
+A replica that moves here is indexed once it serves requests. The indexes of a group without a local replica are
+deleted, whether it left just now or before a restart.
 
 The feeder's pass over all shards, once a second, also suspends unused indexes and detects that the node is idle.
 """
@@ -16,7 +19,8 @@ from math import inf
 
 from cluster.jobs import job_item
 from cluster.replica import ReplicaError
-from cluster.replica.shards import FixedShards, Shard
+from cluster.replica.fixed_shards import FixedShards
+from cluster.replica.shards import Shard
 from cluster.service.free_space import FreeSpaceMonitor
 from runtime import Runtime
 from runtime.failpoints import failpoint, register
@@ -25,6 +29,7 @@ from services.search.batch import ChangeBatch, ShortBatch, count_entries
 from services.search.catalog import Index
 from services.search.catalog_store import CatalogStore
 from services.search.engine.interface import RebuildRequired, SearchIndex, SearchIndexes, Snapshot
+from services.search.errors import ShardNotLocal
 from services.search.local_shard import DIRECTORY, LocalShard
 from services.search.metrics import SearchMetrics
 from services.search.records import Change, DropShard, Header, PurgeTombstones, Records, group_of
@@ -62,7 +67,6 @@ COST_MAX = 8 << 20
 ENTRY_BYTES_MAX = 32 << 20
 """The total of `SearchIndex.entry_bytes` at which a batch ends, and at which a shard is flushed."""
 THROTTLE_LAG = 50_000
-THROTTLE_S = 0.5
 
 BEFORE_COMMIT = register("search.before_commit")
 _log = logging.getLogger(__name__)
@@ -110,12 +114,66 @@ class Feeder:
         self._turns = TurnScheduler(self._now_s, self._wake)
         self._activity: list[tuple[int, int]] = []
         self._active_s = self._released_s = self._now_s()
+        self._initial_replicas = {each for each in groups.shards if each.state.index}
+        """The replicas that had records when the process started. A new member starts with empty ones."""
+        self._warm_replicas: set[Shard[Records]] = set()
+        groups.on_shard_removed.append(self._on_replica_removed)
+
+    def is_local(self, key: bytes) -> bool:
+        """Returns whether this node has a replica of a shard that serves requests."""
+        return self._groups.local(group_of(key)) is not None
 
     def records(self, key: bytes) -> Records:
-        return self._groups.shards[group_of(key)].state
+        """Returns the local records of a shard's group. Do not keep them across an `await`. Raises ShardNotLocal."""
+        if (replica := self._groups.local(group_of(key))) is None:
+            raise ShardNotLocal
+        return replica.state
 
     def headers(self) -> dict[bytes, Header]:
-        return {key: header for group in self._groups.shards for key, header in group.state.headers().items()}
+        """Returns the headers of the local shards."""
+        serving = (each for each in self._groups.shards if self._groups.serving(each.group))
+        return {key: header for group in serving for key, header in group.state.headers().items()}
+
+    def _on_replica_removed(self, replica: Shard[Records]) -> None:
+        self._initial_replicas.discard(replica)
+        self._warm_replicas.discard(replica)
+        for key, shard in self.shards.items():
+            if self._groups.group_ids[group_of(key)] == replica.group:
+                shard.is_obsolete, shard.arrival_sequence = True, None
+                shard.wake_waiters()
+        self._wake.set()
+
+    def required_sequence(self, key: bytes) -> int | None:
+        """Returns the sequence number that a search must cover, or None if the shard has never had a document.
+
+        Call it after a read barrier. An index on a replica that has moved here must also cover the writes that other
+        nodes have made searchable without a refresh. Raises ShardNotLocal.
+        """
+        if not (header := self.records(key).header(key)).sequence:
+            return None
+        if not self.has_moved_here(key):
+            return header.refreshed
+        if (shard := self.local(key)).arrival_sequence is None:
+            shard.arrival_sequence = header.sequence
+        return max(header.refreshed, shard.arrival_sequence)
+
+    def has_moved_here(self, key: bytes) -> bool:
+        return self._groups.is_sparse and self._groups.local(group_of(key)) not in self._initial_replicas
+
+    def is_warming_up(self, replica: Shard[Records]) -> bool:
+        """Returns whether a replica has yet to open or build its first indexes, except those that lack disk space."""
+        if replica in self._warm_replicas or self._groups.serving(replica.group) is None:
+            return False
+        shards = [self.local(key) for key in replica.state.headers()]
+        if any(not each.watermark and not each.lacks_space for each in shards):
+            return True
+        self._warm_replicas.add(replica)
+        return False
+
+    def is_building(self, key: bytes) -> bool:
+        """Returns whether the index of a replica that has moved here is incomplete. Call `required_sequence` first."""
+        shard = self.shards.get(key)
+        return shard is not None and shard.watermark < (shard.arrival_sequence or 0)
 
     def local(self, key: bytes) -> LocalShard:
         if key not in self.shards:
@@ -123,18 +181,17 @@ class Feeder:
         return self.shards[key]
 
     def lag(self, key: bytes) -> int:
-        """Returns the number of a shard's changes that are not yet searchable on this replica."""
+        """Returns the number of a shard's changes that are not yet searchable on this node, or 0 if it is not local."""
         watermark = self.shards[key].watermark if key in self.shards else 0
-        return max(0, self.records(key).header(key).sequence - watermark)
+        return max(0, self.records(key).header(key).sequence - watermark) if self.is_local(key) else 0
 
-    async def throttle(self, key: bytes) -> None:
-        """Delays a writer while the index is far behind, so that the feeder can reach the end and commit."""
+    def is_far_behind(self, key: bytes) -> bool:
+        """Returns whether writers must pause, so that the feeder can reach the end of a local shard and commit."""
         position = self.shards[key].position if key in self.shards else 0
-        if self.records(key).header(key).sequence - position > THROTTLE_LAG:
-            await asyncio.sleep(THROTTLE_S)
+        return self.is_local(key) and self.records(key).header(key).sequence - position > THROTTLE_LAG
 
     async def wait_for(self, key: bytes, sequence: int, timeout_s: float) -> Snapshot | None:
-        """Returns a snapshot that covers a sequence number, or None after the timeout."""
+        """Returns a snapshot that covers a sequence number, or None after the timeout or once the replica has left."""
         shard = self.local(key)
         shard.searched_s = self._active_s = self._now_s()
         if shard.is_deferred:
@@ -152,7 +209,7 @@ class Feeder:
                     await shard.resume()
                     if not shard.covers(sequence):
                         self._wake.set()
-                    while not shard.covers(sequence):
+                    while not shard.covers(sequence) and not shard.is_obsolete:
                         await shard.published.wait()
         finally:
             shard.waiters -= 1
@@ -170,7 +227,8 @@ class Feeder:
         After `orrery recover`, the sequence numbers below their watermarks can belong to other changes.
         """
         disk = self._runtime.disk
-        lost = {number for number, group in enumerate(self._groups.shards) if group.replica.recovery_status}
+        replicas = map(self._groups.by_group.get, self._groups.group_ids)
+        lost = {number for number, each in enumerate(replicas) if each is None or each.replica.recovery_status}
         if lost and await disk.exists(DIRECTORY):
             for name in await disk.list(DIRECTORY):
                 with suppress(ValueError, IndexError):
@@ -219,11 +277,15 @@ class Feeder:
             started_s = self._now_s()
             with job_item("feeder", shard.directory):
                 try:
-                    if shard.key in owners and shard.key in headers:
+                    if shard.is_obsolete or self._is_dropped(shard.key, headers):
+                        await self._discard(shard)
+                    elif shard.key in owners and shard.key in headers:
                         if await self._feed(shard, owners[shard.key], turn):
                             self._wake.set()
-                    elif shard.key not in headers and self._is_settled():
-                        await self._discard(shard)
+                    elif shard.has_writer and not self.is_local(shard.key):
+                        await self._abort(shard)  # Other shards may need the writer.
+                except ShardNotLocal:
+                    await self._abort(shard)
                 except Exception as error:
                     self._metrics.index_errors.inc()
                     await self._abort(shard)
@@ -269,10 +331,15 @@ class Feeder:
         for shard in self.shards.values():
             await shard.close()
 
-    def _is_settled(self) -> bool:
-        """Returns whether the logs are replayed. Until then, the records may lack a shard that has an index."""
-        replicas = [group.replica for group in self._groups.shards]
-        return all(each.leadership.leader and each.status.applied_index == each.status.last_index for each in replicas)
+    def _is_dropped(self, key: bytes, headers: dict[bytes, Header]) -> bool:
+        """Returns whether this node has no records of a shard. They can be missing until the log is replayed."""
+        if key in headers:
+            return False
+        if (group := self._groups.by_group.get(self._groups.group_ids[group_of(key)])) is None:
+            return True
+        replica = group.replica
+        is_replayed = bool(replica.leadership.leader) and replica.status.applied_index == replica.status.last_index
+        return is_replayed and self.is_local(key) and not group.state.header(key).sequence
 
     async def _discard(self, shard: LocalShard) -> None:
         if shard.index is not None and not shard.is_buffering:  # Buffered changes can look like a merge.
@@ -282,6 +349,7 @@ class Feeder:
         await shard.close()
         shard.snapshot = None
         await self._indexes.remove(shard.directory)
+        shard.is_obsolete = False
         if not shard.waiters:
             del self.shards[shard.key]
 

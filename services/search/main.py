@@ -6,7 +6,7 @@ from functools import partial
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.search.v1 import search_pb2
 from cluster.service import Process
-from cluster.service.sharded import ShardedService
+from cluster.service.placed import PlacedService
 from net.http import HttpLimits
 from runtime import Disk
 from runtime.real import RealDisk
@@ -30,13 +30,18 @@ from services.search.engine.interface import SearchIndexes
 from services.search.engine.real.index import TantivyIndexes
 from services.search.faults import RefreshPoints
 from services.search.feeder import Feeder
+from services.search.holders import Holders
+from services.search.local_searches import LocalSearches
 from services.search.mapping.patterns import evict_compiled_patterns
 from services.search.metrics import SearchMetrics, register_request_metrics
 from services.search.nodes import Nodes
+from services.search.peers import Peers
 from services.search.permissions import PERMISSIONS
+from services.search.record_reads import RecordReads
 from services.search.records import GROUPS, Records
 from services.search.result_size import NODE_BYTES_MAX, NodeMemory
 from services.search.searches import Searches
+from services.search.throttle import WriteThrottle
 from storage.lsm.options import LsmOptions
 
 CATALOG_GROUP, FIRST_DOCUMENT_GROUP = 1, 2
@@ -69,7 +74,7 @@ def create_indexes(disk: Disk) -> SearchIndexes:
     return SimulatedIndexes(disk)
 
 
-class SearchService(ShardedService[SearchConfig]):
+class SearchService(PlacedService[SearchConfig]):
     """The service that stores documents and searches them."""
 
     name = "search"
@@ -106,11 +111,20 @@ class SearchService(ShardedService[SearchConfig]):
             self.create_feature_gate(FEATURES),
         )
         self.groups = await self.replicate_shards(FIRST_DOCUMENT_GROUP, "documents", Records, GROUPS)
+        self.groups.measure = lambda group: group.state.live_bytes()
         self.feeder = feeder = Feeder(runtime, indexes, catalog, self.groups, self.free_space, self._metrics)
+        self.groups.is_warming_up = feeder.is_warming_up
         await feeder.remove_unconfirmed_indexes()
         self._refresh_points = RefreshPoints(self.process.pipeline, feeder)
-        documents = DocumentStore(
-            catalog, self.groups, feeder, runtime.random, self._refresh_points, memory=self.rest.memory
+        assert self.routing is not None
+        reads, peers = RecordReads(self.groups), Peers(self.identity, self.channel, runtime.random)
+        peers.register_rpc(self.internal_port.server)
+        holders = Holders(peers, self.groups, self.routing.router)
+        memory, timeout_s = self.rest.memory, self.config.search.timeout_ms / 1000
+        throttle = WriteThrottle(feeder, holders)
+        documents = DocumentStore(catalog, reads, throttle.wait, runtime.random, self._refresh_points, memory=memory)
+        self.local_searches = LocalSearches(
+            runtime.clock.monotonic_s, indexes, catalog, reads, feeder, peers=peers, memory=memory, timeout_s=timeout_s
         )
         self.searches = Searches(
             runtime,
@@ -118,16 +132,21 @@ class SearchService(ShardedService[SearchConfig]):
             catalog,
             documents,
             feeder,
-            identity=self.identity,
-            channel=self.channel,
+            local=self.local_searches,
+            holders=holders,
             metrics=self._metrics,
-            memory=self.rest.memory,
-            timeout_s=self.config.search.timeout_ms / 1000,
+            memory=memory,
+            timeout_s=timeout_s,
             exact_deletions=self.config.search.exact_deletions,
         )
-        self.searches.register_rpc(self.internal_port.server)
-        AdminApi(catalog, feeder).register(self._port.server)
+        AdminApi(catalog, reads, feeder).register(self._port.server)
         add_data_routes(self.rest, catalog, documents, self.searches)
+        self._add_cluster_routes(documents, reads, feeder, holders)
+
+    def _add_cluster_routes(
+        self, documents: DocumentStore, reads: RecordReads, feeder: Feeder, holders: Holders
+    ) -> None:
+        catalog = self.catalog
         address = self.config.search.advertise or self.config.search.listen
         nodes = Nodes(
             self.identity,
@@ -139,10 +158,10 @@ class SearchService(ShardedService[SearchConfig]):
         )
         nodes.register_rpc(self.internal_port.server)
         IndexApi(self.rest, catalog)
-        MaintenanceApi(self.rest, catalog, documents, feeder)
+        MaintenanceApi(self.rest, catalog, documents, reads)
         cluster = ClusterApi(self.rest, catalog, nodes)
-        StatsApi(self.rest, catalog, documents, feeder, nodes=nodes, cluster=cluster)
-        CatApi(self.rest, catalog, documents, feeder, nodes)
+        StatsApi(self.rest, catalog, reads, feeder, nodes=nodes, cluster=cluster, holders=holders)
+        CatApi(self.rest, catalog, reads, nodes)
         for kind in KINDS:
             TemplateApi(self.rest, catalog, kind)
 
@@ -158,7 +177,7 @@ class SearchService(ShardedService[SearchConfig]):
         scope.spawn(self.searches.rounds.run(), name="read rounds")
         scope.spawn(self.searches.tasks.run(), name="search tasks")
         spawn_job(scope, "index scrub", self.feeder.scrub)
-        scope.spawn(self.space_reclaimer.run(self.groups, lambda group: group.state.live_bytes()), name="shard space")
+        scope.spawn(self.space_reclaimer.run(self.groups, self.groups.measure), name="shard space")
 
     async def close(self) -> None:
         if self.feeder is not None:
@@ -169,7 +188,7 @@ class SearchService(ShardedService[SearchConfig]):
     async def _expire_scrolls(self) -> None:
         while True:
             await asyncio.sleep(EXPIRY_INTERVAL_S)
-            self.searches.expire_scrolls()
+            await self.searches.expire_scrolls()
             self._refresh_points.release_if_unused()
             if self.rest.memory.is_exhausted():
                 evict_compiled_patterns()

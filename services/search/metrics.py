@@ -25,6 +25,6 @@ class SearchMetrics:
         self.index_errors = Counter("orrery_search_index_errors", "Failed writes to local indexes.", registry=registry)
         self.shard_failures = Counter("orrery_search_shard_failures", "Failed shard searches.", registry=registry)
         self.lag = Gauge("orrery_search_lag_changes", "Changes that are not yet searchable.", registry=registry)
-        self.documents = Gauge("orrery_search_documents", "Number of documents.", registry=registry)
+        self.documents = Gauge("orrery_search_documents", "Documents in the local shards.", registry=registry)
         self.indexes = Gauge("orrery_search_indexes", "Number of indexes.", registry=registry)
         self.scrolls = Gauge("orrery_search_scrolls", "Number of open scrolls.", registry=registry)

@@ -1,4 +1,4 @@
-"""Finds the members of the search service that respond, and the health that follows from them."""
+"""Finds the members of the search service that respond, their replicas, and the resulting health."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,7 +8,7 @@ import grpc
 import grpc.aio
 import msgspec
 
-from cluster.replica.shards import FixedShards
+from cluster.replica.fixed_shards import FixedShards
 from cluster.service.members import ClusterIdentity, Member
 from runtime import Disk
 from services.search.catalog import Index
@@ -25,6 +25,12 @@ class Node(NamedTuple):
 
     member: Member
     address: str
+    replicas: dict[int, int] | None = None
+    """By group number, the term in which each of its replicas leads, or 0. None if every member has every group."""
+
+    def holds(self, key: bytes) -> bool:
+        """Returns whether the member has a usable copy of a shard."""
+        return self.replicas is None or group_of(key) in self.replicas
 
     @property
     def id(self) -> str:
@@ -32,13 +38,14 @@ class Node(NamedTuple):
 
 
 class Health(NamedTuple):
-    """The state of some shards. Every member holds a copy of each."""
+    """The state of some shards and of their copies."""
 
     status: str
     primaries: int
     active: int
     unassigned: int
     unassigned_primaries: int
+    relocating: int = 0
 
 
 class DiskSpace(msgspec.Struct, frozen=True):
@@ -46,6 +53,9 @@ class DiskSpace(msgspec.Struct, frozen=True):
 
     total_bytes: int
     free_bytes: int
+
+
+_decode_replicas = msgspec.msgpack.Decoder(tuple[str, dict[int, int]]).decode
 
 
 class Nodes:
@@ -79,7 +89,11 @@ class Nodes:
         async def measure(request: bytes, context: object) -> DiskSpace | None:
             return await self.disk_space(self.identity.member.id)
 
+        async def list_replicas(request: bytes, context: object) -> tuple[str, dict[int, int]]:
+            return self._address, self._local_replicas()
+
         handlers = {
+            "Replicas": grpc.unary_unary_rpc_method_handler(list_replicas, bytes, msgspec.msgpack.encode),
             "Describe": grpc.unary_unary_rpc_method_handler(describe, bytes, str.encode),
             "DiskSpace": grpc.unary_unary_rpc_method_handler(measure, bytes, msgspec.msgpack.encode),
         }
@@ -97,14 +111,26 @@ class Nodes:
 
     async def _probe(self, member: Member) -> Node | None:
         if member.id == self.identity.member.id:
-            return Node(member, self._address)
+            return Node(member, self._address, self._local_replicas() if self._groups.is_sparse else None)
         if (channel := self._channel(member.id)) is None:
             return None
-        describe = channel.unary_unary(f"/{SERVICE}/Describe", bytes, bytes.decode)
         try:
+            if self._groups.is_sparse:
+                list_replicas = channel.unary_unary(f"/{SERVICE}/Replicas", bytes, _decode_replicas)
+                return Node(member, *await list_replicas(b"", timeout=PROBE_TIMEOUT_S))
+            describe = channel.unary_unary(f"/{SERVICE}/Describe", bytes, bytes.decode)
             return Node(member, await describe(b"", timeout=PROBE_TIMEOUT_S))
         except grpc.aio.AioRpcError as error:
             return Node(member, "") if error.code() is grpc.StatusCode.UNIMPLEMENTED else None
+
+    def _local_replicas(self) -> dict[int, int]:
+        """Returns `Node.replicas`. A replica that is moving away counts until its successor has replaced it."""
+        replicas = {self._groups.group_ids.index(each.group): each.replica for each in self._groups.shards}
+        return {
+            number: each.leadership.term if each.leadership.is_self else 0
+            for number, each in replicas.items()
+            if each.member_id in each.configuration.voters and not each.recovery_status
+        }
 
     async def disk_space(self, member_id: int) -> DiskSpace | None:
         """Returns a member's disk space, or None if it does not respond or runs an earlier release."""
@@ -118,17 +144,29 @@ class Nodes:
         except grpc.aio.AioRpcError:
             return None
 
-    def leader(self, key: bytes) -> int:
+    def leader(self, key: bytes, live: list[Node]) -> int:
         """Returns the ID of the member that leads a shard's Raft group, or 0."""
-        return self._groups.shards[group_of(key)].replica.leadership.leader
+        number = group_of(key)
+        if not any(node.replicas is not None for node in live):
+            return self._groups.leader(self._groups.group_ids[number])
+        term, member = max(((node.replicas or {}).get(number, 0), node.member.id) for node in live)
+        return member if term else 0
+
+    def copies(self) -> int:
+        """Returns the number of copies that each shard should have."""
+        placements = map(self._groups.placement, self._groups.group_ids)
+        return max(len(each.voters if each else self.identity.members) for each in placements)
 
     def shard_health(self, keys: list[bytes], live: list[Node]) -> Health:
-        """Returns `red` if a shard has no leader that responds, and `yellow` if any member does not respond."""
-        ids, members = {node.member.id for node in live}, len(self.identity.members)
-        primaries = sum(self.leader(key) in ids for key in keys)
-        status = "red" if primaries < len(keys) else "yellow" if len(live) < members else "green"
-        active = primaries * len(live)
-        return Health(status, primaries, active, len(keys) * members - active, len(keys) - primaries)
+        """Returns `red` if a shard has no leader that responds, and `yellow` if a copy is missing."""
+        ids, copies = {node.member.id for node in live}, self.copies()
+        led = [key for key in keys if self.leader(key, live) in ids]
+        active = sum(min(copies, sum(node.holds(key) for node in live)) for key in led)
+        unassigned = len(keys) * copies - active
+        status = "red" if len(led) < len(keys) else "yellow" if unassigned or len(live) < copies else "green"
+        placements = (self._groups.placement(self._groups.group_ids[group_of(key)]) for key in keys)
+        relocating = sum(each is not None and each.is_moving for each in placements)
+        return Health(status, len(led), active, unassigned, len(keys) - len(led), relocating)
 
     def health(self, indexes: list[Index], live: list[Node]) -> Health:
         return self.shard_health([key for index in indexes for key in index.shard_keys], live)

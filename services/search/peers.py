@@ -10,13 +10,15 @@ import msgspec
 from msgspec import Struct
 
 from cluster.service.members import ClusterIdentity
+from net.rpc.factories import DEFAULT_OPTIONS
 from runtime import Randomness
 from services.search.documents import FAILURES, to_search_error
-from services.search.errors import SearchError
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.plan import Plan, ShardResult
 
 SERVICE = "orrery.search.v1.Peer"
 PEER_MARGIN_S = 12.0
+REQUEST_BYTES_MAX = DEFAULT_OPTIONS.message_bytes_max
 ALL = "_all"
 """The ID that selects all scrolls, points in time or tasks of a user."""
 
@@ -27,6 +29,52 @@ class ShardRequest(Struct, frozen=True, tag=True):
     key: bytes
     plan: Plan
     timeout_s: float
+
+
+class RoutedRequest(Struct, frozen=True, tag=True):
+    """A search of one shard on a holder of its replica. It is sent only after all members support placement."""
+
+    search: ShardRequest
+    terminate_after: int
+    source_bytes_max: float
+    keeps_snapshot: bool
+    """Whether the holder keeps its snapshot for later requests."""
+    waits_for_build: bool = False
+    """Whether the holder waits for an index that it is building after a move."""
+
+
+class SnapshotRequest(Struct, frozen=True, tag=True):
+    """A request for another page of the search with which a snapshot was kept, or for another search of it."""
+
+    id: str
+    offset: int = 0
+    search: ShardRequest | None = None
+    terminate_after: int = 0
+
+
+class ExpansionRequest(Struct, frozen=True, tag=True):
+    """A request for the `expanded_terms` of the search with which a snapshot was kept."""
+
+    id: str
+
+
+class LeaseRequest(Struct, frozen=True, tag=True):
+    """The IDs of the snapshots that a coordinator still needs, and of those that it has released."""
+
+    renewed: list[str]
+    released: list[str]
+
+
+class BacklogRequest(Struct, frozen=True, tag=True):
+    """A request for whether a holder's index of a shard is so far behind that writers must pause."""
+
+    key: bytes
+
+
+class SegmentsRequest(Struct, frozen=True, tag=True):
+    """A request for the segments of a holder's index of a shard."""
+
+    key: bytes
 
 
 class ScrollRequest(Struct, frozen=True, tag=True):
@@ -74,11 +122,36 @@ class PeerResponse(Struct, frozen=True):
     """The indexes that a scroll reads."""
     aliases: list[str] = []
     is_terminated: bool = False
+    snapshot_id: str = ""
+    """The ID of the snapshot that a holder has kept. An empty shard has none."""
 
 
-Request: TypeAlias = ShardRequest | ScrollRequest | PointRequest | PointShardRequest | TaskRequest
+Request: TypeAlias = (
+    ShardRequest
+    | ScrollRequest
+    | PointRequest
+    | PointShardRequest
+    | TaskRequest
+    | RoutedRequest
+    | SnapshotRequest
+    | ExpansionRequest
+    | LeaseRequest
+    | BacklogRequest
+    | SegmentsRequest
+)
 RequestT = TypeVar("RequestT", bound=Request)
 _decode_response = msgspec.msgpack.Decoder(PeerResponse).decode
+
+
+def _encode_request(request: Request) -> bytes:
+    try:
+        data = msgspec.msgpack.encode(request)
+    except OverflowError:
+        raise SearchError(ILLEGAL_ARGUMENT, "an integer in the search exceeds 64 bits") from None
+    if len(data) > REQUEST_BYTES_MAX:
+        reason = f"a search of a shard on another node must not exceed {REQUEST_BYTES_MAX} bytes; shorten the query"
+        raise SearchError(ILLEGAL_ARGUMENT, reason)
+    return data
 
 
 class Peers:
@@ -110,14 +183,17 @@ class Peers:
         return others if others and context_id != ALL else [self.identity.member.id, *others]
 
     async def call(self, member: int, request: Request, timeout_s: float) -> PeerResponse | None:
-        """Returns a member's response, or None if it is unreachable or too old for the request."""
+        """Returns a member's response, or None if it is unreachable or too old for the request.
+
+        Raises SearchError if the request cannot be sent to any member.
+        """
         if member == self.identity.member.id:
             return await self._serve(request, None)
         if (channel := self._channel(member)) is None:
             return None
-        call = channel.unary_unary(f"/{SERVICE}/Call", msgspec.msgpack.encode, _decode_response)
+        call = channel.unary_unary(f"/{SERVICE}/Call", bytes, _decode_response)
         try:
-            return await call(request, timeout=timeout_s + PEER_MARGIN_S)
+            return await call(_encode_request(request), timeout=timeout_s + PEER_MARGIN_S)
         except grpc.aio.AioRpcError:
             return None
 

@@ -13,13 +13,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Generic, TypeAlias, TypeVar
 
+from cluster.replica.shards import Shard
 from runtime.tasks import TaskScope
 from services.search.catalog import Catalog
-from services.search.records import group_of
+from services.search.records import Records, group_of
 
 ResultT = TypeVar("ResultT")
+_Replica: TypeAlias = Shard[Records] | None
 
 ROUND_INTERVAL_S_MAX = 0.05
 """The longest time for which a round or a backlog delays the next round."""
@@ -59,7 +61,7 @@ class ReadRound:
 
     def __init__(self, read_catalog: Callable[[], Awaitable[Catalog]]) -> None:
         self.catalog = _SharedRead(read_catalog)
-        self.barriers: dict[int, _SharedRead[None]] = {}
+        self.barriers: dict[int, _SharedRead[_Replica]] = {}
         """The barrier of each document group that the searches of this round are expected to read."""
         self.sequences: dict[bytes, int | None] = {}
         """The sequence number that the searches of this round must cover, by shard, once one of them has read it."""
@@ -72,10 +74,10 @@ class ReadRound:
 
 
 class ReadRounds:
-    """Starts one round at a time. `read_barrier` takes shard keys."""
+    """Starts one round at a time. `read_barrier` takes a shard key, and returns the local replica, if any."""
 
     def __init__(
-        self, read_catalog: Callable[[], Awaitable[Catalog]], read_barrier: Callable[[list[bytes]], Awaitable[None]]
+        self, read_catalog: Callable[[], Awaitable[Catalog]], read_barrier: Callable[[bytes], Awaitable[_Replica]]
     ) -> None:
         self._read_catalog = read_catalog
         self._read_barrier = read_barrier
@@ -101,14 +103,14 @@ class ReadRounds:
             for target in self._last_catalog.named(name):
                 for key in target.entry.shard_keys:
                     if group_of(key) not in joined.barriers:
-                        joined.barriers[group_of(key)] = _SharedRead(partial(self._read_barrier, [key]))
+                        joined.barriers[group_of(key)] = _SharedRead(partial(self._read_barrier, key))
         self._last_catalog = catalog = await joined.catalog.result()
         return catalog, joined
 
-    def barrier(self, key: bytes, joined: ReadRound | None) -> Awaitable[None]:
+    def barrier(self, key: bytes, joined: ReadRound | None) -> Awaitable[_Replica]:
         """Waits for the round's barrier on a shard, or for a new barrier if it has none. Raises ReplicaError."""
         shared = joined and joined.barriers.get(group_of(key))
-        return shared.result() if shared else self._read_barrier([key])
+        return shared.result() if shared else self._read_barrier(key)
 
     @contextmanager
     def on_thread(self) -> Iterator[None]:

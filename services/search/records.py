@@ -17,14 +17,17 @@ from itertools import islice
 import msgspec
 from msgspec import Struct
 
-from cluster.replica import Command
+from cluster.replica import Command, Query
 from cluster.replica.record_state import RecordState
 
 GROUPS = 4
 """The number of Raft groups that hold documents. It is part of the stored format."""
 FORMAT = 1
+ID_BYTES_MAX = 512
 VERSION_MAX = 2**63 - 1
 PURGE_BATCH_MAX = 1000
+READ_BYTES_MAX = 1 << 20
+"""The size of the sources at which `ReadDocuments` ends its result."""
 _END = b"\xff"
 
 
@@ -129,6 +132,35 @@ class Records(RecordState):
         """Returns the sequence numbers and document IDs of the first tombstones below the sequence number `before`."""
         found = islice(self.scan(b"t" + key, b"t" + key + before.to_bytes(8, "big")), count_max)
         return [(int.from_bytes(record[-8:], "big"), document_id) for record, document_id in found]
+
+
+class ReadHeaders(Query[Records, list[Header]], tag="ReadHeaders"):
+    """Returns the headers of shards that are all in one group."""
+
+    keys: list[bytes]
+
+    def shard(self, shards: int) -> int:
+        return group_of(self.keys[0])
+
+    def answer(self, state: Records) -> list[Header]:
+        return [state.header(key) for key in self.keys]
+
+
+class ReadDocuments(Query[Records, list[Change | None]], tag="ReadDocuments"):
+    """Returns the first documents of a list, and at least one. Each has a shard key in one group, and an ID."""
+
+    addresses: list[tuple[bytes, str]]
+
+    def shard(self, shards: int) -> int:
+        return group_of(self.addresses[0][0])
+
+    def answer(self, state: Records) -> list[Change | None]:
+        found, size = [], 0
+        for key, document_id in self.addresses:
+            found.append(document := state.document(key, document_id))
+            if (size := size + len(document.source if document else b"")) >= READ_BYTES_MAX:
+                break
+        return found
 
 
 def has_conflict(write: Write, current: Version) -> bool:

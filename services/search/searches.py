@@ -1,53 +1,45 @@
 """Scatter-gather searches.
 
-Every member has every shard. A node searches its own replica, and asks the other members only while its index is
-behind or being rebuilt.
+A node searches its own replica of a shard. It sends the search to another holder if it has no replica, or while its
+index is behind or being rebuilt.
 """
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import starmap
-from typing import Any, Literal, cast
+from typing import Any
 
-import grpc
-import grpc.aio
 from msgspec.structs import replace
 
 from cluster.pipeline.faults.rule import PARTIAL, STALE
-from cluster.service.members import ClusterIdentity
 from runtime import Runtime
 from services.search.aggregations.kinds import may_grow_in_merge
-from services.search.catalog import Catalog, Target, index_not_found
+from services.search.catalog import Catalog, Target
 from services.search.catalog_store import CatalogStore, same_index
 from services.search.contexts import Points, Scrolls
-from services.search.cursors import Cursor, Scroll, SearchScope, TimedSnapshot, compile_cursors
+from services.search.cursors import Cursor, Scroll, SearchScope, compile_cursors
 from services.search.documents import FAILURES, DocumentStore, to_search_error
-from services.search.engine.deadline import run_with_deadline
-from services.search.engine.interface import QueryFailed, SearchIndexes, Snapshot
-from services.search.engine.query import Query
-from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError
+from services.search.engine.interface import QueryFailed, SearchIndexes
+from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, IndexBehind, SearchError, ShardNotLocal
 from services.search.execution.groups import groups_to_expand
-from services.search.execution.search import ShardSearch, advance_scroll, merge_results
+from services.search.execution.search import advance_scroll, merge_results
 from services.search.expansion_limits import check_expansions, limited_leaves
 from services.search.faults import CallFaults, rejected_execution
 from services.search.feeder import Feeder
+from services.search.holders import Holders
+from services.search.local_searches import LOCAL_WAIT_S, LocalSearches
 from services.search.metrics import SearchMetrics
-from services.search.peers import PeerResponse, Peers, PointShardRequest, ShardRequest
+from services.search.peers import PeerResponse, PointShardRequest
 from services.search.plan import ShardResult
-from services.search.read_rounds import ReadRound, ReadRounds
+from services.search.read_rounds import ReadRound
+from services.search.remote_shards import RemoteShards, accept_response, shard_request
 from services.search.result_size import NodeMemory, ResultSize, is_node_full, new_shard_results_size
 from services.search.shard_doc import with_shard_doc
 from services.search.tasks import Tasks
 from services.search.work_budget import ThreadRequired
 
-LOCAL_WAIT_S = 2.0
-"""Seconds that a search waits for the local index before it tries the other replicas."""
 SEARCHES_MAX = 256
-INLINE_COST_MAX = 500_000
-"""The most postings that a search on the event loop may read, which takes up to about 10 ms."""
-INLINE_TIMEOUT_S = 0.02
 INLINE_MERGE_BYTES_MAX = 300_000
 """The size of the shards' results up to which aggregations, suggestions and groups are merged on the event loop."""
 INLINE_MERGE_HITS_MAX = 20_000
@@ -88,10 +80,6 @@ def _is_costly_to_merge(search: Scroll) -> bool:
     return bool(is_large or (plan.aggregations and may_grow_in_merge(plan.aggregations)) or _has_many_hits(search))
 
 
-def _hits_size(result: ShardResult | None) -> int:
-    return sum(len(each.json) for each in result.hits.hits) if result else 0
-
-
 def _shared_size(search: Scroll) -> ResultSize:
     return search.cursors[0].size if search.cursors else new_shard_results_size()
 
@@ -115,8 +103,8 @@ class Searches:
         documents: DocumentStore,
         feeder: Feeder,
         *,
-        identity: ClusterIdentity,
-        channel: Callable[[int], grpc.aio.Channel | None],
+        local: LocalSearches,
+        holders: Holders,
         metrics: SearchMetrics,
         memory: NodeMemory,
         timeout_s: float,
@@ -124,32 +112,34 @@ class Searches:
     ) -> None:
         self.timeout_s = timeout_s
         self.exact_deletions = exact_deletions
-        self.rounds = ReadRounds(catalog.read, documents.read_barrier)
+        self.rounds = local.rounds
+        self.remote = RemoteShards(holders)
+        self._local = local
+        self._holders = holders
         self._runtime = runtime
         self._now_s = runtime.clock.monotonic_s
         self._indexes = indexes
         self._catalog = catalog
         self._feeder = feeder
         self._refresh_points = documents.refresh_points
-        self._identity = identity
+        self._identity = holders.peers.identity
         self._metrics = metrics
         self._memory = memory
         self._running = 0
-        self._peers = peers = Peers(identity, channel, runtime.random)
-        peers.handle(ShardRequest, self._serve_shard)
+        self._peers = peers = holders.peers
         peers.handle(PointShardRequest, self._serve_point)
         self.scrolls = Scrolls(peers, self._now_s, timeout_s, self.next_page, memory, catalog.outdated_bytes)
         self.points = Points(peers, self._now_s, timeout_s)
+        self.scrolls.release = self.points.release = self.remote.release
         self.tasks = Tasks(runtime, peers)
         metrics.scrolls.set_function(lambda: len(self.scrolls) + len(self.points))
 
-    def register_rpc(self, server: grpc.aio.Server) -> None:
-        self._peers.register_rpc(server)
-
-    def expire_scrolls(self) -> None:
-        """Releases the scrolls and points in time whose keep-alive has passed."""
+    async def expire_scrolls(self) -> None:
+        """Releases the scrolls and points in time whose keep-alive has passed, and renews the leases of the others."""
         self.scrolls.expire()
         self.points.expire()
+        self._local.kept.expire()
+        await self.remote.renew([*self.scrolls.remote_ids(), *self.points.remote_ids()])
 
     def now_ms(self) -> int:
         return int(self._runtime.clock.wall_s() * 1000)
@@ -176,7 +166,7 @@ class Searches:
 
         The snapshots of a search that has run can contain documents that only those mappings describe.
         """
-        has_remote_result = any(each.opened is None and each.result is not None for each in search.cursors)
+        has_remote_result = any(each.remote_id or (each.opened is None and each.result) for each in search.cursors)
         current = await self._catalog.read(fresh=has_remote_result)
         if current.version <= catalog.version:
             return []
@@ -212,26 +202,32 @@ class Searches:
         )
         if is_staged := joined.is_staged:
             await asyncio.sleep(0)
-        with _shared_size(search).counted_in(self._memory):
-            await self._search_shards(search, joined, timeout_s, not is_scroll, faults)
-            if is_staged:
-                await asyncio.sleep(0)
-            has_timed_out = faults is not None and _drop_shard_result(search.cursors, faults, partial_results)
-            page = await self._indexes.run(merge) if _is_costly_to_merge(search) else merge()
+        continues = False
+        try:
+            with _shared_size(search).counted_in(self._memory):
+                await self._search_shards(search, joined, timeout_s, is_scroll, faults)
+                if is_staged:
+                    await asyncio.sleep(0)
+                has_timed_out = faults is not None and _drop_shard_result(search.cursors, faults, partial_results)
+                page = await self._indexes.run(merge) if _is_costly_to_merge(search) else merge()
+            continues = is_scroll
+        finally:
+            if not continues and self._holders.is_sparse:
+                self.remote.release(search.remote_ids())
         return page | {"timed_out": True} if has_timed_out else page
 
     async def _search_shards(
-        self, search: Scroll, joined: ReadRound, timeout_s: float, may_forward: bool, faults: CallFaults | None
+        self, search: Scroll, joined: ReadRound, timeout_s: float, is_scroll: bool, faults: CallFaults | None
     ) -> None:
         if self._running >= SEARCHES_MAX:
             raise SearchError("rejected_execution_exception", f"{SEARCHES_MAX} searches are already running", 429)
         self._running += 1
         try:
             if len(search.cursors) == 1:
-                await self._search_shard(search.cursors[0], joined, timeout_s, may_forward, faults)
+                await self._search_shard(search.cursors[0], joined, timeout_s, is_scroll, faults)
             else:
                 await asyncio.gather(
-                    *(self._search_shard(each, joined, timeout_s, may_forward, faults) for each in search.cursors)
+                    *(self._search_shard(each, joined, timeout_s, is_scroll, faults) for each in search.cursors)
                 )
             if search.shard_order:
                 await _convert_shard_doc(search)
@@ -245,13 +241,15 @@ class Searches:
 
         async def expand(cursor: Cursor, first: ShardResult) -> None:
             second = replace(cursor, plan=replace(cursor.plan, groups=groups), result=None)
-            if cursor.opened is None:  # Another member has answered.
-                await self._search_shard(second, joined, timeout_s, True, None)
-            else:
-                try:
-                    await self._search_locally(second, cursor.opened[0].snapshot, timeout_s)
-                except FAILURES as error:
-                    second.error = to_search_error(error)
+            try:
+                if cursor.remote_id:
+                    await self.remote.search_snapshot(second, cursor.remote_id, timeout_s)
+                elif cursor.opened is None:  # Another member has answered without keeping its snapshot.
+                    await self._search_shard(second, joined, timeout_s, False, None)
+                else:
+                    await self._local.search(second, cursor.opened[0].snapshot, timeout_s)
+            except FAILURES as error:
+                second.error = to_search_error(error)
             cursor.error, cursor.result = second.error, second.result and replace(first, groups=second.result.groups)
 
         answered = [(each, each.result) for each in search.cursors if each.result]
@@ -261,14 +259,16 @@ class Searches:
 
     async def check_expansions(self, scroll: Scroll) -> None:
         """Raises SearchError if a scroll matches more terms than in OpenSearch, or if finding out takes too long."""
-        by_index: dict[str, tuple[Query, list[Snapshot]]] = {}
+        by_index: dict[str, list[Cursor]] = {}
         for cursor in scroll.cursors:
-            if cursor.opened is not None:
-                timed = TimedSnapshot(cursor.opened[0].snapshot, self._now_s, self._now_s() + self.timeout_s)
-                by_index.setdefault(cursor.plan.index, (cursor.plan.query, []))[1].append(cast("Snapshot", timed))
-        for query, snapshots in by_index.values():
-            if any(limited_leaves(query)):
-                await self._indexes.run(partial(check_expansions, query, snapshots))
+            if cursor.opened is not None or cursor.remote_id:
+                by_index.setdefault(cursor.plan.index, []).append(cursor)
+        snapshots = {each: self._local.timed_snapshot(each) for each in scroll.cursors if each.opened}
+        for cursors in by_index.values():
+            if any(limited_leaves(query := cursors[0].plan.query)):
+                remote = [await self.remote.expanded_terms(each, self.timeout_s) for each in cursors if each.remote_id]
+                local = [snapshots[each] for each in cursors if each.opened]
+                await self._indexes.run(partial(check_expansions, query, local, remote))
             await asyncio.sleep(0)
 
     async def next_page(self, scroll: Scroll) -> dict[str, Any]:
@@ -284,9 +284,13 @@ class Searches:
                     cursor.result = None
 
     async def _advance(self, scroll: Scroll) -> dict[str, Any]:
+        if remote := [each for each in scroll.cursors if each.remote_id and each.error is None]:
+            pages = await asyncio.gather(*(self.remote.read_page(each, self.timeout_s) for each in remote))
+            for cursor, result in zip(remote, pages, strict=True):
+                cursor.result = result
         for cursor in scroll.cursors:
             if cursor.opened is not None and cursor.error is None:
-                cursor.result = await self._execute(cursor, self.timeout_s)
+                cursor.result = await self._local.execute(cursor, self.timeout_s)
         merge = partial(self._merge, is_first=False, typed_keys=False, partial_results=True, advance=True)
         if not _has_many_hits(scroll):
             return merge(scroll)
@@ -344,44 +348,42 @@ class Searches:
             for each, error in failed
         ]
 
-    async def required_sequence(self, key: bytes, joined: ReadRound | None = None) -> int | None:
-        """Returns the sequence number that a search must cover, or None if the shard has never had a document."""
-        sequences = joined.sequences if joined else {}
-        if key not in sequences:
-            await self.rounds.barrier(key, joined)
-        if key not in sequences:
-            header = self._feeder.records(key).header(key)
-            sequences[key] = header.refreshed if header.sequence else None
-        return sequences[key]
-
     async def _search_shard(
-        self, cursor: Cursor, joined: ReadRound, timeout_s: float, may_forward: bool, faults: CallFaults | None
+        self, cursor: Cursor, joined: ReadRound, timeout_s: float, is_scroll: bool, faults: CallFaults | None
     ) -> None:
         if cursor.error is not None:
             return
-        # A member of an earlier release would ignore `terminate_after`.
-        may_forward = may_forward and not cursor.terminate_after and cursor.point is None
         try:
             if cursor.point is not None:
-                request = ShardRequest(cursor.key, cursor.plan.for_peer(), timeout_s)
-                await self._search_point(cursor, PointShardRequest(cursor.point, request, cursor.terminate_after))
+                request = PointShardRequest(cursor.point, shard_request(cursor, timeout_s), cursor.terminate_after)
+                await self._search_point(cursor, request)
                 return
-            if (sequence := await self.required_sequence(cursor.key, joined)) is None:
-                return
-            if faults is not None and await self._search_stale(cursor, faults, timeout_s):
-                return
-            snapshot = await self._feeder.wait_for(cursor.key, sequence, min(LOCAL_WAIT_S, timeout_s))
-            if snapshot is None and may_forward and await self._search_peers(cursor, timeout_s):
-                return
-            await self._search_locally(
-                cursor, snapshot or await self._feeder.wait_for(cursor.key, sequence, timeout_s), timeout_s
-            )
+            try:
+                await self._search_own_replica(cursor, joined, timeout_s, is_scroll, faults)
+            except (ShardNotLocal, IndexBehind, QueryFailed) as error:  # After QueryFailed, the index can be damaged.
+                if self._holders.is_sparse:
+                    await self.remote.search(cursor, timeout_s, is_scroll=is_scroll)
+                elif not (isinstance(error, QueryFailed) and await self._search_peers(cursor, timeout_s, is_scroll)):
+                    raise
         except FAILURES as error:
-            with suppress(SearchError):
-                if isinstance(error, QueryFailed) and may_forward and await self._search_peers(cursor, timeout_s):
-                    return  # The local index is damaged.
             self._metrics.shard_failures.inc()
             cursor.error = to_search_error(error)
+
+    async def _search_own_replica(
+        self, cursor: Cursor, joined: ReadRound, timeout_s: float, is_scroll: bool, faults: CallFaults | None
+    ) -> None:
+        if (sequence := await self._local.required_sequence(cursor.key, joined)) is None:
+            return
+        if faults is not None and await self._search_stale(cursor, faults, timeout_s):
+            return
+        if self._feeder.is_building(cursor.key):
+            raise IndexBehind
+        snapshot = await self._feeder.wait_for(cursor.key, sequence, min(LOCAL_WAIT_S, timeout_s))
+        if snapshot is None and not self._holders.is_sparse:
+            if await self._search_peers(cursor, timeout_s, is_scroll):
+                return
+            snapshot = await self._feeder.wait_for(cursor.key, sequence, timeout_s)
+        await self._local.search(cursor, snapshot, timeout_s)
 
     async def _search_stale(self, cursor: Cursor, faults: CallFaults, timeout_s: float) -> bool:
         """Searches an earlier state of a shard if the request has the fault `stale`. Returns whether it did."""
@@ -390,90 +392,34 @@ class Searches:
         if not point or (faults.kind == STALE and not point.is_searchable) or not faults.offer(STALE):
             return False
         if point.snapshot is not None:
-            await self._search_locally(cursor, point.snapshot, timeout_s)
+            await self._local.search(cursor, point.snapshot, timeout_s)
         return True
 
-    async def _search_locally(self, cursor: Cursor, snapshot: Snapshot | None, timeout_s: float) -> None:
-        if snapshot is None:
-            raise SearchError("no_shard_available_action_exception", "the index of the shard is not up to date", 503)
-        timed = TimedSnapshot(snapshot, self._now_s)
-        if cursor.terminate_after:
-            timed.deadline_s = self._now_s() + timeout_s
-            restrict = partial(cursor.restrict_to_first_matches, timed)
-            await self._indexes.run(partial(run_with_deadline, timed.check, restrict))
-        cursor.opened = timed, ShardSearch(cast("Snapshot", timed), cursor.mapping, cursor.plan)
-        cursor.result = await self._execute(cursor, timeout_s)
+    async def _search_peers(self, cursor: Cursor, timeout_s: float, is_scroll: bool) -> bool:
+        """Tries the other members while all have every shard. Returns whether one has answered.
 
-    async def _execute(self, cursor: Cursor, timeout_s: float) -> ShardResult:
-        assert cursor.opened is not None
-        snapshot, search = cursor.opened
-        try:
-            while (
-                not cursor.offset
-                and (result := self._execute_inline(snapshot, search, cursor.size, timeout_s)) is not False
-            ):
-                if result is not None:
-                    return result
-                await asyncio.sleep(0)
-            snapshot.deadline_s = self._now_s() + timeout_s
-            with self.rounds.on_thread():
-                execute = partial(search.execute, cursor.offset, cursor.source_bytes_max, cursor.size)
-                return await self._indexes.run(partial(run_with_deadline, snapshot.check, execute))
-        except QueryFailed:
-            self._feeder.verify(cursor.key)
-            raise
-
-    def _execute_inline(
-        self, snapshot: TimedSnapshot, search: ShardSearch, size: ResultSize, timeout_s: float
-    ) -> ShardResult | Literal[False] | None:
-        """Runs a short search on the event loop, which avoids thread switches.
-
-        Returns False if the search needs a thread, and None if it must wait for the next iteration of the loop.
+        They can run release 0.4, which keeps no snapshots for other nodes, and would ignore `terminate_after`.
         """
-        snapshot.deadline_s = self._now_s() + min(timeout_s, INLINE_TIMEOUT_S)
-        try:
-            return self._indexes.run_inline(lambda: search.cost() <= INLINE_COST_MAX and search.execute(size=size))
-        except SearchError as error:
-            if error.error_type != TIMEOUT:
-                raise
-            return False
-
-    async def _search_peers(self, cursor: Cursor, timeout_s: float) -> bool:
-        for member in list(self._identity.others):
-            response = await self._peers.call(
-                member.id, ShardRequest(cursor.key, cursor.plan.for_peer(), timeout_s), timeout_s
-            )
+        for member in [] if is_scroll or cursor.terminate_after else list(self._identity.others):
+            response = None
+            with suppress(SearchError):  # The local index can still answer a search that cannot be sent.
+                response = await self._peers.call(member.id, shard_request(cursor, timeout_s), timeout_s)
             if response is not None and response.error is None:
-                cursor.size.add(_hits_size(response.result))
-                cursor.result = response.result
+                accept_response(cursor, response)
                 return True
         return False
 
     async def _search_point(self, cursor: Cursor, request: PointShardRequest) -> None:
         point_id, timeout_s = request.point.id, request.search.timeout_s
         if self._peers.owners(point_id) != [self._identity.member.id]:
-            response = await self._peers.call_owner(point_id, request, timeout_s)
-            cursor.size.add(_hits_size(response.result))
-            cursor.result, cursor.is_terminated = response.result, response.is_terminated
-        elif (snapshot := self.points.snapshot(request.point, cursor.key)) is not None:
-            await self._search_locally(cursor, snapshot, timeout_s)
-
-    async def _cursor_for_peer(self, request: ShardRequest) -> Cursor:
-        index = (await self._catalog.read()).indexes.get(request.plan.index)
-        if index is None or request.key not in index.shard_keys:
-            raise index_not_found(request.plan.index)
-        return Cursor(request.key, request.plan, await self._catalog.mapping(index), new_shard_results_size())
-
-    async def _serve_shard(self, request: ShardRequest) -> PeerResponse:
-        cursor = await self._cursor_for_peer(request)
-        if (sequence := await self.required_sequence(request.key)) is not None:
-            snapshot = await self._feeder.wait_for(request.key, sequence, LOCAL_WAIT_S)
-            with cursor.size.counted_in(self._memory):
-                await self._search_locally(cursor, snapshot, request.timeout_s)
-        return PeerResponse(cursor.result)
+            accept_response(cursor, await self._peers.call_owner(point_id, request, timeout_s))
+        elif isinstance(snapshot := self.points.snapshot(request.point, cursor.key), str):
+            await self.remote.search_snapshot(cursor, snapshot, timeout_s)
+        elif snapshot is not None:
+            await self._local.search(cursor, snapshot, timeout_s)
 
     async def _serve_point(self, request: PointShardRequest) -> PeerResponse:
-        cursor = await self._cursor_for_peer(request.search)
+        cursor = await self._local.cursor_for_peer(request.search)
         cursor.terminate_after = request.terminate_after
         with cursor.size.counted_in(self._memory):
             await self._search_point(cursor, request)

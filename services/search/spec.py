@@ -10,10 +10,13 @@ SPEC = ServiceSpec(
     config="services.search.config:SearchConfig",
     processes=3,
     first_port=700,
+    further_ports=(310, 320, 330, 340),
+    has_placement=True,
     standard_port=9200,
     endpoints={"search": "", "opensearch": "http://"},
     more_ports={"peer": PortSpec("search.peer_listen", 1, 9300, is_inner=True)},
     has_members=True,
+    local_settings=("search.zone",),
     standard_ports=(StandardPort("opensearch", "opensearch", 9200),),
     environment=(
         EnvironmentVariable("OPENSEARCH_URL", "opensearch", takes_all=False),

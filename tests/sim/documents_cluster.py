@@ -90,7 +90,7 @@ class DocumentsCluster(SimCluster):
                 len(self.running()) == len(self.members)
                 and all(check.ok for service in self.services.values() for check in service.checks())
                 and not any(store.catalog.pending for store in self.stores())
-                and not any(state.locks or state.index_lag() for state in self.states())
+                and not any(state.locks or any(state.undelivered()) for state in self.states())
             )
 
         await asyncio.sleep(1)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from cluster.replica.shards import FixedShards
+from cluster.replica.fixed_shards import FixedShards
 from services.search.documents import DocumentStore
 from services.search.records import WriteDocuments
 from tests.sim.test_search_api import succeed

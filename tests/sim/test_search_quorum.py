@@ -10,8 +10,8 @@ import pytest
 from cluster.replica import NoLeader, ReadTimeout
 from cluster.replica.state import LocalReplicatedState
 from services.search.catalog_store import CatalogStore
-from services.search.documents import DocumentStore
-from services.search.searches import Searches
+from services.search.local_searches import LocalSearches
+from services.search.record_reads import RecordReads
 from tests.sim.test_search_api import succeed
 from tests.sim.test_search_requests import run_client
 
@@ -46,8 +46,8 @@ def failing(owner, name, error):
     [
         (SEARCHES, (LocalReplicatedState, "query", ReadTimeout), 503),
         (UPDATES, (CatalogStore, "read", ReadTimeout), 429),
-        (UPDATES, (DocumentStore, "read_barrier", ReadTimeout), 429),
-        (READS, (DocumentStore, "read_barrier", ReadTimeout), 503),
+        (UPDATES, (RecordReads, "read_barrier", ReadTimeout), 429),
+        (READS, (RecordReads, "read_barrier", ReadTimeout), 503),
         (writes("new", {}), (LocalReplicatedState, "propose", NoLeader), 429),
         (writes("books", {"new": 1}), (LocalReplicatedState, "propose", NoLeader), 429),
     ],
@@ -69,7 +69,7 @@ def test_the_remaining_items_fail_without_waiting(request_, fault, status):
 def test_the_remaining_searches_fail_after_a_shard_without_a_quorum():
     async def steps(call):
         await succeed(call, "PUT", "/books-0")
-        with failing(Searches, "required_sequence", ReadTimeout) as failures:
+        with failing(LocalSearches, "required_sequence", ReadTimeout) as failures:
             responses = (await succeed(call, "POST", *SEARCHES))["responses"]
         assert ([each["status"] for each in responses], len(failures)) == ([503] * ITEMS, 1)
 

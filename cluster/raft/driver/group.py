@@ -158,6 +158,9 @@ class RaftGroup:
         self.writes_in_flight = 0
         self.last_batch_size = 0
         self.taking_snapshot = False
+        self.snapshots_arriving = 0
+        self.promotes_learners: Callable[[], bool] = lambda: True
+        """Returns whether the host promotes a learner that has caught up. If not, the group's owner does."""
         self._restores = 0
         self._pauses = 0
         self.scheduled = False

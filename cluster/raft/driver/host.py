@@ -47,7 +47,7 @@ class RaftHost(HostLoop):
         """Initializes the host from an opened log. Callers create a host with `open` instead."""
         super().__init__(member_id, transport, runtime.clock, options, opened.wal)
         self.incarnation = opened.incarnation
-        """A number that increases with every process start on this data directory."""
+        """A number that increases with every process start on this data directory, and every returning group."""
         self.wal = opened.wal
         self.tombstones = opened.tombstones
         self.store = SnapshotStore(runtime.disk, f"{directory}/snapshots")
@@ -106,10 +106,13 @@ class RaftHost(HostLoop):
 
         Raises GroupRemoved, ReplicaCorrupted, SyncFailed, ValueError.
         """
-        self.tombstones.check(group_id)
+        if origin is None or not origin.may_return:
+            self.tombstones.check(group_id)
         if group_id in self.groups or self._ended.done():
             raise ValueError(f"group {group_id} is open already, or the host has ended")
         group = await self._opener.open(group_id, machine, voters, origin)
+        if group_id in self.tombstones.groups:
+            await self.tombstones.delete(group_id)
         self.groups[group_id] = group
         self._opener.opening.pop(group_id, None)
         voters_now = group.core.configuration
@@ -118,6 +121,10 @@ class RaftHost(HostLoop):
             group.core.campaign()
         self.schedule(group)
         return group
+
+    async def begin_incarnation(self) -> None:
+        """Increases `incarnation`, so that a group that returns reuses no request ID and gets a greater log ID."""
+        self.incarnation = await self._opener.begin_incarnation()
 
     async def remove_group(self, group_id: int) -> None:
         """Stops a group whose tombstone has been written, and deletes its snapshots and releases its log records.
@@ -138,11 +145,18 @@ class RaftHost(HostLoop):
                     raise HostStopped("the host has ended")
                 await asyncio.sleep(REMOVAL_POLL_INTERVAL_S)
             self._heartbeats.pop(group_id, None)
+            await self._incoming.discard_group(group_id)
             await self.drop_unused_segments()
         await self.store.remove_all(group_id)
 
     def _has_background_work(self, group: RaftGroup) -> bool:
-        return self.snapshots.is_busy(group.group_id) or any(other is group for other, _ in self._postponed)
+        is_postponed = any(other is group for other, _ in self._postponed)
+        return is_postponed or self.snapshots.is_busy(group.group_id) or group.snapshots_arriving > 0
+
+    @property
+    def recovered_groups(self) -> list[int]:
+        """The IDs of the groups that the log contains, and that are not open yet."""
+        return sorted(self._opener.recovered)
 
     def has_recovered_group(self, group_id: int) -> bool:
         """Returns whether the log contains this unopened group. If not, data stored elsewhere for it is obsolete."""
@@ -250,14 +264,14 @@ class RaftHost(HostLoop):
             # The snapshot is not needed. Stepping the announcement replies to the leader with the commit index.
             self._enqueue_message(group, announcement.message)
             return SnapshotReceipt(0, True)
+        group.snapshots_arriving += 1
         try:
             receipt, whole = await self._incoming.receive(first, announcement, chunks)
         except SyncFailed as error:
             self._fail(error)
             raise
         finally:
-            if group.group_id in self.tombstones.groups:
-                await self.store.remove_all(group.group_id)
+            group.snapshots_arriving -= 1
         if not whole:
             return receipt
         self._enqueue_message(group, announcement.message)

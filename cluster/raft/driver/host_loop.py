@@ -331,7 +331,7 @@ class HostLoop:
             for _ in range(ticks):
                 group.core.tick(delay_election=delay_election)
                 group.machine.on_tick()
-            if group.core.role is Role.LEADER and group.core.configuration.learners:
+            if group.core.role is Role.LEADER and group.core.configuration.learners and group.promotes_learners():
                 group.core.promote_learner()
             is_full = group.log.size_bytes > self.options.log_bytes_max
             if not group.scheduled and (is_full or group.has_apply_backlog or group.core.has_ready()):

@@ -6,10 +6,11 @@ learners. They must rejoin without a log, and are promoted when they have caught
 """
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
-from cluster.raft.core import ChangeKind, ConfigurationChange, MemberChange, Transition, membership
+from cluster.raft.core import LOG_ID_CLOCK_SHIFT, ChangeKind, ConfigurationChange, MemberChange, Transition, membership
 from cluster.raft.core.configuration import decode, encode
 from cluster.raft.core.progress_tracker import all_members
 from cluster.raft.core.storage import MemoryLog
@@ -22,6 +23,81 @@ from runtime import Runtime
 
 LOST_LOG = 1
 """A placeholder ID for another member's lost log, so that the member is not treated as new when it rejoins."""
+
+
+class StoredLog(NamedTuple):
+    """The log of one Raft group on a stopped member."""
+
+    log: MemoryLog
+    term: int
+    commit: int
+    is_voting: bool
+
+    @property
+    def configuration(self) -> Configuration:
+        return _latest_configuration(self.log)
+
+    def has_majority(self, members: set[int]) -> bool:
+        """Returns whether `members` are a quorum in the configuration after the last entry."""
+        configuration = self.configuration
+        halves = filter(None, (configuration.voters, configuration.voters_outgoing))
+        return bool(configuration.voters) and all(2 * len(half & members) > len(half) for half in halves)
+
+    def entries_after(self, index: int) -> list[LogEntry]:
+        last = self.log.last_index()
+        return list(self.log.entries(index + 1, last + 1, sys.maxsize)) if index < last else []
+
+    def has_commits_of(self, other: "StoredLog") -> bool:
+        """Returns whether this log has all entries that another one knows to be committed."""
+        index = other.commit
+        if index <= self.commit:
+            return True
+        return index <= self.log.last_index() and self.log.term(index) == other.log.term(index)
+
+
+async def read_logs(runtime: Runtime, directory: str) -> tuple[dict[int, StoredLog], frozenset[int]]:
+    """Returns the logs of a stopped member that are not empty, by group, and the groups that it has removed.
+
+    Raises ReplicaCorrupted, InvalidWalRecord, OSError.
+    """
+    opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
+    await opened.wal.close()
+    logs = {}
+    for number, group in opened.groups.items():
+        log, is_voting = group.build_log(), group.recovery_state.stage is RecoveryStage.SETTLED
+        if log.last_index():
+            term = max(group.hard_state.term, log.term(log.last_index()))
+            logs[number] = StoredLog(log, term, max(group.hard_state.commit, log.snapshot().index), is_voting)
+    return logs, frozenset(opened.tombstones.groups)
+
+
+def newest_log(logs: Mapping[int, StoredLog]) -> int:
+    """Returns the member whose log would win an election among those that have all known commits."""
+    most_committed = max(logs.values(), key=lambda each: each.commit)
+
+    def rank(member: int) -> tuple[bool, int, int, bool]:
+        stored = logs[member]
+        last = stored.log.last_index()
+        return stored.has_commits_of(most_committed), stored.log.term(last), last, stored.is_voting
+
+    return max(logs, key=rank)
+
+
+async def withhold_votes(runtime: Runtime, directory: str, groups: Collection[int]) -> None:
+    """Keeps a stopped member from voting in some groups until it has caught up with their next leaders.
+
+    Raises ReplicaCorrupted, InvalidWalRecord, OSError.
+    """
+    opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
+    try:
+        for number in groups:
+            standing = opened.groups[number].recovery_state
+            log_id = max(standing.log_id + 1, int(runtime.clock.wall_s() * 1000) << LOG_ID_CLOCK_SHIFT)
+            standing = standing._replace(stage=RecoveryStage.RECOVERING, log_id=log_id, complete=False)
+            opened.wal.append([encode_recovery_state(number, standing)])
+        await opened.wal.append([])
+    finally:
+        await opened.wal.close()
 
 
 async def counts_in_any_quorum(runtime: Runtime, directory: str) -> bool:
@@ -54,22 +130,29 @@ async def has_other_commits(other: Runtime, survivor: Runtime, directory: str) -
 
 
 async def force_single_voter(
-    runtime: Runtime, directory: str, member: int, commands: Callable[[int, int], Sequence[bytes]]
+    runtime: Runtime,
+    directory: str,
+    member: int,
+    commands: Callable[[int, int], Sequence[bytes]],
+    terms: Mapping[int, int] | None = None,
 ) -> None:
-    """Makes a stopped member the only voter of all its groups.
+    """Makes a stopped member the only voter of all its groups, or of those in `terms`.
 
+    `terms` has the highest term that any surviving member has seen, by group.
     `commands(group, term)` returns the entries that a group applies before any new one.
     Raises ReplicaCorrupted, InvalidWalRecord, OSError.
     """
     opened = await open_log(runtime, directory, HostOptions(), None, lambda done, total: None)
     try:
         for number, group in opened.groups.items():
+            if terms is not None and number not in terms:
+                continue
             log = group.build_log()
             configuration = _latest_configuration(log)
             others = all_members(configuration) - {member}
             last, hard_state = log.last_index(), group.hard_state
             # Use a new term: in the old one, another member may have different entries at these indexes.
-            term = max(hard_state.term, log.term(last)) + 1
+            term = max(hard_state.term, log.term(last), terms[number] if terms else 0) + 1
             demotions = (MemberChange(ChangeKind.ADD_LEARNER, other) for other in sorted(others))
             changes = MemberChange(ChangeKind.ADD_VOTER, member), *demotions
             leave_joint = ConfigurationChange()

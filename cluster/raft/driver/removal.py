@@ -1,8 +1,9 @@
 """The tombstones of the Raft groups that this member has removed.
 
-A tombstone is the file `removed-GROUP` next to the log. It is written before anything is deleted, and kept forever, so
-the group's remaining log records are ignored at every start and its ID cannot be opened again. It holds the path of the
-directory of the group's state until that has been deleted, and is empty afterwards.
+A tombstone is the file `removed-GROUP` next to the log. It is written before anything is deleted, so the group's
+remaining log records are ignored at every start and its ID cannot be opened by accident. It holds the path of the
+directory of the group's state until that has been deleted, and is empty afterwards. If the group returns to this
+member, the tombstone is deleted after the first record of the new log, which supersedes the remaining ones, is durable.
 """
 
 import re
@@ -41,3 +42,9 @@ class Tombstones:
         """Durably creates or replaces a tombstone."""
         await replace_file(self._disk, f"{self._directory}/removed-{group}", state_directory.encode())
         self.groups[group] = state_directory
+
+    async def delete(self, group: int) -> None:
+        """Durably deletes a tombstone."""
+        await self._disk.remove(f"{self._directory}/removed-{group}")
+        await self._disk.sync_directory(self._directory)
+        del self.groups[group]

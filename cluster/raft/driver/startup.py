@@ -163,6 +163,12 @@ class GroupOrigin(NamedTuple):
     """The log position and configuration of the local state machine. If it is empty, the leader sends a snapshot."""
     is_first_log: bool
     """Whether this member has certainly never had a log of the group. If not, it recovers before it votes."""
+    may_return: bool = False
+    """Whether the group may have been removed from this member before."""
+
+
+MOVED_HERE = GroupOrigin(SnapshotMeta(), is_first_log=False, may_return=True)
+"""The origin of a replica that moves to this member. It may have voted in an earlier log, which it has deleted."""
 
 
 class _InitialState(NamedTuple):
@@ -234,6 +240,11 @@ class GroupOpener:
         # group, the local configuration cannot show whether this is its first log.
         lost = bool(self.quarantined) or not voters or self._must_recover
         return await self._bootstrap(group_id, machine, configuration, lost=lost, before=recovered)
+
+    async def begin_incarnation(self) -> int:
+        """Allocates another incarnation, and returns it. Raises SyncFailed, OSError."""
+        self._incarnation = await next_incarnation(self._runtime.disk, self._runtime.clock, self._directory)
+        return self._incarnation
 
     async def _create(self, group_id: int, machine: GroupStateMachine, origin: GroupOrigin) -> RaftGroup:
         """Creates a Raft group whose log starts at `origin`."""

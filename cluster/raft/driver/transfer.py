@@ -122,6 +122,12 @@ class IncomingSnapshots:
                 transfer.received,
             )
 
+    async def discard_group(self, group: int) -> None:
+        """Discards the partly received snapshots of a group that no stream is writing."""
+        for key in [key for key in self._transfers if key[0] == group]:
+            if key in self._transfers and not self._transfers[key].busy:
+                await self._discard_transfer(key)
+
     def _discard_if_stalled(self, key: tuple[int, int], received: int) -> None:
         """Discards a snapshot transfer that has not advanced beyond `received` bytes."""
         transfer = self._transfers.get(key)

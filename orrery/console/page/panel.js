@@ -4,6 +4,7 @@ import { isAdmin } from "./api.js";
 import { bytes, make, rate, seconds, table } from "./dom.js";
 import { listingsOf } from "./listing.js";
 import { Log } from "./log.js";
+import { Placement } from "./placement.js";
 import { STATES } from "./sky.js";
 
 const PEERS_MAX = 6;
@@ -15,6 +16,7 @@ export class Panel {
     this.links = make("nav", { className: "links", ariaLabel: "Pages of the service" });
     this.shown = "";
     this.problem = make("p", { className: "problem" });
+    this.placement = new Placement();
   }
 
   show(picture, selected) {
@@ -25,6 +27,7 @@ export class Panel {
     else if (this.shown !== service) this.showService(service, picture);
     else for (const listing of this.listings) listing.look();
     if (!process) this.showProblem(picture.degraded[service]?.message ?? "");
+    this.placement.show(picture.placement?.[service]);
   }
 
   showLinks() {
@@ -98,7 +101,7 @@ export class Panel {
     this.listings = [];
     this.log?.close();
     const lists = make("div");
-    this.element.replaceChildren(make("h2", {}, service), this.links, this.problem, this.plots, lists);
+    this.element.replaceChildren(make("h2", {}, service), this.links, this.problem, this.plots, this.placement.element, lists);
     const page = picture.processes.find(each => each.service === service)?.endpoints[service];
     if (page?.startsWith("http")) this.element.append(make("p", {}, "Try the routes in the ", make("a", { href: page }, "API explorer"), "."));
     this.fill(lists, service);

@@ -14,6 +14,7 @@ from cluster.pb.orrery.documents.v1 import documents_pb2 as pb
 from cluster.pb.orrery.documents.v1.backups_pb2_grpc import BackupsServicer
 from cluster.pb.orrery.documents.v1.documents_pb2_grpc import DocumentsServicer
 from cluster.replica.interface import ReplicaError
+from cluster.replica.range_shards import ShardStatistics
 from cluster.replica.split_policy import sample_sizes, weighted_median
 from cluster.service.members import ClusterIdentity
 from services.documents.execution.store import RETRY_INTERVAL_S, StaleCatalog, Store, routing_key
@@ -26,6 +27,7 @@ from services.documents.requests.fields import Fields
 from services.documents.requests.statements import execute_statement
 from services.documents.state.catalog import PauseCatalog
 from services.documents.state.maintenance import PauseShard
+from services.documents.state.queries import ReadProgress, ShardProgress
 
 PAGE_ITEMS_DEFAULT = 100
 PAGE_ITEMS_MAX = 1000
@@ -54,10 +56,10 @@ class AdminApi(DocumentsServicer):
             await self._store.refresh_catalog()
         except ReplicaError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
-        tables = self._store.catalog.tables
+        tables = dict(self._store.catalog.tables)
         principal = context.principal
         names = [name for name in sorted(tables) if principal is None or principal.allows("read", name)]
-        return pb.ListTablesResponse(tables=[self._describe(tables[name]) for name in names])
+        return pb.ListTablesResponse(tables=[await self._describe(tables[name]) for name in names])
 
     async def ListItems(self, request: pb.ListItemsRequest, context: Any) -> pb.ListItemsResponse:
         fields = {
@@ -89,8 +91,9 @@ class AdminApi(DocumentsServicer):
             next_page_token=page.get("NextToken", ""),
         )
 
-    def _describe(self, table: Table) -> pb.Table:
-        count, size = self._tables.sizes(table)
+    async def _describe(self, table: Table) -> pb.Table:
+        sizes = await self._tables.sizes(table)
+        count, size = sizes[None]
         message = pb.Table(
             name=table.name,
             id=table.id.hex(),
@@ -102,7 +105,7 @@ class AdminApi(DocumentsServicer):
             ttl_attribute=table.ttl_attribute or "",
         )
         for index in table.indexes:
-            count, size = self._tables.sizes(table, index)
+            count, size = sizes[index.name]
             message.indexes.add(
                 name=index.name, is_local=index.is_local, status=index.status, item_count=count, size_bytes=size
             )
@@ -110,31 +113,44 @@ class AdminApi(DocumentsServicer):
 
     async def ListShards(self, request: pb.ListShardsRequest, context: Any) -> pb.ListShardsResponse:
         response = pb.ListShardsResponse()
-        for shard in self._store.shards.shards:
-            descriptor, leader_id, size_bytes, rate = self._store.shards.statistics(shard)
+        try:
+            shards = await self._list_shards()
+        except ReplicaError as error:
+            await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
+            raise
+        for group, progress, (descriptor, leader_id, size_bytes, rate) in shards:
             leader = self._identity.member_by_id(leader_id)
             response.shards.add(
-                group=shard.group,
+                group=group,
                 parent=descriptor.parent,
                 low=descriptor.low.hex(),
                 high=(descriptor.high or b"").hex(),
                 leader=leader.name if leader is not None else "",
                 size_bytes=size_bytes,
                 requests_per_second=rate,
-                locks=len(shard.state.locks),
-                index_lag_entries=shard.state.index_lag(),
+                locks=len(progress.locks),
+                index_lag_entries=progress.index_lag,
             )
         return response
 
+    async def _list_shards(self) -> list[tuple[int, ShardProgress, ShardStatistics]]:
+        shards = self._store.shards
+        if not shards.is_sparse:  # This needs no quorum.
+            return [(each.group, ReadProgress().answer(each.state), shards.statistics(each)) for each in shards.shards]
+        found = {each.descriptor.group: each for each in await self._store.all_shards(fresh=False)}
+        return [(group, progress, await shards.statistics_of(group)) for group, progress in found.items()]
+
     async def SplitShard(self, request: pb.SplitShardRequest, context: Any) -> pb.SplitShardResponse:
         store, shards = self._store, self._store.shards
+        if request.group in shards.low_key_by_group and shards.serving(request.group) is None:
+            await context.abort(grpc.StatusCode.UNAVAILABLE, "this member has no replica of the shard; ask its leader")
         try:
             key = self._split_key(request)
         except ValueError as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
             raise
         shard = shards.by_group[request.group]
-        if len(shards.shards) >= shards.policy.shards_max:
+        if len(shards.low_key_by_group) >= shards.policy.shards_max:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, "the cluster has documents.shards_max shards")
         if reason := store.disk_full_reason():
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, reason)

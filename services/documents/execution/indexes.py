@@ -21,20 +21,21 @@ IDLE_S = 1.0
 """The longest wait for a change. A split or a snapshot replaces the state, and with it the wake-up callback."""
 
 
-def ancestors_have_delivered(store: Store, shard: Shard[ItemShard]) -> bool:
+async def ancestors_have_delivered(store: Store, shard: Shard[ItemShard]) -> bool:
     """Returns whether all changes that were made before the shard split off have been delivered."""
     descriptor = shard.state.descriptor
-    while descriptor.parent:
-        parent = store.shards.by_group[descriptor.parent].state
-        if not parent.has_delivered(descriptor.first_index):
-            return False
-        descriptor = parent.descriptor
-    return True
+    with suppress(ReplicaError):
+        while descriptor.parent and (low := store.shards.low_key_by_group.get(descriptor.parent)) is not None:
+            parent = await store.progress_of(low, fresh=False)
+            if not parent.has_delivered(descriptor.first_index):
+                return False
+            descriptor = parent.descriptor
+    return not descriptor.parent
 
 
 async def deliver_index_changes(store: Store, shard: Shard[ItemShard]) -> None:
     """Delivers a shard's index changes until it is cancelled."""
-    while not shard.state.descriptor.group or not ancestors_have_delivered(store, shard):  # noqa: ASYNC110
+    while not shard.state.descriptor.group or not await ancestors_have_delivered(store, shard):  # noqa: ASYNC110
         await asyncio.sleep(RETRY_INTERVAL_S)
     has_changes = asyncio.Event()
     while True:

@@ -1,8 +1,8 @@
 """Executes the operations that read and write items."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import aclosing, suppress
 from typing import NamedTuple, Protocol
 
 from cluster.replica.interface import ReplicaError
@@ -29,12 +29,14 @@ from services.documents.model.operations import (
 from services.documents.model.tables import keyspace, storage_key
 from services.documents.model.writes import client_error, found_no_item, if_present, skips_missing_item
 from services.documents.state import records
-from services.documents.state.records import Lock, Outcome
+from services.documents.state.queries import ROWS_MAX, ReadItem, ReadRows, Rows, StoredItem
+from services.documents.state.records import Outcome, Transaction
 from services.documents.state.shard import ItemShard
 from services.documents.state.writes import SUCCESS
 
 WRITE_ATTEMPTS_MAX = 5
 SNAPSHOT_READS_MAX = 10
+CONCURRENT_READS_MAX = 25
 FETCH_US = 30
 """The estimated time to look up the item of an index entry."""
 RANGE_US = 100
@@ -66,19 +68,23 @@ class ItemExecutor:
         self.batcher = batcher
         self.coordinator = coordinator
 
-    def records_of(self, state: ItemShard) -> Records:
+    def records_of(self, stored: Records) -> Records:
         """Returns the records that this executor's reads see."""
-        return state
+        return stored
+
+    def visible_item(self, key: bytes, stored: bytes | None) -> bytes | None:
+        """Returns the version of an item that this executor's reads see."""
+        return stored
 
     async def read(self, key: bytes, *, consistent: bool) -> Observation:
         """Returns an item, including the write of a committed transaction that still holds its lock."""
-        return await self._read_from(await self.store.state_for(key, fresh=consistent), key, consistent=consistent)
+        found = await self.store.query(key, ReadItem(key), fresh=consistent)
+        return await self._observe(key, found, consistent=consistent)
 
-    async def _read_from(self, state: ItemShard, key: bytes, *, consistent: bool) -> Observation:
-        if state.is_dropped(key[:ID_BYTES]):
+    async def _observe(self, key: bytes, found: StoredItem | None, *, consistent: bool) -> Observation:
+        if found is None:
             raise StaleCatalog
-        seen = Observation(self.records_of(state).get(records.ITEM + key), state.version(key))
-        lock = state.load(records.LOCK + key, Lock) if key in state.locks else None
+        seen, lock = Observation(self.visible_item(key, found.stored), found.version), found.lock
         if lock is not None and await self.coordinator.has_committed(lock.transaction, fresh=consistent):
             return Observation(lock.new, lock.transaction.id)
         return seen
@@ -93,17 +99,31 @@ class ItemExecutor:
 
     async def read_many(self, gets: Sequence[GetItem]) -> list[bytes | None]:
         """Returns the projected items of as many leading keys as fit in a response. The others are not loaded."""
-        store, size = self.store, 0
-        await gather_all([store.state_for(get.key, fresh=True) for get in gets if get.consistent])
-        items: list[bytes | None] = []
-        for get in gets:
-            state = await store.state_for(get.key, fresh=False)
-            stored = (await self._read_from(state, get.key, consistent=get.consistent)).stored
-            size += operations.response_bytes(stored)
-            if size > operations.BATCH_RESPONSE_BYTES_MAX:
-                break
-            items.append(stored)
+        size, items = 0, []
+        async with aclosing(self._read_in_turn(gets)) as reads:
+            async for get, found in reads:
+                stored = (await self._observe(get.key, found, consistent=get.consistent)).stored
+                size += operations.response_bytes(stored)
+                if size > operations.BATCH_RESPONSE_BYTES_MAX:
+                    break
+                items.append(stored)
         return await _select_all(gets, items)
+
+    async def _read_in_turn(self, gets: Sequence[GetItem]) -> AsyncGenerator[tuple[GetItem, StoredItem | None], None]:
+        store = self.store
+        if not store.shards.is_sparse:
+            await gather_all([store.state_for(get.key, fresh=True) for get in gets if get.consistent])
+            for get in gets:
+                yield (
+                    get,
+                    await store.query(get.key, ReadItem(get.key), fresh=get.consistent and store.shards.is_sparse),
+                )
+            return
+        for first in range(0, len(gets), CONCURRENT_READS_MAX):
+            part = gets[first : first + CONCURRENT_READS_MAX]
+            found = await gather_all([store.query(get.key, ReadItem(get.key), fresh=get.consistent) for get in part])
+            for pair in zip(part, found, strict=True):
+                yield pair
 
     async def read_snapshot(self, gets: Sequence[GetItem]) -> list[bytes | None]:
         """Returns the projected items as they were at one instant. It reads them until two consecutive passes agree."""
@@ -125,16 +145,18 @@ class ItemExecutor:
         current: list[ShardDescriptor] = []  # The key ranges that have passed a read barrier. A split preserves that.
         for first, end in read.ranges:
             start, prefix = first, first[: ID_BYTES if read.is_scan else ROUTING_BYTES]
-            while start < end and not page.is_full:
+            while start < end and not page.is_full and not self.store.shards.is_sparse:
                 fresh = consistent and not any(each.contains(routing_key(start)) for each in current)
                 state = await self.store.state_for(start, fresh=fresh)
                 if fresh:
                     current.append(state.descriptor)
-                if state.locks and await self._finish_committed(state, prefix, consistent=consistent):
+                if state.locks and await self._finish_committed(state.locks, prefix, consistent=consistent):
                     state = await self.store.state_for(start, fresh=False)
                 start = await self._read_shard(page, state, read, (start, end), yielder)
                 if not read.is_scan:
-                    break
+                    start = end
+            if start < end and not page.is_full:
+                await self._read_copies(page, read, (start, end), prefix, yielder, consistent=consistent)
             if len(read.ranges) > 1:
                 await yielder.record_work(RANGE_US)
         return page.response()
@@ -155,9 +177,37 @@ class ItemExecutor:
             start, end = (start, last) if read.reverse else (last + b"\0", end)
             state = await self.store.state_for(last, fresh=False)
 
-    async def _finish_committed(self, state: ItemShard, prefix: bytes, *, consistent: bool) -> bool:
+    async def _read_copies(
+        self,
+        page: Page,
+        read: RangeRead,
+        bounds: KeyRange,
+        prefix: bytes,
+        yielder: CooperativeYielder,
+        *,
+        consistent: bool,
+    ) -> None:
+        """Adds a range to the page from shards on any members. Each request can reach another replica."""
+        (start, end), table = bounds, read.table if read.fetches_items else None
+        while start < end and not page.is_full:
+            query = ReadRows(keyspace(read.index), start, end, read.reverse, read.limit or ROWS_MAX, prefix, table)
+            rows = await self._read_rows(query, consistent=consistent)
+            if await self._finish_committed(rows.locks, prefix, consistent=consistent):
+                rows = await self._read_rows(query, consistent=consistent)
+            low, high = rows.start, rows.end
+            while (last := _fill_page(page, self.records_of(rows), read, (low, high), yielder)) is not None:
+                await asyncio.sleep(0)
+                low, high = (low, last) if read.reverse else (last + b"\0", high)
+            start, end = (start, rows.start) if read.reverse else (rows.end, end)
+
+    async def _read_rows(self, query: ReadRows, *, consistent: bool) -> Rows:
+        if (rows := await self.store.query(query.start, query, fresh=consistent)) is None:
+            raise StaleCatalog
+        return rows
+
+    async def _finish_committed(self, held: Mapping[bytes, Transaction], prefix: bytes, *, consistent: bool) -> bool:
         """Applies the committed transactions that hold locks on keys with a prefix. Returns False if none does."""
-        locks = {key: holder for key, holder in state.locks.items() if key.startswith(prefix)}
+        locks = {key: holder for key, holder in held.items() if key.startswith(prefix)}
         if locks and consistent:
             await self.coordinator.release_decided(locks)
         elif locks:

@@ -110,9 +110,7 @@ class LeaderTasks:
                 await shard.propose(DeleteDecisions(unused))
 
     async def _lock_holders(self) -> set[Transaction]:
-        holders: set[Transaction] = set()
-        await self._store.visit_shards(lambda state: holders.update(state.locks.values()), fresh=True)
-        return holders
+        return {holder for each in await self._store.all_shards(fresh=True) for holder in each.locks.values()}
 
     async def _trim_streams(self, shard: Shard[ItemShard]) -> None:
         start, before_ms = records.CHANGE, self._cutoff_ms(self._settings.stream_retention_s)

@@ -1,15 +1,18 @@
 """Returns the disk space of dropped tables and trimmed streams, and on a full disk also that of deleted items."""
 
+from contextlib import suppress
 from math import inf
 
+from cluster.replica.interface import ReplicaError
 from cluster.replica.shards import Shard
 from cluster.replica.space_reclaimer import CHECK_INTERVAL_S
 from cluster.replica.split_policy import sample_sizes
+from runtime.tasks import TaskScope
 from services.documents.execution.store import Store
 from services.documents.model.keys import ID_BYTES, prefix_end
 from services.documents.state import records
+from services.documents.state.queries import ReadCounters
 from services.documents.state.shard import ItemShard
-from storage.merge_operators import CounterOperator
 
 GARBAGE_BYTES_MIN = 1 << 20
 """The size below which a shard's garbage does not justify a forced compaction."""
@@ -44,8 +47,9 @@ def is_mostly_garbage(shard: Shard[ItemShard]) -> bool:
 class ShardSpace:
     """Estimates the undeleted data of this member's shards."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, scope: TaskScope) -> None:
         self._store = store
+        self._scope = scope
         self._live_share = 1.0
         """The undeleted share of the entries in existing tables. All shards of one check use the same value."""
         self._expires_s = -inf
@@ -54,14 +58,27 @@ class ShardSpace:
         """Returns an estimate of a shard's undeleted data. Only the sum of all shards' counters is meaningful."""
         if (now_s := self._store.clock.monotonic_s()) >= self._expires_s:
             self._expires_s = now_s + CHECK_INTERVAL_S / 2
-            shards = self._store.shards.shards
-            tables = [table for table in self._store.catalog.tables.values() if table.status != "DELETING"]
-            existing = {table.id for table in tables} | {index.id for table in tables for index in table.indexes}
-            counted = sum(
-                CounterOperator.decode(value)
-                for each in shards
-                for key, value in each.state.scan_prefix(records.COUNTER)
-                if key.endswith(b"b") and key[1 : 1 + ID_BYTES] in existing
-            )
-            self._live_share = min(1, max(0, counted) / max(1, sum(_entry_bytes(each)[0] for each in shards)))
+            if self._store.shards.is_sparse:  # The next check uses the result.
+                self._scope.spawn(self._measure_remote_shards(), name="live share")
+            else:
+                shards, read = self._store.shards.shards, self._read_sizes()
+                counted = sum(sum(read.answer(each.state)) for each in shards)
+                self._set_live_share(counted, sum(_entry_bytes(each)[0] for each in shards))
         return int(_entry_bytes(shard)[0] * self._live_share) + _stream_bytes(shard)[0]
+
+    def _read_sizes(self) -> ReadCounters:
+        tables = [table for table in self._store.catalog.tables.values() if table.status != "DELETING"]
+        return ReadCounters(
+            [records.counter_prefix(each, index) + b"b" for each in tables for index in (None, *each.indexes)]
+        )
+
+    def _set_live_share(self, counted_bytes: int, stored_bytes: int) -> None:
+        self._live_share = min(1, max(0, counted_bytes) / max(1, stored_bytes))
+
+    async def _measure_remote_shards(self) -> None:
+        store, read, counted, stored = self._store, self._read_sizes(), 0, 0
+        with suppress(ReplicaError):
+            for group, low in store.shards.low_key_by_group.items():
+                counted += sum(await store.query(low, read, fresh=False))
+                stored += (await store.shards.statistics_of(group)).size_bytes
+            self._set_live_share(counted, stored)

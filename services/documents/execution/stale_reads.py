@@ -23,7 +23,6 @@ from services.documents.model.operations import GetItem, RangeRead
 from services.documents.model.tables import index_changes, keyspace
 from services.documents.state import records
 from services.documents.state.recent_writes import RecentWrites
-from services.documents.state.shard import ItemShard
 
 INDEX_ENTRIES_US = 30
 """The estimated time to derive the index entries of a small item before and after a write."""
@@ -42,14 +41,18 @@ class StaleReader(ItemExecutor):
         self.has_read_stale = False
         """Whether a read has reached one of the overridden records."""
 
-    def records_of(self, state: ItemShard) -> Records:
-        return _StaleRecords(state, self)
+    def records_of(self, stored: Records) -> Records:
+        return _StaleRecords(stored, self)
+
+    def visible_item(self, key: bytes, stored: bytes | None) -> bytes | None:
+        self.has_read_stale |= records.ITEM + key in self.overrides
+        return self.overrides.get(records.ITEM + key, stored)
 
 
 class _StaleRecords:
     """The records of a shard, with a reader's overrides."""
 
-    def __init__(self, state: ItemShard, reader: StaleReader) -> None:
+    def __init__(self, state: Records, reader: StaleReader) -> None:
         self._state = state
         self._reader = reader
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TypeVar, cast
 
-from cluster.replica.commands import Command
+from cluster.replica.commands import Command, Query
 from cluster.replica.interface import NoLeader, ReplicaError
 from cluster.replica.range_shards import RangeShards
 from cluster.replica.range_state import SpansShards
@@ -15,15 +15,17 @@ from services.documents.metrics import DocumentMetrics
 from services.documents.model.keys import ROUTING_BYTES, prefix_end
 from services.documents.model.tables import Table
 from services.documents.state.catalog import Catalog
-from services.documents.state.shard import ItemShard, LocalShard
+from services.documents.state.queries import LocalShard, ReadProgress, ShardProgress
+from services.documents.state.shard import ItemShard
 
 RESOLVE_S_MAX = 40.0
 """The time for which the server resolves an unknown outcome. It is below the read timeout of the AWS SDKs."""
 RETRY_INTERVAL_S = 0.2
+FIRST_POLL_S = 0.001
 
 ElementT = TypeVar("ElementT")
 ResultT = TypeVar("ResultT")
-_LOCAL_SHARD = LocalShard()
+_LOCAL_SHARD, _READ_PROGRESS = LocalShard(), ReadProgress()
 
 
 class StaleCatalog(Exception):
@@ -84,9 +86,15 @@ class Store:
         if reason := self.disk_full_reason():
             raise Unavailable(reason)
 
+    async def query(self, key: bytes, query: Query[ItemShard, ResultT], *, fresh: bool) -> ResultT:
+        """Runs a query in the shard that owns a key, on any member."""
+        return await self.shards.query(routing_key(key), query, fresh=fresh)
+
     async def state_for(self, key: bytes, *, fresh: bool) -> ItemShard:
-        """Returns the state of the shard that owns a key. It is valid until the caller's next `await`."""
-        state: ItemShard = await self.shards.query(routing_key(key), _LOCAL_SHARD, fresh=fresh)
+        """Returns the state of the shard that owns a key, while all shards are local. It is valid until the caller's
+        next `await`.
+        """
+        state: ItemShard = await self.query(key, _LOCAL_SHARD, fresh=fresh)
         return state
 
     def missing_definitions(self, key: bytes, tables: Iterable[Table]) -> list[Table]:
@@ -131,13 +139,23 @@ class Store:
         while key is not None and key < prefix_end(identifier):
             key = await self.shards.propose(routing_key(key), command)
 
-    async def visit_shards(self, visit: Callable[[ItemShard], object], *, fresh: bool) -> None:
-        """Calls `visit` for shards that together cover all keys, even if they split meanwhile."""
-        key: bytes | None = b""
-        while key is not None:
-            state = await self.state_for(key, fresh=fresh)
-            visit(state)
-            key = state.descriptor.high
+    async def progress_of(self, key: bytes, *, fresh: bool) -> ShardProgress:
+        return await self.query(key, _READ_PROGRESS, fresh=fresh)
+
+    async def all_shards(self, *, fresh: bool) -> list[ShardProgress]:
+        """Returns shards that together cover all keys, in key order, even if they split meanwhile."""
+        shards = [await self.progress_of(b"", fresh=fresh)]
+        while (key := shards[-1].descriptor.high) is not None:
+            shards.append(await self.progress_of(key, fresh=fresh))
+        return shards
+
+    async def wait_for_delivery(self, shards: Iterable[ShardProgress], poll_s_max: float) -> None:
+        """Waits until the shards have delivered the index changes that they had made. It has no time limit."""
+        for shard in shards:
+            current, poll_s = shard, FIRST_POLL_S
+            while not current.has_delivered(shard.index):
+                await asyncio.sleep(poll_s)
+                current, poll_s = await self.progress_of(shard.descriptor.low, fresh=False), min(2 * poll_s, poll_s_max)
 
     async def resolve_outcome(self, attempt: Callable[[], Awaitable[ResultT]]) -> ResultT:
         """Repeats an idempotent proposal until its outcome is known, for at most RESOLVE_S_MAX.

@@ -4,8 +4,11 @@ A stream shard is the part of an item shard's log between two splits. A split cl
 whose parent it is.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
+from cluster.replica.interface import ReplicaError
+from cluster.replica.range_state import ShardDescriptor
 from services.documents.execution.store import Store, Unavailable
 from services.documents.model.keys import prefix_end
 from services.documents.state.catalog import Stream
@@ -24,39 +27,40 @@ class StreamShard(NamedTuple):
         return f"shardId-{self.start_index:020d}-{self.group:016x}"
 
 
-def stream_shards(store: Store, stream: Stream) -> list[StreamShard]:
+async def stream_shards(store: Store, stream: Stream) -> list[StreamShard]:
     """Returns the shards of a stream, parents first, without those that were closed before the stream began."""
+    descriptors = [each.descriptor for each in await store.all_shards(fresh=True)]
     shards = [
         shard
-        for shard in _lineage(store, stream.table.id)
+        for shard in _lineage(descriptors, stream.table.id)
         if not 0 < shard.end_index <= stream.earlier_splits.get(shard.group, 0)
     ]
     ids = {shard.id for shard in shards}
     return [shard if shard.parent in ids else shard._replace(parent="") for shard in shards]
 
 
-def last_splits(store: Store, prefix: bytes) -> dict[int, int]:
+async def last_splits(store: Store, prefix: bytes) -> dict[int, int]:
     """Returns the log index of the last split of each group that has had keys with the prefix.
 
     A stale replica misses some splits. The new stream then lists some empty closed shards, and loses no record.
     """
     try:
-        return {shard.group: shard.end_index for shard in _lineage(store, prefix) if shard.end_index}
-    except Unavailable:
+        descriptors = [each.descriptor for each in await store.all_shards(fresh=False)]
+        return {shard.group: shard.end_index for shard in _lineage(descriptors, prefix) if shard.end_index}
+    except ReplicaError:
         return {}
 
 
-def _lineage(store: Store, prefix: bytes) -> list[StreamShard]:
+def _lineage(descriptors: Sequence[ShardDescriptor], prefix: bytes) -> list[StreamShard]:
     """Returns all past and present stream shards whose key ranges overlap the prefix, parents first."""
-    by_group, found = store.shards.by_group, []
-    roots = [shard.state.descriptor for shard in store.shards.shards if not shard.state.descriptor.parent]
+    by_group, found = {each.group: each for each in descriptors}, []
+    roots = [each for each in descriptors if not each.parent]
     highs = [*(root.low for root in roots[1:]), None]
     pending = [(root.group, 0, high, "") for root, high in zip(roots, highs, strict=True)]
     while pending:
         group, start_index, high, parent = pending.pop()
-        if group not in by_group or not by_group[group].state.descriptor.group:
+        if (descriptor := by_group.get(group)) is None:
             raise Unavailable("a shard is being split")
-        descriptor = by_group[group].state.descriptor
         if descriptor.low >= prefix_end(prefix) or (high is not None and high <= prefix):
             continue
         split = next((split for split in descriptor.splits if split.index > start_index), None)

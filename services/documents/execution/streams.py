@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cluster.replica import Query
+from cluster.replica.commands import ResultT
 from services.documents.execution.store import Store
 from services.documents.execution.stream_shards import StreamShard, stream_shards
 from services.documents.model.descriptions import describe_change, describe_key_schema, table_arn
@@ -99,6 +100,27 @@ class ReadChanges(Query[ItemShard, tuple[list[tuple[int, bytes]], bool] | None],
         return rows, not end_index and not _has_ended(state, self.stream)
 
 
+class StreamBounds(Struct, frozen=True):
+    """The records that a Raft group has of a stream."""
+
+    log_index: int
+    first_retained: int
+    last_position: int
+    has_ended: bool
+
+
+class ReadBounds(Query[ItemShard, StreamBounds], tag="ReadStreamBounds"):
+    """Returns the bounds of a stream's records."""
+
+    stream: Stream
+
+    def answer(self, state: ItemShard) -> StreamBounds:
+        prefix = records.CHANGE + records.stream_id(self.stream.table)
+        last = next(state.scan(prefix, prefix_end(prefix), reverse=True), (prefix, b""))[0]
+        first, has_ended = _first_retained(state, self.stream), _has_ended(state, self.stream)
+        return StreamBounds(state.index, first, int.from_bytes(last[len(prefix) :]), has_ended)
+
+
 class StreamExecutor:
     """Serves the streams. The caller refreshes the catalog first. Methods raise RequestError or ReplicaError."""
 
@@ -111,14 +133,13 @@ class StreamExecutor:
         if request.action == "GetRecords":
             return await self._get_records(Iterator.decode(request.iterator), request.limit)
         stream = self._find(request.table_name, request.label)
-        await self._store.visit_shards(lambda _: None, fresh=True)
-        shards = stream_shards(self._store, stream)
+        shards = await stream_shards(self._store, stream)
         if request.action == "DescribeStream":
-            return {"StreamDescription": self._describe(stream, shards, request)}
+            return {"StreamDescription": await self._describe(stream, shards, request)}
         shard = next((shard for shard in shards if shard.id == request.shard), None)
         if shard is None:
             raise not_found("Shard does not exist")
-        position = self._start_position(stream, shard, request)
+        position = await self._start_position(stream, shard, request)
         name, now_ms = request.table_name, self._store.now_ms()
         return {"ShardIterator": Iterator(name, request.label, *shard[:2], position, now_ms).encode()}
 
@@ -143,16 +164,27 @@ class StreamExecutor:
         more = {"LastEvaluatedStreamArn": page[-1]["StreamArn"]} if len(remaining) > len(page) else {}
         return {"Streams": page, **more}
 
-    def _describe(self, stream: Stream, shards: list[StreamShard], request: StreamRequest) -> Response:
+    async def _query_group(self, group: int, query: Query[ItemShard, ResultT], *, fresh: bool) -> ResultT:
+        shards = self._store.shards
+        if group not in shards.low_key_by_group:
+            await self._store.all_shards(fresh=True)
+        if (low := shards.low_key_by_group.get(group)) is None:
+            raise not_found("Shard does not exist")
+        return await self._store.query(low, query, fresh=fresh)
+
+    async def _bounds(self, stream: Stream, shard: StreamShard) -> StreamBounds:
+        # The list of shards came from the same replica, unless replicas move.
+        return await self._query_group(shard.group, ReadBounds(stream), fresh=self._store.shards.is_sparse)
+
+    async def _describe(self, stream: Stream, shards: list[StreamShard], request: StreamRequest) -> Response:
         remaining = [each for each in shards if each.id > request.after and request.children_of in ("", each.parent)]
         page: list[Response] = []
         for shard in remaining[: request.limit]:
             positions = {"StartingSequenceNumber": first_position(shard.start_index)}
-            state = self._store.shards.by_group[shard.group].state
             if shard.end_index:
                 positions["EndingSequenceNumber"] = first_position(shard.end_index) - 1
-            elif _has_ended(state, stream):
-                positions["EndingSequenceNumber"] = _last_position(state, stream, shard)
+            elif (bounds := await self._bounds(stream, shard)).has_ended:
+                positions["EndingSequenceNumber"] = max(first_position(shard.start_index), bounds.last_position)
             numbers = {name: _sequence_number(stream, shard.group, each) for name, each in positions.items()}
             parent = {"ParentShardId": shard.parent} if shard.parent else {}
             page.append({"ShardId": shard.id, "SequenceNumberRange": numbers, **parent})
@@ -167,13 +199,13 @@ class StreamExecutor:
             "Shards": page,
         } | ({"LastEvaluatedShardId": page[-1]["ShardId"]} if len(remaining) > len(page) else {})
 
-    def _start_position(self, stream: Stream, shard: StreamShard, request: StreamRequest) -> int:
-        state = self._store.shards.by_group[shard.group].state
-        first, end = first_position(shard.start_index), first_position(shard.end_index or state.index + 1)
+    async def _start_position(self, stream: Stream, shard: StreamShard, request: StreamRequest) -> int:
+        bounds = await self._bounds(stream, shard)
+        first, end = first_position(shard.start_index), first_position(shard.end_index or bounds.log_index + 1)
         if request.iterator_type == "LATEST":
             return end
         if request.sequence is None:
-            return max(first, _first_retained(state, stream))
+            return max(first, bounds.first_retained)
         position = _position_of(stream, shard.group, request.sequence)
         if position is None or not first <= position < end:
             raise invalid("Invalid SequenceNumber for the shard")
@@ -183,11 +215,8 @@ class StreamExecutor:
         stream, now_ms = self._find(iterator.table_name, iterator.label), self._store.now_ms()
         if now_ms - iterator.issued_ms > ITERATOR_LIFETIME_MS:
             raise RequestError("ExpiredIteratorException", "The shard iterator has expired")
-        if iterator.group not in self._store.shards.by_group:
-            await self._store.visit_shards(lambda _: None, fresh=True)
-        if (shard := self._store.shards.by_group.get(iterator.group)) is None:
-            raise not_found("Shard does not exist")
-        page = await shard.query(ReadChanges(stream, iterator.start_index, iterator.position, limit))
+        read = ReadChanges(stream, iterator.start_index, iterator.position, limit)
+        page = await self._query_group(iterator.group, read, fresh=True)
         if page is None:
             raise RequestError("TrimmedDataAccessException", "The records at this position have been trimmed")
         rows, has_more = page
@@ -216,9 +245,3 @@ def _has_ended(state: ItemShard, stream: Stream) -> bool:
         return state.is_dropped(stream.table.id)
     is_open = table.stream_view and table.stream_label == stream.table.stream_label
     return table.version > stream.table.version and not is_open
-
-
-def _last_position(state: ItemShard, stream: Stream, shard: StreamShard) -> int:
-    prefix = records.CHANGE + records.stream_id(stream.table)
-    last = next(state.scan(prefix, prefix_end(prefix), reverse=True), (prefix, b""))[0]
-    return max(first_position(shard.start_index), int.from_bytes(last[len(prefix) :]))

@@ -12,7 +12,7 @@ from cluster.replica.commands import Command, CommandRefused
 from cluster.replica.interface import ReplicaError
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
-from services.documents.execution.store import RETRY_INTERVAL_S, Store, Unavailable, routing_key
+from services.documents.execution.store import RETRY_INTERVAL_S, Store, Unavailable, gather_all, routing_key
 from services.documents.execution.stream_shards import last_splits
 from services.documents.model.catalog import (
     ChangePolicy,
@@ -41,12 +41,14 @@ from services.documents.state.catalog import (
     SetPolicy,
 )
 from services.documents.state.maintenance import Backfill, DropEntries, InstallTable
+from services.documents.state.queries import ReadCounters
 from services.documents.state.records import counter_prefix
 
 LEADERSHIP_POLL_INTERVAL_S = 1.0
 RECONCILE_INTERVAL_S = 0.25
 DELIVERY_POLL_S = 0.02
 BACKUP_WAITS_MAX = 100
+SIZES_S_MAX = 2.0
 _NOT_IN_DELETION = (
     "CreationDateTime",
     "KeySchema",
@@ -69,15 +71,31 @@ class TableExecutor:
     def __init__(self, store: Store) -> None:
         self._store = store
 
-    def sizes(self, table: Table, index: Index | None = None) -> tuple[int, int]:
-        """Returns the entries and bytes of a table or index in the local replicas."""
-        prefix, states = counter_prefix(table, index), [shard.state for shard in self._store.shards.shards]
-        entries, size = (max(0, sum(state.count(prefix + unit) for state in states)) for unit in (b"c", b"b"))
-        return entries, size
+    async def sizes(self, table: Table) -> dict[str | None, tuple[int, int]]:
+        """Returns the approximate entries and bytes of a table, under None, and of each index.
 
-    def _describe(self, table: Table) -> Response:
-        sizes = {index.name if index else None: self.sizes(table, index) for index in (None, *table.indexes)}
-        return describe_table(table, sizes)
+        They omit a shard that does not respond in time, because a description must not depend on all shards.
+        """
+        shards, parts = self._store.shards, (None, *table.indexes)
+        read = ReadCounters([counter_prefix(table, index) + unit for index in parts for unit in (b"c", b"b")])
+
+        async def read_shard(group: int, low: bytes) -> list[int]:
+            if (shard := shards.serving(group)) is not None:
+                return read.answer(shard.state)
+            with suppress(ReplicaError, TimeoutError):
+                async with asyncio.timeout(SIZES_S_MAX):
+                    return await self._store.query(low, read, fresh=False)
+            return [0] * len(read.keys)
+
+        if shards.is_sparse:
+            found = await gather_all([read_shard(*each) for each in shards.low_key_by_group.items()])
+        else:
+            found = [read.answer(shard.state) for shard in shards.shards]
+        totals = [max(0, sum(column)) for column in zip(*found, strict=True)]
+        return {index.name if index else None: (totals[2 * at], totals[2 * at + 1]) for at, index in enumerate(parts)}
+
+    async def _describe(self, table: Table) -> Response:
+        return describe_table(table, await self.sizes(table))
 
     async def create(self, operation: CreateTable, region: str) -> Response:
         """Creates a table. While an older member runs, it has the default region, and no settings or policy."""
@@ -91,10 +109,10 @@ class TableExecutor:
         splits = await self._earlier_splits(table.id[:-SERIAL_BYTES]) if table.stream_view else {}
         is_unique = bool(table.stream_view) and await self._store.is_supported(UNIQUE_SEQUENCE_NUMBERS)
         table = await self._propose(AddTable(table, now_ms, splits, policy, is_unique))
-        return {"TableDescription": self._describe(table)}
+        return {"TableDescription": await self._describe(table)}
 
     async def _earlier_splits(self, prefix: bytes) -> dict[int, int]:
-        splits = last_splits(self._store, prefix)
+        splits = await last_splits(self._store, prefix)
         return splits if splits and await self._store.is_supported(STREAM_ORIGINS) else {}
 
     async def change(self, operation: ChangeTable) -> Response:
@@ -124,7 +142,7 @@ class TableExecutor:
             return {"TimeToLiveSpecification": {"AttributeName": operation.ttl[0], "Enabled": operation.ttl[1]}}
         if operation.action == "UpdateContinuousBackups":
             return {"ContinuousBackupsDescription": describe_backups(table)}
-        return {"TableDescription": self._describe(table)} if operation.action == "UpdateTable" else {}
+        return {"TableDescription": await self._describe(table)} if operation.action == "UpdateTable" else {}
 
     async def change_policy(self, operation: ChangePolicy) -> Response:
         await self._require_stored_settings()
@@ -142,7 +160,7 @@ class TableExecutor:
             case "DeleteTable":
                 table = await self._propose(DeleteTable(table.name, table.id, self._store.now_ms()))
                 description = {
-                    name: each for name, each in self._describe(table).items() if name not in _NOT_IN_DELETION
+                    name: each for name, each in (await self._describe(table)).items() if name not in _NOT_IN_DELETION
                 }
                 await self._try_complete(table)
                 return {"TableDescription": description}
@@ -156,7 +174,7 @@ class TableExecutor:
                 return {"Policy": policy, "RevisionId": policy_revision(policy)}
             case "DescribeContinuousBackups":
                 return {"ContinuousBackupsDescription": describe_backups(table)}
-        return {"Table": self._describe(table)}
+        return {"Table": await self._describe(table)}
 
     async def _propose(self, command: Command[Catalog, ResultT]) -> ResultT:
         """Changes the catalog, and waits for a running backup to end first."""
@@ -211,7 +229,5 @@ class TableExecutor:
                 continue
             key = await store.shards.propose(routing_key(key), Backfill(table, index.id, key))
             # Waiting for each page bounds the outboxes, and keeps the index from becoming ACTIVE too early.
-            for shard, log_index in [(shard, shard.state.index) for shard in store.shards.shards]:
-                while not shard.state.has_delivered(log_index):  # noqa: ASYNC110
-                    await asyncio.sleep(DELIVERY_POLL_S)
+            await store.wait_for_delivery(await store.all_shards(fresh=store.shards.is_sparse), DELIVERY_POLL_S)
         return True

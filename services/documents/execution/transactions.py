@@ -30,7 +30,7 @@ from services.documents.model.writes import (
     if_present,
     skips_missing_item,
 )
-from services.documents.state import records
+from services.documents.state.queries import HasCommitted, ReadHome
 from services.documents.state.records import Outcome, Transaction
 from services.documents.state.writes import Decide, Finish, NumberedWrite, Prepare, Verdict, check_token, is_success
 
@@ -86,7 +86,9 @@ class Coordinator:
             await self._try_finish(transaction, keys, commit=False)
             if verdict is None and operation.token is not None:
                 # An earlier attempt may have committed, and made this attempt's conditions false.
-                verdict = check_token(await store.state_for(home, fresh=True), home, operation.fingerprint)
+                verdict = check_token(
+                    (await store.query(home, ReadHome(home), fresh=True)).decision, operation.fingerprint
+                )
             if verdict is Verdict.DUPLICATE:
                 return []
             if verdict is Verdict.MISMATCH:
@@ -103,9 +105,9 @@ class Coordinator:
         store = self._store
         deadline_s = store.clock.monotonic_s() + BACKUP_WAIT_S_MAX
         while True:
-            state, now_ms = await store.state_for(home, fresh=False), store.now_ms()
-            if all(until_ms <= now_ms for until_ms in state.pauses().values()):
-                return Transaction(store.new_id(), home, max(now_ms, state.load(records.HORIZON, int) or 0))
+            found, now_ms = await store.query(home, ReadHome(home), fresh=False), store.now_ms()
+            if found.paused_until_ms <= now_ms:
+                return Transaction(store.new_id(), home, max(now_ms, found.horizon_ms))
             if store.clock.monotonic_s() >= deadline_s:
                 raise Unavailable("transactions are paused while a backup is running")
             await asyncio.sleep(RETRY_INTERVAL_S)
@@ -164,7 +166,7 @@ class Coordinator:
 
     async def has_committed(self, transaction: Transaction, *, fresh: bool = True) -> bool | None:
         """Returns the decision for a transaction, or None if there is none yet."""
-        return (await self._store.state_for(transaction.home, fresh=fresh)).has_committed(transaction)
+        return await self._store.query(transaction.home, HasCommitted(transaction), fresh=fresh)
 
     async def release_decided(self, locks: Mapping[bytes, Transaction], *, fresh: bool = True) -> bool:
         """Finishes the decided transactions among the holders of `locks`. Returns whether all were decided."""

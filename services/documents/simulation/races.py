@@ -15,7 +15,8 @@ from lab.sim.cluster import SimCluster
 from services.documents.simulation.client import RequestFailed, TableClient
 from services.documents.simulation.workload import AccountsWorkload
 from services.documents.state.maintenance import ApplyIndexChanges
-from services.documents.state.shard import ItemShard, LocalShard
+from services.documents.state.queries import ReadItem
+from services.documents.state.shard import ItemShard
 from services.documents.state.writes import Decide, Finish, WriteBatch
 
 POLL_INTERVAL_S, SETTLE_S, ELECTION_S, RECOVERY_S = 0.05, 0.3, 2.0, 4.5
@@ -165,7 +166,7 @@ async def _split_during_an_index_delivery(script: Script) -> None:
 
 
 async def _transfer_during_a_transactional_read(script: Script) -> None:
-    with script.gates.closed(LocalShard, "delay"):
+    with script.gates.closed(ReadItem, "delay"):
         read = asyncio.ensure_future(script.read("first", "second"))
         await asyncio.sleep(SETTLE_S)
         await script.transfer("first", "second")

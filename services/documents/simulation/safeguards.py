@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from unittest.mock import AsyncMock, patch
 
+from cluster.replica.commands import Query
 from cluster.replica.range_state import Split
 from lab.sim.scenario_config import Patch
 from services.documents.execution import indexes
@@ -14,11 +15,11 @@ from services.documents.model.operations import GetItem
 from services.documents.state import maintenance, records, writes
 from services.documents.state.shard import ItemShard
 
-_state_for, _on_split = Store.state_for, ItemShard.on_split
+_query, _on_split = Store.query, ItemShard.on_split
 
 
-async def _local_state(store: Store, key: bytes, *, fresh: bool) -> ItemShard:
-    return await _state_for(store, key, fresh=False)
+async def _stale_query(store: Store, key: bytes, query: Query[ItemShard, object], *, fresh: bool) -> object:
+    return await _query(store, key, query, fresh=False)
 
 
 async def _read_once(executor: ItemExecutor, gets: Sequence[GetItem]) -> list[bytes | None]:
@@ -46,8 +47,10 @@ SAFEGUARDS: Mapping[str, Patch] = {
     "request_tokens": lambda: patch.object(writes, "check_token", lambda *_: None),
     "write_receipts": lambda: patch.object(writes, "find_receipt", lambda *_: None),
     "index_positions": lambda: patch.object(maintenance, "applied_position", lambda *_: 0),
-    "index_order_across_splits": lambda: patch.object(indexes, "ancestors_have_delivered", lambda *_: True),
-    "item_read_barrier": lambda: patch.object(Store, "state_for", _local_state),
+    "index_order_across_splits": lambda: patch.object(
+        indexes, "ancestors_have_delivered", AsyncMock(return_value=True)
+    ),
+    "item_read_barrier": lambda: patch.object(Store, "query", _stale_query),
     "snapshot_validation": lambda: patch.object(ItemExecutor, "read_snapshot", _read_once),
     "split_keeps_locks": _lose_in_child(records.LOCK),
     "split_keeps_decisions": _lose_in_child(records.DECISION),

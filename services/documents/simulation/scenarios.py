@@ -12,8 +12,9 @@ from unittest.mock import patch
 from lab.sim.cluster import SimCluster
 from lab.sim.faults.clocks import ClockStep
 from lab.sim.faults.processes import CrashAtFailpoint
-from lab.sim.faults.schedule import ALL_FAULTS, inject_faults
+from lab.sim.faults.schedule import ALL_FAULTS, FaultFactories, inject_faults
 from lab.sim.histories import HistoryCollection
+from lab.sim.placement import MOVE_FAULTS, NODES_MAX, MoveSchedule, fast_moves, placement_settings
 from lab.sim.scenario_config import InvariantViolation, ScenarioConfig, liveness_deadline
 from runtime import Runtime
 from runtime.sim import SimHost, SimLimits, SwarmOptions, World
@@ -31,6 +32,7 @@ CLIENTS = tuple(f"client-{number}" for number in range(1, 5))
 PAUSE_S_MAX, REQUEST_TIMEOUT_S, AUDIT_TIMEOUT_S = 0.25, 0.7, 10.0
 STEADY_S, FAULTS_S, HOLD_S_MAX, RECOVERY_S_MAX = 1.5, 5.0, 2.5, 300.0
 FAULT_KINDS = 6
+SHRINK_SHARE = 0.3
 FAILPOINTS = (
     PREPARED,
     DECIDED,
@@ -39,25 +41,31 @@ FAILPOINTS = (
 
 
 class DocumentsCluster(SimCluster):
-    """Three documents nodes whose shard requests are subject to `ShardFaults`."""
+    """Documents nodes whose shard requests are subject to `ShardFaults`."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, nodes: int = 3, *, has_moves: bool = False) -> None:
         settings = {
             "documents.tick_ms": 200,  # Heartbeats would otherwise dominate the CPU time of a run.
             "documents.snapshot_log_bytes": world.random.choice((8 << 10, 64 << 20)),
             "documents.snapshot_trailing_entries": world.random.choice((0, 200)),
         }
-        super().__init__(world, {"documents": 3}, (*CLIENTS, "auditor"), {"documents": settings})
+        zones = placement_settings("documents") if has_moves else {}
+        super().__init__(world, {"documents": nodes}, (*CLIENTS, "auditor"), {"documents": settings, **zones})
+        self.moves = MoveSchedule(self, "documents") if has_moves else None
         self.shard_faults = ShardFaults(world)
         self.gates = Gates()
 
     def on_open(self, service: DocumentsService) -> None:
         self.shard_faults.install(service.store.shards)
         self.gates.install(service.store.shards)
+        if self.moves is not None:
+            self.moves.watch(service)
 
     def connect(self, runtime: Runtime, timeout_s: float) -> closing[TableClient]:
-        addresses = [self.address(name, "dynamodb") for name in self.nodes]
-        return closing(TableClient(runtime, lambda: addresses, "accounts", timeout_s))
+        def addresses() -> list[str]:
+            return [self.address(name, "dynamodb") for name in self.nodes]
+
+        return closing(TableClient(runtime, addresses, "accounts", timeout_s))
 
     async def leader(self) -> SimHost | None:
         """Returns the leader of a random shard."""
@@ -71,15 +79,29 @@ class DocumentsCluster(SimCluster):
         return self.world.random.choice(leaders) if leaders else None
 
 
-async def _inject_faults(cluster: DocumentsCluster) -> None:
+async def _inject_faults(cluster: DocumentsCluster, more: FaultFactories = ()) -> None:
     random = cluster.world.random
     # Tokens and shard iterators expire by wall time, so a step of all clocks would legitimately invalidate them.
     menu = random.sample([fault for fault in ALL_FAULTS if not isinstance(fault(), ClockStep)], FAULT_KINDS)
     menu += [partial(CrashAtFailpoint, name) for name in random.sample(FAILPOINTS, 2)]
+    menu += more
     cluster.shard_faults.is_active = True
     await asyncio.sleep(STEADY_S)
     await inject_faults(cluster, menu, for_s=FAULTS_S, gap_s=1.0, hold_s_max=HOLD_S_MAX)
     cluster.shard_faults.is_active = False
+
+
+async def _inject_faults_during_moves(cluster: DocumentsCluster, moves: MoveSchedule) -> None:
+    """Grows the cluster, and moves replicas during all other faults, the loss of a disk and the loss of a zone."""
+    random, for_s = cluster.world.random, STEADY_S + FAULTS_S
+    async with liveness_deadline(cluster.world, RECOVERY_S_MAX, "the members have not changed"):
+        await moves.grow()
+        await asyncio.gather(
+            _inject_faults(cluster, MOVE_FAULTS),
+            moves.drain_at_random(for_s),
+            moves.lose_disk(random.uniform(0, for_s)),
+            moves.lose_zone(random.uniform(0, for_s), random.uniform(0, 2 * HOLD_S_MAX)),
+        )
 
 
 async def run_scenario(
@@ -89,9 +111,10 @@ async def run_scenario(
     races: Sequence[Race] = (),
     has_random_faults: bool = True,
     uses_tokens: bool = True,
+    has_moves: bool = False,
 ) -> None:
     """Runs `races` and then the workload under random faults, and audits the table, its index and its stream."""
-    cluster = DocumentsCluster(world)
+    cluster = DocumentsCluster(world, world.random.choice((3, NODES_MAX)) if has_moves else 3, has_moves=has_moves)
     workload = AccountsWorkload(histories.new_recorder("accounts", "list-append"), PAUSE_S_MAX, uses_tokens=uses_tokens)
 
     async def prepare(runtime: Runtime) -> None:
@@ -117,11 +140,15 @@ async def run_scenario(
     clients = []
     if has_random_faults:
         clients = [world.host(name).boot(partial(run_client, name)) for name in CLIENTS]
-        await _inject_faults(cluster)
+        await (_inject_faults_during_moves(cluster, cluster.moves) if cluster.moves else _inject_faults(cluster))
     workload.stopping = True
     cluster.heal()
     async with liveness_deadline(world, RECOVERY_S_MAX, "the document store does not serve requests"):
         await asyncio.gather(*clients)
+        if cluster.moves is not None:
+            if world.random.random() < SHRINK_SHARE:
+                await cluster.moves.shrink()
+            await cluster.moves.settle()
         await world.host("auditor").boot(audit)
     if cluster.broken:
         raise InvariantViolation("invariants", "; ".join(cluster.broken))
@@ -133,6 +160,7 @@ SETTINGS = {
     "documents-races": ScenarioConfig(
         partial(run_scenario, races=RACES, has_random_faults=False), LIMITS, SAFEGUARDS, SwarmOptions()
     ),
+    "documents-moves": ScenarioConfig(partial(run_scenario, has_moves=True), LIMITS, SAFEGUARDS, always=fast_moves),
     "documents-cleanup": ScenarioConfig(
         partial(run_scenario, races=CLEANUP_RACES, uses_tokens=False),
         LIMITS,

@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator
 from typing import Any, cast
 from zlib import crc32
 
-from cluster.replica.commands import Query
 from cluster.replica.range_state import RangeState, Split
 from cluster.replica.record_state import RecordEngine
 from services.documents.model.items import decode_image, stored_size
@@ -101,16 +100,6 @@ class ItemShard(RangeState):
         start = position_key(records.OUTBOX, (self.load(records.DELIVERED, int) or 0) + 1)
         return (decode_record(value, IndexChange) for _, value in self.scan(start, prefix_end(records.OUTBOX)))
 
-    def has_delivered(self, log_index: int) -> bool:
-        """Returns whether the outbox has no change from a command at or before `log_index`."""
-        oldest = next(self.undelivered(), None)
-        return oldest is None or oldest.position >= first_position(log_index + 1)
-
-    def index_lag(self) -> int:
-        """Returns the number of log entries from the oldest undelivered index change on, or 0 if there is none."""
-        oldest = next(self.undelivered(), None)
-        return 0 if oldest is None else self.index + 1 - (oldest.position >> records.ORDINAL_BITS)
-
     def pauses(self) -> dict[bytes, int]:
         """Returns the expiry time in milliseconds of each backup's pause."""
         return self.load(records.PAUSES, dict[bytes, int]) or {}
@@ -200,10 +189,3 @@ class ItemShard(RangeState):
     def _next_position(self) -> int:
         self._position += 1
         return self._position
-
-
-class LocalShard(Query[ItemShard, Any], tag="LocalShard"):
-    """Returns the state itself. The caller must finish reading it before its next `await`."""
-
-    def answer(self, state: ItemShard) -> ItemShard:
-        return state

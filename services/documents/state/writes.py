@@ -169,9 +169,8 @@ def is_expired(state: ItemShard, transaction: Transaction) -> bool:
     return transaction.started_ms < (state.load(records.HORIZON, int) or 0)
 
 
-def check_token(state: ItemShard, home: bytes, fingerprint: bytes) -> Verdict | None:
-    """Returns DUPLICATE or MISMATCH if a transaction with this home key has committed."""
-    earlier = state.load(records.DECISION + home, Decision)
+def check_token(earlier: Decision | None, fingerprint: bytes) -> Verdict | None:
+    """Returns DUPLICATE or MISMATCH if an `earlier` transaction with the same home key has committed."""
     if earlier is None:
         return None
     return Verdict.DUPLICATE if earlier.fingerprint == fingerprint else Verdict.MISMATCH
@@ -191,7 +190,8 @@ class Decide(Command[ItemShard, Verdict], tag="DecideTransaction"):
             return Verdict.COMMITTED if committed else Verdict.ABORTED
         if is_expired(state, transaction):
             return Verdict.EXPIRED
-        verdict = check_token(state, transaction.home, self.fingerprint) if self.commit else Verdict.ABORTED
+        earlier = state.load(records.DECISION + transaction.home, Decision)
+        verdict = check_token(earlier, self.fingerprint) if self.commit else Verdict.ABORTED
         if verdict is None:
             verdict = Verdict.PAUSED if state.check_paused(self.time_ms) else Verdict.COMMITTED
         suffix = b"" if verdict is Verdict.COMMITTED else transaction.id

@@ -55,15 +55,18 @@ class CountBlobs(Query[int], kw_only=True, tag="CountBlobs"):
     """Counts the referenced blobs that use any of the given drives. Scans about a million blobs per second."""
 
     drives: list[int]
+    start: bytes = b""
+    until: bytes = keys.ABOVE_UTF8_BYTE * 17
+    """The exclusive upper bound of the counted blob IDs."""
 
     def shard(self, shards: int) -> int | None:
         return None
 
     def answer(self, state: ShardState) -> Steps[int]:
         wanted, found = set(self.drives), 0
-        rest: bytes | None = keys.blob(b"")
+        rest: bytes | None = keys.blob(self.start)
         while rest is not None:
-            rows, rest = state.engine.scan_page(rest, keys.blob(keys.ABOVE_UTF8_BYTE * 17))
+            rows, rest = state.engine.scan_page(rest, keys.blob(self.until))
             blobs = [_decode(data) for _, data in rows]
             found += sum(bool(known.place) and not wanted.isdisjoint(known.blob.drives) for known in blobs)
             yield

@@ -8,7 +8,7 @@ linearizable. Cluster-wide records (users, keys, drives) are in the first shard.
 """
 
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 from zlib import crc32
 
 import msgspec
@@ -16,6 +16,7 @@ from msgspec.msgpack import Decoder, Encoder
 
 from cluster.replica import ReplicatedState, commands
 from cluster.replica.commands import ResultT, ResultT_co
+from cluster.replica.interface import Leadership
 from cluster.replica.record_state import RecordEngine, RecordState
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata import keys
@@ -24,6 +25,8 @@ from services.objects.records import Bucket
 encode = Encoder().encode
 _BUCKET = Decoder(Bucket)
 BUCKETS_CACHED_MAX = 10_000
+FIRST_GROUP = 1
+"""The Raft group ID of the first metadata shard. The other shards have consecutive IDs."""
 
 
 class ShardState(RecordState):
@@ -54,6 +57,23 @@ Metadata: TypeAlias = ReplicatedState[ShardState]
 """The interface to the metadata of all buckets. Its methods raise only S3Error."""
 
 
+class ShardedMetadata(ReplicatedState[ShardState], Protocol):
+    """The `Metadata` of the background jobs that run on the leader of each shard."""
+
+    shard_count: int
+
+    async def query_number(
+        self, number: int, query: commands.Query[ShardState, ResultT], *, fresh: bool = True
+    ) -> ResultT:
+        """Runs a query in one shard."""
+
+    def leads(self, number: int) -> bool:
+        """Returns whether this process believes that it leads a shard."""
+
+    def on_leadership(self, number: int, callback: Callable[[Leadership], None]) -> None:
+        """Calls `callback` at each change of a shard's leader while this process has a replica of the shard."""
+
+
 class Command(commands.Command[ShardState, ResultT_co], kw_only=True, array_like=True):
     """A metadata command. It reads before it writes, so nothing has changed if it raises S3Error."""
 
@@ -74,7 +94,7 @@ class Query(commands.Query[ShardState, ResultT_co], kw_only=True, array_like=Tru
 
 
 async def query_local_first(metadata: Metadata, query: Query[ResultT]) -> ResultT:
-    """Runs a query on the local replica, and retries it as a linearizable read if that fails."""
+    """Runs a query that may return a stale result, and retries it as a linearizable read if that fails."""
     try:
         return await metadata.query(query, fresh=False)
     except S3Error:

@@ -40,6 +40,8 @@ _known, _drive = Decoder(BlobIndexEntry), Decoder(Drive)
 class ObjectsBackup(ServiceBackup):
     """Backs up and restores the object store."""
 
+    first_group_directory = "metadata/0"
+
     def required_settings(self, groups: Mapping[int, GroupRecord]) -> dict[str, int]:
         return {"objects.shards": len(groups)}
 

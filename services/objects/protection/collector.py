@@ -6,6 +6,8 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from cluster.jobs import job_item
 from runtime import Clock
 from runtime.failpoints import failpoint, register
@@ -13,8 +15,8 @@ from services.objects.errors import S3Error
 from services.objects.metadata import keys
 from services.objects.metadata.blob_index import FindBlobs
 from services.objects.metadata.garbage import DropGarbage, ListGarbage
+from services.objects.metadata.interface import ShardedMetadata
 from services.objects.metadata.repair_state import ReportDamagedBlob
-from services.objects.metadata.replicated import ReplicatedMetadata
 from services.objects.records import Blob, UnreferencedBlob
 
 _log = logging.getLogger(__name__)
@@ -31,7 +33,7 @@ DELETED, DROPPED = register("objects.garbage.deleted"), register("objects.garbag
 class GarbageCollector:
     """Collects the garbage of all shards that this process leads."""
 
-    metadata: ReplicatedMetadata
+    metadata: ShardedMetadata
     delete: Callable[[Blob], Awaitable[None]]
     clock: Clock
     held: Callable[[], Awaitable[set[bytes]]]
@@ -41,8 +43,8 @@ class GarbageCollector:
         """Collects garbage periodically. Never returns."""
         while True:
             await asyncio.sleep(COLLECT_INTERVAL_S)
-            for number, shard in enumerate(self.metadata.shards):
-                if shard.replica.leadership.is_self:
+            for number in range(self.metadata.shard_count):
+                if self.metadata.leads(number):
                     with job_item("garbage collection", f"shard {number}"):
                         try:
                             await self.collect(number, max(0, int(self.clock.wall_s() * 1000) - GRACE_MS))
@@ -55,9 +57,7 @@ class GarbageCollector:
     async def collect(self, number: int, before_ms: int) -> int:
         """Deletes data that became garbage before `before_ms`. Returns the number of blobs. Raises S3Error."""
         deleted, held = 0, tuple(await self.held())
-        while found := await self.metadata.query(
-            ListGarbage(number=number, before_ms=before_ms, held=held), fresh=False
-        ):
+        while found := await self._list_garbage(ListGarbage(number=number, before_ms=before_ms, held=held)):
             blobs = [garbage.blob for garbage in found if garbage.blob is not None]
             for start in range(0, len(blobs), CONCURRENT_DELETIONS):
                 await asyncio.gather(*(self.delete(blob) for blob in blobs[start : start + CONCURRENT_DELETIONS]))
@@ -68,6 +68,11 @@ class GarbageCollector:
             failpoint(DROPPED)
             deleted += len(blobs)
         return deleted
+
+    async def _list_garbage(self, query: ListGarbage) -> list[UnreferencedBlob]:
+        """Returns the result of a linearizable read, which it skips if the local replica has no garbage."""
+        has_garbage = await self.metadata.query(replace(query, limit=1), fresh=False)
+        return await self.metadata.query(query) if has_garbage else []
 
     async def _request_reused_drive_repair(self, found: Sequence[UnreferencedBlob]) -> None:
         """Requests repair of blobs that an older release moved back to a drive while their fragments were deleted."""

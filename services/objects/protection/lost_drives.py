@@ -7,6 +7,7 @@ node may return with all its data, so its drives are left to the operator.
 import asyncio
 import logging
 from collections.abc import Callable
+from itertools import pairwise
 
 from runtime import Clock
 from runtime.timers import aligned_delay_s
@@ -20,6 +21,8 @@ from services.objects.metadata.repair_state import GetScanProgress, start_repair
 from services.objects.records import Drive, DriveState
 
 CHECK_INTERVAL_S = 5.0
+_COUNT_BOUNDARIES = (*(bytes([first]) for first in range(0, 256, 16)), b"\xff" * 17)
+"""The blob IDs that divide a count into queries, each short enough for the timeout of an RPC to another node."""
 
 _log = logging.getLogger(__name__)
 
@@ -66,12 +69,18 @@ class DriveMonitor:
         if not moved:
             return
         # A scan misses blobs that were written while it ran.
-        if await self._metadata.query(CountBlobs(drives=moved)):
+        if await self._has_blobs(moved):
             await start_repair_scans(self._metadata, int(self._clock.wall_s() * 1000))
             return
         for number in moved:
             _log.info("a drive is drained; marking it gone", extra={"drive": number})
             await self._metadata.propose(SetDriveState(number=number, state=DriveState.GONE))
+
+    async def _has_blobs(self, drives: list[int]) -> bool:
+        for start, until in pairwise(_COUNT_BOUNDARIES):
+            if await self._metadata.query(CountBlobs(drives=drives, start=start, until=until)):
+                return True
+        return False
 
     async def _check_drive(self, drive: Drive) -> None:
         now_s, number = self._clock.monotonic_s(), drive.number

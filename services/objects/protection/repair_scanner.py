@@ -18,6 +18,7 @@ from services.objects.data.interface import Redundancy
 from services.objects.drives.interface import DriveUnavailable
 from services.objects.errors import S3Error
 from services.objects.metadata.blob_index import FindBlobs
+from services.objects.metadata.interface import ShardedMetadata
 from services.objects.metadata.repair_state import (
     DropDamageReports,
     GetScanProgress,
@@ -27,7 +28,6 @@ from services.objects.metadata.repair_state import (
     blob_prefixes_to_repair,
     count_degraded_blobs,
 )
-from services.objects.metadata.replicated import ReplicatedMetadata
 from services.objects.protection.comparison import (
     INITIAL_GROUPS_PER_COMPARISON,
     compare_metadata_with_drives,
@@ -54,7 +54,7 @@ class RepairScanner:
     def __init__(
         self,
         number: int,
-        metadata: ReplicatedMetadata,
+        metadata: ShardedMetadata,
         drives: DriveSet,
         repairs: RepairQueue,
         usual: Redundancy,
@@ -71,7 +71,7 @@ class RepairScanner:
         self._clock = clock
         self._agreed_clock = agreed_clock
         self._interval_s = interval_s
-        self._firsts = blob_prefixes_to_repair(number, len(metadata.shards))
+        self._firsts = blob_prefixes_to_repair(number, metadata.shard_count)
         self._span = INITIAL_GROUPS_PER_COMPARISON
         self._scan: ScanProgress | None = None
         """The current scan; None unless this process leads the shard."""
@@ -88,7 +88,7 @@ class RepairScanner:
         self._spare_so_far: Counter[int] = Counter()
         """The current scan's count of degraded blobs not queued for repair, by remaining redundancy."""
         self.endangered: Counter[int] | None = None
-        """The number of degraded blobs in the cluster, by how many more fragments they can lose."""
+        """The number of degraded blobs in the cluster, by how many more fragments they can lose. Only for shard 0."""
         self._awaiting_drives: set[bytes] = set()
         """The IDs of the blobs reported as damaged whose only missing fragments are on unreachable drives."""
         self.orphans = 0
@@ -96,7 +96,7 @@ class RepairScanner:
         self._is_fully_rebalanced = False
         """Whether the current scan has been able to rebalance all blobs so far."""
         self._leadership_changed = asyncio.Event()
-        metadata.shards[number].replica.on_leadership(lambda _: self._leadership_changed.set())
+        metadata.on_leadership(number, lambda _: self._leadership_changed.set())
 
     @property
     def unrepairable_count(self) -> int:
@@ -136,10 +136,9 @@ class RepairScanner:
 
     async def run(self) -> None:
         """Scans while this process leads the shard. Never returns."""
-        replica = self._metadata.shards[self._number].replica
         while True:
             await asyncio.sleep(aligned_delay_s(STEP_INTERVAL_S))
-            if not replica.leadership.is_self:
+            if not self._metadata.leads(self._number):
                 self._leadership_changed.clear()
                 self._scan = None
                 # A repair that is still running can fail, and its failure must be dropped too.
@@ -158,8 +157,9 @@ class RepairScanner:
         if not self._drives.drive_records:
             return
         await self._process_reports()
-        scans = await self._metadata.query(GetScanProgress(), fresh=False)
-        stored, self.endangered = scans[self._number], count_degraded_blobs(scans)
+        if not self._number:  # Each of the other shards can cost an RPC.
+            self.endangered = count_degraded_blobs(await self._metadata.query(GetScanProgress(), fresh=False))
+        (stored,) = await self._metadata.query(GetScanProgress(number=self._number), fresh=False)
         scan = self._scan
         if not stored.is_finished and (scan is None or stored.begun_ms > scan.begun_ms):
             # Resume a previous leader's scan, or start one that an operator requested.

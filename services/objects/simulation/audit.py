@@ -12,7 +12,8 @@ from lab.sim.cluster import SimCluster
 from lab.sim.scenario_config import GuaranteeViolation, InvariantViolation
 from net.s3.signature import Credentials
 from runtime import Runtime
-from services.objects.metadata.replicated import ReplicatedMetadata
+from services.objects.config import REPLICAS_MIN
+from services.objects.metadata.interface import ShardState
 from services.objects.simulation.client import KEY, RETRY_DELAY_S, IndefiniteError, S3Client, S3RejectedError
 from services.objects.xml_documents import parse
 
@@ -24,12 +25,23 @@ PERMANENT_KEY_PREFIXES = frozenset({b"s", b"c", b"w"})
 """First key bytes of records that may remain without buckets: users and drives, counters, and scan progress."""
 
 
-async def compare_replicas(replicas: dict[str, ReplicatedMetadata]) -> None:
+def _replica_states(cluster: SimCluster) -> dict[int, dict[str, ShardState]]:
+    """Returns the state of each replica that serves requests, by shard number and node."""
+    states: dict[int, dict[str, ShardState]] = {}
+    for node, service in cluster.services.items():
+        for number in range(service.replicas.shard_count):
+            found = states.setdefault(number, {})
+            if (shard := service.replicas.shards.local(number)) is not None:
+                found[node] = shard.state
+    return states
+
+
+async def compare_replicas(cluster: SimCluster) -> None:
     """Waits until all replicas of each shard have the same applied index, then checks that their records match."""
-    for number in range(len(next(iter(replicas.values())).shards)):
+    for number in _replica_states(cluster):
         while True:
-            states = {node: metadata.shards[number].machine.state for node, metadata in replicas.items()}
-            if len({state.index for state in states.values()}) == 1:
+            states = _replica_states(cluster)[number]
+            if len(states) >= REPLICAS_MIN and len({state.index for state in states.values()}) == 1:
                 break
             await asyncio.sleep(0.01)
         records = {node: dict(state.scan(b"", b"\xff")) for node, state in states.items()}
@@ -82,9 +94,7 @@ async def delete_everything(
                 await asyncio.sleep(RETRY_DELAY_S)
 
 
-async def wait_until_garbage_collected(
-    cluster: SimCluster, replicas: dict[str, ReplicatedMetadata], runtime: Runtime
-) -> None:
+async def wait_until_garbage_collected(cluster: SimCluster, runtime: Runtime) -> None:
     """Advances the clocks by days and waits until all garbage has left the drives and metadata. Raises
     Contradiction.
     """
@@ -99,7 +109,7 @@ async def wait_until_garbage_collected(
                     for host in (*cluster.members, *cluster.clients):
                         host.clock.step(CLOCK_JUMP_S)
                 await asyncio.sleep(POLL_INTERVAL_S)
-                left = _describe_leaked_records(replicas)
+                left = _describe_leaked_records(cluster)
                 try:
                     drives = (await admin.Drives(DrivesRequest(), timeout=5)).drives
                 except grpc.aio.AioRpcError as error:
@@ -116,11 +126,11 @@ async def wait_until_garbage_collected(
         raise GuaranteeViolation(f"unreferenced data was not collected: {'; '.join(left[:5])}") from None
 
 
-def _describe_leaked_records(replicas: dict[str, ReplicatedMetadata]) -> list[str]:
+def _describe_leaked_records(cluster: SimCluster) -> list[str]:
     found: list[str] = []
-    for node, metadata in replicas.items():
-        for number, shard in enumerate(metadata.shards):
-            rows = [key for key, _ in shard.machine.state.scan(b"", b"\xff") if key[:1] not in PERMANENT_KEY_PREFIXES]
+    for number, states in _replica_states(cluster).items():
+        for node, state in states.items():
+            rows = [key for key, _ in state.scan(b"", b"\xff") if key[:1] not in PERMANENT_KEY_PREFIXES]
             for _, group in groupby(rows, lambda key: key[:1]):
                 keys = list(group)
                 found.append(f"{len(keys)} records such as {keys[0]!r} in shard {number} of {node}")

@@ -8,6 +8,7 @@ PROOFS = (
     MutationTest("atomic_conditions", "objects-contested", 1),
     MutationTest("read_barrier", "objects", 1),
     MutationTest("emptied_first", "objects-members", 1),
+    MutationTest("all_shards", "objects-placement", 1),
     MutationTest("node_margin", "objects-full-drive", 1),
     MutationTest("orphan_age", "objects-contested", 4),
     MutationTest("fenced_moves", "objects-moves", 1),

@@ -19,10 +19,11 @@ from services.objects.data.interface import Throttle
 from services.objects.drives.interface import FragmentName
 from services.objects.drives.local import LocalDrive
 from services.objects.metadata import uploads, versions
+from services.objects.metadata.blob_index import CountBlobs, FindBlobs, ListBlobs
 from services.objects.metadata.events import Backlog, Event
 from services.objects.metadata.interface import ALWAYS, Command, Query
 from services.objects.metadata.objects import GetObject, PutObject
-from services.objects.metadata.replicated import ReplicatedMetadata
+from services.objects.metadata.placed import PlacedMetadata
 from services.objects.notifications.notifier import Notifier
 from services.objects.protection import collector, comparison
 from services.objects.records import Blob
@@ -33,7 +34,7 @@ STRIPE_BYTES, PART_BYTES_MIN = 64 << 10, 1 << 10
 GARBAGE_S = 5.0
 WRITTEN_AFTER_S = 2.0
 
-_put, _ask, _rebuild = LocalDrive.put, ReplicatedMetadata.query, blobs.BlobStore.rebuild
+_put, _ask, _rebuild = LocalDrive.put, PlacedMetadata.query, blobs.BlobStore.rebuild
 
 
 async def _put_without_sync(
@@ -50,8 +51,16 @@ async def _put_without_sync(
     asyncio.get_running_loop().create_task(put())
 
 
-async def _query_local_replica(metadata: ReplicatedMetadata, query: Query[ResultT], *, fresh: bool = True) -> ResultT:
+async def _query_local_replica(metadata: PlacedMetadata, query: Query[ResultT], *, fresh: bool = True) -> ResultT:
     return await _ask(metadata, query, fresh=False)
+
+
+async def _query_local_shards(metadata: PlacedMetadata, query: Query[ResultT], *, fresh: bool = True) -> ResultT:
+    """Injects a bug: looks for blobs only in the shards that have a replica on this node."""
+    if type(query) not in (CountBlobs, FindBlobs, ListBlobs):
+        return await _ask(metadata, query, fresh=fresh)
+    local = [number for number in range(metadata.shard_count) if metadata.shards.local(number) is not None]
+    return query.merge([await metadata.query_number(number, query) for number in local])
 
 
 async def _commit_with_racy_condition(
@@ -89,7 +98,8 @@ SAFEGUARDS: Mapping[str, Patch] = {
     "data_first": lambda: patch.object(LocalDrive, "put", _put_without_sync),
     "block_checksums": lambda: patch.object(needle_reader, "find_corrupt_block", return_value=None),
     "atomic_conditions": lambda: patch.object(writing, "commit_content", _commit_with_racy_condition),
-    "read_barrier": lambda: patch.object(ReplicatedMetadata, "query", _query_local_replica),
+    "read_barrier": lambda: patch.object(PlacedMetadata, "query", _query_local_replica),
+    "all_shards": lambda: patch.object(PlacedMetadata, "query", _query_local_shards),
     "emptied_first": lambda: patch.object(main, "drain_node", _skip_drain),
     "node_margin": lambda: patch.object(write_quorum, "_survives_node_and_zone_loss", return_value=(True, True)),
     "orphan_age": lambda: patch.object(comparison, "ORPHAN_AGE_MS", 0),
@@ -100,7 +110,8 @@ SAFEGUARDS: Mapping[str, Patch] = {
 `atomic_conditions`: a write checks its condition atomically. `read_barrier`: queries are linearizable. `emptied_first`:
 a node is drained before it is removed. `node_margin`: a degraded upload still survives the loss of a node.
 `orphan_age`: recently written unreferenced fragments are kept. `fenced_moves`: a move deletes no fragment.
-`delivery_first`: a bucket event is removed only after its target has accepted it.
+`delivery_first`: a bucket event is removed only after its target has accepted it. `all_shards`: a blob is
+unreferenced only if no shard on any node refers to it.
 """
 
 

@@ -7,8 +7,7 @@ everything is deleted, and no data or metadata may remain.
 """
 
 import asyncio
-import unittest.mock
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeAlias
 
@@ -19,9 +18,6 @@ from lab.sim.histories import HistoryCollection
 from lab.sim.scenario_config import InvariantViolation, Patch, ScenarioConfig, liveness_deadline
 from runtime import Runtime
 from runtime.sim import SimLimits, SwarmOptions, World
-from runtime.sim.incarnation import OWNER
-from services.objects import main
-from services.objects.metadata.replicated import ReplicatedMetadata, Shard
 from services.objects.simulation import audit
 from services.objects.simulation.client import SETTINGS as KEYS
 from services.objects.simulation.concurrent_moves import inject_stale_move
@@ -29,6 +25,7 @@ from services.objects.simulation.crash_points import aggressive_garbage_collecti
 from services.objects.simulation.drives import inject_drive_faults, inject_full_drive
 from services.objects.simulation.events import EventWorkload
 from services.objects.simulation.members import replace_nodes
+from services.objects.simulation.placement import PlacementCluster, fast_moves_and_small_stripes, move_replicas
 from services.objects.simulation.safeguards import SAFEGUARDS, use_small_stripes_and_parts
 from services.objects.simulation.versions import VersionedWorkload
 from services.objects.simulation.workload import (
@@ -82,61 +79,60 @@ async def scenario(
         "objects.check_interval_s": check_interval_s,
         "objects.drive_lost_s": 20.0,
     }
-    cluster = SimCluster(world, {"objects": NODES}, (*CLIENTS, "auditor"), {"objects": settings})
+    cluster: SimCluster
+    if plan is move_replicas:
+        cluster = PlacementCluster(world, (*CLIENTS, "auditor"), settings)
+    else:
+        cluster = SimCluster(world, {"objects": NODES}, (*CLIENTS, "auditor"), {"objects": settings})
     work = kind(lambda: [cluster.address(name) for name in cluster.nodes], histories.new_recorder("kv", "kv"))
-    replicas: dict[str, ReplicatedMetadata] = {}
-
-    def make_tracked_metadata(shards: Sequence[Shard]) -> ReplicatedMetadata:
-        """Records each node's metadata, so that the checkers can compare replicas."""
-        metadata = ReplicatedMetadata(shards)
-        replicas[OWNER.get().name.partition("#")[0]] = metadata
-        return metadata
-
     auditor = world.host("auditor")
 
     async def read_without_one_node() -> None:
         survivor = random.choice([member for member in cluster.members if member.process is not None])
         await auditor.boot(partial(work.verify_node, cluster.address(survivor.name)))
 
-    with unittest.mock.patch.object(main, "ReplicatedMetadata", make_tracked_metadata):
-        cluster.boot_all()
-        async with liveness_deadline(world, CONVERGED_S_MAX, "the buckets cannot be created"):
-            await auditor.boot(work.create_buckets)
-        # Fragments older than the first scan are never treated as orphans, and clocks will be skewed by minutes.
-        await asyncio.sleep(FIRST_REPAIR_SCAN_S)
-        for host in (*cluster.members, *cluster.clients):
-            host.clock.step(audit.CLOCK_JUMP_S)
-        clients = [world.host(name).boot(partial(work.run, name)) for name in CLIENTS]
-        await asyncio.sleep(STEADY_S)
-        await plan(cluster)
-        work.stopping = True
-        if plan is inject_stale_move:
-            # Once the mover is back, a repair would hide the damage.
-            async with liveness_deadline(world, CONVERGED_S_MAX, "objects are unreadable while the late mover is down"):
-                await asyncio.gather(*clients)
-                await read_without_one_node()
-        cluster.heal()
-        async with liveness_deadline(world, CONVERGED_S_MAX, "not every node can read every object"):
+    cluster.boot_all()
+    async with liveness_deadline(world, CONVERGED_S_MAX, "the buckets cannot be created"):
+        await auditor.boot(work.create_buckets)
+    # Fragments older than the first scan are never treated as orphans, and clocks will be skewed by minutes.
+    await asyncio.sleep(FIRST_REPAIR_SCAN_S)
+    for host in (*cluster.members, *cluster.clients):
+        host.clock.step(audit.CLOCK_JUMP_S)
+    clients = [world.host(name).boot(partial(work.run, name)) for name in CLIENTS]
+    await asyncio.sleep(STEADY_S)
+    await plan(cluster)
+    work.stopping = True
+    if plan is inject_stale_move:
+        # Once the mover is back, a repair would hide the damage.
+        async with liveness_deadline(world, CONVERGED_S_MAX, "objects are unreadable while the late mover is down"):
             await asyncio.gather(*clients)
-            await auditor.boot(work.verify_all_nodes)
-        async with liveness_deadline(
-            world, CONVERGED_S_MAX, "objects are not repaired, or unreadable while one node is down"
-        ):
-            if plan is inject_drive_faults:
-                # Only the scrubber finds damage in parity fragments.
-                await asyncio.sleep(check_interval_s)
-            await auditor.boot(partial(audit.wait_until_repaired, cluster))
-            random.choice(cluster.members).kill()
             await read_without_one_node()
-            cluster.boot_all()
-            while cluster.nodes.keys() - cluster.services.keys():  # noqa: ASYNC110 - a boot has no event
-                await asyncio.sleep(0.1)
-        async with liveness_deadline(world, CONVERGED_S_MAX, "replicas differ, or objects cannot be deleted"):
-            await auditor.boot(work.check_version_deletions)
-            replicas = {name: replicas[name] for name in cluster.nodes}
-            await audit.compare_replicas(replicas)
-            await auditor.boot(partial(audit.delete_everything, work.nodes, work.buckets))
-        await auditor.boot(partial(audit.wait_until_garbage_collected, cluster, replicas))
+    cluster.heal()
+    async with liveness_deadline(world, CONVERGED_S_MAX, "not every node can read every object"):
+        await asyncio.gather(*clients)
+        await auditor.boot(work.verify_all_nodes)
+    if isinstance(cluster, PlacementCluster):
+        async with liveness_deadline(world, CONVERGED_S_MAX, "objects are unreadable, or the replicas do not settle"):
+            await cluster.age_fragments()
+            await auditor.boot(partial(work.verify_node, work.nodes[0]))
+            await cluster.settle()
+    async with liveness_deadline(
+        world, CONVERGED_S_MAX, "objects are not repaired, or unreadable while one node is down"
+    ):
+        if plan is inject_drive_faults:
+            # Only the scrubber finds damage in parity fragments.
+            await asyncio.sleep(check_interval_s)
+        await auditor.boot(partial(audit.wait_until_repaired, cluster))
+        random.choice(cluster.members).kill()
+        await read_without_one_node()
+        cluster.boot_all()
+        while cluster.nodes.keys() - cluster.services.keys():  # noqa: ASYNC110 - a boot has no event
+            await asyncio.sleep(0.1)
+    async with liveness_deadline(world, CONVERGED_S_MAX, "replicas differ, or objects cannot be deleted"):
+        await auditor.boot(work.check_version_deletions)
+        await audit.compare_replicas(cluster)
+        await auditor.boot(partial(audit.delete_everything, work.nodes, work.buckets))
+    await auditor.boot(partial(audit.wait_until_garbage_collected, cluster))
     if cluster.broken:
         raise InvariantViolation("invariants", "; ".join(cluster.broken))
 
@@ -190,6 +186,7 @@ SETTINGS = {
     "objects-drives": _make_scenario(inject_drive_faults),
     "objects-full-drive": _make_scenario(inject_full_drive, kind=WriteOnceWorkload),
     "objects-members": _make_scenario(replace_nodes),
+    "objects-placement": _make_scenario(move_replicas, always=fast_moves_and_small_stripes),
     "objects-moves": _make_scenario(inject_stale_move, SwarmOptions(), ErasureCodedWorkload),
     "objects-events": ScenarioConfig(events_scenario, limits=LIMITS, safeguards=SAFEGUARDS),
     "objects-crash-points": _make_scenario(

@@ -6,18 +6,20 @@ import grpc
 import grpc.aio
 
 from cluster.pb.orrery.search.v1 import search_pb2 as pb
-from cluster.replica import ReplicaError
+from cluster.replica import NoLeader, ReplicaError
 from net.rpc.servicers import Behavior, Unary, add_servicer
 from services.search.catalog import index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.errors import SearchError
 from services.search.feeder import Feeder
+from services.search.record_reads import RecordReads
 
 
 class AdminApi:
     """Lists indexes and starts rebuilds."""
 
-    def __init__(self, catalog: CatalogStore, feeder: Feeder) -> None:
+    def __init__(self, catalog: CatalogStore, reads: RecordReads, feeder: Feeder) -> None:
+        self._reads = reads
         self._catalog = catalog
         self._feeder = feeder
 
@@ -26,10 +28,13 @@ class AdminApi:
 
     async def list_indexes(self, request: pb.ListIndexesRequest) -> pb.ListIndexesResponse:
         response = pb.ListIndexesResponse()
-        for name, index in sorted((await self._catalog.read()).indexes.items()):
+        indexes = (await self._catalog.read()).indexes
+        headers = await self._reads.available_headers(key for each in indexes.values() for key in each.shard_keys)
+        for name, index in sorted(indexes.items()):
             message = response.indexes.add(name=name, shards=len(index.shard_keys))
             for key in index.shard_keys:
-                header = self._feeder.records(key).header(key)
+                if (header := headers.get(key)) is None:
+                    raise NoLeader(f"no node with a replica of shard {key[-1]} of the index [{name}] has a quorum")
                 message.documents += header.documents
                 message.source_bytes += header.size_bytes
                 message.lag += self._feeder.lag(key)
@@ -38,7 +43,7 @@ class AdminApi:
     async def rebuild_index(self, request: pb.RebuildIndexRequest) -> pb.RebuildIndexResponse:
         if (index := (await self._catalog.read()).indexes.get(request.name)) is None:
             raise index_not_found(request.name)
-        for key in index.shard_keys:
+        for key in filter(self._feeder.is_local, index.shard_keys):
             self._feeder.local(key).must_rebuild = True
         return pb.RebuildIndexResponse()
 

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.pipeline import AccessDenied, Caller
-from services.search.api.documents import CREATE_WITH_VERSION, ID_BYTES_MAX
+from services.search.api.documents import CREATE_WITH_VERSION
 from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
 from services.search.api.search_options import search_body
 from services.search.api.search_runner import SearchRunner
@@ -24,7 +24,7 @@ from services.search.documents import FAILURES, DocumentStore, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options
 from services.search.permissions import WritingCaller, require_scroll
-from services.search.records import Write
+from services.search.records import ID_BYTES_MAX, Write
 from services.search.result_size import NODE_BYTES_MAX, ResultSize, is_node_full
 from services.search.tasks import Task
 from services.search.writes import CONFLICT, Operation
@@ -204,7 +204,11 @@ class ByQueryApi:
         change = _Change(call, reader, task, scroll, page["hits"]["hits"], operation, proceeds)
         if verb == "delete":
             if self._runner.searches.exact_deletions:
-                await self._runner.searches.check_expansions(scroll)
+                try:
+                    await self._runner.searches.check_expansions(scroll)
+                except FAILURES:
+                    self._runner.searches.remote.release(scroll.remote_ids())
+                    raise
             sharded = (each for each in scroll.cursors if int(each.mapping.settings["number_of_shards"]) > 1)
             change.routing = {each.plan.index: routing for each in sharded if routing}
         return await self._respond(change)
@@ -265,6 +269,7 @@ class ByQueryApi:
         with (
             ResultSize("plans", NODE_BYTES_MAX).counted_in(self._memory) as plans,
             change.rankings.counted_in(self._memory),
+            self._runner.searches.remote.reading(change.scroll),
         ):
             plans.used_bytes = plan_bytes
             self._running_count += 1

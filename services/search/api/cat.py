@@ -10,13 +10,12 @@ from services.search.api.cluster import API_VERSION, CLUSTER_NAME, active_percen
 from services.search.api.indexes import find_indexes, split_patterns
 from services.search.api.rest import Call, RestApi
 from services.search.api.templates import stored_templates
-from services.search.catalog import Index
 from services.search.catalog_store import CatalogStore
-from services.search.documents import DocumentStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.feeder import Feeder
 from services.search.nodes import STATUSES, Nodes
 from services.search.options import glob_matches
+from services.search.record_reads import RecordReads
+from services.search.records import Header
 
 COLUMNS_MAX = 100
 PADDED_WIDTH_MAX = 512
@@ -79,15 +78,19 @@ def _time(call: Call) -> tuple[int, str]:
     return call.wall_ms() // 1000, f"{datetime.fromtimestamp(call.wall_ms() // 1000, UTC):%H:%M:%S}"
 
 
+def _size(keys: list[bytes], headers: dict[bytes, Header]) -> tuple[int | None, _Bytes | None]:
+    """Returns the number and the size of the documents in some shards, or None if a shard is unavailable."""
+    if any(key not in headers for key in keys):
+        return None, None
+    return sum(headers[key].documents for key in keys), _Bytes(sum(headers[key].size_bytes for key in keys))
+
+
 class CatApi:
     """Lists indexes, shards, aliases, templates and nodes."""
 
-    def __init__(
-        self, rest: RestApi, catalog: CatalogStore, documents: DocumentStore, feeder: Feeder, nodes: Nodes
-    ) -> None:
+    def __init__(self, rest: RestApi, catalog: CatalogStore, reads: RecordReads, nodes: Nodes) -> None:
         self._catalog = catalog
-        self._documents = documents
-        self._feeder = feeder
+        self._reads = reads
         self._nodes = nodes
         for name, parameter, handler, own in (
             ("aliases", "name", self.cat_aliases, ""),
@@ -105,16 +108,13 @@ class CatApi:
             methods = "GET POST" if name == "count" else "GET"
             rest.add_operation(f"cat.{name}", methods, paths, handler, f"h help s v {own}")
 
-    def _size(self, index: Index) -> tuple[int, _Bytes]:
-        headers = [self._feeder.records(key).header(key) for key in index.shard_keys]
-        return sum(each.documents for each in headers), _Bytes(sum(each.size_bytes for each in headers))
-
     async def cat_indices(self, call: Call, index: str = "") -> Any:
         found, live, rows = await find_indexes(self._catalog, call, index), await self._nodes.live(), []
-        wanted, replicas = call.options.choice("health", ("", *STATUSES), ""), len(self._nodes.identity.members) - 1
+        wanted, replicas = call.options.choice("health", ("", *STATUSES), ""), self._nodes.copies() - 1
+        headers = await self._reads.available_headers(key for each in found for key in each.shard_keys)
         for each in found:
             if wanted in ("", health := self._nodes.health([each], live).status):
-                count, size = self._size(each)
+                count, size = _size(each.shard_keys, headers)
                 created = datetime.fromtimestamp(each.created_ms / 1000, UTC).isoformat(timespec="milliseconds")
                 names = health, "close" if each.is_closed else "open", each.name, each.uuid
                 times = each.created_ms, created.replace("+00:00", "Z")
@@ -123,17 +123,16 @@ class CatApi:
         return _table(call, f"{columns} | creation.date creation.date.string", rows)
 
     async def cat_shards(self, call: Call, index: str = "") -> Any:
-        """Lists a copy of each shard for each live member, with the sizes of this node's copy."""
+        """Lists the copies of each shard on the live members, all with the sizes of one copy."""
         found, live, rows = await find_indexes(self._catalog, call, index), await self._nodes.live(), []
+        headers = await self._reads.available_headers(key for each in found for key in each.shard_keys)
         for each in found:
             for number, key in enumerate(each.shard_keys):
-                header, leader = self._feeder.records(key).header(key), self._nodes.leader(key)
-                for node in sorted(live, key=lambda node: node.member.id != leader):
+                holders, leader = [node for node in live if node.holds(key)], self._nodes.leader(key, live)
+                for node in sorted(holders, key=lambda node: node.member.id != leader):
                     copy = each.name, number, "p" if node.member.id == leader else "r", "STARTED"
                     host = node.member.peer_address.rpartition(":")[0]
-                    rows.append(
-                        (*copy, header.documents, _Bytes(header.size_bytes), host, node.member.name, node.id, None)
-                    )
+                    rows.append((*copy, *_size([key], headers), host, node.member.name, node.id, None))
         return _table(call, "index shard prirep state docs store ip node | id unassigned.reason", rows)
 
     async def cat_count(self, call: Call, index: str = "") -> Any:
@@ -141,8 +140,8 @@ class CatApi:
         if any(each.filter for each in targets):
             raise unsupported("[_cat/count] of a filtered alias, which [_count] can count,")
         found = [each.entry for each in targets if not each.entry.is_closed]
-        await self._documents.read_barrier(key for each in found for key in each.shard_keys)
-        return _table(call, "epoch timestamp count", [(*_time(call), sum(self._size(each)[0] for each in found))])
+        headers = await self._reads.headers(key for each in found for key in each.shard_keys)
+        return _table(call, "epoch timestamp count", [(*_time(call), sum(each.documents for each in headers.values()))])
 
     async def cat_aliases(self, call: Call, name: str = "*") -> Any:
         rows, patterns = [], split_patterns(name)
@@ -159,7 +158,9 @@ class CatApi:
         row = (*_time(call), CLUSTER_NAME, health.status, len(live), len(live), True, health.active, health.primaries)
         columns = "epoch timestamp cluster status node.total node.data discovered_cluster_manager shards pri relo init"
         columns += " unassign pending_tasks max_task_wait_time active_shards_percent"
-        return _table(call, columns, [(*row, 0, 0, health.unassigned, 0, "-", f"{active_percent(health):.1f}%")])
+        return _table(
+            call, columns, [(*row, health.relocating, 0, health.unassigned, 0, "-", f"{active_percent(health):.1f}%")]
+        )
 
     async def cat_nodes(self, call: Call) -> Any:
         rows, version = [], call.elasticsearch_version or API_VERSION

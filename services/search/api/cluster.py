@@ -44,8 +44,10 @@ def _wait_condition(call: Call) -> Callable[[Health, int], bool]:
         raise SearchError(ILLEGAL_ARGUMENT, "[wait_for_nodes] must be a number or a comparison such as [>=3]")
     needs_all = call.options.unread.get("wait_for_active_shards") == "all"
     shards = 0 if needs_all else call.options.integer("wait_for_active_shards", 0)
+    allows_moves = call.options.unread.get("wait_for_no_relocating_shards") != "true"
     return lambda health, count: (
         STATUSES.index(health.status) <= status
+        and (allows_moves or not health.relocating)
         and _COMPARISONS[nodes[1]](count, int(nodes[2]))
         and health.active >= shards + needs_all * (health.active + health.unassigned)
     )
@@ -55,7 +57,7 @@ def _shard_counts(call: Call, health: Health) -> dict[str, Any]:
     return {
         "status": health.status,
         "active_shards": health.active,
-        "relocating_shards": 0,
+        "relocating_shards": health.relocating,
         "initializing_shards": 0,
         "unassigned_shards": health.unassigned,
         **({"unassigned_primary_shards": health.unassigned_primaries} if call.elasticsearch_version else {}),
@@ -191,7 +193,7 @@ class ClusterApi:
         health = self._nodes.health([index], live)
         result = _shard_counts(call, health)
         result["number_of_shards"] = len(index.shard_keys)
-        result["number_of_replicas"] = len(self._nodes.identity.members) - 1
+        result["number_of_replicas"] = self._nodes.copies() - 1
         result["active_primary_shards"] = health.primaries
         if level == "shards":
             shards = (self._nodes.shard_health([key], live) for key in index.shard_keys)
@@ -235,9 +237,9 @@ class ClusterApi:
         return names + ["_master", "_cluster_manager"] * (node.member.id == self._nodes.manager())
 
     def _copies(self, index: Index, number: int, live: list[Node]) -> list[dict[str, Any]]:
-        leader = self._nodes.leader(index.shard_keys[number])
+        leader = self._nodes.leader(key := index.shard_keys[number], live)
         shard = {"state": "STARTED", "relocating_node": None, "shard": number, "index": index.name}
-        return [shard | {"primary": node.member.id == leader, "node": node.id} for node in live]
+        return [shard | {"primary": node.member.id == leader, "node": node.id} for node in live if node.holds(key)]
 
     async def metadata(self, call: Call, name: str = "_all", index: str = "") -> Any:
         metrics = set(_STATE_METRICS if name == "_all" else name.split(","))

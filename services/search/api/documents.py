@@ -24,11 +24,10 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.faults import rejected_execution
 from services.search.mapping.documents import repair_surrogates
 from services.search.options import Options
-from services.search.records import VERSION_MAX, Write
+from services.search.records import ID_BYTES_MAX, VERSION_MAX, Write
 from services.search.result_size import decoded_size
 from services.search.writes import Operation, Update
 
-ID_BYTES_MAX = 512
 BULK_SLICE_BYTES = 1 << 20
 OPERATION_BYTES = 1000
 """The estimated memory of a bulk item and its result, without the document."""

@@ -13,11 +13,10 @@ from cluster.pipeline.names import format_resource
 from net.http import Response
 from services.search.api.index_names import has_names
 from services.search.documents import UNAVAILABLE
-from services.search.errors import SearchError
+from services.search.errors import NO_SHARD, SearchError
 from services.search.faults import REJECTED, CallFaults, rejected_execution
 
 _BLOCKED = "cluster_block_exception"
-_NO_SHARD = "no_shard_available_action_exception"
 _ALL_SHARDS_FAILED = "search_phase_execution_exception"
 _NO_MANAGER = "cluster_manager_not_discovered_exception"
 
@@ -29,7 +28,7 @@ _CLOSES = ("delete_pit", "delete_all_pits", "close_point_in_time")
 _ERRORS: dict[str, Sequence[str]] = {
     **dict.fromkeys(_WRITES, (REJECTED, UNAVAILABLE)),
     "bulk": (REJECTED, _BLOCKED),
-    **dict.fromkeys(_GETS, (REJECTED, _NO_SHARD)),
+    **dict.fromkeys(_GETS, (REJECTED, NO_SHARD)),
     **dict.fromkeys(("search", "count", *_CHANGES_BY_QUERY), (REJECTED, _ALL_SHARDS_FAILED)),
     **dict.fromkeys(("mget", "msearch", "scroll", "explain", "create_pit", "open_point_in_time"), (REJECTED,)),
     **dict.fromkeys(("field_caps", "indices.validate_query", "tasks.list", "tasks.get", "tasks.cancel"), ()),
@@ -112,9 +111,9 @@ class OpenSearchFaultSupport(HttpFaultSupport):
         index = format_resource(next(iter(request.resources), ""))
         if fault.code == UNAVAILABLE:
             return _unavailable_shard(index)
-        if fault.code == _NO_SHARD:
+        if fault.code == NO_SHARD:
             document_id = unquote(request.http.path.rpartition("/")[2])
-            return SearchError(_NO_SHARD, f"No shard available for [get [{index}][{document_id}]: routing [null]]", 503)
+            return SearchError(NO_SHARD, f"No shard available for [get [{index}][{document_id}]: routing [null]]", 503)
         if fault.code == _BLOCKED:
             return SearchError(_BLOCKED, "blocked by: [SERVICE_UNAVAILABLE/2/no cluster-manager];", 503)
         return _AllShardsFailed() if fault.code == _ALL_SHARDS_FAILED else _NoClusterManager()

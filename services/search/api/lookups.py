@@ -86,14 +86,11 @@ class Lookups:
 
     async def fetch(self, catalog: Catalog, call: Call, body: dict[str, Any], default_index: str) -> int:
         """Replaces the references in `body`, and returns the size of the documents. A missing document is empty."""
-        budget, current, size = self._catalog.budget(), set[bytes](), 0
+        budget, reader, size = self._catalog.budget(), self._store.reader(), 0
         for lookup in await budget.run(partial(_find_lookups, body, default_index), [body]):
             if (index := catalog.single(lookup.index, call.caller, "read")) is None:
                 raise index_not_found(lookup.index)
-            if (key := self._store.route(index, lookup.id, lookup.routing or None)) not in current:
-                await self._store.read_barrier([key])
-                current.add(key)
-            document = self._store.local_document(key, lookup.id)
+            document = await reader.read(self._store.route(index, lookup.id, lookup.routing or None), lookup.id)
             if (size := size + len(document.source if document else b"")) > FETCHED_BYTES_MAX:
                 raise SearchError(ILLEGAL_ARGUMENT, f"the referenced documents exceed {FETCHED_BYTES_MAX} bytes")
             source = await self._store.visible_source(index, document.source) if document else None

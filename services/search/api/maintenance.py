@@ -11,8 +11,8 @@ from services.search.catalog import Catalog, Index
 from services.search.catalog_store import CatalogStore
 from services.search.documents import DocumentStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.feeder import Feeder
 from services.search.options import Options, parse_seconds
+from services.search.record_reads import RecordReads
 
 _SIZE = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?) ?([kmgtp]?)b?")
 
@@ -37,10 +37,10 @@ def _next_name(name: str) -> str:
 class MaintenanceApi:
     """The operations on the shards of indexes."""
 
-    def __init__(self, rest: RestApi, catalog: CatalogStore, documents: DocumentStore, feeder: Feeder) -> None:
+    def __init__(self, rest: RestApi, catalog: CatalogStore, documents: DocumentStore, reads: RecordReads) -> None:
         self._catalog = catalog
         self._documents = documents
-        self._feeder = feeder
+        self._reads = reads
         add = rest.add_operation
         add("indices.refresh", "GET POST", "/_refresh /{index}/_refresh", self.refresh, is_write=True)
         add("indices.flush", "GET POST", "/_flush /{index}/_flush", self.flush, "force wait_if_ongoing")
@@ -69,12 +69,8 @@ class MaintenanceApi:
         return await self.refresh(call, index)
 
     async def _evaluate(self, call: Call, index: Index, conditions: dict[str, Any]) -> dict[str, bool]:
-        await self._documents.read_barrier(index.shard_keys)
-        (count, size), options, results = (
-            shard_totals(self._feeder, index.shard_keys),
-            Options("conditions", conditions),
-            {},
-        )
+        count, size = shard_totals((await self._reads.headers(index.shard_keys)).values())
+        options, results = Options("conditions", conditions), {}
         for key, value in conditions.items():
             if value is None:
                 raise options.error(f"option [{key}] must not be null")

@@ -50,7 +50,11 @@ class PointApi:
         search, page = await self._runner.start(call, index, _NO_HITS, call.options, is_scroll=True)
         keys, now_ms = [each.key for each in search.cursors], self._runner.searches.now_ms()
         point = Point(search.index_ids, search.filters, search.aliases, keys, now_ms, adds_tiebreaker)
-        snapshots = {each.key: each.opened[0].snapshot for each in search.cursors if each.opened}
+        snapshots = {
+            each.key: each.opened[0].snapshot if each.opened else each.remote_id
+            for each in search.cursors
+            if each.opened or each.remote_id
+        }
         return self._points.keep(point, snapshots, call.caller.user, seconds), point, page["_shards"]
 
     async def get_all_pits(self, call: Call) -> Any:

@@ -21,6 +21,7 @@ from services.search.mapping.fields import source_value
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_list
 from services.search.query.page import PATTERNS_MAX
+from services.search.record_reads import DocumentReader
 from services.search.records import Change
 from services.search.work_budget import ThreadRequired
 from services.search.writes import CONFLICT
@@ -44,7 +45,8 @@ class _Read(msgspec.Struct):
 class _Request:
     """The state that the reads of one request share."""
 
-    def __init__(self, call: Call, catalog: Catalog) -> None:
+    def __init__(self, call: Call, catalog: Catalog, reader: DocumentReader) -> None:
+        self.reader = reader
         self.caller = call.caller
         self.catalog = catalog
         self.input_size = call.input_size
@@ -53,8 +55,8 @@ class _Request:
         self.selection = Selection()
         self.refresh = call.flag("refresh")
         self.is_realtime = call.options.unread.get("realtime") != "false"
-        self.current: set[bytes] = set()
-        """The shards whose read barrier the request has passed."""
+        self.refreshed: set[bytes] = set()
+        """The shards that the request has refreshed."""
 
     def select_source(self, read: _Read, option: Any = None) -> None:
         """Sets the `_source` option of the next read. `stored_fields` omits the source unless it is requested."""
@@ -98,7 +100,7 @@ class ReadApi:
 
     async def get(self, call: Call, index: str, name: str) -> Any:
         read = _Read(index, name, call.options.text("routing", ""), _version(call.options), call.names("stored_fields"))
-        request = _Request(call, await self._catalog.read())
+        request = _Request(call, await self._catalog.read(), self._store.reader())
         request.select_source(read)
         found = await self._read(request, read)
         call.status = 200 if found["found"] else 404
@@ -121,7 +123,9 @@ class ReadApi:
         if not 0 < len(wanted) <= MGET_ITEMS_MAX:
             raise SearchError(INVALID, f"_mget requires 1 to {MGET_ITEMS_MAX} documents")
         routing, stored_fields = call.options.text("routing", ""), call.names("stored_fields")
-        request, documents = _Request(call, await self._catalog.read()), []
+        request, documents = _Request(call, await self._catalog.read(), self._store.reader()), []
+        if request.reader.fetches_ahead:
+            await self._announce_reads(request, wanted, index, routing)
         for each in (Options("docs", each) for each in wanted):
             address = each.text("_index", index), each.text("_id"), each.text("routing", routing)
             read = _Read(*address, _version(each), each.texts("stored_fields") or stored_fields)
@@ -140,19 +144,29 @@ class ReadApi:
                 raise SearchError(ILLEGAL_ARGUMENT, f"the documents are larger than {HITS_BYTES_MAX} bytes")
         return {"docs": documents}
 
+    async def _announce_reads(self, request: _Request, wanted: list[Any], index: str, routing: str) -> None:
+        """Lets the reader request several documents at a time from another node."""
+        for each in wanted:
+            with suppress(SearchError, AccessDenied):  # The read reports the error.
+                item = Options("docs", each)
+                if entry := request.catalog.single(item.text("_index", index), request.caller, "read"):
+                    name = item.text("_id")
+                    request.reader.expect(self._store.route(entry, name, item.text("routing", routing) or None), name)
+            await self._selector.yielder.record_work(READ_US)
+
     async def _read(self, request: _Request, read: _Read) -> dict[str, Any]:
         if (index := request.catalog.single(read.index, request.caller, "read")) is None:
             raise index_not_found(read.index)
-        if (key := self._store.route(index, read.id, read.routing or None)) not in request.current:
-            await self._store.read_barrier([key])
-            if request.refresh and await self._store.refresh([key]):
+        key = self._store.route(index, read.id, read.routing or None)
+        document = await request.reader.read(key, read.id)
+        if request.refresh and key not in request.refreshed:
+            if await self._store.refresh([key]):
                 raise SearchError(UNAVAILABLE, f"failed to refresh a shard of [{index.name}]", 503)
-            request.current.add(key)
-        document = self._store.local_document(key, read.id)
+            request.refreshed.add(key)
         if (
             document is not None
             and not (request.is_realtime or request.refresh)
-            and self._is_hidden(index, key, document)
+            and await self._is_hidden(request, index, key, document)
         ):
             document = None
         found: dict[str, Any] = {"_index": index.name, "_id": read.id, "found": document is not None}
@@ -176,10 +190,10 @@ class ReadApi:
         request.input_size.used_bytes -= len(document.source)
         return found
 
-    def _is_hidden(self, index: Index, key: bytes, document: Change) -> bool:
+    async def _is_hidden(self, request: _Request, index: Index, key: bytes, document: Change) -> bool:
         """Returns whether `realtime=false` omits a document: it is new, and only a refresh request publishes it."""
         has_no_schedule = index.settings.get("refresh_interval") == "-1"
-        return has_no_schedule and document.version == 1 and not self._store.is_refreshed(key, document)
+        return has_no_schedule and document.version == 1 and not await request.reader.is_refreshed(key, document)
 
     async def _read_stored_fields(self, index: Index, read: _Read, source: bytes) -> dict[str, list[Any]]:
         if len(read.stored_fields) > PATTERNS_MAX:

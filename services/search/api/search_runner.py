@@ -135,9 +135,10 @@ class SearchRunner:
                 if is_scroll:  # Operations by query scroll. Other searches only misjudge the concurrent writes.
                     raise SearchError("rejected_execution_exception", "the mapping has changed; try again", 429)
                 break
-            search = again
             if is_scroll:
-                _prepare_scroll(search, targets, index)
+                self.searches.remote.release(search.remote_ids())
+                _prepare_scroll(again, targets, index)
+            search = again
         if failures := page["_shards"].get("failures"):
             call.failure = call.failure or failures[0]["reason"]
         if "aggregations" in page and (limit := cluster_setting(catalog, _MAX_BUCKETS)) != DEFAULTS[_MAX_BUCKETS]:

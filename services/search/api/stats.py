@@ -2,18 +2,25 @@
 
 import asyncio
 from collections import Counter
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
+
+import msgspec
 
 from services.search.api.cluster import ClusterApi
 from services.search.api.indexes import find_indexes
 from services.search.api.rest import Call, RestApi
 from services.search.catalog import Index
 from services.search.catalog_store import CatalogStore
-from services.search.documents import DocumentStore
-from services.search.errors import unsupported
+from services.search.errors import IndexBehind, SearchError, ShardNotLocal, unsupported
 from services.search.feeder import Feeder
+from services.search.holders import Holders
+from services.search.local_searches import LOCAL_WAIT_S
 from services.search.nodes import Nodes
-from services.search.searches import LOCAL_WAIT_S
+from services.search.peers import PeerResponse, SegmentsRequest
+from services.search.record_reads import RecordReads
+from services.search.records import Header
 
 _INDEX_METRICS = frozenset((
     "completion", "docs", "fielddata", "flush", "get", "indexing", "merge", "query_cache", "recovery", "refresh",
@@ -46,27 +53,38 @@ def _select(text: str, known: frozenset[str]) -> frozenset[str]:
     return names
 
 
-def shard_totals(feeder: Feeder, keys: list[bytes]) -> tuple[int, int]:
+def shard_totals(headers: Iterable[Header]) -> tuple[int, int]:
     """Returns the number and the size of the documents in some shards."""
-    headers = [feeder.records(key).header(key) for key in keys]
-    return sum(each.documents for each in headers), sum(each.size_bytes for each in headers)
+    own = list(headers)
+    return sum(each.documents for each in own), sum(each.size_bytes for each in own)
+
+
+def _sections(call: Call, headers: Iterable[Header], metrics: frozenset[str]) -> dict[str, Any]:
+    count, size = shard_totals(headers)
+    values = {"docs": {"count": count, "deleted": 0}, "store": {"size_in_bytes": size, "reserved_in_bytes": 0}}
+    if call.elasticsearch_version:
+        values["docs"]["total_size_in_bytes"] = size
+    return {name: section for name, section in values.items() if name in metrics}
 
 
 class StatsApi:
-    """Reports the documents of the local replica, which every member also stores, and each member's disk space."""
+    """Reports the documents of one replica of each shard, and each member's disk space."""
 
     def __init__(
         self,
         rest: RestApi,
         catalog: CatalogStore,
-        documents: DocumentStore,
+        reads: RecordReads,
         feeder: Feeder,
         *,
         nodes: Nodes,
         cluster: ClusterApi,
+        holders: Holders,
     ) -> None:
         self._catalog = catalog
-        self._documents = documents
+        self._reads = reads
+        self._holders = holders
+        holders.peers.handle(SegmentsRequest, self._serve_segments)
         self._feeder = feeder
         self._nodes = nodes
         self._cluster = cluster
@@ -78,31 +96,24 @@ class StatsApi:
         rest.add_operation("nodes.stats", "GET", paths, self.node_stats)
         rest.add_operation("cluster.stats", "GET", "/_cluster/stats /_cluster/stats/nodes/{name}", self.cluster_stats)
 
-    def _sections(self, call: Call, indexes: list[Index], metrics: frozenset[str]) -> dict[str, Any]:
-        count, size = shard_totals(self._feeder, [key for each in indexes for key in each.shard_keys])
-        values = {"docs": {"count": count, "deleted": 0}, "store": {"size_in_bytes": size, "reserved_in_bytes": 0}}
-        if call.elasticsearch_version:
-            values["docs"]["total_size_in_bytes"] = size
-        return {name: section for name, section in values.items() if name in metrics}
-
-    async def _open_indexes(self, call: Call, expression: str) -> list[Index]:
+    async def _open_indexes(self, call: Call, expression: str) -> tuple[list[Index], dict[bytes, Header]]:
+        """Returns the open indexes and the headers of their shards."""
         found = [each for each in await find_indexes(self._catalog, call, expression) if not each.is_closed]
-        # Curator deletes the indexes that are reported as empty.
-        await self._documents.read_barrier([key for each in found for key in each.shard_keys])
-        return found
+        # The headers must be current, because Curator deletes the indexes that are reported as empty.
+        return found, await self._reads.headers(key for each in found for key in each.shard_keys)
 
     async def stats(self, call: Call, index: str = "", name: str = "_all") -> Any:
         """Returns the number and size of the documents. `total` equals `primaries`, because it counts one replica."""
 
         def summary(indexes: list[Index]) -> dict[str, Any]:
-            sections = self._sections(call, indexes, metrics)
+            sections = _sections(call, (headers[key] for each in indexes for key in each.shard_keys), metrics)
             if "merge" in metrics:
                 current = sum(key in merging for each in indexes for key in each.shard_keys)
                 sections["merges"] = {"current": current, **_MERGE_CONSTANTS}
             return dict.fromkeys(("primaries", "total"), sections)
 
         metrics = _select(name, _INDEX_METRICS)
-        found = await self._open_indexes(call, index)
+        found, headers = await self._open_indexes(call, index)
         merging = {key for key, shard in self._feeder.shards.items() if shard.is_merging}
         shards = sum(len(each.shard_keys) for each in found)
         return {
@@ -112,10 +123,10 @@ class StatsApi:
         }
 
     async def segments(self, call: Call, index: str = "") -> Any:
-        """Lists the segments of this node's copy of each shard. A copy that is not up to date counts as failed."""
-        found = await self._open_indexes(call, index)
+        """Lists the segments of one copy of each shard, preferably this node's. One that is behind counts as failed."""
+        found, _ = await self._open_indexes(call, index)
         keys = [key for each in found for key in each.shard_keys]
-        copies = dict(zip(keys, await asyncio.gather(*map(self._local_segments, keys)), strict=True))
+        copies = dict(zip(keys, await asyncio.gather(*map(self._segments, keys)), strict=True))
         failed = sum(each is None for each in copies.values())
         indexes = {
             each.name: {"shards": {str(at): [copies[key]] for at, key in enumerate(each.shard_keys) if copies[key]}}
@@ -123,18 +134,32 @@ class StatsApi:
         }
         return {"_shards": {"total": len(keys), "successful": len(keys) - failed, "failed": failed}, "indices": indexes}
 
+    async def _segments(self, key: bytes) -> Any:
+        with suppress(ShardNotLocal):
+            return await self._local_segments(key)
+        with suppress(SearchError):
+            return msgspec.Raw((await self._holders.call(key, lambda _: SegmentsRequest(key), LOCAL_WAIT_S)).json)
+        return None
+
+    async def _serve_segments(self, request: SegmentsRequest) -> PeerResponse:
+        if await self._reads.read_barrier(request.key) is None:
+            raise ShardNotLocal
+        if (copy := await self._local_segments(request.key)) is None:
+            raise IndexBehind
+        return PeerResponse(json=msgspec.json.encode(copy))
+
     async def _local_segments(self, key: bytes) -> dict[str, Any] | None:
         segments = {}
-        if (header := self._feeder.records(key).header(key)).sequence:
-            if (snapshot := await self._feeder.wait_for(key, header.refreshed, LOCAL_WAIT_S)) is None:
+        if (sequence := self._feeder.required_sequence(key)) is not None:
+            if (snapshot := await self._feeder.wait_for(key, sequence, LOCAL_WAIT_S)) is None:
                 return None
             for name, live, deleted in snapshot.segments():
                 segments[name] = {"num_docs": live, "deleted_docs": deleted, **_SEGMENT_CONSTANTS}
-        member_id = self._nodes.identity.member.id
+        member_id, group = self._nodes.identity.member.id, self._reads.local(key)
         return {
             "routing": {
                 "state": "STARTED",
-                "primary": self._nodes.leader(key) == member_id,
+                "primary": group is not None and group.replica.leadership.is_self,
                 "node": f"{member_id:016x}",
             },
             "num_committed_segments": len(segments),
@@ -145,7 +170,7 @@ class StatsApi:
     async def cluster_stats(self, call: Call, name: str = "_all") -> Any:
         """Returns the numbers of nodes, open indexes, shards and documents."""
         call.caller.require("read", None)
-        found, listing = await self._open_indexes(call, ""), await self._cluster.nodes(call, name, "_none")
+        (found, headers), listing = await self._open_indexes(call, ""), await self._cluster.nodes(call, name, "_none")
         nodes, health = listing.pop("nodes").values(), self._nodes.health(found, await self._nodes.live())
         roles = Counter(role for node in nodes for role in node["roles"])
         return listing | {
@@ -155,7 +180,7 @@ class StatsApi:
             "indices": {
                 "count": len(found),
                 "shards": {"total": health.active, "primaries": health.primaries},
-                **self._sections(call, found, _INDEX_METRICS),
+                **_sections(call, headers.values(), _INDEX_METRICS),
             },
             "nodes": {"count": {"total": len(nodes), **roles}, "versions": sorted({each["version"] for each in nodes})},
         }
@@ -169,10 +194,13 @@ class StatsApi:
         shared: dict[str, Any] = {"timestamp": call.wall_ms()}
         if "jvm" in selected:
             shared["jvm"] = {"timestamp": shared["timestamp"], **_NO_JVM}
-        if "indices" in selected:
-            shared["indices"] = self._sections(call, await self._open_indexes(call, ""), sections)
+        headers = (await self._open_indexes(call, ""))[1] if "indices" in selected else {}
+        live = {node.id: node for node in await self._nodes.live()}
         listing = await self._cluster.nodes(call, name, "_none")
         nodes = {node_id: shared | {key: each[key] for key in _NODE_KEYS} for node_id, each in listing["nodes"].items()}
+        for node_id, node in nodes.items() if "indices" in selected else ():
+            own = (each for key, each in headers.items() if node_id in live and live[node_id].holds(key))
+            node["indices"] = _sections(call, own, sections)
         if "fs" in selected:
             disks = await asyncio.gather(*(self._nodes.disk_space(int(node_id, 16)) for node_id in nodes))
             for node, disk in zip(nodes.values(), disks, strict=True):

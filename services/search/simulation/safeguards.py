@@ -10,8 +10,9 @@ from cluster.replica import Steps
 from lab.sim.scenario_config import Patch
 from services.search import records
 from services.search.catalog import Catalog, ChangeCatalog
-from services.search.documents import DocumentStore
 from services.search.feeder import Feeder
+from services.search.local_searches import LocalSearches
+from services.search.record_reads import RecordReads
 from services.search.searches import Searches
 
 _change_catalog, _unknown_shards, _search_shard = ChangeCatalog.apply, Feeder.unknown_shards, Searches._search_shard
@@ -25,14 +26,18 @@ async def _unknown_in_local_catalog(feeder: Feeder, keys: list[bytes], *, fresh:
     return await _unknown_shards(feeder, keys, fresh=False)
 
 
+async def _local_replica(reads: RecordReads, key: bytes) -> object:
+    return reads.local(key)
+
+
 async def _search_and_hide_failure(searches: Searches, cursor: Any, *arguments: Any, **options: Any) -> None:
     await _search_shard(searches, cursor, *arguments, **options)
     cursor.error = None
 
 
 SAFEGUARDS: Mapping[str, Patch] = {
-    "document_read_barrier": lambda: patch.object(DocumentStore, "read_barrier", AsyncMock()),
-    "wait_for_refresh": lambda: patch.object(Searches, "required_sequence", AsyncMock(return_value=0)),
+    "document_read_barrier": lambda: patch.object(RecordReads, "read_barrier", _local_replica),
+    "wait_for_refresh": lambda: patch.object(LocalSearches, "required_sequence", AsyncMock(return_value=0)),
     "document_versions": lambda: patch.object(records, "has_conflict", lambda *_: False),
     "complete_commits": lambda: patch.object(Feeder, "is_complete", lambda *_: True),
     "rebuild_after_purge": lambda: patch.object(Feeder, "has_missed_deletions", lambda *_: False),

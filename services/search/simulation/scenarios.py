@@ -16,6 +16,7 @@ from lab.sim.cluster import SimCluster
 from lab.sim.faults.processes import CrashAtFailpoint
 from lab.sim.faults.schedule import inject_swarm_faults
 from lab.sim.histories import HistoryCollection
+from lab.sim.placement import MOVE_FAULTS, NODES_MAX, MoveSchedule, fast_moves, placement_settings
 from lab.sim.scenario_config import (
     GuaranteeViolation,
     InvariantViolation,
@@ -28,7 +29,7 @@ from runtime.sim import SimLimits, World
 from services.search import feeder
 from services.search.catalog import Catalog
 from services.search.engine.simulated import SimulatedIndexes
-from services.search.local_shard import LocalShard
+from services.search.local_shard import DIRECTORY, LocalShard
 from services.search.main import FIRST_DOCUMENT_GROUP
 from services.search.records import group_of, shard_key
 from services.search.simulation.safeguards import SAFEGUARDS
@@ -40,6 +41,9 @@ CATALOG_LAG_S = 2.5
 LIMITS = SimLimits(virtual_s_max=600.0)
 SHORT_LOGS: dict[str, object] = {"search.snapshot_log_bytes": 1 << 10, "search.snapshot_trailing_entries": 0}
 DOCUMENTS = "abcdefgh"
+SHRINK_SHARE = 0.3
+ZONE_LOSS_S_MAX = 6.0
+CLEANUP_S_MAX = 60.0
 
 
 @contextmanager
@@ -199,11 +203,92 @@ async def run_catalog_changes(world: World, histories: HistoryCollection) -> Non
     await _run(cluster, run_client)
 
 
+class MovingCluster(SimCluster):
+    """Search nodes in three zones, whose replicas move."""
+
+    def __init__(self, world: World, nodes: int, clients: tuple[str, ...]) -> None:
+        super().__init__(world, {"search": nodes}, clients, {"search": SHORT_LOGS, **placement_settings("search")})
+        self.moves = MoveSchedule(self, "search")
+
+    def on_open(self, service: Any) -> None:
+        self.moves.watch(service)
+
+    async def has_only_needed_data(self) -> bool:
+        """Returns whether each node has the indexes of its shards only, and no records of deleted indexes."""
+        for host in self.members:
+            if (service := self.services.get(host.name)) is None:
+                return False
+            keys = [*service.feeder.headers()]
+            if await service.feeder.unknown_shards(keys, fresh=False):
+                return False
+            directories = [f"{DIRECTORY}/{name}" for name in await host.disk.list(DIRECTORY)]
+            indexes = {each for each in directories if await host.disk.list(each)}
+            if indexes != {LocalShard(key).directory for key in keys}:
+                return False
+        return True
+
+
+@contextmanager
+def _shorten_intervals_of_moves() -> Iterator[None]:
+    with _shorten_intervals(1.0), fast_moves():
+        yield
+
+
+async def run_moves(world: World, histories: HistoryCollection) -> None:
+    """Moves replicas during all other faults, the loss of a disk and the loss of a zone."""
+    random, started, healed = world.random, asyncio.Event(), asyncio.Event()
+    cluster = MovingCluster(world, random.choice((3, NODES_MAX)), ("client-1", "client-2"))
+    moves = cluster.moves
+
+    async def write_and_search(runtime: Runtime) -> None:
+        client = SearchClient(cluster, runtime, "books")
+        await client.create(shards=4)
+        await client.write_all(DOCUMENTS)
+        started.set()
+        while not healed.is_set():
+            name = random.choice(DOCUMENTS)
+            await client.write(name, deletes=random.random() < 0.2, refresh=random.random() < 0.5)
+            await random.choice((client.search, client.search, client.scroll, partial(client.read, name)))()
+            await asyncio.sleep(random.uniform(0, 0.3))
+        await client.audit()
+
+    async def replace_indexes(runtime: Runtime) -> None:
+        number = 0
+        while not healed.is_set():
+            client = SearchClient(cluster, runtime, f"logs-{(number := number + 1)}")
+            await client.create(shards=2)
+            await client.write_all(DOCUMENTS[:3])
+            await client.scroll()
+            await client.call_until_answered("DELETE", "")
+
+    async def inject_faults() -> None:
+        await started.wait()
+        async with liveness_deadline(world, RUN_S_MAX, "the members have not changed"):
+            await moves.grow()
+            faults = [lambda: CrashAtFailpoint(feeder.BEFORE_COMMIT), *MOVE_FAULTS]
+            await asyncio.gather(
+                inject_swarm_faults(cluster, faults, for_s=FAULTS_S),
+                moves.drain_at_random(FAULTS_S),
+                moves.lose_disk(random.uniform(0, FAULTS_S)),
+                moves.lose_zone(random.uniform(0, FAULTS_S), random.uniform(0, ZONE_LOSS_S_MAX)),
+            )
+            cluster.heal()
+            if random.random() < SHRINK_SHARE:
+                await moves.shrink()
+            await moves.settle()
+        healed.set()
+
+    await asyncio.gather(inject_faults(), _run(cluster, write_and_search, replace_indexes))
+    async with liveness_deadline(world, CLEANUP_S_MAX, "a node lacks an index, or keeps one that it does not need"):
+        await poll_until(cluster.has_only_needed_data)
+
+
 SETTINGS = {
     "search": ScenarioConfig(run_with_all_faults, LIMITS, SAFEGUARDS, always=_shorten_intervals),
     "search-replicas": ScenarioConfig(
         run_replica_recovery, LIMITS, SAFEGUARDS, always=partial(_shorten_intervals, 1.0)
     ),
     "search-catalog": ScenarioConfig(run_catalog_changes, LIMITS, SAFEGUARDS, always=_shorten_intervals),
+    "search-moves": ScenarioConfig(run_moves, LIMITS, SAFEGUARDS, always=_shorten_intervals_of_moves),
 }
 """The configuration of each simulation scenario, by scenario name."""

@@ -4,6 +4,7 @@ Each document has one writer, which numbers its writes with external versions, s
 later one. Each version of a document uses another field, so that writes keep extending the mapping.
 """
 
+import asyncio
 import json
 from collections import defaultdict
 from dataclasses import dataclass, field
@@ -18,8 +19,11 @@ from runtime import Runtime
 
 FIELDS = 12
 REQUEST_S_MAX = 20.0
+PAGE_INTERVAL_S_MAX = 1.0
 RETRYABLE = (0, 429, 503, 504)
 """The statuses of requests that can fail because of a fault. 0 means that there was no response."""
+_ANY_FIELD = [{"range": {f"field{number}": {"gt": 0}}} for number in range(FIELDS)]
+_SEARCH: dict[str, Any] = {"query": {"bool": {"should": _ANY_FIELD}}, "version": True}
 
 
 @dataclass
@@ -43,9 +47,12 @@ class SearchClient:
 
     async def call(self, method: str, path: str, body: Any = None, node: str = "") -> tuple[int, Any]:
         """Sends a request to a node, by default a random one. Returns the status and the decoded body."""
+        return await self._send(method, f"/{self.index}{path}", body, node)
+
+    async def _send(self, method: str, path: str, body: Any = None, node: str = "") -> tuple[int, Any]:
         address = self._cluster.address(node or self._cluster.world.random.choice([*self._cluster.nodes]))
         data = b"" if body is None else json.dumps(body).encode()
-        request = prepare_request(parse_url(f"http://{address}/{self.index}{path}"), method, body=data)
+        request = prepare_request(parse_url(f"http://{address}{path}"), method, body=data)
         try:
             response = await fetch(self._runtime.net, request, within_s=REQUEST_S_MAX, limits=FetchLimits())
         except FetchFailed:
@@ -104,21 +111,35 @@ class SearchClient:
     async def search(self, node: str = "") -> dict[str, Any] | None:
         """Checks that a search includes all refreshed writes or reports a failed shard. Returns its `_shards`."""
         lowest = {name: versions.refreshed for name, versions in self.documents.items()}
-        fields = [{"range": {f"field{number}": {"gt": 0}}} for number in range(FIELDS)]
-        request = {"query": {"bool": {"should": fields}}, "version": True, "size": 1000, "timeout": "1s"}
-        status, body = await self.call("POST", "/_search", request, node)
+        status, body = await self.call("POST", "/_search", _SEARCH | {"size": 1000, "timeout": "1s"}, node)
         if status in RETRYABLE:
             return None
         if status != 200:
             raise GuaranteeViolation(f"a search was rejected: {body}")
-        found = {hit["_id"]: hit["_version"] for hit in body["hits"]["hits"]}
         shards: dict[str, Any] = body["_shards"]
-        if len(found) != len(body["hits"]["hits"]):
-            raise GuaranteeViolation("a search returned a document twice")
-        for name, version in lowest.items():
-            if name in found or not shards["failed"]:
-                self._check(f"a search on {node or 'a node'}", name, found.get(name), version)
+        self._check_hits(f"a search on {node or 'a node'}", body["hits"]["hits"], lowest, bool(shards["failed"]))
         return shards
+
+    async def scroll(self) -> None:
+        """Checks that a scroll returns each refreshed document once, unless a page fails."""
+        lowest = {name: versions.refreshed for name, versions in self.documents.items()}
+        path, hits = "/_search?scroll=1m&allow_partial_search_results=false", []
+        status, body = await self.call("POST", path, _SEARCH | {"size": 2, "timeout": "1s"})
+        while status == 200 and body["hits"]["hits"]:
+            hits += body["hits"]["hits"]
+            await asyncio.sleep(self._cluster.world.random.uniform(0, PAGE_INTERVAL_S_MAX))
+            status, body = await self._send("POST", "/_search/scroll", {"scroll_id": body["_scroll_id"]})
+        if status not in (200, 404, *RETRYABLE):
+            raise GuaranteeViolation(f"a scroll was rejected: {body}")
+        self._check_hits("a scroll", hits, lowest, status != 200)
+
+    def _check_hits(self, operation: str, hits: list[Any], lowest: dict[str, int], is_partial: bool) -> None:
+        found = {hit["_id"]: hit["_version"] for hit in hits}
+        if len(found) != len(hits):
+            raise GuaranteeViolation(f"{operation} returned a document twice")
+        for name, version in lowest.items():
+            if name in found or not is_partial:
+                self._check(operation, name, found.get(name), version)
 
     async def search_completely(self, node: str) -> None:
         """Repeats a search until no shard fails."""

@@ -125,7 +125,7 @@ def check_overlay(plane: ControlPlane) -> None:
 def check_optional_services(plane: ControlPlane, overlay: Path) -> None:
     """Has the API server validate the components of each optional service, without creating anything."""
     optional = [name for name in all_services() if SERVICES[name].is_optional]
-    components = [*optional, *(f"restore-{name}" for name in optional if SERVICES[name].has_members), "tls"]
+    components = [*optional, *(f"restore-{name}" for name in optional if SERVICES[name].has_members), "tls", "zones"]
     overlay.mkdir()
     document = {"resources": ["../kubernetes"], "components": [f"../kubernetes/{name}" for name in components]}
     (overlay / "kustomization.yaml").write_text(json.dumps(document))

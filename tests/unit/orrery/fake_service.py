@@ -13,6 +13,7 @@ missing. It reports the time since its last contact with kv from `kv-silence-ms`
 The tests start hundreds of these processes, so this module avoids slow imports such as `http.server` and `json`.
 """
 
+import json
 import os
 import signal
 import socket
@@ -73,6 +74,11 @@ def admin_response(node: str, mood: str, path: str) -> Response:
     if path == "/info":
         role = "leader" if node == "kv-1" else "follower"
         replicas = ', "replicas": ["kv-1", "kv-2", "kv-3", "kv-4"]' if mood == "degraded" else ""
+        if mood == "placed":
+            shard = {"group": 2, "nodes": [node], "unavailable": [], "missing": 0, "leader": node, "size_bytes": 2000}
+            shard |= {"moving_to": "kv-2", "moving_from": [node], "declined": ""}
+            placement = {"replicas": 1, "zones": {node: "east", "kv-2": ""}, "shards": [shard]}
+            return 200, headers, json.dumps({"pid": os.getpid(), "role": role, "placement": placement})
         return 200, headers, f'{{"node": "{node}", "role": "{role}"{replicas}}}'
     if mood == "unready":
         return 503 if path == "/readyz" else 200, headers, "[-] leader known: none yet\nnot ready\n"

@@ -69,6 +69,7 @@ def test_status_json_schema(cluster: Cluster, capsys: Capture) -> None:
         "majority": True,
         "replicas": [],
         "missing_replicas": [],
+        "placement": None,
         "faults": {"paused": False, "cut_to": []},
     }
 

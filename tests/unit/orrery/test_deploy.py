@@ -88,6 +88,22 @@ def test_kubernetes_port_names_are_valid() -> None:
     assert [name for name in names if len(name) > 15 or not re.fullmatch(r"[a-z][a-z0-9]*(-[a-z0-9]+)*", name)] == []
 
 
+def test_zones_component_sets_the_zone_and_spreads_the_pods() -> None:
+    manifests = generated_manifests()
+    patches = {
+        each["target"]["name"]: each["patch"] for each in _load_yaml(manifests["zones/kustomization.yaml"])["patches"]
+    }
+    assert patches.keys() == {"documents", "search", "objects"}
+    for name, patch in patches.items():
+        variable, spread = _load_yaml(patch)
+        assert variable["value"]["name"] == f"ORRERY_{name.upper()}__ZONE"
+        stateful_set = next(yaml.safe_load_all(manifests.get(f"{name}.yaml") or manifests[f"{name}/{name}.yaml"]))
+        constraint = stateful_set["spec"]["template"]["spec"]["topologySpreadConstraints"][
+            int(spread["path"].split("/")[-2])
+        ]
+        assert constraint["topologyKey"] in variable["value"]["valueFrom"]["fieldRef"]["fieldPath"]
+
+
 def test_added_pod_reads_member_id_from_documented_entry() -> None:
     (entry,) = re.findall(r'literals: \["cache=(.+)"\]', (ROOT / "docs/kubernetes.md").read_text())
     text = generated_manifests()["cache.yaml"]

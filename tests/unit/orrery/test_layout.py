@@ -149,7 +149,9 @@ def test_no_two_ports_of_the_largest_cluster_collide():
     for spec in SERVICES.values():
         for name, offset in spec.shared_ports.items():
             assert owners.setdefault(state.port_base + offset, (spec.name, name)) == (spec.name, name)
-    assert "objects-5" in state.nodes
+    assert {"documents-9", "search-9", "objects-9"} <= state.nodes.keys()
+    earlier = {"documents-5": 20680, "search-5": 20740, "objects-4": 20180, "objects-7": 20510, "lock-5": 20420}
+    assert {name: resolve_node(state, name).ports["client"] for name in earlier} == earlier
     assert max(owners) < state.port_base + PORT_SPAN
 
 

@@ -356,7 +356,7 @@ class S3Request(AwsRequest):
         return True
 
     async def find_bucket(self) -> Bucket:
-        """Returns the request's bucket from the local replica. As in S3, bucket settings are eventually consistent.
+        """Returns the request's bucket, which may be stale. As in S3, bucket settings are eventually consistent.
         Raises S3Error (NoSuchBucket).
         """
         if self._cached_bucket is None:

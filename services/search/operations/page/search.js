@@ -95,7 +95,7 @@ export default function show(page) {
   async function loadIndexes() {
     const indexes = await page.call("indexes", {}, page.signal).catch(() => null), name = select.value;
     const labels = new Map([["", "All indexes"], [name, name || "All indexes"],
-      ...(indexes ?? []).map(each => [each.index, `${each.index} (${count(each["docs.count"])})`])]);
+      ...(indexes ?? []).map(each => [each.index, `${each.index} (${each["docs.count"] === null ? "unavailable" : count(each["docs.count"])})`])]);
     select.replaceChildren(...[...labels].map(([value, label]) => make("option", { value, selected: value === name }, label)));
     return indexes?.length !== 0;
   }

@@ -49,6 +49,6 @@ def test_running_nodes_get_time_to_become_ready(cluster: Cluster, monkeypatch: p
     assert cluster.up() == 0
     reasons = ["", "kv-2: waiting for a leader"]
     monkeypatch.setattr(run, "unready_reasons", lambda _nodes: reasons.pop())
-    with run._target_cluster(cluster.directory, ["kv"], ["kill"], print) as directory:
+    with run._target_cluster(cluster.directory, ["kv"], [], print) as directory:
         assert directory is cluster.directory
     assert not reasons

@@ -15,7 +15,7 @@ def directory(request, tmp_path, monkeypatch) -> ClusterDirectory:
 
 
 def test_faults_do_not_import_modules_of_the_application(directory):
-    plan._run_orrery(directory, "start", "--help")
+    plan.run_orrery(directory, "start", "--help")
 
 
 async def test_backups_do_not_import_modules_of_the_application(directory):

@@ -182,3 +182,24 @@ def test_a_browser_shows_a_missing_replica_while_all_processes_run(cluster: Clus
             assert "missing: kv-4 (removed)" in await text("#panel > .problem:not([hidden])")
 
     asyncio.run(look())
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="no chromium on this machine")
+def test_a_browser_shows_the_placement_of_a_service(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.mood("kv-1", "placed")
+    assert cluster.up() == 0
+
+    async def look() -> None:
+        async with browser(tmp_path / "profile") as page:
+            await page.open(f"{address(cluster)}#{key(cluster)}")
+            texts = (
+                "[...document.querySelectorAll('.placement:not([hidden]) :is(td, p)')].map(each => each.textContent)"
+            )
+            await until(lambda: page.evaluate(f"{texts}.length > 0"))
+            assert await page.evaluate(texts) == [
+                *("kv-1", "east", "1", "1", "2.0 KB", "1 out"),
+                *("kv-2", "-", "0", "0", "0 B", "1 in"),
+                "kv is moving a replica of shard 2 from kv-1 to kv-2.",
+            ]
+
+    asyncio.run(look())

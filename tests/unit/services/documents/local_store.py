@@ -40,6 +40,7 @@ METRICS = DocumentMetrics(CollectorRegistry())
 
 class ImmediateReplica:
     recovery_status = ""
+    group = SimpleNamespace()
 
     def __init__(self, machine):
         self._machine, self._index, self._applying = machine, 0, asyncio.Lock()
@@ -121,7 +122,7 @@ class LocalStore:
         response = result if isinstance(result, Response) else await result
         for name in list(self._store.catalog.pending):
             await TableExecutor(self._store)._try_complete(self.tables[name])
-        while response.status == 200 and (self._shard.state.locks or self._shard.state.index_lag()):
+        while response.status == 200 and (self._shard.state.locks or any(self._shard.state.undelivered())):
             assert not any(task.done() and task.exception() for task in self._tasks)
             await asyncio.sleep(0)
         return response

@@ -147,7 +147,7 @@ def test_an_index_of_all_attributes_does_not_encode_the_item_again(monkeypatch):
 
 def test_statements_that_run_in_turn_wait_only_once_for_a_lost_quorum(monkeypatch):
     store, read = store_with_items(), AsyncMock(side_effect=ReadTimeout("no quorum"))
-    monkeypatch.setattr(Store, "state_for", read)
+    monkeypatch.setattr(Store, "query", read)
     statement = {"Statement": "SELECT v FROM things WHERE p = 'x' AND s = 1", "ConsistentRead": True}
     responses = store.call("BatchExecuteStatement", Statements=[statement] * 25)["Responses"]
     assert [each["Error"]["Code"] for each in responses] == ["InternalServerError"] * 25

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from cluster.replica.commands import Command, Query, ResultT
 from services.objects.expirer import LifecycleExpirer
-from services.objects.metadata.buckets import CreateBucket, DeleteBucket, SetVersioning
+from services.objects.metadata.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
 from services.objects.metadata.interface import ShardState
 from services.objects.metadata.objects import DeleteObject, ListVersions, PutObject
 from services.objects.metadata.replicated import ReplicatedMetadata, local_metadata
@@ -164,3 +164,17 @@ async def test_transitions_delete_nothing(metadata: ReplicatedMetadata, time: st
     assert await keys(metadata, "cold") == [("a", False)] * 2
     await expirer(metadata, 50).scan_buckets()
     assert await keys(metadata, "cold") == [("a", True), ("a", False), ("a", False)]
+
+
+async def test_rules_that_were_removed_during_a_scan_do_not_apply(
+    metadata: ReplicatedMetadata, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before, query = await keys(metadata), metadata.query
+
+    async def remove_then_query(request: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
+        await metadata.propose(SetBucketSetting(bucket="ruled", name=SETTING, document=None))
+        return await query(request, fresh=fresh)
+
+    monkeypatch.setattr(metadata, "query", remove_then_query)
+    await expirer(metadata, 2).scan_buckets()
+    assert await keys(metadata) == before

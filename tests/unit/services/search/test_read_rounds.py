@@ -26,8 +26,8 @@ class Replicas:
         self.catalog_reads.append(future := asyncio.get_running_loop().create_future())
         return await future
 
-    async def read_barrier(self, keys):
-        self.barriers.append((*keys, future := asyncio.get_running_loop().create_future()))
+    async def read_barrier(self, key):
+        self.barriers.append((key, future := asyncio.get_running_loop().create_future()))
         await future
 
     def join(self, name="books"):

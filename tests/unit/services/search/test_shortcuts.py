@@ -15,11 +15,11 @@ from services.search.engine.real import words as search_words
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
+from services.search.local_searches import INLINE_COST_MAX
 from services.search.mapping import field_definitions
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
 from services.search.query.request import compile_search
-from services.search.searches import INLINE_COST_MAX
 from tests.unit.services.search.local_index import LocalIndex
 
 MAPPINGS = {"mappings": {"properties": {"text": {"type": "text"}, "tag": {"type": "keyword"}}}}

@@ -49,14 +49,14 @@ async def mget(documents, **parameters):
     async def read_catalog():
         return SimpleNamespace(single=lambda name, *_: SimpleNamespace(name=name, primary_term=1))
 
-    async def read_barrier(_):
-        pass
+    async def read(*_):
+        return document
 
     async def visible_source(_, source):
         return source
 
     document = SimpleNamespace(version=1, sequence=1, routing=None, source=json.dumps(SOURCE).encode())
-    store = SimpleNamespace(route=lambda *_: b"", read_barrier=read_barrier, local_document=lambda *_: document)
+    store = SimpleNamespace(route=lambda *_: b"", reader=lambda: SimpleNamespace(read=read, fetches_ahead=False))
     store.visible_source = visible_source
     api = ReadApi(
         SimpleNamespace(add_operation=lambda *_: None), SimpleNamespace(read=read_catalog), store, SourceSelector()

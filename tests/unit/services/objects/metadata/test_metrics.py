@@ -26,7 +26,7 @@ async def test_metrics_are_reported_per_shard() -> None:
     ]
     shards = [Shard(group, LocalReplica(disk.machine), disk) for group, disk in enumerate(disks, 1)]
     registry = CollectorRegistry()
-    ShardMetrics(registry, shards)
+    ShardMetrics(registry, {shard.group: shard for shard in shards})
     await ReplicatedMetadata(shards[1:]).propose(CreateBucket(bucket="b", owner="ann", created_ms=1))
     text = generate_latest(registry).decode()
     assert 'orrery_objects_metadata_applied_total{shard="0"} 0.0' in text

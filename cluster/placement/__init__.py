@@ -1,0 +1,1 @@
+"""Spreads the replicas of a service's shards over its members. Decision: docs/decisions/0170-replica-placement.md."""

@@ -1,0 +1,229 @@
+"""Sends the commands and queries of a shard to a member that has a replica of it, and serves those of other members.
+
+A command is sent to a second member only if the first has certainly not proposed it. To keep unknown outcomes rare, a
+member that has not responded recently is probed before it gets a request.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from math import inf
+from typing import Any, Literal, TypeAlias
+
+import grpc
+import grpc.aio
+from msgspec import Raw, Struct
+from msgspec.msgpack import Decoder
+
+from cluster.replica import interface
+from cluster.replica.commands import CommandRefused, ResultT, UnknownCommand, encode
+from cluster.replica.interface import CommandTooLarge, NoLeader, ReplicaError
+from cluster.replica.range_state import Split
+from cluster.replica.remote import MARGIN_S, RemoteUnreachable
+from cluster.replica.state import PROPOSE_TIMEOUT_S
+from net.rpc.factories import DEFAULT_OPTIONS
+from runtime.decode_errors import DECODE_ERRORS
+from runtime.tasks import TaskScope
+
+SERVICE, METHOD = "orrery.cluster.v1.Shards", "Call"
+RESPONSIVE_S = 1.0
+"""The time after a response for which a member gets requests without a probe."""
+PROBE_TIMEOUT_S = 1.5
+SUSPECT_S = 5.0
+"""The time after a failure for which a member is tried last."""
+RETRY_INTERVAL_S = 0.1
+CALL_BYTES_MAX = DEFAULT_OPTIONS.message_bytes_max - 64
+_ERRORS = {
+    kind.__name__: kind
+    for kind in (NoLeader, interface.Overloaded, interface.ProposalTimeout, interface.ReadTimeout, UnknownCommand)
+}
+
+
+class ShardCall(Struct, frozen=True, array_like=True):
+    """A request for one shard."""
+
+    group: int
+    action: Literal["probe", "propose", "query", "statistics"]
+    data: bytes = b""
+    """The log entry of a command, or the encoded query."""
+    key: bytes = b""
+    """The routing key of a query for a range shard."""
+    fresh: bool = True
+
+
+class ShardReply(Struct, omit_defaults=True):
+    """The outcome of a `ShardCall`."""
+
+    result: Raw = Raw()
+    refusal: tuple[str, str, dict[str, str]] | None = None
+    error: tuple[str, str] | None = None
+    """The class name and the message of a ReplicaError."""
+    splits: tuple[Split, ...] | None = None
+    """The splits of a range shard that does not own the request's keys."""
+    leader: int = 0
+    """The shard's leader. It is 0 if the member cannot serve the shard, and the call had no effect."""
+
+    def value(self, decoder: Decoder[Any], refused: type[CommandRefused]) -> Any:
+        """Returns the result. Raises `refused` or ReplicaError."""
+        if self.refusal is not None:
+            code, message, details = self.refusal
+            raise refused(code, message, **details)
+        if self.error is not None:
+            raise _ERRORS.get(self.error[0], ReplicaError)(self.error[1])
+        return decoder.decode(self.result)
+
+
+Handler: TypeAlias = Callable[[ShardCall], Awaitable[ShardReply | None]]
+"""A function that executes a call, or returns None if this member does not serve the shard."""
+_decode_reply = Decoder(ShardReply).decode
+
+
+async def reply_with(result: Awaitable[object], leader: int) -> ShardReply:
+    """Returns the reply for the result of a command or a query, which may be or raise an exception."""
+    try:
+        value = await result
+    except (CommandRefused, ReplicaError) as error:
+        value = error
+    if isinstance(value, CommandRefused):
+        return ShardReply(refusal=(value.code, value.message, value.details), leader=leader)
+    if isinstance(value, ReplicaError):
+        return ShardReply(error=(type(value).__name__, str(value)), leader=leader)
+    return ShardReply(Raw(encode(value)), leader=leader)
+
+
+class ShardRouter:
+    """The client and the server of the requests for shards on other members."""
+
+    def __init__(self, member_id: int, channel: Callable[[int], grpc.aio.Channel | None]) -> None:
+        self.handlers: list[Handler] = []
+        self._member_id = member_id
+        self._channel = channel
+        self._loop = asyncio.get_running_loop()
+        self._leaders: dict[int, int] = {}
+        self._responded_s: defaultdict[int, float] = defaultdict(lambda: -inf)
+        self._failed_s: defaultdict[int, float] = defaultdict(lambda: -inf)
+        self._pending: defaultdict[int, dict[asyncio.Timeout, None]] = defaultdict(dict)
+        """The calls in flight to each member, in a deterministic order."""
+        self._has_pending = asyncio.Event()
+
+    def register_rpc(self, server: grpc.aio.Server) -> None:
+        handler = grpc.unary_unary_rpc_method_handler(self._serve, Decoder(ShardCall).decode, encode)
+        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, {METHOD: handler}),))
+
+    async def _serve(self, call: ShardCall, _: object) -> ShardReply:
+        for handler in self.handlers if call.action != "probe" else ():
+            try:
+                if (reply := await handler(call)) is not None:
+                    return reply
+            except DECODE_ERRORS as error:  # A later release has sent a new query.
+                return ShardReply(error=(UnknownCommand.__name__, str(error)), leader=self._member_id)
+        return ShardReply()
+
+    def leader(self, group: int) -> int:
+        """Returns the leader of a remote shard according to the last reply, or 0."""
+        return self._leaders.get(group, 0)
+
+    async def call(
+        self, call: ShardCall, holders: Callable[[], Sequence[int]], is_local: Callable[[], object]
+    ) -> ShardReply | None:
+        """Returns the reply of one of the `holders`, or None, without effect, once the shard `is_local`.
+
+        Raises NoLeader if no member serves the shard in time, or RemoteUnreachable.
+        """
+        if len(call.data) + len(call.key) > CALL_BYTES_MAX:
+            raise CommandTooLarge(f"a request for a shard on another node can have at most {CALL_BYTES_MAX} bytes")
+        deadline_s = self._loop.time() + PROPOSE_TIMEOUT_S
+        while not is_local():
+            leader = self._leaders.get(call.group)
+            for member in sorted(holders(), key=lambda each: (self.is_suspect(each), each != leader)):
+                if member != self._member_id and (reply := await self._try_member(member, call)) is not None:
+                    self._leaders[call.group] = reply.leader
+                    return reply
+                if self._loop.time() >= deadline_s:
+                    break
+            if self._loop.time() >= deadline_s:
+                raise NoLeader(f"no node with a replica of shard {call.group} has a quorum")
+            await asyncio.sleep(RETRY_INTERVAL_S)
+        return None
+
+    def is_suspect(self, member: int) -> bool:
+        """Returns whether a member has recently failed to respond, so that it should be tried last."""
+        return self._failed_s[member] > self._loop.time() - SUSPECT_S
+
+    async def call_member(self, member: int, send: Callable[[], Awaitable[ResultT]]) -> ResultT | None:
+        """Runs any RPC to a member for as long as that responds to probes.
+
+        Returns None if the request was not sent. Raises RemoteUnreachable if its outcome is unknown.
+        """
+        if self._loop.time() - self._responded_s[member] > RESPONSIVE_S and not await self._probe(member):
+            return None
+        pending = self._pending[member]
+        try:
+            async with asyncio.timeout(None) as timeout:
+                pending[timeout] = None
+                self._has_pending.set()
+                try:
+                    return await send()
+                finally:
+                    pending.pop(timeout, None)
+        except (TimeoutError, grpc.aio.AioRpcError) as error:
+            self._on_failure(member)
+            raise RemoteUnreachable("the node did not respond") from error
+
+    async def _try_member(self, member: int, call: ShardCall) -> ShardReply | None:
+        """Returns the member's reply, or None if another member may be tried. Raises RemoteUnreachable."""
+        try:
+            reply = await self.call_member(member, partial(self._send, member, call, PROPOSE_TIMEOUT_S + MARGIN_S))
+        except RemoteUnreachable as error:
+            if self._may_repeat(call):
+                return None
+            raise RemoteUnreachable(f"the node that has shard {call.group} did not respond") from error
+        if reply is None:
+            return None
+        is_rejected = reply.error is not None and (call.action != "propose" or reply.error[0] == NoLeader.__name__)
+        return reply if reply.leader and not is_rejected else None
+
+    @staticmethod
+    def _may_repeat(call: ShardCall) -> bool:
+        return call.action != "propose"
+
+    async def _send(self, member: int, call: ShardCall, timeout_s: float) -> ShardReply:
+        if (channel := self._channel(member)) is None:
+            return ShardReply()
+        reply: ShardReply = await channel.unary_unary(f"/{SERVICE}/{METHOD}", encode, _decode_reply)(
+            call, timeout=timeout_s
+        )
+        self._responded_s[member] = self._loop.time()
+        self._failed_s[member] = -inf
+        return reply
+
+    def _on_failure(self, member: int) -> None:
+        self._responded_s[member] = -inf
+        self._failed_s[member] = self._loop.time()
+
+    async def _probe(self, member: int) -> bool:
+        try:
+            await self._send(member, ShardCall(0, "probe"), PROBE_TIMEOUT_S)
+        except grpc.aio.AioRpcError:
+            self._on_failure(member)
+            return False
+        return True
+
+    async def run(self) -> None:
+        """Ends the calls to members that have stopped responding, which would otherwise wait for their timeout."""
+        while True:
+            await self._has_pending.wait()
+            await asyncio.sleep(RESPONSIVE_S / 2)
+            if not any(self._pending.values()):
+                self._has_pending.clear()
+            async with TaskScope("probes") as scope:
+                for member, pending in self._pending.items():
+                    if pending and self._loop.time() - self._responded_s[member] > RESPONSIVE_S / 2:
+                        scope.spawn(self._abort_unless_responsive(member), name=f"{member:x}")
+
+    async def _abort_unless_responsive(self, member: int) -> None:
+        if not await self._probe(member):
+            pending = self._pending[member]
+            while pending:
+                pending.popitem()[0].reschedule(self._loop.time())

@@ -1,0 +1,94 @@
+"""The metadata as seen by a process whose set of local shards can change.
+
+A query with `fresh=False` reads the local replica if one serves requests. Otherwise it is linearizable, because
+consecutive requests can reach different replicas, and a process must see its own writes. The records that every request
+needs are an exception: they are cached briefly, so that an upload makes one RPC instead of four.
+"""
+
+import asyncio
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable
+from typing import Any, NamedTuple, cast
+
+from cluster.replica.commands import Command, Query, ResultT
+from cluster.replica.fixed_shards import FixedShards
+from cluster.replica.interface import Leadership
+from cluster.replica.replica import Replica
+from services.objects.errors import S3Error
+from services.objects.metadata import buckets, cluster
+from services.objects.metadata.interface import ShardState
+
+CACHE_AGE_S_MAX = 0.5
+"""The time for which a record of another node's shard is used, from the start of the read. The README states it."""
+_CACHED_QUERIES = (buckets.GetBucket, cluster.GetAccessKey, cluster.GetSecret, cluster.ListUsers)
+_INVALIDATING_COMMANDS = frozenset({
+    buckets.CompareAndSetBucketSetting, buckets.CreateBucket, buckets.DeleteBucket, buckets.EnableObjectLock,
+    buckets.SetBucketSetting, buckets.SetVersioning,
+    cluster.DeleteAccessKey, cluster.DeleteUser, cluster.PutAccessKey, cluster.PutUser,
+})  # fmt: skip
+"""The commands that can change a cached result."""
+
+
+class _CachedResult(NamedTuple):
+    value: object
+    expires_s: float
+
+
+class PlacedMetadata:
+    """The `ShardedMetadata` of a process that can have replicas of any of the shards, or of none."""
+
+    def __init__(self, shards: FixedShards[ShardState]) -> None:
+        """Creates the metadata. The owner must pass each replica that is opened later to `on_replica_opened`."""
+        shards.refused = S3Error
+        self.shards = shards
+        self.shard_count = len(shards.group_ids)
+        self._cache: OrderedDict[object, _CachedResult] = OrderedDict()
+        self._leadership_callbacks: defaultdict[int, list[Callable[[Leadership], None]]] = defaultdict(list)
+
+    async def propose(self, command: Command[ShardState, ResultT]) -> ResultT:
+        try:
+            return await self.shards.propose(command)
+        finally:
+            if type(command) in _INVALIDATING_COMMANDS:
+                # Reads in flight may have missed the change. They store their results in the old dictionary.
+                self._cache = OrderedDict()
+
+    async def query(self, query: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
+        if (number := query.shard(self.shard_count)) is not None:
+            return await self.query_number(number, query, fresh=fresh)
+        numbers = range(self.shard_count)
+        return query.merge(await asyncio.gather(*(self.query_number(each, query, fresh=fresh) for each in numbers)))
+
+    async def query_number(self, number: int, query: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
+        if fresh or self.shards.local(number) is not None:
+            return await self.shards.query_number(number, query, fresh=fresh)
+        if isinstance(query, _CACHED_QUERIES):
+            return cast("ResultT", await self._query_cached(number, query))
+        return await self.shards.query_number(number, query)
+
+    async def _query_cached(self, number: int, query: Query[ShardState, Any]) -> object:
+        """Returns a recent result of a query. The absence of a record is never cached."""
+        cache, now_s = self._cache, asyncio.get_running_loop().time()
+        if (cached := cache.get(query)) is not None and cached.expires_s > now_s:
+            return cached.value
+        while cache and next(iter(cache.values())).expires_s <= now_s:
+            cache.popitem(last=False)
+        value = await self.shards.query_number(number, query)
+        if value is not None:
+            cache[query] = _CachedResult(value, now_s + CACHE_AGE_S_MAX)
+            cache.move_to_end(query)
+        return value
+
+    def leads(self, number: int) -> bool:
+        shard = self.shards.by_group.get(self.shards.group_ids[number])
+        return shard is not None and shard.replica.leadership.is_self
+
+    def on_leadership(self, number: int, callback: Callable[[Leadership], None]) -> None:
+        group = self.shards.group_ids[number]
+        self._leadership_callbacks[group].append(callback)
+        if (shard := self.shards.by_group.get(group)) is not None:
+            shard.replica.on_leadership(callback)
+
+    def on_replica_opened(self, replica: Replica[Any]) -> None:
+        for callback in self._leadership_callbacks[replica.group.group_id]:
+            replica.on_leadership(callback)

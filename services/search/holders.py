@@ -1,0 +1,82 @@
+"""Selects a holder of a shard's replica for a request that needs its index, and tries the others after a failure."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from cluster.replica.fixed_shards import FixedShards
+from cluster.replica.remote import RemoteUnreachable
+from cluster.replica.shard_router import RETRY_INTERVAL_S, ShardRouter
+from cluster.replica.state import QUERY_TIMEOUT_S
+from services.search.documents import UNAVAILABLE
+from services.search.errors import QUERY_SHARD, IndexBehind, SearchError
+from services.search.peers import PeerResponse, Peers, Request
+from services.search.records import Records, group_of
+
+
+class Holders:
+    """Sends requests to the members that hold a shard."""
+
+    def __init__(self, peers: Peers, groups: FixedShards[Records], router: ShardRouter) -> None:
+        self.peers = peers
+        self._groups = groups
+        self._router = router
+
+    @property
+    def is_sparse(self) -> bool:
+        """Whether a shard can be on other members only. All members then support the requests that this needs."""
+        return self._groups.is_sparse
+
+    def ordered(self, key: bytes) -> list[int]:
+        """Returns the holders of a shard in the order in which this node tries them.
+
+        The order differs among nodes, which spreads the load. It is stable, so that a client's consecutive searches
+        do not alternate between indexes with different watermarks. The caller has already tried this node.
+        """
+        group, own = self._groups.group_ids[group_of(key)], self.peers.identity.member.id
+        joining = placement.joining if (placement := self._groups.placement(group)) else 0
+        return sorted(
+            self._groups.holders(group),
+            key=lambda member: (member == own, self._router.is_suspect(member), member == joining, member ^ own),
+        )
+
+    async def call_member(self, member: int, request: Request, timeout_s: float) -> PeerResponse | None:
+        """Returns a member's response, or None as soon as it stops responding to probes. Raises SearchError."""
+        send = partial(self.peers.call, member, request, timeout_s)
+        if member == self.peers.identity.member.id:
+            return await send()
+        with suppress(RemoteUnreachable):
+            return await self._router.call_member(member, send)
+        return None
+
+    async def call(self, key: bytes, request: Callable[[bool], Request], timeout_s: float) -> PeerResponse:
+        """Returns the first successful response of a holder. Raises SearchError.
+
+        `request` receives whether every holder has been tried before. An index that is behind is awaited for
+        `timeout_s`, and a quorum for no longer than on a holder.
+        """
+        now_s = asyncio.get_running_loop().time
+        started_s, is_retry = now_s(), False
+        while True:
+            errors = []
+            for member in self.ordered(key):
+                if (response := await self.call_member(member, request(is_retry), timeout_s)) is None:
+                    continue
+                if response.error is None:
+                    return response
+                errors.append(error := SearchError(*response.error))
+                # A damaged index reports the same type of error as a query that is too complex.
+                if error.status not in (429, 503) and error.error_type != QUERY_SHARD:
+                    raise error
+                if error.error_type == UNAVAILABLE and now_s() - started_s >= 2 * QUERY_TIMEOUT_S:
+                    raise error
+            if rejection := next((each for each in errors if each.status != 503), None):
+                raise rejection
+            if any(each.reason == IndexBehind.REASON for each in errors):
+                if is_retry and now_s() - started_s >= timeout_s:
+                    raise IndexBehind
+            elif now_s() - started_s >= QUERY_TIMEOUT_S:
+                raise SearchError(UNAVAILABLE, "no node with a replica of the shard has a quorum", 503)
+            await asyncio.sleep(RETRY_INTERVAL_S if is_retry else 0)
+            is_retry = True

@@ -1,0 +1,194 @@
+"""Searches this node's indexes, for its own coordinator and for those of other nodes."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Literal, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from services.search.catalog import Catalog, index_not_found
+from services.search.catalog_store import CatalogStore
+from services.search.contexts import KeptSnapshots
+from services.search.cursors import Cursor, Scroll, TimedSnapshot
+from services.search.engine.deadline import run_with_deadline
+from services.search.engine.interface import QueryFailed, SearchIndexes, Snapshot
+from services.search.errors import TIMEOUT, IndexBehind, SearchError, ShardNotLocal
+from services.search.execution.search import ShardSearch
+from services.search.expansion_limits import expanded_terms
+from services.search.feeder import Feeder
+from services.search.peers import (
+    ExpansionRequest,
+    LeaseRequest,
+    PeerResponse,
+    Peers,
+    RoutedRequest,
+    ShardRequest,
+    SnapshotRequest,
+)
+from services.search.plan import ShardResult
+from services.search.read_rounds import ReadRound, ReadRounds
+from services.search.record_reads import RecordReads
+from services.search.result_size import NodeMemory, ResultSize, new_shard_results_size
+
+LOCAL_WAIT_S = 2.0
+"""Seconds that a search waits for an index before it tries the other replicas."""
+INLINE_COST_MAX = 500_000
+"""The most postings that a search on the event loop may read, which takes up to about 10 ms."""
+INLINE_TIMEOUT_S = 0.02
+PLAN_BYTES_FACTOR = 8
+"""The estimated memory of a plan, as a multiple of its encoded size."""
+
+
+class LocalSearches:
+    """Executes plans on local snapshots. Its methods raise the exceptions in `FAILURES`."""
+
+    def __init__(
+        self,
+        now_s: Callable[[], float],
+        indexes: SearchIndexes,
+        catalog: CatalogStore,
+        reads: RecordReads,
+        feeder: Feeder,
+        *,
+        peers: Peers,
+        memory: NodeMemory,
+        timeout_s: float,
+    ) -> None:
+        self.rounds = ReadRounds(catalog.read, reads.read_barrier)
+        self.kept = KeptSnapshots(peers, now_s, timeout_s, catalog.outdated_bytes)
+        self._now_s = now_s
+        self._indexes = indexes
+        self._catalog = catalog
+        self._reads = reads
+        self._feeder = feeder
+        self._memory = memory
+        self._timeout_s = timeout_s
+        peers.handle(ShardRequest, self._serve_shard)
+        peers.handle(RoutedRequest, self._serve_routed)
+        peers.handle(SnapshotRequest, self._serve_snapshot)
+        peers.handle(ExpansionRequest, self._serve_expansions)
+        peers.handle(LeaseRequest, self.kept.update_leases)
+
+    async def required_sequence(self, key: bytes, joined: ReadRound | None = None) -> int | None:
+        """Returns the sequence number that a search must cover, or None if the shard has never had a document."""
+        sequences = joined.sequences if joined else {}
+        if key not in sequences:
+            replica = await self.rounds.barrier(key, joined)
+            if replica is None or replica is not self._reads.local(key):
+                raise ShardNotLocal
+            if key not in sequences:
+                sequences[key] = self._feeder.required_sequence(key)
+        return sequences[key]
+
+    async def search(self, cursor: Cursor, snapshot: Snapshot | None, timeout_s: float) -> None:
+        """Opens a cursor on a snapshot, and sets its result. Raises IndexBehind if there is no snapshot."""
+        if snapshot is None:
+            raise IndexBehind
+        timed = TimedSnapshot(snapshot, self._now_s)
+        if cursor.terminate_after:
+            timed.deadline_s = self._now_s() + timeout_s
+            restrict = partial(cursor.restrict_to_first_matches, timed)
+            await self._indexes.run(partial(run_with_deadline, timed.check, restrict))
+        cursor.opened = timed, ShardSearch(cast("Snapshot", timed), cursor.mapping, cursor.plan)
+        cursor.result = await self.execute(cursor, timeout_s)
+
+    async def execute(self, cursor: Cursor, timeout_s: float) -> ShardResult:
+        """Returns the page at the offset of an open cursor."""
+        assert cursor.opened is not None
+        snapshot, search = cursor.opened
+        try:
+            while (
+                not cursor.offset
+                and (result := self._execute_inline(snapshot, search, cursor.size, timeout_s)) is not False
+            ):
+                if result is not None:
+                    return result
+                await asyncio.sleep(0)
+            snapshot.deadline_s = self._now_s() + timeout_s
+            with self.rounds.on_thread():
+                execute = partial(search.execute, cursor.offset, cursor.source_bytes_max, cursor.size)
+                return await self._indexes.run(partial(run_with_deadline, snapshot.check, execute))
+        except QueryFailed:
+            self._feeder.verify(cursor.key)
+            raise
+
+    def _execute_inline(
+        self, snapshot: TimedSnapshot, search: ShardSearch, size: ResultSize, timeout_s: float
+    ) -> ShardResult | Literal[False] | None:
+        """Runs a short search on the event loop, which avoids thread switches.
+
+        Returns False if the search needs a thread, and None if it must wait for the next iteration of the loop.
+        """
+        snapshot.deadline_s = self._now_s() + min(timeout_s, INLINE_TIMEOUT_S)
+        try:
+            return self._indexes.run_inline(lambda: search.cost() <= INLINE_COST_MAX and search.execute(size=size))
+        except SearchError as error:
+            if error.error_type != TIMEOUT:
+                raise
+            return False
+
+    def timed_snapshot(self, cursor: Cursor) -> Snapshot:
+        """Returns the snapshot of an open cursor, with a new deadline."""
+        assert cursor.opened is not None
+        return cast("Snapshot", TimedSnapshot(cursor.opened[0].snapshot, self._now_s, self._now_s() + self._timeout_s))
+
+    async def cursor_for_peer(self, request: ShardRequest, catalog: Catalog | None = None) -> Cursor:
+        """Returns the cursor for another node's request. `catalog` must have been read after the request arrived."""
+        index = (catalog or await self._catalog.read()).indexes.get(request.plan.index)
+        if index is None or request.key not in index.shard_keys:
+            raise index_not_found(request.plan.index)
+        return Cursor(request.key, request.plan, await self._catalog.mapping(index), new_shard_results_size())
+
+    async def _serve_shard(self, request: ShardRequest) -> PeerResponse:
+        cursor = await self.cursor_for_peer(request)
+        await self._search_for_peer(cursor, None, request.timeout_s, waits_for_build=True)
+        return PeerResponse(cursor.result)
+
+    async def _serve_routed(self, request: RoutedRequest) -> PeerResponse:
+        search = request.search
+        if not self._feeder.is_local(search.key):
+            raise ShardNotLocal
+        catalog, joined = await self.rounds.join(search.plan.index)
+        cursor = await self.cursor_for_peer(search, catalog)
+        cursor.terminate_after, cursor.source_bytes_max = request.terminate_after, request.source_bytes_max
+        await self._search_for_peer(cursor, joined, search.timeout_s, waits_for_build=request.waits_for_build)
+        result, cursor.result, snapshot_id = cursor.result, None, ""
+        if request.keeps_snapshot and cursor.opened is not None:
+            plan_bytes = PLAN_BYTES_FACTOR * len(msgspec.msgpack.encode(search.plan))
+            snapshot_id = self.kept.keep(Scroll(cursor.plan, [cursor], request_bytes=plan_bytes))
+        return PeerResponse(result, is_terminated=cursor.is_terminated, snapshot_id=snapshot_id)
+
+    async def _search_for_peer(
+        self, cursor: Cursor, joined: ReadRound | None, timeout_s: float, *, waits_for_build: bool
+    ) -> None:
+        if (sequence := await self.required_sequence(cursor.key, joined)) is None:
+            return
+        if not waits_for_build and self._feeder.is_building(cursor.key):
+            raise IndexBehind
+        snapshot = await self._feeder.wait_for(cursor.key, sequence, LOCAL_WAIT_S)
+        with cursor.size.counted_in(self._memory):
+            await self.search(cursor, snapshot, timeout_s)
+
+    async def _serve_snapshot(self, request: SnapshotRequest) -> PeerResponse:
+        scroll = self.kept.use(request.id)
+        (first,) = scroll.cursors
+        if request.search is None:
+            cursor = replace(first, offset=request.offset, size=new_shard_results_size())
+            try:
+                with cursor.size.counted_in(self._memory):
+                    return PeerResponse(await self.execute(cursor, self._timeout_s))
+            finally:
+                self.kept.limit_rankings(scroll)
+        assert first.opened is not None
+        cursor = await self.cursor_for_peer(request.search)
+        cursor.terminate_after = request.terminate_after
+        with cursor.size.counted_in(self._memory):
+            await self.search(cursor, first.opened[0].snapshot, request.search.timeout_s)
+        return PeerResponse(cursor.result, is_terminated=cursor.is_terminated)
+
+    async def _serve_expansions(self, request: ExpansionRequest) -> PeerResponse:
+        (cursor,) = self.kept.use(request.id).cursors
+        terms = await self._indexes.run(partial(expanded_terms, cursor.plan.query, self.timed_snapshot(cursor)))
+        return PeerResponse(json=msgspec.json.encode(terms))

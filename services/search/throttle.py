@@ -1,0 +1,44 @@
+"""Delays the writers of a shard whose index is far behind, so that the feeder can reach the end and commit."""
+
+import asyncio
+
+from services.search.feeder import Feeder
+from services.search.holders import Holders
+from services.search.peers import BacklogRequest, PeerResponse
+
+THROTTLE_S = 0.5
+CHECK_WRITES = 5000
+"""The number of writes to a shard on other nodes after which this node checks the index of a holder."""
+COUNTED_SHARDS_MAX = 2000
+_BEHIND = b"true"
+
+
+class WriteThrottle:
+    """Checks the local index before every batch, or else that of the holder that gets this node's searches."""
+
+    def __init__(self, feeder: Feeder, holders: Holders) -> None:
+        self._feeder = feeder
+        self._holders = holders
+        self._unchecked: dict[bytes, int] = {}
+        """The number of writes to each remote shard since its index was last found close enough."""
+        holders.peers.handle(BacklogRequest, self._serve)
+
+    async def wait(self, key: bytes, writes: int) -> None:
+        """Delays a batch of writes if necessary."""
+        if self._feeder.is_far_behind(key) if self._feeder.is_local(key) else await self._is_holder_behind(key, writes):
+            await asyncio.sleep(THROTTLE_S)
+
+    async def _is_holder_behind(self, key: bytes, writes: int) -> bool:
+        if len(self._unchecked) >= COUNTED_SHARDS_MAX:  # Most of them belong to deleted indexes.
+            self._unchecked.clear()
+        self._unchecked[key] = count = self._unchecked.get(key, 0) + writes
+        if count < CHECK_WRITES:
+            return False
+        response = await self._holders.call_member(self._holders.ordered(key)[0], BacklogRequest(key), 0)
+        if response is not None and response.json == _BEHIND:
+            return True
+        self._unchecked.pop(key, None)
+        return False
+
+    async def _serve(self, request: BacklogRequest) -> PeerResponse:
+        return PeerResponse(json=_BEHIND if self._feeder.is_far_behind(request.key) else b"false")
