@@ -20,8 +20,9 @@ DEFAULTS = {
 SETTINGS_MAX = 1000
 NAME_LENGTH_MAX, PATTERNS_LENGTH_MAX = 256, 4096
 _WITHOUT_EFFECT = (
-    "cluster.info.update.interval", "cluster.routing.*", "indices.breaker.*", "indices.recovery.*", "knn.*", "logger.*",
-    "script.max_compilations_rate", "search.concurrent*", "search.max_open_scroll_context",
+    "cluster.info.update.interval", "cluster.routing.*", "indices.breaker.*", "indices.id_field_data.enabled",
+    "indices.recovery.*", "knn.*", "logger.*", "script.max_compilations_rate", "search.concurrent*",
+    "search.max_open_scroll_context",
 )  # fmt: skip
 _KEY = "_cluster/settings"
 

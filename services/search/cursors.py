@@ -20,8 +20,9 @@ from services.search.mapping.fields import NODE
 from services.search.mapping.mapping import Mapping
 from services.search.peers import PointRequest
 from services.search.plan import Plan, ShardResult
+from services.search.plan_size import PLAN_BYTES_MAX, expanded_size
 from services.search.query.request import check_scroll, compile_search
-from services.search.result_size import ResultSize, decoded_size, new_shard_results_size
+from services.search.result_size import ResultSize, decoded_size, new_shard_results_size, too_large
 from services.search.work_budget import charge_inline
 
 SHARD_PAGE_BYTES_MIN = 1 << 20
@@ -29,7 +30,8 @@ _COMPARED_PLANS = 8
 _FILTER_COST_FACTOR = 4
 
 
-def _timed_out() -> SearchError:
+def timed_out() -> SearchError:
+    """Returns the error of a search that has reached its deadline."""
     return SearchError(TIMEOUT, "the search exceeded its time limit", 504)
 
 
@@ -42,18 +44,18 @@ class TimedSnapshot(Struct):
 
     def check(self) -> None:
         if self.now_s() > self.deadline_s:
-            raise _timed_out()
+            raise timed_out()
 
     def __getattr__(self, name: str) -> Any:
         if self.now_s() > self.deadline_s:
-            raise _timed_out()
+            raise timed_out()
         return getattr(self.snapshot, name)
 
     def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
         now_s, deadline_s = self.now_s, self.deadline_s
         for stored in self.snapshot.stored(addresses):
             if now_s() > deadline_s:
-                raise _timed_out()
+                raise timed_out()
             yield stored
 
 
@@ -65,6 +67,8 @@ class Cursor(Struct, eq=False):
     mapping: Mapping
     size: ResultSize
     """The size of the current page, which all cursors of a search share."""
+    sending: asyncio.Lock
+    """The lock of `outgoing_request`, which they also share."""
     terminate_after: int = 0
     error: SearchError | None = None
     point: PointRequest | None = None
@@ -103,6 +107,9 @@ class Scroll(Struct, eq=False):
     """The estimated memory of the request and its plans."""
     ranking_bytes: int = 0
     """The last result of `measure_rankings`."""
+
+    def plans_by_index(self) -> dict[str, Plan]:
+        return {each.plan.index: each.plan for each in self.cursors}
 
     def measure_rankings(self) -> int:
         """Returns the estimated memory of the matches that the shards keep for the next pages."""
@@ -163,17 +170,18 @@ def compile_cursors(
     *,
     now_s: Callable[[], float],
     timeout_s: float,
+    is_large: bool = False,
 ) -> Scroll:
     """Compiles a search. Raises SearchError if it is invalid for all indexes; otherwise only their shards fail."""
     deadline_s = now_s() + timeout_s
 
     def check() -> None:
         if now_s() > deadline_s:
-            raise _timed_out()
+            raise timed_out()
         charge_inline()
 
     cursors, merged, first_error = list[Cursor](), None, None
-    size, distinct = new_shard_results_size(), list[Plan]()
+    size, sending, distinct = new_shard_results_size(), asyncio.Lock(), list[Plan]()
     for at, (index, alias_filter) in enumerate(targets):
         error, plan_sizes = None, [scope.decoded_bytes if cursors else 0]
         if alias_filter is not None:
@@ -212,6 +220,8 @@ def compile_cursors(
                     plan = shared  # Similar indexes keep one copy of a large query.
                     break
             else:
+                if is_large and expanded_size(plan) > PLAN_BYTES_MAX:
+                    raise too_large("clauses of the search, counted once for each use,", PLAN_BYTES_MAX, 400)
                 distinct.append(plan)
                 if scope.input_size is not None:
                     scope.input_size.add(sum(plan_sizes))
@@ -220,7 +230,7 @@ def compile_cursors(
             )
         keys = run_with_deadline(check, partial(scope.keys, index)) if scope.routing else scope.keys(index)
         for key in keys:  # A comprehension is slower for the usual single shard.
-            cursors.append(Cursor(key, plan, mappings[at], size, scope.terminate_after, error))
+            cursors.append(Cursor(key, plan, mappings[at], size, sending, scope.terminate_after, error))
     if merged is None and first_error is not None:
         raise first_error
     return Scroll(merged or _plan_without_indexes(body, now_ms), cursors)

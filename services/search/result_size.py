@@ -84,6 +84,14 @@ class ResultSize:
             self._parent.add(size)
         self.used_bytes += size
 
+    def remove(self, size: int) -> None:
+        """Stops counting `size` bytes that `add` has counted."""
+        if self._parent is not None:
+            self._parent.remove(size)
+        self.used_bytes -= size
+        if self._node is not None:
+            self._checked_bytes = min(self._checked_bytes, self.used_bytes + NODE_CHECK_BYTES)
+
 
 class NodeMemory:
     """Rejects a large request or result while the node's other requests and unread responses take too much memory.

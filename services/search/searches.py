@@ -34,8 +34,9 @@ from services.search.expansion_limits import check_expansions, limited_leaves
 from services.search.faults import CallFaults, rejected_execution
 from services.search.feeder import Feeder
 from services.search.metrics import SearchMetrics
-from services.search.peers import PeerResponse, Peers, PointShardRequest, ShardRequest
-from services.search.plan import ShardResult
+from services.search.outgoing_plans import outgoing_request
+from services.search.peers import PeerResponse, Peers, PointRequest, PointShardRequest, ShardRequest
+from services.search.plan import Plan, ShardResult
 from services.search.read_rounds import ReadRound, ReadRounds
 from services.search.result_size import NodeMemory, ResultSize, is_node_full, new_shard_results_size
 from services.search.shard_doc import with_shard_doc
@@ -167,7 +168,14 @@ class Searches:
                 return budget.run_inline(step)
         except ThreadRequired:
             pass
-        return await self._indexes.run(step)
+        return await self._indexes.run(partial(step, is_large=True))
+
+    async def has_same_plans(self, search: Scroll, plans: dict[str, Plan], deadline_s: float) -> bool:
+        """Returns whether a search has these plans for their indexes. It returns False after the deadline."""
+        own = search.plans_by_index()
+        return await self._indexes.run(
+            lambda: all(self._now_s() <= deadline_s and own.get(name) == plan for name, plan in plans.items())
+        )
 
     async def remapped_targets(
         self, search: Scroll, targets: list[Target], catalog: Catalog, *, is_scroll: bool
@@ -363,8 +371,7 @@ class Searches:
         may_forward = may_forward and not cursor.terminate_after and cursor.point is None
         try:
             if cursor.point is not None:
-                request = ShardRequest(cursor.key, cursor.plan.for_peer(), timeout_s)
-                await self._search_point(cursor, PointShardRequest(cursor.point, request, cursor.terminate_after))
+                await self._search_point(cursor, cursor.point, timeout_s)
                 return
             if (sequence := await self.required_sequence(cursor.key, joined)) is None:
                 return
@@ -440,29 +447,33 @@ class Searches:
 
     async def _search_peers(self, cursor: Cursor, timeout_s: float) -> bool:
         for member in list(self._identity.others):
-            response = await self._peers.call(
-                member.id, ShardRequest(cursor.key, cursor.plan.for_peer(), timeout_s), timeout_s
-            )
+            try:
+                async with outgoing_request(cursor, timeout_s) as request:
+                    response = await self._peers.call(member.id, request, timeout_s)
+            except SearchError:
+                return False
             if response is not None and response.error is None:
                 cursor.size.add(_hits_size(response.result))
                 cursor.result = response.result
                 return True
         return False
 
-    async def _search_point(self, cursor: Cursor, request: PointShardRequest) -> None:
-        point_id, timeout_s = request.point.id, request.search.timeout_s
-        if self._peers.owners(point_id) != [self._identity.member.id]:
-            response = await self._peers.call_owner(point_id, request, timeout_s)
+    async def _search_point(self, cursor: Cursor, point: PointRequest, timeout_s: float) -> None:
+        if self._peers.owners(point.id) != [self._identity.member.id]:
+            async with outgoing_request(cursor, timeout_s) as search:
+                request = PointShardRequest(point, search, cursor.terminate_after)
+                response = await self._peers.call_owner(point.id, request, timeout_s)
             cursor.size.add(_hits_size(response.result))
             cursor.result, cursor.is_terminated = response.result, response.is_terminated
-        elif (snapshot := self.points.snapshot(request.point, cursor.key)) is not None:
+        elif (snapshot := self.points.snapshot(point, cursor.key)) is not None:
             await self._search_locally(cursor, snapshot, timeout_s)
 
     async def _cursor_for_peer(self, request: ShardRequest) -> Cursor:
         index = (await self._catalog.read()).indexes.get(request.plan.index)
         if index is None or request.key not in index.shard_keys:
             raise index_not_found(request.plan.index)
-        return Cursor(request.key, request.plan, await self._catalog.mapping(index), new_shard_results_size())
+        mapping = await self._catalog.mapping(index)
+        return Cursor(request.key, request.plan, mapping, new_shard_results_size(), asyncio.Lock())
 
     async def _serve_shard(self, request: ShardRequest) -> PeerResponse:
         cursor = await self._cursor_for_peer(request)
@@ -476,7 +487,7 @@ class Searches:
         cursor = await self._cursor_for_peer(request.search)
         cursor.terminate_after = request.terminate_after
         with cursor.size.counted_in(self._memory):
-            await self._search_point(cursor, request)
+            await self._search_point(cursor, request.point, request.search.timeout_s)
         return PeerResponse(cursor.result, is_terminated=cursor.is_terminated)
 
 

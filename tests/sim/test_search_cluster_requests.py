@@ -9,6 +9,7 @@ from lab.sim.cluster import SimCluster
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
+from services.search.peers import Peers
 from services.search.searches import Searches
 
 DOCUMENTS = {str(number): {"number": number, "parity": number % 2} for number in range(12)}
@@ -43,6 +44,33 @@ async def check_node_stats(call):
     assert (await call(1, "PUT", "/_cluster/settings", settings))["acknowledged"]
 
 
+async def check_large_plans(call, point):
+    """A large plan goes to one shard at a time, and one that is too large is not encoded."""
+    send, running, counts = Peers.call, [], []
+
+    async def record(peers, member, request, timeout_s):
+        running.append(request)
+        counts.append(len(running))
+        try:
+            return await send(peers, member, request, timeout_s)
+        finally:
+            running.remove(request)
+
+    def with_names(count):
+        query = {"terms": {"number": [*range(30_000)]}}
+        for number in range(count):
+            query = {"bool": {"filter": query, "_name": str(number)}}
+        return {"pit": point, "query": query, "collapse": {"field": "parity"}}
+
+    with patch.object(Peers, "call", record):
+        assert (await call(2, "POST", "/_search", with_names(1)))["hits"]["total"]["value"] == len(DOCUMENTS)
+        assert counts == [1] * 4  # The first request describes the point in time.
+        body = with_names(10)
+        body["collapse"]["inner_hits"] = [{"name": str(number)} for number in range(10)]
+        assert "shorten the query" in str(await call(2, "POST", "/_search", body))
+        assert counts == [1] * 5
+
+
 async def check_points_in_time(call):
     point = {"id": (await call(1, "POST", "/books/_pit?keep_alive=1m"))["id"]}
     await call(2, "PUT", "/books/_doc/new?refresh", {"parity": 0})
@@ -59,6 +87,7 @@ async def check_points_in_time(call):
     aggregations = {"all": meta | {"global": {}, "aggs": {"top": meta | {"max": {"field": "parity"}}}}}
     found = (await call(2, "POST", "/_search", {"pit": point, "aggs": aggregations}))["aggregations"]["all"]
     assert found["meta"] == found["top"]["meta"] == meta["meta"]
+    await check_large_plans(call, point)
     assert [each["pit_id"] for each in (await call(3, "GET", "/_search/point_in_time/_all"))["pits"]] == [point["id"]]
     assert await call(2, "DELETE", "/_pit", point) == {"succeeded": True, "num_freed": 1}
     assert (await call(3, "POST", "/_search", {"pit": point}))["status"] == 404

@@ -113,7 +113,7 @@ class SearchRunner:
         while True:
             if page_bytes_max:
                 search.limit_pages(page_bytes_max)
-            plans = [each.plan for each in search.cursors]
+            plans = search.plans_by_index()
             page = await self.searches.first_page(
                 search,
                 joined,
@@ -125,11 +125,13 @@ class SearchRunner:
             )
             if extra:  # The snapshots of a point in time are older than the mappings.
                 break
-            if not (targets := await self.searches.remapped_targets(search, targets, catalog, is_scroll=is_scroll)):
+            if not (remapped := await self.searches.remapped_targets(search, targets, catalog, is_scroll=is_scroll)):
                 break
+            changed = [new.entry.name for old, new in zip(targets, remapped, strict=True) if old.entry is not new.entry]
+            plans, targets = {name: plans[name] for name in changed if name in plans}, remapped
             scope.input_size = None  # The first plans are counted.
             again = await self._compile(call, targets, body, scope)
-            if [each.plan for each in again.cursors] == plans:
+            if await self.searches.has_same_plans(again, plans, call.now_s() + self.searches.timeout_s):
                 break
             if (attempts := attempts + 1) == ATTEMPTS_MAX or call.now_s() > deadline_s:
                 if is_scroll:  # Operations by query scroll. Other searches only misjudge the concurrent writes.

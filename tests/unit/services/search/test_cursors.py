@@ -7,12 +7,14 @@ from functools import partial
 from itertools import count
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from services.search.cursors import SearchScope, compile_cursors
 from services.search.errors import SearchError
 from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping
+from services.search.plan_size import expanded_size
 from services.search.query.request import compile_search
 from services.search.work_budget import ThreadRequired, WorkBudget, charge_inline
 
@@ -25,6 +27,22 @@ def plans(*types):
     body = {"query": {"terms": {"n": [1, 2]}}}
     search = compile_cursors(targets, mappings, body, SearchScope(), 0, now_s=count().__next__, timeout_s=10)
     return [each.plan for each in search.cursors]
+
+
+def test_a_shared_clause_counts_for_each_use():
+    targets = [(SimpleNamespace(name="a", aliases={}, shard_keys=[b"0"], primary_term=1), None)]
+    mappings = [Mapping({}, {"properties": {"k": {"type": "keyword"}}})]
+    query = {"terms": {"k": [f"{number:01000}" for number in range(1000)]}}
+    for number in range(10):
+        query = {"bool": {"filter": query, "_name": str(number)}}
+
+    def compile_with(inner_hits):
+        body = {"query": query, "collapse": {"field": "k", "inner_hits": [{"name": str(n)} for n in range(inner_hits)]}}
+        return compile_cursors(targets, mappings, body, SearchScope(), 0, now_s=int, timeout_s=5, is_large=True).plan
+
+    assert expanded_size(plan := compile_with(1)) == pytest.approx(len(msgspec.msgpack.encode(plan)), rel=0.01)
+    with pytest.raises(SearchError, match="counted once for each use"):
+        compile_with(32)
 
 
 def test_only_equal_queries_are_shared():
