@@ -92,9 +92,9 @@ class AccessControl:
     def find_session(self, request: Request) -> "Session | None":
         party = self.relying_party
         session = None if party is None else party.find_session(cookie_header(request))
-        return session if session is not None and self.is_current(session) else None
+        return session if session is not None and self._is_current(session) else None
 
-    def is_current(self, session: "Session") -> bool:
+    def _is_current(self, session: "Session") -> bool:
         """Returns whether a single sign-on session has neither expired nor been ended by a logout."""
         return time.time() < session.expires_s and not self._logouts.has_ended(_identify(session), session.expires_s)
 

@@ -102,11 +102,9 @@ class Console(RestDispatcher):
         response = await super().serve(request)
         if isinstance(body := response.body, bytes):
             return response
-        if users is not None:
-            body = _stream_while(partial(self._is_still_allowed, http), body)
-        if (session := None if self._access.has_valid_key(http) else self._access.find_session(http)) is not None:
-            body = _stream_while(partial(self._access.is_current, session), body)
-        return msgspec.structs.replace(response, body=body)
+        has_session = not self._access.has_valid_key(http) and self._access.find_session(http) is not None
+        is_allowed = partial(self._is_still_allowed, http, has_session=has_session)
+        return msgspec.structs.replace(response, body=_stream_while(is_allowed, body))
 
     def invoke(self, request: HttpRequest, handler: RouteHandler, parameters: Parameters) -> Awaitable[Response]:
         return handler(request.http)
@@ -125,7 +123,9 @@ class Console(RestDispatcher):
 
         return check_and_handle
 
-    def _is_still_allowed(self, request: Request) -> bool:
+    def _is_still_allowed(self, request: Request, *, has_session: bool) -> bool:
+        if has_session and self._access.find_session(request) is None:
+            return False
         try:
             self._access.require_read_access(request)
             if request.path.startswith((_LOGS, _REQUESTS)):

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from net.http import Headers, HttpError, Request
+from net.http import Headers, HttpError, Request, Response
 from orrery.console.access_control import KEY_HEADER, AccessControl
 from orrery.console.clusters import LocalCluster
 from orrery.console.login import LoginFile
@@ -55,6 +55,32 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     file.write_text("invalid")
     assert statuses(access, ("cookie", str(jar))) == [401] * 3
     assert statuses(access, (KEY_HEADER, "secret")) == [200] * 3
+
+
+@pytest.mark.parametrize("new_login", [None, LOGIN.replace('"admin"}', '"root"}'), "invalid", "anonymous"])
+async def test_a_changed_login_file_ends_streams(tmp_path, monkeypatch, new_login):
+    provider, file, jar = FakeProvider(monkeypatch), tmp_path / "login.toml", CookieJar()
+    access = AccessControl("secret", is_open=True, login=LoginFile(str(file), b"secret"))
+    console = Console(LocalCluster(ClusterDirectory(str(tmp_path))), access, None, None)
+    if new_login != "anonymous":
+        file.write_text(LOGIN)
+        provider.claims = {"team": "admin"}
+        await provider.log_in(access.relying_party, jar)
+
+    async def events():
+        while True:
+            yield b"event"
+
+    async def serve(_):
+        return Response(200, events())
+
+    console.add("GET /api/events", "/api/events", serve)
+    headers = Headers([("host", "127.0.0.1"), ("cookie", str(jar))])
+    stream = (await console(Request("GET", "/api/events", headers, b"", "1.1"))).body
+    assert await anext(stream) == b"event"
+    file.unlink() if new_login is None else file.write_text(new_login)
+    with pytest.raises(ConnectionAbortedError):
+        await anext(stream)
 
 
 async def test_a_logout_ends_only_its_session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
