@@ -92,7 +92,7 @@ async def _stream_body(reply: StreamedResponse) -> AsyncGenerator[bytes, None]:
 async def _relay_response(http: HttpClient, url: Url) -> Response:
     reply = await http.request("GET", url, [("host", url.authority)])
     length = int(reply.headers.get("content-length", "0"))
-    if not RELAY_BUFFER_BYTES_MAX < length <= FORWARDED_BYTES_MAX:
+    if length <= RELAY_BUFFER_BYTES_MAX:
         return Response(reply.status, await _read_body(reply), "application/json")
     await anext(chunks := _stream_body(reply))  # Only a generator that has started closes the reply.
     return Response(reply.status, chunks, "application/json", length=length)

@@ -77,7 +77,7 @@ class Mail:
         self.header = Header(raw, 0, len(raw))
         self.parts: list[Part] = []
         self.is_truncated = False
-        """Whether a call of `body` has reached TEXT_BYTES_MAX."""
+        """Whether `body` or `html_as_text` has omitted the end of a text."""
         self.pace = CooperativeYielder(turns).record_work
         self._parts_left, self._matches_left = PARTS_MAX, BOUNDARY_MATCHES_MAX
 
@@ -186,6 +186,7 @@ class Mail:
     async def html_as_text(self, html: str) -> str:
         """Returns the visible text of the start of an HTML document, with the address of each link after its text."""
         lines, link = [list[str]()], ""
+        self.is_truncated |= len(html) > 2 * SEARCH_CHARS_MAX
         for token in _HTML_TOKEN.finditer(html, 0, 2 * SEARCH_CHARS_MAX):
             await self.pace(5 + len(token[0]) // 8 + token[0].count("&"))
             tag = (token["tag"] or "").lower()

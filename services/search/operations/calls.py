@@ -18,6 +18,7 @@ PARSED_SOURCE_BYTES_MAX = 64 << 10
 _HIGHLIGHT = {"fragment_size": 200, "number_of_fragments": 3, "fields": {"*": {}}}
 _HIGHLIGHT_MARKUP = {"encoder": "html", "pre_tags": ["<em>"], "post_tags": ["</em>"]}
 _ALL_DOCUMENTS: dict[str, object] = {"match_all": {}}
+HIGHLIGHTED_CHARACTERS_MAX = 20_000
 _OFFSET_PAGED = ("collapse", "rescore", "search_after")
 """The options of a search to which neither sort keys nor `search_after` can be added."""
 _FIRST_PAGE_ONLY = ("aggs", "aggregations", "suggest")
@@ -175,7 +176,7 @@ def _to_row(hit: dict[str, Raw]) -> _HitRow:
 
 def _parse_query(query: str) -> tuple[dict[str, object], _Paging]:
     if not (query := query.strip()).startswith("{"):
-        return {"query": {"query_string": {"query": query}} if query else _ALL_DOCUMENTS}, _Paging()
+        return {"query": {"query_string": {"query": query}} if query not in ("", "*") else _ALL_DOCUMENTS}, _Paging()
     try:
         return {**_decode_members(query)}, msgspec.json.decode(query, type=_Paging)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -185,8 +186,13 @@ def _parse_query(query: str) -> tuple[dict[str, object], _Paging]:
 def _page_body(body: dict[str, object], paging: _Paging, cursor: _Cursor) -> dict[str, object]:
     """Returns the body for the hits after `cursor`. `search_after` is not limited to the first 10,000, as `from` is."""
     body = {"track_total_hits": True, **body}
-    if body.get("query") is not _ALL_DOCUMENTS:  # Highlighting analyzes every field of every hit.
-        body["highlight"] = {**_HIGHLIGHT, **paging.highlight, **_HIGHLIGHT_MARKUP}
+    if body.get("query", _ALL_DOCUMENTS) is not _ALL_DOCUMENTS:  # Highlighting analyzes every field of every hit.
+        body["highlight"] = {
+            **_HIGHLIGHT,
+            "max_analyzer_offset": HIGHLIGHTED_CHARACTERS_MAX,
+            **paging.highlight,
+            **_HIGHLIGHT_MARKUP,
+        }
     if cursor.seen:
         body = {name: value for name, value in body.items() if name not in _FIRST_PAGE_ONLY}
     if not body.keys().isdisjoint(_OFFSET_PAGED):

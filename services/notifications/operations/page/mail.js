@@ -60,7 +60,7 @@ async function showMessage(page, id, element, report) {
     make("p", { className: "files" }, ...[...message.Attachments, ...message.Inline].map(part =>
       file(`/part/${part.PartID}`, part.FileName || "attachment", `${part.FileName || part.ContentType} (${bytes(part.Size)})`)),
     file("/raw", `${message.ID}.eml`, `Source (${bytes(message.Size)})`)),
-    message.Truncated ? make("p", { className: "problem" }, "The text is cut after 4 MiB. The source is complete.") : "",
+    message.Truncated ? make("p", { className: "problem" }, "The end of the long text is cut. The source is complete.") : "",
     make("p", { className: "tabs" }, ...tabs), content);
   tabs[0].click();
 }
