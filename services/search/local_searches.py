@@ -139,7 +139,8 @@ class LocalSearches:
         index = (catalog or await self._catalog.read()).indexes.get(request.plan.index)
         if index is None or request.key not in index.shard_keys:
             raise index_not_found(request.plan.index)
-        return Cursor(request.key, request.plan, await self._catalog.mapping(index), new_shard_results_size())
+        mapping = await self._catalog.mapping(index)
+        return Cursor(request.key, request.plan, mapping, new_shard_results_size(), asyncio.Lock())
 
     async def _serve_shard(self, request: ShardRequest) -> PeerResponse:
         cursor = await self.cursor_for_peer(request)

@@ -15,12 +15,12 @@ import msgspec
 
 from services.search.cursors import Cursor, Scroll
 from services.search.holders import Holders
+from services.search.outgoing_plans import outgoing_request
 from services.search.peers import (
     ExpansionRequest,
     LeaseRequest,
     PeerResponse,
     RoutedRequest,
-    ShardRequest,
     SnapshotRequest,
 )
 from services.search.plan import ShardResult
@@ -29,11 +29,6 @@ RELEASE_BATCH_MIN = 100
 """The number of released snapshots at which a new search reports them, instead of the next renewal."""
 
 _decode_terms = msgspec.json.Decoder(list[list[str]]).decode
-
-
-def shard_request(cursor: Cursor, timeout_s: float) -> ShardRequest:
-    """Returns the search of a cursor in the form that other nodes receive."""
-    return ShardRequest(cursor.key, cursor.plan.for_peer(), timeout_s)
 
 
 def _counted(cursor: Cursor, result: ShardResult | None) -> ShardResult | None:
@@ -61,16 +56,18 @@ class RemoteShards:
         keeps = is_scroll or (collapse is not None and bool(collapse.inner_hits))
         if keeps and len(self._released) >= RELEASE_BATCH_MIN:
             await self._send_leases([])
-        search = shard_request(cursor, timeout_s)
-        request = partial(RoutedRequest, search, cursor.terminate_after, cursor.source_bytes_max, keeps)
-        response = await self._holders.call(cursor.key, request, timeout_s)
+        async with outgoing_request(cursor, timeout_s) as search:
+            request = partial(RoutedRequest, search, cursor.terminate_after, cursor.source_bytes_max, keeps)
+            response = await self._holders.call(cursor.key, request, timeout_s)
         cursor.opened, cursor.remote_id = None, response.snapshot_id
         accept_response(cursor, response)
 
     async def search_snapshot(self, cursor: Cursor, snapshot_id: str, timeout_s: float) -> None:
         """Sets the result of a cursor to that of its plan on a snapshot that an earlier search has kept."""
-        request = SnapshotRequest(snapshot_id, 0, shard_request(cursor, timeout_s), cursor.terminate_after)
-        accept_response(cursor, await self._peers.call_owner(snapshot_id, request, timeout_s))
+        async with outgoing_request(cursor, timeout_s) as search:
+            request = SnapshotRequest(snapshot_id, 0, search, cursor.terminate_after)
+            response = await self._peers.call_owner(snapshot_id, request, timeout_s)
+        accept_response(cursor, response)
 
     async def read_page(self, cursor: Cursor, timeout_s: float) -> ShardResult | None:
         """Returns the page at a cursor's offset. Repeating it returns the same page."""

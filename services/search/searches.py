@@ -5,7 +5,6 @@ index is behind or being rebuilt.
 """
 
 import asyncio
-from contextlib import suppress
 from functools import partial
 from itertools import starmap
 from typing import Any
@@ -30,10 +29,11 @@ from services.search.feeder import Feeder
 from services.search.holders import Holders
 from services.search.local_searches import LOCAL_WAIT_S, LocalSearches
 from services.search.metrics import SearchMetrics
-from services.search.peers import PeerResponse, PointShardRequest
-from services.search.plan import ShardResult
+from services.search.outgoing_plans import outgoing_request
+from services.search.peers import PeerResponse, PointRequest, PointShardRequest
+from services.search.plan import Plan, ShardResult
 from services.search.read_rounds import ReadRound
-from services.search.remote_shards import RemoteShards, accept_response, shard_request
+from services.search.remote_shards import RemoteShards, accept_response
 from services.search.result_size import NodeMemory, ResultSize, is_node_full, new_shard_results_size
 from services.search.shard_doc import with_shard_doc
 from services.search.tasks import Tasks
@@ -157,7 +157,14 @@ class Searches:
                 return budget.run_inline(step)
         except ThreadRequired:
             pass
-        return await self._indexes.run(step)
+        return await self._indexes.run(partial(step, is_large=True))
+
+    async def has_same_plans(self, search: Scroll, plans: dict[str, Plan], deadline_s: float) -> bool:
+        """Returns whether a search has these plans for their indexes. It returns False after the deadline."""
+        own = search.plans_by_index()
+        return await self._indexes.run(
+            lambda: all(self._now_s() <= deadline_s and own.get(name) == plan for name, plan in plans.items())
+        )
 
     async def remapped_targets(
         self, search: Scroll, targets: list[Target], catalog: Catalog, *, is_scroll: bool
@@ -355,8 +362,7 @@ class Searches:
             return
         try:
             if cursor.point is not None:
-                request = PointShardRequest(cursor.point, shard_request(cursor, timeout_s), cursor.terminate_after)
-                await self._search_point(cursor, request)
+                await self._search_point(cursor, cursor.point, timeout_s)
                 return
             try:
                 await self._search_own_replica(cursor, joined, timeout_s, is_scroll, faults)
@@ -401,19 +407,23 @@ class Searches:
         They can run release 0.4, which keeps no snapshots for other nodes, and would ignore `terminate_after`.
         """
         for member in [] if is_scroll or cursor.terminate_after else list(self._identity.others):
-            response = None
-            with suppress(SearchError):  # The local index can still answer a search that cannot be sent.
-                response = await self._peers.call(member.id, shard_request(cursor, timeout_s), timeout_s)
+            try:
+                async with outgoing_request(cursor, timeout_s) as request:
+                    response = await self._peers.call(member.id, request, timeout_s)
+            except SearchError:
+                return False  # The local index can still answer a search that cannot be sent.
             if response is not None and response.error is None:
                 accept_response(cursor, response)
                 return True
         return False
 
-    async def _search_point(self, cursor: Cursor, request: PointShardRequest) -> None:
-        point_id, timeout_s = request.point.id, request.search.timeout_s
-        if self._peers.owners(point_id) != [self._identity.member.id]:
-            accept_response(cursor, await self._peers.call_owner(point_id, request, timeout_s))
-        elif isinstance(snapshot := self.points.snapshot(request.point, cursor.key), str):
+    async def _search_point(self, cursor: Cursor, point: PointRequest, timeout_s: float) -> None:
+        if self._peers.owners(point.id) != [self._identity.member.id]:
+            async with outgoing_request(cursor, timeout_s) as search:
+                request = PointShardRequest(point, search, cursor.terminate_after)
+                response = await self._peers.call_owner(point.id, request, timeout_s)
+            accept_response(cursor, response)
+        elif isinstance(snapshot := self.points.snapshot(point, cursor.key), str):
             await self.remote.search_snapshot(cursor, snapshot, timeout_s)
         elif snapshot is not None:
             await self._local.search(cursor, snapshot, timeout_s)
@@ -422,7 +432,7 @@ class Searches:
         cursor = await self._local.cursor_for_peer(request.search)
         cursor.terminate_after = request.terminate_after
         with cursor.size.counted_in(self._memory):
-            await self._search_point(cursor, request)
+            await self._search_point(cursor, request.point, request.search.timeout_s)
         return PeerResponse(cursor.result, is_terminated=cursor.is_terminated)
 
 
