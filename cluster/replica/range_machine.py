@@ -18,7 +18,7 @@ from cluster.replica.commands import UnknownCommand
 from cluster.replica.interface import DeferredCommandResult
 from cluster.replica.range_state import RangeStateT, ShardDescriptor, Split, WrongShard
 from cluster.replica.record_machine import RecordStateMachine
-from cluster.replica.split_policy import LoadTracker
+from cluster.replica.split_policy import LoadTracker, SizeEstimate
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.failpoints import failpoint, register
 
@@ -59,6 +59,7 @@ class RangeMachine(RecordStateMachine[RangeStateT]):
         CommandStateMachine.__init__(self, opened.state)
         self.fill = opened.fill
         self.load = LoadTracker()
+        self.size = SizeEstimate()
         self.is_splitting = False
         self._initial = initial
         self._create_child = create_child

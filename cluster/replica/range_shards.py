@@ -49,7 +49,7 @@ from cluster.replica.record_machine import RecordStateMachine
 from cluster.replica.replica import COMMAND_BYTES_MAX
 from cluster.replica.shard_router import RETRY_INTERVAL_S, ShardCall, ShardReply, reply_with
 from cluster.replica.shards import Routing, Shard, ShardSet, ShardStore
-from cluster.replica.split_policy import SplitPolicy, choose_split_key, sample_sizes
+from cluster.replica.split_policy import SplitPolicy, choose_split_key
 from cluster.replica.state import PROPOSE_TIMEOUT_S, QUERY_TIMEOUT_S
 from runtime.failpoints import failpoint, register
 from runtime.tasks import TaskScope, wait_for_event
@@ -286,7 +286,7 @@ class RangeShards(ShardSet[RangeStateT]):
     # Placement
 
     def size_bytes(self, shard: Shard[RangeStateT]) -> int:
-        return sum(size for _, size in sample_sizes(shard.state, shard.engine))
+        return range_machine(shard.machine).size.update(shard.state, shard.engine)
 
     def will_split(self, shard: Shard[RangeStateT]) -> bool:
         return len(self._low_keys) < self.policy.shards_max and self._choose_split_key(shard) is not None
@@ -375,7 +375,9 @@ class RangeShards(ShardSet[RangeStateT]):
                     await asyncio.sleep(0)
 
     def _choose_split_key(self, shard: Shard[RangeStateT]) -> bytes | None:
-        policy = replace(self.policy, size_bytes_max=int(min(self.policy.size_bytes_max, self.spread_bytes_max)))
+        policy = self.policy
+        if self.spread_bytes_max < policy.size_bytes_max and self.size_bytes(shard) > self.spread_bytes_max:
+            policy = replace(policy, size_bytes_max=int(self.spread_bytes_max))
         return choose_split_key(shard.state, shard.engine, range_machine(shard.machine).load, policy)
 
     # Applying splits

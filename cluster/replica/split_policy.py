@@ -8,6 +8,7 @@ from cluster.replica.range_state import RangeState
 from storage.lsm.engine import LsmEngine
 
 LOAD_SAMPLES_MAX = 256
+EXTRAPOLATED_SHARE_MAX = 0.25
 SIDE_SHARE_MIN = 0.1
 """The minimum share of the size or load that each half must get. A shard with one dominant key does not split."""
 
@@ -59,6 +60,22 @@ def sample_sizes(state: RangeState, engine: LsmEngine) -> list[tuple[bytes, int]
         for prefix in state.partitioned_prefixes
         for key, size_bytes in engine.sample_keys(*state.record_range(prefix))
     ]
+
+
+class SizeEstimate:
+    """The size of one shard's data. It is sampled only after large changes, because that traverses the memtables."""
+
+    def __init__(self) -> None:
+        self._high: bytes | None = None
+        self._engine_bytes = self._sampled_bytes = 0
+
+    def update(self, state: RangeState, engine: LsmEngine) -> int:
+        """Returns the current estimate."""
+        growth = engine.size_bytes - self._engine_bytes
+        if not 0 <= growth <= self._sampled_bytes * EXTRAPOLATED_SHARE_MAX or state.descriptor.high != self._high:
+            self._high, self._engine_bytes, growth = state.descriptor.high, engine.size_bytes, 0
+            self._sampled_bytes = sum(size for _, size in sample_sizes(state, engine))
+        return self._sampled_bytes + growth
 
 
 def choose_split_key(state: RangeState, engine: LsmEngine, load: LoadTracker, policy: SplitPolicy) -> bytes | None:
