@@ -134,7 +134,7 @@ class Feeder:
             await asyncio.sleep(THROTTLE_S)
 
     async def wait_for(self, key: bytes, sequence: int, timeout_s: float) -> Snapshot | None:
-        """Returns a snapshot that covers a sequence number, or None after the timeout."""
+        """Returns a snapshot that covers a sequence number, or None after the timeout or the shard's deletion."""
         shard = self.local(key)
         shard.searched_s = self._active_s = self._now_s()
         if shard.is_deferred:
@@ -152,7 +152,7 @@ class Feeder:
                     await shard.resume()
                     if not shard.covers(sequence):
                         self._wake.set()
-                    while not shard.covers(sequence):
+                    while not shard.covers(sequence) and self.records(shard.key).header(shard.key).sequence:
                         await shard.published.wait()
         finally:
             shard.waiters -= 1
@@ -281,6 +281,7 @@ class Feeder:
                 return
         await shard.close()
         shard.snapshot = None
+        shard.wake_waiters()
         await self._indexes.remove(shard.directory)
         if not shard.waiters:
             del self.shards[shard.key]

@@ -74,6 +74,9 @@ class LocalShard:
 
     def publish(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
+        self.wake_waiters()
+
+    def wake_waiters(self) -> None:
         self.published.set()
         self.published = asyncio.Event()
 

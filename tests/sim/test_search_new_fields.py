@@ -1,4 +1,4 @@
-"""A search whose snapshot contains a document with a field that was unmapped when the search began."""
+"""A search whose index gets a new field, or is deleted, while the search waits for it."""
 
 import asyncio
 
@@ -42,5 +42,24 @@ def test_a_concurrent_write_of_a_new_field_does_not_match(monkeypatch, path, pro
         assert (response["hits"]["total"]["value"] if "hits" in response else response["total"]) == 3
         assert (await books.call("GET", "/_doc/kept"))["_source"] == KEPT
         assert allows_partial == [path == "/_search"] * 2
+
+    run_books(steps)
+
+
+def test_a_search_stops_waiting_for_a_deleted_index(monkeypatch):
+    monkeypatch.setattr(feeder, "BATCH_CHANGES_MAX", 1)
+    write = SimulatedIndex.write
+
+    async def write_slowly(index, changes):
+        await asyncio.sleep(0.1)
+        await write(index, changes)
+
+    async def steps(books):
+        monkeypatch.setattr(SimulatedIndex, "write", write_slowly)
+        await books.add(100, "?refresh")
+        search = asyncio.ensure_future(books.call("POST", "/_search", {}))
+        await asyncio.sleep(0.05)
+        await books.call("DELETE", "")
+        assert (await asyncio.wait_for(search, feeder.COLLECT_INTERVAL_S + 5))["status"] == 503
 
     run_books(steps)
