@@ -4,7 +4,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -67,35 +67,41 @@ async def fetch_stream_messages(http: HttpClient, url: Url) -> list[Any]:
     return [line["result"] for line in lines if "result" in line]
 
 
-async def _read_body(reply: StreamedResponse) -> bytes:
+async def _read_response(http: HttpClient, url: Url, method: str = "GET", data: bytes = b"") -> tuple[int, bytes]:
     body = bytearray()
-    async with reply:
+    async with await http.request(method, url, [("host", url.authority)], data) as reply:
         while chunk := await reply.stream.read(CHUNK_BYTES):
             body += chunk
             if len(body) > FORWARDED_BYTES_MAX:
                 raise HttpError(502, f"the response exceeds {FORWARDED_BYTES_MAX >> 20} MiB: narrow the query")
-    return bytes(body)
-
-
-async def _read_response(http: HttpClient, url: Url, method: str = "GET", data: bytes = b"") -> tuple[int, bytes]:
-    reply = await http.request(method, url, [("host", url.authority)], data)
-    return reply.status, await _read_body(reply)
+    return reply.status, bytes(body)
 
 
 async def _stream_body(reply: StreamedResponse) -> AsyncGenerator[bytes, None]:
+    """Yields the start of the body, which is all of it unless it exceeds RELAY_BUFFER_BYTES_MAX, and then the rest."""
     async with reply:
-        yield b""
+        start = bytearray()
+        while len(start) <= RELAY_BUFFER_BYTES_MAX and (chunk := await reply.stream.read(CHUNK_BYTES)):
+            start += chunk
+        yield bytes(start)
         while chunk := await reply.stream.read(CHUNK_BYTES):
+            yield chunk
+
+
+async def _prepend(start: bytes, rest: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    async with aclosing(rest):
+        yield start
+        async for chunk in rest:
             yield chunk
 
 
 async def _relay_response(http: HttpClient, url: Url) -> Response:
     reply = await http.request("GET", url, [("host", url.authority)])
-    length = int(reply.headers.get("content-length", "0"))
-    if length <= RELAY_BUFFER_BYTES_MAX:
-        return Response(reply.status, await _read_body(reply), "application/json")
-    await anext(chunks := _stream_body(reply))  # Only a generator that has started closes the reply.
-    return Response(reply.status, chunks, "application/json", length=length)
+    if len(start := await anext(chunks := _stream_body(reply))) <= RELAY_BUFFER_BYTES_MAX:
+        await chunks.aclose()
+        return Response(reply.status, start, "application/json")
+    length = reply.headers.get("content-length")
+    return Response(reply.status, _prepend(start, chunks), "application/json", length=int(length) if length else None)
 
 
 class ServiceApiClient:
@@ -131,7 +137,7 @@ class ServiceApiClient:
         return await self._call_any_node(target, call, is_read=method == "GET")
 
     async def relay(self, target: str) -> Response:
-        """Like `forward` for a GET request, but streams a large body, so that a slow client holds no memory."""
+        """Like `forward` for a GET request, but streams a large body, so that a slow client holds little memory."""
         return await self._call_any_node(target, _relay_response)
 
     async def _call_any_node(

@@ -133,8 +133,12 @@ async def _get_mapping(context: CallContext, asked: _GetMapping) -> Value:
 
 async def _get_document(context: CallContext, asked: _GetDocument) -> Value:
     """Searches for the ID, which a path could not always contain. Each shard can have a document with that ID."""
-    response = await _run_search(context, asked.index, {"query": {"ids": {"values": [asked.id]}}, "size": SHARDS_MAX})
-    for hit in response.hits.hits:
+    query = {"ids": {"values": [asked.id]}}
+    found = (await _run_search(context, asked.index, {"query": query, "size": 1})).hits
+    if found.total is not None and found.total.value > 1:
+        size = min(found.total.value, SHARDS_MAX)
+        found = (await _run_search(context, asked.index, {"query": query, "size": size})).hits
+    for hit in found.hits:
         if msgspec.json.decode(hit.get("_routing", b"null")) == asked.routing:
             return Value.of(bytes(hit.get("_source", b"")))
     raise HttpError(404, "the document does not exist")
