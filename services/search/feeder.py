@@ -191,7 +191,7 @@ class Feeder:
         return self.is_local(key) and self.records(key).header(key).sequence - position > THROTTLE_LAG
 
     async def wait_for(self, key: bytes, sequence: int, timeout_s: float) -> Snapshot | None:
-        """Returns a snapshot that covers a sequence number, or None after the timeout or once the replica has left."""
+        """Returns a snapshot that covers a sequence number, or None after the timeout or once the shard is gone."""
         shard = self.local(key)
         shard.searched_s = self._active_s = self._now_s()
         if shard.is_deferred:
@@ -209,10 +209,15 @@ class Feeder:
                     await shard.resume()
                     if not shard.covers(sequence):
                         self._wake.set()
-                    while not shard.covers(sequence) and not shard.is_obsolete:
+                    while not shard.covers(sequence) and not self._is_gone(shard):
                         await shard.published.wait()
         finally:
             shard.waiters -= 1
+
+    def _is_gone(self, shard: LocalShard) -> bool:
+        """Returns whether a shard that had documents has been deleted, or its replica has left."""
+        key = shard.key
+        return shard.is_obsolete or (self.is_local(key) and not self.records(key).header(key).sequence)
 
     def verify(self, key: bytes) -> None:
         """Schedules a verification of an index's checksums, at most once per `VERIFY_INTERVAL_S`."""
@@ -348,6 +353,7 @@ class Feeder:
                 return
         await shard.close()
         shard.snapshot = None
+        shard.wake_waiters()
         await self._indexes.remove(shard.directory)
         shard.is_obsolete = False
         if not shard.waiters:
