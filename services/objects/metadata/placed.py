@@ -43,6 +43,7 @@ class PlacedMetadata:
         self.shards = shards
         self.shard_count = len(shards.group_ids)
         self._cache: OrderedDict[object, _CachedResult] = OrderedDict()
+        self._loading: dict[object, asyncio.Event] = {}
         self._leadership_callbacks: defaultdict[int, list[Callable[[Leadership], None]]] = defaultdict(list)
 
     async def propose(self, command: Command[ShardState, ResultT]) -> ResultT:
@@ -68,12 +69,20 @@ class PlacedMetadata:
 
     async def _query_cached(self, number: int, query: Query[ShardState, Any]) -> object:
         """Returns a recent result of a query. The absence of a record is never cached."""
+        if (loading := self._loading.get(query)) is not None:
+            await loading.wait()  # Concurrent requests would otherwise each read the record when it expires.
         cache, now_s = self._cache, asyncio.get_running_loop().time()
         if (cached := cache.get(query)) is not None and cached.expires_s > now_s:
             return cached.value
         while cache and next(iter(cache.values())).expires_s <= now_s:
             cache.popitem(last=False)
-        value = await self.shards.query_number(number, query)
+        loaded = self._loading[query] = asyncio.Event()
+        try:
+            value = await self.shards.query_number(number, query)
+        finally:
+            loaded.set()
+            if self._loading.get(query) is loaded:
+                del self._loading[query]
         if value is not None:
             cache[query] = _CachedResult(value, now_s + CACHE_AGE_S_MAX)
             cache.move_to_end(query)
