@@ -26,6 +26,8 @@ COMMIT_SIBLINGS_MIN = 6
 """The number of concurrent writes to a shard from which a batch waits for more, like PostgreSQL's `commit_siblings`."""
 COMMIT_DELAY_S_MAX = 0.005
 """The longest wait for more writes. A batch also never waits longer than the previous one took to commit."""
+ROUND_DELAY_S_MAX = 0.05
+"""The same limit for a `_Round`."""
 
 
 class _QueuedWrite(Struct):
@@ -57,6 +59,36 @@ class _Queue:
             await self.is_ready.wait()
 
 
+class _Round:
+    """Starts the batches of all shards together, so that they share Raft messages and syncs.
+
+    A cluster with more nodes than replicas divides the same writes among more queues, most of which would not wait.
+    """
+
+    def __init__(self) -> None:
+        self.queued = self.in_flight = 0
+        self._expected = 0
+        """The greatest number of unfinished writes since the last start."""
+        self._started = asyncio.Event()
+
+    def add(self) -> None:
+        self.queued += 1
+        if self.queued == self._expected:
+            self._start()
+        self._expected = max(self._expected, self.queued + self.in_flight)
+
+    async def join(self, delay_s: float) -> None:
+        """Waits up to `delay_s` until the clients of the last round have all sent their next writes."""
+        if self.queued < self._expected >= COMMIT_SIBLINGS_MIN:
+            await wait_for_event(started := self._started, delay_s)
+            if not started.is_set():
+                self._start()
+
+    def _start(self) -> None:
+        self._started.set()
+        self._started, self._expected = asyncio.Event(), self.queued + self.in_flight
+
+
 class WriteBatcher:
     """Queues writes by shard. Each queue has its own writer ID and one batch in flight."""
 
@@ -65,6 +97,7 @@ class WriteBatcher:
         self._scope = scope
         self._loop = asyncio.get_running_loop()
         self._queues: dict[int, _Queue] = {}
+        self._round = _Round()
 
     def submit(
         self, table: Table, write: Write, *, returns_images: bool = False, is_expiry: bool = False
@@ -80,23 +113,32 @@ class WriteBatcher:
             outcome.set_exception(Overloaded("too many writes are waiting to be replicated"))
         else:
             queue.writes.append(_QueuedWrite(table, write, returns_images, is_expiry, outcome))
+            self._round.add()
             if len(queue.writes) >= queue.wanted:
                 queue.is_ready.set()
         return outcome
 
     async def _run(self, waiting: _Queue) -> None:
         writer, queue, clock = self._store.new_id(), waiting.writes, self._store.clock
-        expected, commit_s = 0, 0.0
+        expected, commit_s, shared = 0, 0.0, self._round
         for sequence in count(1):
-            await waiting.wait_for_writes(expected, min(commit_s, COMMIT_DELAY_S_MAX))
+            is_sparse = self._store.shards.is_sparse
+            await waiting.wait_for_writes(0 if is_sparse else expected, min(commit_s, COMMIT_DELAY_S_MAX))
+            if is_sparse:
+                await shared.join(min(commit_s, ROUND_DELAY_S_MAX))
             batch, began_s = pop_batch(queue, items_max=BATCH_WRITES_MAX, size=_write_size), clock.monotonic_s()
+            shared.queued -= len(batch)
+            shared.in_flight += len(batch)
             try:
                 outcomes = await self._commit(writer, sequence, batch)
             except ReplicaError as error:
                 _fail(batch, error)
                 _fail(list(queue), Unavailable("an earlier write did not reach a quorum in time"))
+                shared.queued -= len(queue)
                 queue.clear()
                 continue
+            finally:
+                shared.in_flight -= len(batch)
             # A log entry costs as much as dozens of writes, and the clients of this batch are about to send their next.
             expected, commit_s = min(len(batch) + len(queue), BATCH_WRITES_MAX), clock.monotonic_s() - began_s
             deferred = []
@@ -107,6 +149,7 @@ class WriteBatcher:
                 elif not each.outcome.done():
                     each.outcome.set_result(outcome)
             queue.extendleft(reversed(deferred))
+            shared.queued += len(deferred)
 
     async def _commit(self, writer: bytes, sequence: int, batch: list[_QueuedWrite]) -> dict[int, Outcome]:
         store = self._store
