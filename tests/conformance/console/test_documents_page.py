@@ -164,6 +164,12 @@ async def test_an_item_is_created_edited_and_deleted(tab, dynamodb):
     assert stored() is None
 
 
+@pytest.mark.parametrize("value", ['{"M": {"city": {"S": "a", "zip": {"S": "1"}}}}', '{"L": [{"S": "a", "s": "b"}]}'])
+def test_a_misplaced_nested_attribute_is_rejected(variables, value):
+    response = console_request(variables, "calls/documents/create", {"table": "none", "text": f'{{"a": {value}}}'})
+    assert (response.status, b"each attribute needs a type" in response.data) == (400, True)
+
+
 def test_an_oversized_text_is_rejected_before_it_is_parsed(variables):
     response = console_request(variables, "calls/documents/create", {"table": "none", "text": "[" * (5 << 20)})
     assert (response.status, b"limited to 400 KB" in response.data) == (413, True)

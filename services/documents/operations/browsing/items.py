@@ -76,9 +76,22 @@ def _parse(text: str) -> dict[str, Any]:
         json.dumps(item, ensure_ascii=False).encode()  # Rejects escapes of unpaired surrogates.
     except (ValueError, RecursionError) as error:
         raise HttpError(400, f"the item is not valid JSON: {error}") from None
-    if not isinstance(item, dict) or not all(isinstance(each, dict) and len(each) == 1 for each in item.values()):
-        raise HttpError(400, 'each attribute needs a type, as in {"name": {"S": "Ann"}, "age": {"N": "31"}}')
+    if not isinstance(item, dict) or not _has_single_types(item):
+        raise HttpError(400, 'each attribute needs a type, and only one: {"name": {"S": "Ann"}, "age": {"N": "31"}}')
     return item
+
+
+def _has_single_types(item: dict[str, Any]) -> bool:
+    """Returns whether each value, at any depth, has one member. The service would ignore the unknown ones."""
+    pending = [*item.values()]
+    while pending:
+        if not isinstance(value := pending.pop(), dict) or len(value) != 1:
+            return False
+        if isinstance(members := value.get("M"), dict):
+            pending += members.values()
+        elif isinstance(elements := value.get("L"), list):
+            pending += elements
+    return True
 
 
 async def _write_if_expected(client: DynamoDb, action: str, conflict: str, **fields: object) -> None:

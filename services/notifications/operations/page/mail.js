@@ -14,10 +14,10 @@ async function sandbox(page, id) {
   const frame = make("iframe", { title: "HTML of the message", sandbox: "allow-same-origin", src: "frame.html" });
   frame.addEventListener("load", () => {
     const shown = frame.contentDocument, inert = shown.implementation.createHTMLDocument();
-    const root = inert.documentElement;
+    const root = inert.documentElement, probe = inert.createElement("div");
     root.innerHTML = html;  // A document without a window loads nothing.
     // The parser of a fragment drops the attributes of <html>.
-    const startTag = /<html\s([^<>]{0,1000})>/i.exec(html.slice(0, 4096)), probe = inert.createElement("div");
+    const startTag = /<html\s([^<>]{0,1000})>/i.exec(html.slice(0, 4096));
     probe.innerHTML = `<p ${startTag?.[1] ?? ""}>`;
     for (const name of ["dir", "lang"]) root.setAttribute(name, probe.firstElementChild?.getAttribute(name) ?? "");
     // No policy prevents the connections that <link rel=preconnect> and nested frames open in advance.
