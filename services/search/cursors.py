@@ -28,6 +28,7 @@ from services.search.work_budget import charge_inline
 SHARD_PAGE_BYTES_MIN = 1 << 20
 _COMPARED_PLANS = 8
 _FILTER_COST_FACTOR = 4
+_COMPARED_BYTES_PER_CHARACTER = 64
 
 
 def timed_out() -> SearchError:
@@ -220,8 +221,8 @@ def compile_cursors(
                     plan = shared  # Similar indexes keep one copy of a large query.
                     break
             else:
-                if is_large and expanded_size(plan) > PLAN_BYTES_MAX:
-                    raise too_large("clauses of the search, counted once for each use,", PLAN_BYTES_MAX, 400)
+                if is_large or len(targets) > 1:
+                    _check_size(plan)
                 distinct.append(plan)
                 if scope.input_size is not None:
                     scope.input_size.add(sum(plan_sizes))
@@ -234,6 +235,13 @@ def compile_cursors(
     if merged is None and first_error is not None:
         raise first_error
     return Scroll(merged or _plan_without_indexes(body, now_ms), cursors)
+
+
+def _check_size(plan: Plan) -> None:
+    """Raises SearchError or ThreadRequired unless the plan can be compared with others here."""
+    if (size := expanded_size(plan)) > PLAN_BYTES_MAX:
+        raise too_large("clauses of the search, counted once for each use,", PLAN_BYTES_MAX, 400)
+    charge_inline(size // _COMPARED_BYTES_PER_CHARACTER)
 
 
 def _plan_without_indexes(body: dict[str, Any], now_ms: int) -> Plan:

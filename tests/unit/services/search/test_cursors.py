@@ -45,6 +45,15 @@ def test_a_shared_clause_counts_for_each_use():
         compile_with(32)
 
 
+def test_a_short_search_with_large_plans_is_not_compared_on_the_event_loop():
+    targets = [(SimpleNamespace(name=name, aliases={}, shard_keys=[b"0"], primary_term=1), None) for name in "ab"]
+    mappings = [Mapping({}, {"_meta": {"a": "x" * 500_000}, "properties": {"t": {"type": "text"}}}) for _ in targets]
+    body = {"query": {"bool": {"should": [{"intervals": {"t": {"match": {"query": "a"}}}}] * 4}}}
+    step = partial(compile_cursors, targets, mappings, body, SearchScope(), 0, now_s=int, timeout_s=5)
+    with pytest.raises(ThreadRequired):
+        WorkBudget(asyncio.Lock()).run_inline(step)
+
+
 def test_only_equal_queries_are_shared():
     first, second, third = plans("long", "long", "double")
     assert (first.index, second.index, third.index) == ("0", "1", "2")
