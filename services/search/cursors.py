@@ -20,7 +20,7 @@ from services.search.mapping.fields import NODE
 from services.search.mapping.mapping import Mapping
 from services.search.peers import PointRequest
 from services.search.plan import Plan, ShardResult
-from services.search.plan_size import PLAN_BYTES_MAX, expanded_size
+from services.search.plan_size import PLAN_BYTES_MAX, expanded_size, is_same_plan
 from services.search.query.request import check_scroll, compile_search
 from services.search.result_size import ResultSize, decoded_size, new_shard_results_size, too_large
 from services.search.work_budget import charge_inline
@@ -28,7 +28,6 @@ from services.search.work_budget import charge_inline
 SHARD_PAGE_BYTES_MIN = 1 << 20
 _COMPARED_PLANS = 8
 _FILTER_COST_FACTOR = 4
-_COMPARED_BYTES_PER_CHARACTER = 64
 
 
 def timed_out() -> SearchError:
@@ -217,12 +216,13 @@ def compile_cursors(
             plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error
         else:
             for earlier in distinct[: -1 - _COMPARED_PLANS : -1]:
-                if plan == (shared := replace(earlier, index=index.name)):
+                if is_same_plan(plan, shared := replace(earlier, index=index.name)):
                     plan = shared  # Similar indexes keep one copy of a large query.
                     break
+                check()
             else:
-                if is_large or len(targets) > 1:
-                    _check_size(plan)
+                if is_large and expanded_size(plan) > PLAN_BYTES_MAX:
+                    raise too_large("clauses of the search, counted once for each use,", PLAN_BYTES_MAX, 400)
                 distinct.append(plan)
                 if scope.input_size is not None:
                     scope.input_size.add(sum(plan_sizes))
@@ -235,13 +235,6 @@ def compile_cursors(
     if merged is None and first_error is not None:
         raise first_error
     return Scroll(merged or _plan_without_indexes(body, now_ms), cursors)
-
-
-def _check_size(plan: Plan) -> None:
-    """Raises SearchError or ThreadRequired unless the plan can be compared with others here."""
-    if (size := expanded_size(plan)) > PLAN_BYTES_MAX:
-        raise too_large("clauses of the search, counted once for each use,", PLAN_BYTES_MAX, 400)
-    charge_inline(size // _COMPARED_BYTES_PER_CHARACTER)
 
 
 def _plan_without_indexes(body: dict[str, Any], now_ms: int) -> Plan:

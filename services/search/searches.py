@@ -37,7 +37,7 @@ from services.search.metrics import SearchMetrics
 from services.search.outgoing_plans import outgoing_request
 from services.search.peers import PeerResponse, Peers, PointRequest, PointShardRequest, ShardRequest
 from services.search.plan import Plan, ShardResult
-from services.search.plan_size import PLAN_BYTES_MAX, expanded_size
+from services.search.plan_size import is_same_plan
 from services.search.read_rounds import ReadRound, ReadRounds
 from services.search.result_size import NodeMemory, ResultSize, is_node_full, new_shard_results_size
 from services.search.shard_doc import with_shard_doc
@@ -172,13 +172,11 @@ class Searches:
         return await self._indexes.run(partial(step, is_large=True))
 
     async def has_same_plans(self, search: Scroll, plans: dict[str, Plan], deadline_s: float) -> bool:
-        """Returns whether a search has these plans for their indexes. Too costly a comparison gives False."""
+        """Returns whether a search has these plans for their indexes. It returns False after the deadline."""
         own = search.plans_by_index()
-
-        def is_same(name: str, plan: Plan) -> bool:
-            return self._now_s() <= deadline_s and expanded_size(plan) <= PLAN_BYTES_MAX and own.get(name) == plan
-
-        return await self._indexes.run(lambda: all(starmap(is_same, plans.items())))
+        return await self._indexes.run(
+            lambda: all(self._now_s() <= deadline_s and is_same_plan(own.get(name), plans[name]) for name in plans)
+        )
 
     async def remapped_targets(
         self, search: Scroll, targets: list[Target], catalog: Catalog, *, is_scroll: bool

@@ -11,10 +11,11 @@ import msgspec
 import pytest
 
 from services.search.cursors import SearchScope, compile_cursors
+from services.search.engine import query as q
 from services.search.errors import SearchError
 from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping
-from services.search.plan_size import expanded_size
+from services.search.plan_size import expanded_size, is_same_plan
 from services.search.query.request import compile_search
 from services.search.work_budget import ThreadRequired, WorkBudget, charge_inline
 
@@ -45,13 +46,14 @@ def test_a_shared_clause_counts_for_each_use():
         compile_with(32)
 
 
-def test_a_short_search_with_large_plans_is_not_compared_on_the_event_loop():
-    targets = [(SimpleNamespace(name=name, aliases={}, shard_keys=[b"0"], primary_term=1), None) for name in "ab"]
-    mappings = [Mapping({}, {"_meta": {"a": "x" * 500_000}, "properties": {"t": {"type": "text"}}}) for _ in targets]
-    body = {"query": {"bool": {"should": [{"intervals": {"t": {"match": {"query": "a"}}}}] * 4}}}
-    step = partial(compile_cursors, targets, mappings, body, SearchScope(), 0, now_s=int, timeout_s=5)
-    with pytest.raises(ThreadRequired):
-        WorkBudget(asyncio.Lock()).run_inline(step)
+def test_a_shared_clause_is_compared_once():
+    def doubled(value):
+        query = q.Terms("k", [*range(100), value])
+        for _ in range(60):
+            query = q.Bool(must=(query, query))
+        return query
+
+    assert (is_same_plan(doubled("a"), doubled("a")), is_same_plan(doubled("a"), doubled("b"))) == (True, False)
 
 
 def test_only_equal_queries_are_shared():
