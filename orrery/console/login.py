@@ -1,6 +1,7 @@
 """The console's single sign-on configuration: a TOML file with the keys of `LoginOptions`."""
 
 import logging
+import os
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -38,7 +39,7 @@ class LoginFile:
 
     @property
     def exists(self) -> bool:
-        return file_stamp(self._path) is not None
+        return os.path.lexists(self._path)  # A broken link must not open the console.
 
     def relying_party(self) -> "RelyingParty | None":
         """Returns the relying party for the current file, or None if the file is missing or invalid."""

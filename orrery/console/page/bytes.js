@@ -4,7 +4,7 @@ const STRICT = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const CHUNK_BYTES = 8192;
 const SEQUENCE_BYTES_MAX = 4;
 // Control characters, and the invisible ones that reorder or hide text.
-const INVISIBLE = /[\p{Cc}\u00a0\u00ad\u200b\u200e\u200f\u2028-\u202e\u2060\u2066-\u2069\ufeff]|\\(?=x[0-9a-f]{2})/giu;
+const INVISIBLE = /[\p{Cc}\u00ad\u200b\u200e\u200f\u2028-\u202e\u2060\u2066-\u2069\ufeff]|\\(?=x[0-9a-f]{2})/giu;
 
 export function fromBase64(encoded) {
   const binary = atob(encoded), data = new Uint8Array(binary.length);

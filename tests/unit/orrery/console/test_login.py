@@ -55,6 +55,9 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     file.write_text("invalid")
     assert statuses(access, ("cookie", str(jar))) == [401] * 3
     assert statuses(access, (KEY_HEADER, "secret")) == [200] * 3
+    file.unlink()
+    file.symlink_to("missing")
+    assert statuses(access) == [401] * 3
 
 
 @pytest.mark.parametrize("new_login", [None, LOGIN.replace('"admin"}', '"root"}'), "invalid", "anonymous"])
