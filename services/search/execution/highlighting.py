@@ -101,7 +101,7 @@ def highlight(
         raise SearchError(ILLEGAL_ARGUMENT, reason)
     fragments: list[tuple[int, str]] = []
     tag_bytes = 0
-    for text in until_deadline(texts):
+    for text in until_deadline(texts if options.query != q.NOTHING else []):
         tokens = field.analyzer.tokens(text[: options.length_max]) if field.analyzer else [Token(text, 0, 0, len(text))]
         matches = _matches(options.query, tokens, None if options.any_field else field.key)
         spans = sorted({(token.start, token.end) for token in matches})

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from itertools import starmap
+from itertools import accumulate, starmap
 from typing import Any
 
 import msgspec
@@ -245,5 +245,8 @@ def values_at(source: Any, path: str) -> list[Any]:
         return [value for each in source for value in values_at(each, path)]
     if not isinstance(source, dict):
         return [] if path else as_list(source)
-    found = (values_at(each, path[len(key) + 1 :]) for key, each in source.items() if f"{path}.".startswith(f"{key}."))
-    return [value for values in found for value in values]
+    has_many_keys = len(source) > path.count(".")
+    keys = [key for key in accumulate(path.split("."), "{}.{}".format) if key in source] if has_many_keys else []
+    if not has_many_keys or len(keys) > 1:  # The values keep the order of the source.
+        keys = [key for key in source if f"{path}.".startswith(f"{key}.")]
+    return [value for key in keys for value in values_at(source[key], path[len(key) + 1 :])]
