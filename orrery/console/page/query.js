@@ -67,6 +67,7 @@ export class QueryEditor {
     this.input = make("textarea", { name: "sql", rows: 4, spellcheck: false, placeholder, value: page.parameter("sql") });
     // A link from another site can fill the editor, so no line may be hidden below a harmless beginning.
     this.input.rows = Math.max(this.input.rows, this.input.value.split("\n").length);
+    requestAnimationFrame(() => { this.input.style.minHeight = `${this.input.scrollHeight}px`; });  // Long lines wrap.
     this.input.onkeydown = event => {
       if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
       event.preventDefault();
