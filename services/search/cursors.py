@@ -20,7 +20,7 @@ from services.search.mapping.fields import NODE
 from services.search.mapping.mapping import Mapping
 from services.search.peers import PointRequest
 from services.search.plan import Plan, ShardResult
-from services.search.plan_size import PLAN_BYTES_MAX, expanded_size
+from services.search.plan_size import PLAN_BYTES_MAX, expanded_size, is_same_plan
 from services.search.query.request import check_scroll, compile_search
 from services.search.result_size import ResultSize, decoded_size, new_shard_results_size, too_large
 from services.search.work_budget import charge_inline
@@ -222,9 +222,10 @@ def compile_cursors(
             plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error
         else:
             for earlier in distinct[: -1 - _COMPARED_PLANS : -1]:
-                if plan == (shared := replace(earlier, index=index.name)):
+                if is_same_plan(plan, shared := replace(earlier, index=index.name)):
                     plan = shared  # Similar indexes keep one copy of a large query.
                     break
+                check()
             else:
                 if is_large and expanded_size(plan) > PLAN_BYTES_MAX:
                     raise too_large("clauses of the search, counted once for each use,", PLAN_BYTES_MAX, 400)

@@ -32,6 +32,7 @@ from services.search.metrics import SearchMetrics
 from services.search.outgoing_plans import outgoing_request
 from services.search.peers import PeerResponse, PointRequest, PointShardRequest
 from services.search.plan import Plan, ShardResult
+from services.search.plan_size import is_same_plan
 from services.search.read_rounds import ReadRound
 from services.search.remote_shards import RemoteShards, accept_response
 from services.search.result_size import NodeMemory, ResultSize, is_node_full, new_shard_results_size
@@ -163,7 +164,7 @@ class Searches:
         """Returns whether a search has these plans for their indexes. It returns False after the deadline."""
         own = search.plans_by_index()
         return await self._indexes.run(
-            lambda: all(self._now_s() <= deadline_s and own.get(name) == plan for name, plan in plans.items())
+            lambda: all(self._now_s() <= deadline_s and is_same_plan(own.get(name), plans[name]) for name in plans)
         )
 
     async def remapped_targets(

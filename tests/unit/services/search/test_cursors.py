@@ -11,10 +11,11 @@ import msgspec
 import pytest
 
 from services.search.cursors import SearchScope, compile_cursors
+from services.search.engine import query as q
 from services.search.errors import SearchError
 from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping
-from services.search.plan_size import expanded_size
+from services.search.plan_size import expanded_size, is_same_plan
 from services.search.query.request import compile_search
 from services.search.work_budget import ThreadRequired, WorkBudget, charge_inline
 
@@ -43,6 +44,16 @@ def test_a_shared_clause_counts_for_each_use():
     assert expanded_size(plan := compile_with(1)) == pytest.approx(len(msgspec.msgpack.encode(plan)), rel=0.01)
     with pytest.raises(SearchError, match="counted once for each use"):
         compile_with(32)
+
+
+def test_a_shared_clause_is_compared_once():
+    def doubled(value):
+        query = q.Terms("k", [*range(100), value])
+        for _ in range(60):
+            query = q.Bool(must=(query, query))
+        return query
+
+    assert (is_same_plan(doubled("a"), doubled("a")), is_same_plan(doubled("a"), doubled("b"))) == (True, False)
 
 
 def test_only_equal_queries_are_shared():
