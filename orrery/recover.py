@@ -4,8 +4,6 @@ import argparse
 
 from plugin.arguments import add_data_dir
 
-MOVE = "move the data directories elsewhere, except for any `drives` in them. Then run this command again"
-
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
     """Declares the arguments of `orrery recover`."""
@@ -31,7 +29,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     from cluster.service.members import member_id
     from orrery.backup.service import service_backup
     from orrery.commands import confirm
-    from orrery.recover_shards import has_moved_shards, last_write, recover_shards
+    from orrery.recover_shards import MOVE, has_moved_shards, last_write, recover_shards
     from orrery.supervisor import Supervisor, unready_reason
     from plugin.errors import OperatorError
     from plugin.local.nodes import resolve_node

@@ -13,7 +13,6 @@ from cluster.replica.member_table import MemberEntry
 from cluster.service.members import member_id
 from orrery.backup.service import service_backup
 from orrery.commands import confirm
-from orrery.recover import MOVE
 from orrery.status import collect_status
 from orrery.supervisor import Supervisor
 from plugin.errors import OperatorError
@@ -22,6 +21,8 @@ from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.real import real_runtime
 from runtime.terminal import Progress
 from storage.engine import Corruption
+
+MOVE = "move the data directories elsewhere, except for any `drives` in them. Then run this command again"
 
 
 def has_moved_shards(directory: ClusterDirectory, nodes: Sequence[str]) -> bool:
