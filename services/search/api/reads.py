@@ -1,5 +1,6 @@
 """The APIs that read documents by ID: `_doc`, `_source` and `_mget`."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -14,7 +15,8 @@ from services.search.api.source_option import INVALID, SOURCE_PARAMETERS, Select
 from services.search.catalog import Catalog, Index, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.documents import UNAVAILABLE, DocumentStore, to_search_error
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.engine.deadline import run_with_deadline
+from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.mapping.documents import field_values, values_at
 from services.search.mapping.fields import source_value
@@ -30,6 +32,7 @@ from structures.json_values import decode_json_value
 MGET_ITEMS_MAX = 10_000
 READ_US = 30
 """The estimated time to read a document."""
+STORED_FIELDS_S_MAX = 30.0
 
 
 class _Read(msgspec.Struct):
@@ -73,7 +76,9 @@ def _version(options: Options) -> int | None:
 
 def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[str, list[Any]]:
     """Returns the values of those fields that are mapped with `store: true`, outside nested objects."""
-    fields = [each for each in map(mapping.fields.get, names) if each and each.is_stored and not each.scope]
+    fields = [
+        each for each in map(mapping.fields.get, dict.fromkeys(names)) if each and each.is_stored and not each.scope
+    ]
     source = decode_json_value(encoded)
     parsed, found = field_values(mapping, source, "", copies=True), {}
     for field in fields:
@@ -82,6 +87,16 @@ def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[s
         else:
             found[field.name] = [source_value(field, value) for value in parsed.get(field.name, ())]
     return {name: values for name, values in found.items() if values}
+
+
+def _run_in_time(extract: Callable[[], dict[str, list[Any]]], now_s: Callable[[], float]) -> dict[str, list[Any]]:
+    deadline_s = now_s() + STORED_FIELDS_S_MAX
+
+    def check() -> None:
+        if now_s() > deadline_s:
+            raise SearchError(TIMEOUT, "reading the stored fields exceeded its time limit", 504)
+
+    return run_with_deadline(check, extract)
 
 
 class ReadApi:
@@ -198,10 +213,10 @@ class ReadApi:
     async def _read_stored_fields(self, index: Index, read: _Read, source: bytes) -> dict[str, list[Any]]:
         if len(read.stored_fields) > PATTERNS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[stored_fields] can have at most {PATTERNS_MAX} names")
-        mapping = await self._catalog.mapping(index)
+        mapping, budget = await self._catalog.mapping(index), self._catalog.budget()
         extract = partial(_stored_fields, mapping, read.stored_fields, source)
         if len(source) <= mapping.inline_bytes_max:
             await self._selector.yielder.record_work(len(source) + len(read.stored_fields))
             with suppress(ThreadRequired):
-                return self._catalog.budget().run_inline(extract)
-        return await run_exclusively(self._selector.thread, extract)
+                return budget.run_inline(extract)
+        return await run_exclusively(self._selector.thread, partial(_run_in_time, extract, budget.now_s))

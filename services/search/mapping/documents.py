@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from services.search.engine.deadline import check_deadline
 from services.search.engine.interface import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
 from services.search.mapping.analysis import POSITION_GAP
@@ -46,6 +47,7 @@ WORK_PER_COST = 2
 NODE_BITS = 14
 """`NODE` is a sequence number, followed by this many bits."""
 _SURROGATES = re.compile(rb"((?>\\\\|\\ud[89ab]..\\ud[c-f]..){1,64}+)|\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
+_LOOKED_UP_LENGTH_MAX = 256
 
 
 class Document(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -240,13 +242,31 @@ def field_values(mapping: Mapping, source: Any, scope: str, *, copies: bool) -> 
 
 
 def values_at(source: Any, path: str) -> list[Any]:
-    """Returns the scalar values at a dotted path of a source, whose own keys may contain dots."""
-    if isinstance(source, list):
-        return [value for each in source for value in values_at(each, path)]
-    if not isinstance(source, dict):
-        return [] if path else as_list(source)
-    has_many_keys = len(source) > path.count(".")
-    keys = [key for key in accumulate(path.split("."), "{}.{}".format) if key in source] if has_many_keys else []
-    if not has_many_keys or len(keys) > 1:  # The values keep the order of the source.
-        keys = [key for key in source if f"{path}.".startswith(f"{key}.")]
-    return [value for key in keys for value in values_at(source[key], path[len(key) + 1 :])]
+    """Returns the scalar values at a dotted path of a source, whose own keys may contain dots.
+
+    It checks the deadline once, and then takes time proportional to the size of the source.
+    """
+    check_deadline()
+    found, end = list[Any](), len(path)
+
+    def collect(value: Any, start: int) -> None:
+        if isinstance(value, list):
+            for each in value:
+                collect(each, start)
+        elif isinstance(value, dict):
+            for key in _candidate_keys(value, path, start):
+                if path.startswith(key, start) and path[(stop := start + len(key)) : stop + 1] in ("", "."):
+                    collect(value[key], min(stop + 1, end))
+        elif start == end:
+            found.extend(as_list(value))
+
+    collect(source, 0)
+    return found
+
+
+def _candidate_keys(members: dict[str, Any], path: str, start: int) -> Iterable[str]:
+    """Returns at least the keys with which the rest of a path starts, in the order of the source."""
+    if len(members) < len(path) - start or len(path) - start > _LOOKED_UP_LENGTH_MAX:
+        return members
+    keys = [key for key in accumulate(path[start:].split("."), "{}.{}".format) if key in members]
+    return keys if len(keys) < 2 else members

@@ -12,8 +12,9 @@ import pytest
 
 from services.search.cursors import SearchScope, compile_cursors
 from services.search.engine import query as q
+from services.search.engine.deadline import run_with_deadline
 from services.search.errors import SearchError
-from services.search.mapping.documents import UnmappedFields, validate_document
+from services.search.mapping.documents import UnmappedFields, validate_document, values_at
 from services.search.mapping.mapping import Mapping
 from services.search.plan_size import expanded_size, is_same_plan
 from services.search.query.request import compile_search
@@ -202,3 +203,20 @@ async def test_a_cancelled_step_holds_the_lock_until_its_thread_ends():
     was_locked = lock.locked()
     may_end.set()
     assert (was_locked, await WorkBudget(lock).run_in_thread(may_end.is_set)) == (True, True)
+
+
+def test_the_values_at_a_path_need_no_copy_of_it():
+    class Path(str):
+        __slots__ = ()
+
+        def __getitem__(self, part):
+            piece = super().__getitem__(part)
+            assert len(piece) <= 256
+            return piece
+
+    wide = {str(number): number for number in range(300)}
+    source = {"o": [{}, wide, {"x" * 1000: [1, {"y": 2}]}], "o." + "x" * 1000: 3, "w": wide}
+    assert values_at(source, Path("o." + "x" * 1000)) == [1, 3]
+    assert values_at(source, Path("w.7")) == [7]
+    with pytest.raises(ZeroDivisionError):
+        run_with_deadline(lambda: 1 / 0, partial(values_at, source, "w"))
