@@ -67,7 +67,11 @@ export class QueryEditor {
     this.input = make("textarea", { name: "sql", rows: 4, spellcheck: false, placeholder, value: page.parameter("sql") });
     // A link from another site can fill the editor, so no line may be hidden below a harmless beginning.
     this.input.rows = Math.max(this.input.rows, this.input.value.split("\n").length);
-    requestAnimationFrame(() => { this.input.style.minHeight = `${this.input.scrollHeight}px`; });  // Long lines wrap.
+    const fit = new ResizeObserver(() => requestAnimationFrame(() => {  // Long lines wrap.
+      if (this.input.scrollHeight > this.input.clientHeight) this.input.style.height = `${this.input.scrollHeight + 2}px`;
+    }));
+    if (this.input.value) fit.observe(this.input);
+    this.input.addEventListener("input", () => fit.disconnect());
     this.input.onkeydown = event => {
       if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
       event.preventDefault();
