@@ -19,7 +19,7 @@ from services.search import documents, result_size
 from services.search.aggregations import reduction
 from services.search.documents import DocumentStore
 from services.search.errors import SearchError
-from services.search.execution import hits
+from services.search.execution import hits, returned_fields
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
@@ -82,6 +82,19 @@ def test_repeated_values_count_towards_a_limit(body, subject):
         await succeed(call, "POST", "/books/_search", under(TAGS, {"max": {"field": "n"}}) | {"size": 1})
         status, text = await call("POST", "/books/_search", body)
         assert (status, f"the {subject} exceed" in text.decode()) == (429, True), text[:500]
+
+    run_client(steps)
+
+
+def test_formatted_values_count_before_all_are_built(monkeypatch):
+    calls, format_number = count(), returned_fields.format_number
+    monkeypatch.setattr(returned_fields, "format_number", lambda *given: (next(calls), format_number(*given))[1])
+
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1?refresh", {"n": [*range(2000)]})
+        body = {"_source": False, "docvalue_fields": [{"field": "n", "format": "0" + "x" * 99}]}
+        assert (await call("POST", "/books/_search", body))[0] == 429
+        assert next(calls) < 500
 
     run_client(steps)
 

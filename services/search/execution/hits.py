@@ -111,7 +111,7 @@ def _apply_options(
         return decode_json_value(document.source if is_stored else visible or b"{}")
 
     if page.fields:
-        hit.fields = _encode_values(returned_fields(mapping, page, stored, source), size)
+        hit.fields = _encode_values(returned_fields(mapping, page, stored, source, size), size)
     if page.highlights:
         fragments = ((each.field, highlight(mapping, source, parent[:-1], each, size)) for each in page.highlights)
         hit.highlight = _encode_values(fragments, size)

@@ -1,14 +1,19 @@
 """Reads the values of `fields`, `stored_fields` and `docvalue_fields` from a document."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
+from itertools import product
 from typing import Any
 
+import msgspec
+
+from services.search.engine.deadline import until_deadline
 from services.search.mapping.documents import Stored, field_values, values_at
 from services.search.mapping.fields import Field, display_value, source_value
 from services.search.mapping.mapping import Mapping
 from services.search.number_format import format_number
 from services.search.plan import Page
+from services.search.result_size import ResultSize
 
 
 def _formatted(field: Field, value: Any, pattern: str) -> Any:
@@ -19,14 +24,23 @@ def _formatted(field: Field, value: Any, pattern: str) -> Any:
     return display_value(field.type, value, pattern or field.format)
 
 
+def _format_all(field: Field, values: Iterable[Any], patterns: list[str], size: ResultSize) -> list[Any]:
+    """Returns the values in each format, which can be far longer than they are. Raises SearchError."""
+    formatted, total = [], 0
+    for pattern, value in until_deadline(product(patterns, values)):
+        formatted.append(each := _formatted(field, value, pattern))
+        size.require_room(total := total + len(msgspec.json.encode(each)))
+    return formatted
+
+
 def returned_fields(
-    mapping: Mapping, page: Page, stored: Stored, source: Callable[[bool], Any]
+    mapping: Mapping, page: Page, stored: Stored, source: Callable[[bool], Any], size: ResultSize
 ) -> Iterator[tuple[str, list[Any]]]:
     """Yields the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
     scope = stored.nested[-1][0] if stored.nested else ""
     parsed = cache(lambda copies: field_values(mapping, source(copies), scope, copies=copies))
     stored_names, docvalue_names = set(page.stored_fields), set(page.docvalue_fields)
-    for name in page.fields:
+    for name in until_deadline(page.fields):
         if (field := mapping.fields.get(mapping.aliases.get(name, name))) is None:
             metadata: dict[str, list[Any]] = {"_id": [stored.document.id], "_seq_no": [stored.document.seq_no]}
             yield name, metadata.get(name, [])
@@ -37,10 +51,9 @@ def returned_fields(
         if field.key[0] == "-":
             values = values_at(source(is_stored), field.name)
         elif name in docvalue_names and field.key[0] not in "tr":
-            own = stored.values.get(field.key, ())
-            values = [_formatted(field, value, each) for each in page.formats.get(name, [""]) for value in own]
+            values = _format_all(field, stored.values.get(field.key, ()), page.formats.get(name, [""]), size)
         elif formats := page.formats.get(name):
-            values = [_formatted(field, value, formats[0]) for value in parsed(copies=False).get(field.name, ())]
+            values = _format_all(field, parsed(copies=False).get(field.name, ()), formats[:1], size)
         else:
             values = [source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ())]
         yield name, values
