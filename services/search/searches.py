@@ -5,6 +5,7 @@ index is behind or being rebuilt.
 """
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from itertools import starmap
 from typing import Any
@@ -17,8 +18,9 @@ from services.search.aggregations.kinds import may_grow_in_merge
 from services.search.catalog import Catalog, Target
 from services.search.catalog_store import CatalogStore, same_index
 from services.search.contexts import Points, Scrolls
-from services.search.cursors import Cursor, Scroll, SearchScope, compile_cursors
+from services.search.cursors import Cursor, Scroll, SearchScope, compile_cursors, timed_out
 from services.search.documents import FAILURES, DocumentStore, to_search_error
+from services.search.engine.deadline import run_with_deadline
 from services.search.engine.interface import QueryFailed, SearchIndexes
 from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, IndexBehind, SearchError, ShardNotLocal
 from services.search.execution.groups import groups_to_expand
@@ -217,12 +219,21 @@ class Searches:
                 if is_staged:
                     await asyncio.sleep(0)
                 has_timed_out = faults is not None and _drop_shard_result(search.cursors, faults, partial_results)
-                page = await self._indexes.run(merge) if _is_costly_to_merge(search) else merge()
+                page = await self._merge_in_thread(merge) if _is_costly_to_merge(search) else merge()
             continues = is_scroll
         finally:
             if not continues and self._holders.is_sparse:
                 self.remote.release(search.remote_ids())
         return page | {"timed_out": True} if has_timed_out else page
+
+    async def _merge_in_thread(self, merge: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+        deadline_s = self._now_s() + self.timeout_s
+
+        def check() -> None:
+            if self._now_s() > deadline_s:
+                raise timed_out()
+
+        return await self._indexes.run(partial(run_with_deadline, check, merge))
 
     async def _search_shards(
         self, search: Scroll, joined: ReadRound, timeout_s: float, is_scroll: bool, faults: CallFaults | None
@@ -329,10 +340,10 @@ class Searches:
             "skipped": 0,
             "failed": len(failed),
         }
-        timed_out = False
+        has_timed_out = False
         if failed:
             shards["failures"] = self._failures(failed)
-            timed_out = any(error.error_type == TIMEOUT for _, error in failed)
+            has_timed_out = any(error.error_type == TIMEOUT for _, error in failed)
         try:
             merged = merge_results(search.plan, results, aggregations=is_first, typed_keys=typed_keys)
         except TypeError:
@@ -347,7 +358,7 @@ class Searches:
                 cursor.offset, cursor.result = offset, None
         if search.cursors and search.cursors[0].terminate_after:
             merged["terminated_early"] = any(each.is_terminated for each in search.cursors)
-        return {"timed_out": timed_out, "_shards": shards, **merged}
+        return {"timed_out": has_timed_out, "_shards": shards, **merged}
 
     def _failures(self, failed: list[tuple[Cursor, SearchError]]) -> list[dict[str, Any]]:
         node = self._identity.member.name

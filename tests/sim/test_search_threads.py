@@ -36,6 +36,7 @@ VALIDATE, BUILD = (documents, "_validate"), (catalog_store, "build_index")
         (COMPILE, ("POST", "/a,b/_validate/query", {"query": LOOKUP}), True),
         (COMPILE, ("POST", "/a,b/_field_caps?fields=year", {"index_filter": LOOKUP}), True),
         (MERGE, ("POST", "/a/_search", {"aggs": TERMS}), False),
+        (MERGE, ("POST", "/a/_search", {"aggs": {"s": {"stats": {"field": "year", "format": "0.0"}}}}), True),
         (MERGE, ("POST", "/a/_search", {"aggs": {"all": {"global": {}, "aggs": HISTOGRAM}}}), True),
         (
             MERGE,

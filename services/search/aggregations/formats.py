@@ -5,6 +5,7 @@ from decimal import Decimal
 from typing import Any
 
 from services.search.aggregations.kinds import DATES, is_float
+from services.search.engine.deadline import check_deadline
 from services.search.errors import SearchError
 from services.search.mapping.dates import format_date, time_zone
 from services.search.mapping.fields import display_value
@@ -25,6 +26,7 @@ def formatted(aggregation: Aggregation, value: float | None) -> str | None:
     options = aggregation.options
     if value is None or not math.isfinite(value):
         return None
+    check_deadline()
     if aggregation.type in DATES or aggregation.kind.endswith("date_histogram"):
         try:
             return format_date(int(value), options["format"], time_zone(options.get("zone", "")))

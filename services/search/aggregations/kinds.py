@@ -25,6 +25,7 @@ BY_COUNT = ([("_count", True)], [["_count", True]])
 
 _GROWING = frozenset((*HISTOGRAMS, *PIPELINES))
 _INLINE_PERCENTS_MAX = 20
+_INLINE_FORMAT_LENGTH_MAX = 64
 _LISTED = frozenset((*RANGES, "filters"))
 """The kinds that have a bucket for each entry of the request, even without documents."""
 _ORIGINAL_KINDS = frozenset((
@@ -49,10 +50,12 @@ def needs_marker(aggregation: Aggregation) -> bool:
 
 
 def may_grow_in_merge(aggregations: list[Aggregation], *, is_nested: bool = False) -> bool:
-    """Returns whether merging small results can be costly, because it adds empty buckets or runs pipelines."""
+    """Returns whether merging small results can be costly, through empty buckets, pipelines or formats."""
     return any(
         each.kind in _GROWING
         or len(each.options.get("percents", ())) > _INLINE_PERCENTS_MAX
+        or (each.kind in MULTI_VALUE_METRICS and (each.type.startswith("date") or "number_format" in each.options))
+        or len(each.options.get("format") or "") > _INLINE_FORMAT_LENGTH_MAX
         or (is_nested and each.kind in _LISTED)
         or (each.children and (each.kind in _LISTED or may_grow_in_merge(each.children, is_nested=True)))
         for each in aggregations

@@ -17,7 +17,7 @@ from services.search.plan import Aggregation, Partial, SortKey
 
 Bucket = dict[str, Any]
 READ_BUCKETS_MAX = 500_000
-"""The limit on the buckets that the paths of one request read. A reduction has no deadline."""
+"""The limit on the buckets that the paths of one request read. Only formatting checks the deadline."""
 WINDOW_VALUES_MAX = 2_000_000
 """The limit on the values that the moving functions of one request read."""
 WINDOW_FUNCTIONS: dict[str, Callable[[list[float], float], float]] = {
