@@ -276,7 +276,8 @@ BENCHMARKS = {
         "among the nodes. After the first part, `orrery add` gives one of them six nodes. The CPU time is that of the "
         "last part, until all nodes are idle. Stored bytes are the disk space after a clean stop, without the Raft "
         "log, whose size does not depend on the amount of data. Documents are items of 250 bytes in one table, search "
-        "has one index of four shards, and objects have 1 KiB, so that they are stored in the metadata of 24 buckets.",
+        "has one index of four shards, and objects have 1 KiB, so that they are stored in the metadata of 24 buckets. "
+        "Their rows name the value of `objects.shards`.",
         "",
         "--scale 0.01 search",
         timeout_s=2400,
