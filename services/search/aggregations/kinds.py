@@ -54,7 +54,9 @@ def may_grow_in_merge(aggregations: list[Aggregation], *, is_nested: bool = Fals
     return any(
         each.kind in _GROWING
         or len(each.options.get("percents", ())) > _INLINE_PERCENTS_MAX
-        or (each.kind in MULTI_VALUE_METRICS and (each.type.startswith("date") or "number_format" in each.options))
+        or (each.kind in MULTI_VALUE_METRICS and each.type.startswith("date"))
+        or "number_format" in each.options
+        or (each.sources and may_grow_in_merge(each.sources))
         or len(each.options.get("format") or "") > _INLINE_FORMAT_LENGTH_MAX
         or (is_nested and each.kind in _LISTED)
         or (each.children and (each.kind in _LISTED or may_grow_in_merge(each.children, is_nested=True)))

@@ -15,7 +15,7 @@ from services.search.api.source_option import INVALID, SOURCE_PARAMETERS, Select
 from services.search.catalog import Catalog, Index, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.documents import UNAVAILABLE, DocumentStore, to_search_error
-from services.search.engine.deadline import run_with_deadline
+from services.search.engine.deadline import run_with_deadline, until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.mapping.documents import field_values, values_at
@@ -85,7 +85,7 @@ def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[s
         if field.key[0] == "-":
             found[field.name] = values_at(source, field.name)
         else:
-            found[field.name] = [source_value(field, value) for value in parsed.get(field.name, ())]
+            found[field.name] = [source_value(field, value) for value in until_deadline(parsed.get(field.name, ()))]
     return {name: values for name, values in found.items() if values}
 
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
-from itertools import product
 from typing import Any
 
 import msgspec
@@ -24,13 +23,13 @@ def _formatted(field: Field, value: Any, pattern: str) -> Any:
     return display_value(field.type, value, pattern or field.format)
 
 
-def _format_all(field: Field, values: Iterable[Any], patterns: list[str], size: ResultSize) -> list[Any]:
-    """Returns the values in each format, which can be far longer than they are. Raises SearchError."""
-    formatted, total = [], 0
-    for pattern, value in until_deadline(product(patterns, values)):
-        formatted.append(each := _formatted(field, value, pattern))
+def _within_limits(formatted: Iterable[Any], size: ResultSize) -> list[Any]:
+    """Collects values, which a format can make far longer than the document. Raises SearchError."""
+    values, total = [], 0
+    for each in until_deadline(formatted):
+        values.append(each)
         size.require_room(total := total + len(msgspec.json.encode(each)))
-    return formatted
+    return values
 
 
 def returned_fields(
@@ -48,12 +47,14 @@ def returned_fields(
         is_stored = name in stored_names
         if is_stored and field.scope != scope:
             continue
+        values: Iterable[Any]
         if field.key[0] == "-":
             values = values_at(source(is_stored), field.name)
         elif name in docvalue_names and field.key[0] not in "tr":
-            values = _format_all(field, stored.values.get(field.key, ()), page.formats.get(name, [""]), size)
+            own = stored.values.get(field.key, ())
+            values = (_formatted(field, value, each) for each in page.formats.get(name, [""]) for value in own)
         elif formats := page.formats.get(name):
-            values = _format_all(field, parsed(copies=False).get(field.name, ()), formats[:1], size)
+            values = (_formatted(field, value, formats[0]) for value in parsed(copies=False).get(field.name, ()))
         else:
-            values = [source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ())]
-        yield name, values
+            values = (source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ()))
+        yield name, _within_limits(values, size)

@@ -247,21 +247,20 @@ def values_at(source: Any, path: str) -> list[Any]:
     It checks the deadline once, and then takes time proportional to the size of the source.
     """
     check_deadline()
-    found, end = list[Any](), len(path)
-
-    def collect(value: Any, start: int) -> None:
-        if isinstance(value, list):
-            for each in value:
-                collect(each, start)
-        elif isinstance(value, dict):
-            for key in _candidate_keys(value, path, start):
-                if path.startswith(key, start) and path[(stop := start + len(key)) : stop + 1] in ("", "."):
-                    collect(value[key], min(stop + 1, end))
-        elif start == end:
-            found.extend(as_list(value))
-
-    collect(source, 0)
+    _collect(source, path, 0, found := list[Any]())
     return found
+
+
+def _collect(value: Any, path: str, start: int, found: list[Any]) -> None:
+    if isinstance(value, list):
+        for each in value:
+            _collect(each, path, start, found)
+    elif isinstance(value, dict):
+        for key in _candidate_keys(value, path, start):
+            if path.startswith(key, start) and path[(stop := start + len(key)) : stop + 1] in ("", "."):
+                _collect(value[key], path, min(stop + 1, len(path)), found)
+    elif start == len(path):
+        found += as_list(value)
 
 
 def _candidate_keys(members: dict[str, Any], path: str, start: int) -> Iterable[str]:
