@@ -39,7 +39,11 @@ class LoginFile:
 
     @property
     def exists(self) -> bool:
-        return os.path.lexists(self._path)  # A broken link must not open the console.
+        try:
+            os.lstat(self._path)
+        except OSError as error:  # Neither a broken link nor an inaccessible directory may open the console.
+            return not isinstance(error, FileNotFoundError)
+        return True
 
     def relying_party(self) -> "RelyingParty | None":
         """Returns the relying party for the current file, or None if the file is missing or invalid."""

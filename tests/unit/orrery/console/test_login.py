@@ -56,8 +56,9 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert statuses(access, ("cookie", str(jar))) == [401] * 3
     assert statuses(access, (KEY_HEADER, "secret")) == [200] * 3
     file.unlink()
-    file.symlink_to("missing")
+    file.symlink_to(file.name)
     assert statuses(access) == [401] * 3
+    assert LoginFile(str(file / "inaccessible.toml"), b"secret").exists
 
 
 @pytest.mark.parametrize("new_login", [None, LOGIN.replace('"admin"}', '"root"}'), "invalid", "anonymous"])
