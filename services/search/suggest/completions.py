@@ -8,6 +8,7 @@ from operator import eq, itemgetter
 import msgspec
 
 from services.search.engine import query as q
+from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import COUNT_NONE, Snapshot
 from services.search.execution.ranking import Ranked
 from services.search.mapping.completion import Suggestion, decode_suggestion
@@ -29,6 +30,7 @@ def fuzzy_ranges(keywords: list[str], prefix: str, rules: Fuzziness) -> Iterator
     first_row = [*range(min(len(rest), rules.edits + 1) + 1)]
     pending = [(0, len(keywords), exact, first_row, first_row)]
     while pending:
+        check_deadline()
         start, end, path, before, row = pending.pop()
         if row[-1] <= rules.edits:
             yield start, end, path
@@ -58,7 +60,9 @@ def _matches(snapshot: Snapshot, suggester: CompletionSuggester) -> Iterator[tup
         terms = snapshot.terms(suggester.key, prefix[: rules.prefix_length] if rules and is_fuzzy else prefix)
         keywords = list(map(itemgetter(0), terms))
         if suggester.pattern is not None:
-            keywords = [each for each in keywords if suggester.pattern.matches(each.rpartition("\0")[0])]
+            keywords = [
+                each for each in until_deadline(keywords) if suggester.pattern.matches(each.rpartition("\0")[0])
+            ]
         if rules is None or not is_fuzzy:
             yield keywords, len(prefix) if rules else 0
         elif keywords:
@@ -69,7 +73,7 @@ def _matches(snapshot: Snapshot, suggester: CompletionSuggester) -> Iterator[tup
 
 def _accepted(filters: list[ContextFilter], suggestion: Suggestion) -> Iterator[tuple[str, str, float]]:
     """Yields the name, the value and the boost of each context of an input that a filter accepts."""
-    for each in filters:
+    for each in until_deadline(filters):
         for value in suggestion.contexts.get(each.name, ()):
             if value.startswith(each.value) if each.is_prefix else value == each.value:
                 yield each.name, value, each.boost

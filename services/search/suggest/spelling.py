@@ -5,6 +5,7 @@ from functools import lru_cache
 from math import ceil
 
 from services.search.engine import query as q
+from services.search.engine.deadline import until_deadline
 from services.search.engine.interface import Snapshot
 from services.search.suggest.messages import Option, Spelling
 
@@ -53,7 +54,7 @@ class Dictionary:
             if abs(len(term) - length) <= edits_max and len(absent(term)) <= edits_max and term and term != word
         ]
         options = []
-        for term in candidates:
+        for term in until_deadline(candidates):
             if edits := next((each.distance for each in matchers if each.matches(term)), 0):
                 score = 1 - edits / min(len(term), length)
                 # The dictionary's frequencies include deleted documents, which differ among the replicas.
