@@ -49,15 +49,18 @@ def needs_marker(aggregation: Aggregation) -> bool:
     )
 
 
+def _has_costly_format(aggregation: Aggregation) -> bool:
+    options = aggregation.options
+    return "number_format" in options or len(options.get("format") or "") > _INLINE_FORMAT_LENGTH_MAX
+
+
 def may_grow_in_merge(aggregations: list[Aggregation], *, is_nested: bool = False) -> bool:
     """Returns whether merging small results can be costly, through empty buckets, pipelines or formats."""
     return any(
         each.kind in _GROWING
         or len(each.options.get("percents", ())) > _INLINE_PERCENTS_MAX
         or (each.kind in MULTI_VALUE_METRICS and each.type.startswith("date"))
-        or "number_format" in each.options
-        or (each.sources and may_grow_in_merge(each.sources))
-        or len(each.options.get("format") or "") > _INLINE_FORMAT_LENGTH_MAX
+        or any(map(_has_costly_format, (each, *each.sources)))
         or (is_nested and each.kind in _LISTED)
         or (each.children and (each.kind in _LISTED or may_grow_in_merge(each.children, is_nested=True)))
         for each in aggregations

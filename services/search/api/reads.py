@@ -15,9 +15,10 @@ from services.search.api.source_option import INVALID, SOURCE_PARAMETERS, Select
 from services.search.catalog import Catalog, Index, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.documents import UNAVAILABLE, DocumentStore, to_search_error
-from services.search.engine.deadline import run_with_deadline, until_deadline
+from services.search.engine.deadline import run_with_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
+from services.search.execution.returned_fields import within_limits
 from services.search.mapping.documents import field_values, values_at
 from services.search.mapping.fields import source_value
 from services.search.mapping.mapping import Mapping
@@ -25,6 +26,7 @@ from services.search.options import Options, as_list
 from services.search.query.page import PATTERNS_MAX
 from services.search.record_reads import DocumentReader
 from services.search.records import Change
+from services.search.result_size import ResultSize
 from services.search.work_budget import ThreadRequired
 from services.search.writes import CONFLICT
 from structures.json_values import decode_json_value
@@ -79,13 +81,14 @@ def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[s
     fields = [
         each for each in map(mapping.fields.get, dict.fromkeys(names)) if each and each.is_stored and not each.scope
     ]
-    source = decode_json_value(encoded)
+    source, size = decode_json_value(encoded), ResultSize("stored fields", HITS_BYTES_MAX)
     parsed, found = field_values(mapping, source, "", copies=True), {}
     for field in fields:
         if field.key[0] == "-":
             found[field.name] = values_at(source, field.name)
         else:
-            found[field.name] = [source_value(field, value) for value in until_deadline(parsed.get(field.name, ()))]
+            found[field.name] = within_limits(map(partial(source_value, field), parsed.get(field.name, ())), size)
+        size.add(len(msgspec.json.encode(found[field.name])))
     return {name: values for name, values in found.items() if values}
 
 

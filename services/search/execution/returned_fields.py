@@ -23,7 +23,7 @@ def _formatted(field: Field, value: Any, pattern: str) -> Any:
     return display_value(field.type, value, pattern or field.format)
 
 
-def _within_limits(formatted: Iterable[Any], size: ResultSize) -> list[Any]:
+def within_limits(formatted: Iterable[Any], size: ResultSize) -> list[Any]:
     """Collects values, which a format can make far longer than the document. Raises SearchError."""
     values, total = [], 0
     for each in until_deadline(formatted):
@@ -57,4 +57,4 @@ def returned_fields(
             values = (_formatted(field, value, formats[0]) for value in parsed(copies=False).get(field.name, ()))
         else:
             values = (source_value(field, value) for value in parsed(copies=is_stored).get(field.name, ()))
-        yield name, _within_limits(values, size)
+        yield name, within_limits(values, size)

@@ -55,9 +55,10 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     file.write_text("invalid")
     assert statuses(access, ("cookie", str(jar))) == [401] * 3
     assert statuses(access, (KEY_HEADER, "secret")) == [200] * 3
-    file.unlink()
-    file.symlink_to(file.name)
-    assert statuses(access) == [401] * 3
+    for target in ("missing", file.name):
+        file.unlink()
+        file.symlink_to(target)
+        assert statuses(access) == [401] * 3
     assert LoginFile(str(file / "inaccessible.toml"), b"secret").exists
 
 
