@@ -88,7 +88,7 @@ def _matching(text: str, terms: list[str]) -> Array:
         lines = "\n".join([*("" if "\n" in term else term for term in terms), ""]).encode()
     for pattern in (query.pattern, *query.others):
         result &= _matching_lines(pattern, lines)
-    result[multiline] = [query.matches(terms[at]) for at in multiline]
+    result[multiline] = [query.matches(terms[at]) for at in until_deadline(multiline)]
     return result
 
 
