@@ -2,6 +2,7 @@
 
 import logging
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -34,24 +35,25 @@ class LoginFile:
     def __init__(self, path: str, cookie_key: bytes) -> None:
         self._path = path
         self._cookie_key = cookie_key
-        self._stamp: FileStamp = None
+        self._state: tuple[bool, FileStamp] = (False, None)
         self._party: RelyingParty | None = None
 
     @property
     def exists(self) -> bool:
+        """False only if the directory is accessible and has no such entry, so that no error opens the console."""
         try:
             os.lstat(self._path)
-        except OSError as error:  # Neither a broken link nor an inaccessible directory may open the console.
-            return not isinstance(error, FileNotFoundError)
+        except OSError as error:
+            return not (isinstance(error, FileNotFoundError) and Path(self._path).parent.is_dir())
         return True
 
     def relying_party(self) -> "RelyingParty | None":
         """Returns the relying party for the current file, or None if the file is missing or invalid."""
-        stamp = file_stamp(self._path)
-        if stamp != self._stamp:
+        state = (self.exists, file_stamp(self._path))
+        if state != self._state:
             from cluster.oidc.login import RelyingParty  # Only a console with a login file needs this code.
 
-            self._stamp, self._party = stamp, None
+            self._state, self._party = state, None
             try:
                 options = read_login_options(self._path)
                 self._party = RelyingParty(

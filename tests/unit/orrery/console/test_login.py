@@ -59,7 +59,9 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         file.unlink()
         file.symlink_to(target)
         assert statuses(access) == [401] * 3
-    assert LoginFile(str(file / "inaccessible.toml"), b"secret").exists
+    (tmp_path / "broken").symlink_to("missing")
+    for directory in (file, tmp_path / "broken", tmp_path / "missing"):
+        assert LoginFile(str(directory / "login.toml"), b"secret").exists
 
 
 @pytest.mark.parametrize("new_login", [None, LOGIN.replace('"admin"}', '"root"}'), "invalid", "anonymous"])
