@@ -28,6 +28,7 @@ class _CpuTimer:
         self.listeners: list[Callable[[], None]] = []
         self._lock = threading.RLock()
         self._handled_cpu_s = 0.0
+        self._is_handling = False
         self._stop = threading.Event()
 
     def start(self) -> None:
@@ -48,10 +49,16 @@ class _CpuTimer:
         self._stop.set()
 
     def _on_signal(self, *_: object) -> None:
-        with self._lock:
-            self._handled_cpu_s = time.process_time()
-            for listener in self.listeners:
-                listener()
+        if self._is_handling:  # A listener can raise an exception, which must not end another listener.
+            return
+        self._is_handling = True
+        try:
+            with self._lock:
+                self._handled_cpu_s = time.process_time()
+                for listener in self.listeners:
+                    listener()
+        finally:
+            self._is_handling = False
 
     def _run_watchdog(
         self, stop: threading.Event, main_cpu_s: Callable[[], float], loop: asyncio.AbstractEventLoop | None

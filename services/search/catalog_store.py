@@ -284,6 +284,7 @@ class CatalogStore:
                 lambda: self.cached_mapping(index) or Mapping(index.settings, index.mappings),
                 [index],
                 self.threads.lane(("mapping", index.id)),
+                limit_s=inf,  # The index would be unusable without its mapping.
             )
             self._mappings[index.id] = index.version, mapping
         return mapping

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from services.search.aggregations.reduction import prefer_mapped
 from services.search.catalog import Index, Target, choose_shard
 from services.search.engine import query as q
-from services.search.engine.deadline import run_with_deadline, until_deadline
+from services.search.engine.deadline import run_with_deadline, timed_out, until_deadline
 from services.search.engine.interface import COUNT_NONE, Address, Snapshot
-from services.search.errors import QUERY_SHARD, TIMEOUT, SearchError
+from services.search.errors import QUERY_SHARD, SearchError
 from services.search.execution.search import ShardSearch
 from services.search.mapping.fields import NODE
 from services.search.mapping.mapping import Mapping
@@ -28,11 +28,6 @@ from services.search.work_budget import charge_inline
 SHARD_PAGE_BYTES_MIN = 1 << 20
 _COMPARED_PLANS = 8
 _FILTER_COST_FACTOR = 4
-
-
-def timed_out() -> SearchError:
-    """Returns the error of a search that has reached its deadline."""
-    return SearchError(TIMEOUT, "the search exceeded its time limit", 504)
 
 
 class TimedSnapshot(Struct):

@@ -2,6 +2,7 @@
 
 import asyncio
 from functools import partial
+from math import inf
 
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.search.v1 import search_pb2
@@ -10,6 +11,7 @@ from cluster.service.placed import PlacedService
 from net.http import HttpLimits
 from runtime import Disk
 from runtime.real import RealDisk
+from runtime.real.interrupts import interrupt_overdue_steps
 from runtime.real.resident_memory import ResidentMemory
 from runtime.tasks import TaskScope
 from services.search.api.admin import AdminApi
@@ -58,13 +60,13 @@ ENGINE_BUDGET = LsmOptions(
 )
 
 
-def create_indexes(disk: Disk) -> SearchIndexes:
+def create_indexes(disk: Disk, timeout_s: float = inf) -> SearchIndexes:
     """Returns tantivy's indexes on a real disk, and simulated indexes on a simulated disk.
 
     Raises TypeError for any other disk, such as a wrapper: tantivy opens its own files, and would bypass it.
     """
     if isinstance(disk, RealDisk):
-        return TantivyIndexes(disk.resolve)
+        return TantivyIndexes(disk.resolve, timeout_s)
     # Imported lazily: production nodes do not load the simulator.
     from runtime.sim import SimDisk
     from services.search.engine.simulated import SimulatedIndexes
@@ -82,7 +84,7 @@ class SearchService(PlacedService[SearchConfig]):
 
     def __init__(self, process: Process, config: SearchConfig) -> None:
         super().__init__(process, config, ENGINE_BUDGET)
-        self._indexes = create_indexes(process.disk)
+        self._indexes = create_indexes(process.disk, config.search.timeout_ms / 1000)
         self._metrics = SearchMetrics(process.metrics)
         resident = ResidentMemory(config.search.memory_bytes_max)
         is_exhausted = (
@@ -173,6 +175,7 @@ class SearchService(PlacedService[SearchConfig]):
         scope.spawn(self.groups.run_on_leaders(self.feeder.purge_tombstones, "tombstone removal"), name="tombstones")
         spawn_job(scope, "feeder", partial(self.feeder.run, scope))
         spawn_job(scope, "scroll expiry", self._expire_scrolls)
+        scope.spawn(self._interrupt_overdue_steps(), name="time limits")
         scope.spawn(self.feeder.release_memory(), name="idle memory")
         scope.spawn(self.searches.rounds.run(), name="read rounds")
         scope.spawn(self.searches.tasks.run(), name="search tasks")
@@ -184,6 +187,10 @@ class SearchService(PlacedService[SearchConfig]):
             await self.feeder.close()
         self._indexes.close()
         await super().close()
+
+    async def _interrupt_overdue_steps(self) -> None:
+        with self.process.runtime.pulse(interrupt_overdue_steps):
+            await asyncio.Event().wait()
 
     async def _expire_scrolls(self) -> None:
         while True:

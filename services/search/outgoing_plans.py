@@ -5,7 +5,8 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 
 from net.rpc.factories import DEFAULT_OPTIONS
-from services.search.cursors import Cursor, timed_out
+from services.search.cursors import Cursor
+from services.search.engine.deadline import timed_out
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.peers import ShardRequest
 from services.search.plan_size import expanded_size

@@ -5,7 +5,6 @@ index is behind or being rebuilt.
 """
 
 import asyncio
-from collections.abc import Callable
 from functools import partial
 from itertools import starmap
 from typing import Any
@@ -14,13 +13,14 @@ from msgspec.structs import replace
 
 from cluster.pipeline.faults.rule import PARTIAL, STALE
 from runtime import Runtime
+from runtime.real.interrupts import run_interruptibly
 from services.search.aggregations.kinds import may_grow_in_merge
 from services.search.catalog import Catalog, Target
 from services.search.catalog_store import CatalogStore, same_index
 from services.search.contexts import Points, Scrolls
-from services.search.cursors import Cursor, Scroll, SearchScope, compile_cursors, timed_out
+from services.search.cursors import Cursor, Scroll, SearchScope, compile_cursors
 from services.search.documents import FAILURES, DocumentStore, to_search_error
-from services.search.engine.deadline import run_with_deadline
+from services.search.engine.deadline import run_within, timed_out
 from services.search.engine.interface import QueryFailed, SearchIndexes
 from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, IndexBehind, SearchError, ShardNotLocal
 from services.search.execution.groups import groups_to_expand
@@ -46,6 +46,8 @@ SEARCHES_MAX = 256
 INLINE_MERGE_BYTES_MAX = 300_000
 """The size of the shards' results up to which aggregations, suggestions and groups are merged on the event loop."""
 INLINE_MERGE_HITS_MAX = 20_000
+INLINE_MERGE_S_MAX = 3.0
+"""The time after which a merge on the event loop fails. It should take milliseconds, and cannot be repeated."""
 INLINE_FIELDS_MAX = 1000
 """The most fields of all indexes for which a search is compiled on the event loop. A pattern can select them all."""
 
@@ -219,21 +221,15 @@ class Searches:
                 if is_staged:
                     await asyncio.sleep(0)
                 has_timed_out = faults is not None and _drop_shard_result(search.cursors, faults, partial_results)
-                page = await self._merge_in_thread(merge) if _is_costly_to_merge(search) else merge()
+                if _is_costly_to_merge(search):
+                    page = await self._indexes.run(partial(run_within, self._now_s, self.timeout_s, merge))
+                else:
+                    page = run_interruptibly(merge, INLINE_MERGE_S_MAX, timed_out)
             continues = is_scroll
         finally:
             if not continues and self._holders.is_sparse:
                 self.remote.release(search.remote_ids())
         return page | {"timed_out": True} if has_timed_out else page
-
-    async def _merge_in_thread(self, merge: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-        deadline_s = self._now_s() + self.timeout_s
-
-        def check() -> None:
-            if self._now_s() > deadline_s:
-                raise timed_out()
-
-        return await self._indexes.run(partial(run_with_deadline, check, merge))
 
     async def _search_shards(
         self, search: Scroll, joined: ReadRound, timeout_s: float, is_scroll: bool, faults: CallFaults | None

@@ -4,14 +4,16 @@ import asyncio
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from math import inf
 from typing import Literal, TypeVar
 from weakref import WeakValueDictionary
 
 import msgspec
 
+from runtime.real.interrupts import run_interruptibly
 from runtime.tasks import run_exclusively
-from services.search.engine.deadline import run_with_deadline
+from services.search.engine.deadline import run_with_deadline, timed_out
 
 ResultT = TypeVar("ResultT")
 
@@ -21,6 +23,8 @@ INLINE_CHARACTERS_MAX = 20_000
 """The characters that all stages of analyzers together may process on the event loop for one request."""
 INLINE_S_MAX = 0.05
 """The time after which the steps of a request leave the event loop at their next charge or deadline check."""
+STEP_S_MAX = 120.0
+"""The time after which a step in a thread is interrupted."""
 THREADS_MAX = 3
 """The steps that run at a time. Each thread slows the event loop, and a step can take hundreds of megabytes."""
 _inline: "ContextVar[WorkBudget | None]" = ContextVar("inline_budget", default=None)
@@ -92,7 +96,12 @@ class WorkBudget:
         self.remaining_characters: float = INLINE_CHARACTERS_MAX
 
     async def run(
-        self, step: Callable[[], ResultT], definitions: Iterable[object], lane: asyncio.Lock | None = None
+        self,
+        step: Callable[[], ResultT],
+        definitions: Iterable[object],
+        lane: asyncio.Lock | None = None,
+        *,
+        limit_s: float = STEP_S_MAX,
     ) -> ResultT:
         """Calls a thread-safe, repeatable `step`, whose uncharged work is proportional to the size of `definitions`."""
         for each in definitions:
@@ -102,18 +111,24 @@ class WorkBudget:
         if self._remaining_bytes >= 0:
             with suppress(ThreadRequired):
                 return self.run_inline(step)
-        return await self.run_in_thread(step, lane)
+        return await self.run_in_thread(step, lane, limit_s=limit_s)
 
     def run_inline(self, step: Callable[[], ResultT]) -> ResultT:
         """Calls `step` on the event loop. Raises ThreadRequired if it charges too much work or takes too long."""
         token, self.deadline_s = _inline.set(self), self.now_s() + self._remaining_s
         try:
-            return run_with_deadline(charge_inline, step)
+            return run_interruptibly(partial(run_with_deadline, charge_inline, step), 0, ThreadRequired)
         finally:
             _inline.reset(token)
             self._remaining_s = self.deadline_s - self.now_s()
 
-    async def run_in_thread(self, step: Callable[[], ResultT], lane: asyncio.Lock | None = None) -> ResultT:
-        """Calls a thread-safe `step` whose cost is high or unknown. `lane` comes from `WorkThreads.lane`."""
+    async def run_in_thread(
+        self, step: Callable[[], ResultT], lane: asyncio.Lock | None = None, *, limit_s: float = STEP_S_MAX
+    ) -> ResultT:
+        """Calls a thread-safe `step` whose cost is high or unknown. Raises SearchError after `limit_s`.
+
+        `lane` comes from `WorkThreads.lane`.
+        """
+        limited = partial(run_interruptibly, step, limit_s, partial(timed_out, "the request"))
         async with self._one_thread:
-            return await run_exclusively(lane or self._threads, step)
+            return await run_exclusively(lane or self._threads, limited)

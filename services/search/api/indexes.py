@@ -268,7 +268,7 @@ class IndexApi:
                 raise SearchError(TIMEOUT, f"_analyze exceeded its time limit of {ANALYZE_S_MAX} seconds", 504)
 
         step = partial(run_with_deadline, check, partial(analyze, mapping, call.json()))
-        return await WorkBudget(self._analyzer_thread).run_in_thread(step)
+        return await WorkBudget(self._analyzer_thread).run_in_thread(step, limit_s=ANALYZE_S_MAX)
 
     async def get_mapping(self, call: Call, index: str = "") -> Any:
         found = await self._find(call, index)

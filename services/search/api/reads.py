@@ -1,6 +1,5 @@
 """The APIs that read documents by ID: `_doc`, `_source` and `_mget`."""
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -8,15 +7,13 @@ from typing import Any
 import msgspec
 
 from cluster.pipeline import AccessDenied
-from runtime.tasks import run_exclusively
 from services.search.api.documents import long_option
 from services.search.api.rest import Call, RestApi
 from services.search.api.source_option import INVALID, SOURCE_PARAMETERS, Selection, SourceSelector, source_filter
 from services.search.catalog import Catalog, Index, index_not_found
 from services.search.catalog_store import CatalogStore
 from services.search.documents import UNAVAILABLE, DocumentStore, to_search_error
-from services.search.engine.deadline import run_with_deadline
-from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.execution.returned_fields import within_limits
 from services.search.mapping.documents import field_values, values_at
@@ -34,7 +31,6 @@ from structures.json_values import decode_json_value
 MGET_ITEMS_MAX = 10_000
 READ_US = 30
 """The estimated time to read a document."""
-STORED_FIELDS_S_MAX = 30.0
 
 
 class _Read(msgspec.Struct):
@@ -90,16 +86,6 @@ def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[s
             found[field.name] = within_limits(map(partial(source_value, field), parsed.get(field.name, ())), size)
         size.add(len(msgspec.json.encode(found[field.name])))
     return {name: values for name, values in found.items() if values}
-
-
-def _run_in_time(extract: Callable[[], dict[str, list[Any]]], now_s: Callable[[], float]) -> dict[str, list[Any]]:
-    deadline_s = now_s() + STORED_FIELDS_S_MAX
-
-    def check() -> None:
-        if now_s() > deadline_s:
-            raise SearchError(TIMEOUT, "reading the stored fields exceeded its time limit", 504)
-
-    return run_with_deadline(check, extract)
 
 
 class ReadApi:
@@ -222,4 +208,4 @@ class ReadApi:
             await self._selector.yielder.record_work(len(source) + len(read.stored_fields))
             with suppress(ThreadRequired):
                 return budget.run_inline(extract)
-        return await run_exclusively(self._selector.thread, partial(_run_in_time, extract, budget.now_s))
+        return await self._selector.run_in_thread(extract)

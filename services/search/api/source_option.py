@@ -1,19 +1,23 @@
 """The option `_source` of the APIs that return documents by ID."""
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
 from runtime.pacing import SLICE_US, CooperativeYielder
-from runtime.tasks import run_exclusively
 from services.search.api.rest import Call
 from services.search.execution.source_filter import SourceFilter
 from services.search.options import Options, check_patterns
 from services.search.query.page import PATTERNS_MAX
+from services.search.work_budget import WorkBudget
 from structures.json_values import decode_json_value
 
+ResultT = TypeVar("ResultT")
+
+SELECTION_S_MAX = 30.0
 INVALID = "action_request_validation_exception"
 SOURCE_PARAMETERS = "routing _source _source_excludes _source_includes"
 
@@ -69,7 +73,7 @@ class SourceSelector:
 
     def __init__(self) -> None:
         self.yielder = CooperativeYielder()
-        self.thread = asyncio.Lock()
+        self._thread = asyncio.Lock()
 
     async def select(self, source: bytes, selection: Selection) -> msgspec.Raw:
         """Returns the part of a source that a `_source` option selects. An expensive filter runs in a thread."""
@@ -79,4 +83,8 @@ class SourceSelector:
         if (cost_us := (1 + patterns) * (1 + len(source) // 16)) <= SLICE_US:
             await self.yielder.record_work(cost_us)
             return selection.apply(source)
-        return await run_exclusively(self.thread, partial(selection.apply, source))
+        return await self.run_in_thread(partial(selection.apply, source))
+
+    async def run_in_thread(self, select: Callable[[], ResultT]) -> ResultT:
+        """Calls a function that selects parts of one document. Raises SearchError after `SELECTION_S_MAX`."""
+        return await WorkBudget(self._thread).run_in_thread(select, limit_s=SELECTION_S_MAX)

@@ -4,8 +4,28 @@ from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from typing import TypeVar
 
+from services.search.errors import TIMEOUT, SearchError
+
 ResultT = TypeVar("ResultT")
 _check: ContextVar[Callable[[], None]] = ContextVar("check_deadline", default=lambda: None)
+
+
+def timed_out(subject: str = "the search") -> SearchError:
+    """Returns the error of a step that has reached its deadline."""
+    return SearchError(TIMEOUT, f"{subject} exceeded its time limit", 504)
+
+
+def run_within(
+    now_s: Callable[[], float], limit_s: float, step: Callable[[], ResultT], error: Callable[[], Exception] = timed_out
+) -> ResultT:
+    """Calls `step`, whose checks of the deadline raise `error()` after `limit_s`."""
+    deadline_s = now_s() + limit_s
+
+    def check() -> None:
+        if now_s() > deadline_s:
+            raise error()
+
+    return run_with_deadline(check, step)
 
 
 def run_with_deadline(check: Callable[[], None], search: Callable[[], ResultT]) -> ResultT:

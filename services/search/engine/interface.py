@@ -182,10 +182,10 @@ class SearchIndexes(Protocol):
         """Deletes a closed index, if it exists."""
 
     async def run(self, search: Callable[[], ResultT]) -> ResultT:
-        """Calls a function that reads snapshots, outside the event loop. Raises IndexBusy or QueryFailed."""
+        """Calls a function that reads snapshots, outside the event loop. Raises IndexBusy, QueryFailed or a timeout."""
 
     def run_inline(self, search: Callable[[], ResultT]) -> ResultT | None:
-        """Calls a short function that reads snapshots, on the event loop. Raises QueryFailed.
+        """Calls a short function that reads snapshots, on the event loop. Raises QueryFailed or a timeout.
 
         Returns None without calling it if such functions have used up their time in this iteration of the loop.
         """

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
+from math import inf
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
@@ -25,6 +26,8 @@ import msgspec
 import tantivy
 
 from runtime.memory import release_free_memory
+from runtime.real.interrupts import run_interruptibly
+from services.search.engine.deadline import timed_out
 from services.search.engine.interface import (
     WRITE_THREADS,
     Change,
@@ -89,6 +92,10 @@ def _guarded(call: Callable[[], ResultT], error_type: type[Exception]) -> Result
         if isinstance(error, ValueError | msgspec.DecodeError) or type(error).__name__ == "PanicException":
             raise error_type(str(error)) from error
         raise
+
+
+def _run_search(search: Callable[[], ResultT], limit_s: float) -> ResultT:
+    return _guarded(lambda: run_interruptibly(search, limit_s, timed_out), QueryFailed)
 
 
 class TantivyIndex:
@@ -369,8 +376,9 @@ def _remove(path: str) -> None:
 class TantivyIndexes:
     """The real `SearchIndexes`. `resolve` converts a path on the process's disk to an absolute path."""
 
-    def __init__(self, resolve: Callable[[str], str]) -> None:
+    def __init__(self, resolve: Callable[[str], str], timeout_s: float = inf) -> None:
         self._resolve = resolve
+        self._timeout_s = timeout_s
         self._writes = ThreadPoolExecutor(WRITE_THREADS, "index-write")
         self._searches = ThreadPoolExecutor(SEARCH_THREADS, "index-search")
         self._resumes = ThreadPoolExecutor(1, "index-resume")
@@ -395,7 +403,7 @@ class TantivyIndexes:
         self._queued += 1
         pending = [search]  # The executor keeps a cancelled call, and all that it refers to, until a thread is free.
         try:
-            return await asyncio.wrap_future(self._searches.submit(lambda: _guarded(pending.pop(), QueryFailed)))
+            return await asyncio.wrap_future(self._searches.submit(lambda: _run_search(pending.pop(), self._timeout_s)))
         finally:
             pending.clear()
             self._queued -= 1
@@ -406,7 +414,7 @@ class TantivyIndexes:
             asyncio.get_running_loop().call_soon(self._end_iteration)
         elif time.monotonic() - self._inline_since_s > INLINE_S_MAX:
             return None
-        return _guarded(search, QueryFailed)
+        return _run_search(search, 0)
 
     async def release_memory(self) -> None:
         await asyncio.wrap_future(self._writes.submit(release_free_memory))

@@ -1,0 +1,96 @@
+"""Interrupts computations that overrun their time limits, even in loops that check no deadline.
+
+It has an effect only while `interrupt_overdue_steps` is a listener of `Runtime.pulse`, and so never in a simulation.
+"""
+
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextvars import copy_context
+from types import FrameType
+from typing import TypeVar
+
+ResultT = TypeVar("ResultT")
+
+GRACE_PULSES = 20
+"""The pulses between a step's limit and its interruption: about one second in which the process has used the CPU."""
+
+
+class _Interrupted(BaseException):
+    """Ends a step. It is not an Exception, so that the step cannot take it for one of its own errors."""
+
+
+class _Step:
+    """A running step. The first pulse starts its time, so that a short step does not read the clock."""
+
+    limit_s: float
+    seen_s: float | None = None
+    overdue_pulses = 0
+    was_interrupted = False
+
+
+_steps: dict[int, _Step] = {}
+"""The outermost step of each thread."""
+_lock = threading.RLock()  # A pulse can begin while the main thread holds it.
+
+
+def run_interruptibly(step: Callable[[], ResultT], limit_s: float, error: Callable[[], Exception]) -> ResultT:
+    """Calls `step`, and raises `error()` if it is interrupted. Within another step, only the outer limit applies.
+
+    The step can end after any call or iteration in Python, so it must not leave shared state incomplete at these
+    points. Native code and imports are not interrupted.
+    """
+    if (thread := threading.get_ident()) in _steps:
+        return step()
+    own = _Step()
+    own.limit_s = limit_s
+    try:
+        try:
+            _steps[thread] = own
+            return copy_context().run(step)  # An interrupted step might not reset its context variables.
+        finally:
+            _finish(thread, own)
+    except _Interrupted:
+        _finish(thread, own)  # The interruption might have ended the first call.
+    raise error()
+
+
+def _finish(thread: int, step: _Step) -> None:
+    with _lock:
+        _steps.pop(thread, None)
+        if step.was_interrupted:
+            _set_pending_exception(thread, None)
+
+
+def interrupt_overdue_steps() -> None:
+    """Interrupts each step that has exceeded its limit for `GRACE_PULSES` calls."""
+    if not _steps:
+        return
+    now_s, caller, is_own_step_due = time.monotonic(), threading.get_ident(), False
+    with _lock:
+        for thread, step in _steps.copy().items():
+            if step.seen_s is None:
+                step.seen_s = now_s
+            step.overdue_pulses += now_s - step.seen_s >= step.limit_s
+            if step.overdue_pulses < GRACE_PULSES or _is_importing(sys._current_frames().get(thread)):
+                continue
+            if thread == caller:
+                step.overdue_pulses, is_own_step_due = 0, True
+            elif thread != threading.main_thread().ident:  # The main thread could be about to call other listeners.
+                step.overdue_pulses, step.was_interrupted = 0, True
+                _set_pending_exception(thread, _Interrupted)
+    if is_own_step_due:
+        raise _Interrupted
+
+
+def _is_importing(frame: FrameType | None) -> bool:
+    while frame is not None and not frame.f_code.co_filename.startswith("<frozen importlib"):
+        frame = frame.f_back
+    return frame is not None
+
+
+def _set_pending_exception(thread: int, exception: type[BaseException] | None) -> None:
+    import ctypes  # Imported lazily: it costs a megabyte.
+
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), exception and ctypes.py_object(exception))

@@ -1,0 +1,70 @@
+"""Tests that steps are interrupted after their limits, in any thread, and that nothing else is."""
+
+import importlib
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from contextvars import ContextVar
+
+import pytest
+
+from runtime.real import interrupts
+from runtime.real.busy_timer import notify_while_busy
+from runtime.real.interrupts import interrupt_overdue_steps, run_interruptibly
+
+variable = ContextVar("variable", default="outer")
+
+
+@pytest.fixture(autouse=True)
+def short_grace(monkeypatch):
+    monkeypatch.setattr(interrupts, "GRACE_PULSES", 1)
+
+
+def spin():
+    variable.set("inner")
+    while True:
+        with suppress(Exception):
+            str(1)
+
+
+def test_the_main_thread_is_interrupted_by_the_pulse():
+    with notify_while_busy(interrupt_overdue_steps):
+        for _ in range(2):
+            with pytest.raises(TimeoutError):
+                run_interruptibly(lambda: run_interruptibly(spin, 1000, ValueError), 0, TimeoutError)
+    assert variable.get() == "outer"
+
+
+def test_a_step_within_its_limit_or_an_import_is_not_interrupted(tmp_path, monkeypatch):
+    assert run_interruptibly(lambda: [interrupt_overdue_steps(), interrupt_overdue_steps()], 1000, TimeoutError)
+    (tmp_path / "long_import.py").write_text(f"import {interrupts.__name__} as own\nown.interrupt_overdue_steps()\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert run_interruptibly(lambda: importlib.import_module("long_import"), 0, TimeoutError).own is interrupts
+
+
+def test_another_thread_is_interrupted_and_remains_usable():
+    with ThreadPoolExecutor(1) as pool:
+        future = pool.submit(run_interruptibly, spin, 0, TimeoutError)
+        while not wait([future], 0.01).done:
+            interrupt_overdue_steps()
+        assert isinstance(future.exception(), TimeoutError)
+        assert pool.submit(variable.get).result() == "outer"
+
+
+def test_an_interruption_never_reaches_the_code_after_its_step():
+    started, proceed = threading.Semaphore(0), threading.Semaphore(0)
+
+    def step():
+        started.release()
+        proceed.acquire()
+
+    with ThreadPoolExecutor(1) as pool:
+        for number in range(200):
+            future = pool.submit(run_interruptibly, step, 0, TimeoutError)
+            started.acquire()
+            proceed.release()
+            if number % 2:
+                wait([future], 0.00005)
+            interrupt_overdue_steps()
+            assert isinstance(future.exception(), TimeoutError | None)
+            assert pool.submit(lambda: sum(each for each in range(100))).result() == 4950
