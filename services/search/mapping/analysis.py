@@ -228,6 +228,7 @@ class Analysis:
         if (kind := options.text("type", "custom")) == "custom":
             tokenizer, filters = options.required("tokenizer"), as_list(options.get("filter"))
         else:
+            options.get("tokenizer")  # OpenSearch ignores it.
             tokenizer, filters = _built_in(kind, options)
         references = as_list(options.get("char_filter"))
         options.choice("position_increment_gap", (str(POSITION_GAP),), str(POSITION_GAP))

@@ -284,3 +284,8 @@ def test_patterns_are_truncated_and_an_uncertain_case_is_approximate():
         check_pattern_text(analyzer, "maß")
     with pytest.raises(Approximate, match="outer spaces"):
         check_pattern_text(Mapping({}, {}).analysis.build(chain("trim")), "new ")
+
+
+def test_a_built_in_analyzer_ignores_a_tokenizer():
+    settings = {"analysis": {"analyzer": {"url": {"type": "standard", "tokenizer": "keyword"}}}}
+    assert terms({"analyzer": "url"}, "A b", settings) == "a@0|b@1"
