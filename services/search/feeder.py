@@ -18,7 +18,6 @@ from functools import cache, partial
 from math import inf
 
 from cluster.jobs import job_item
-from cluster.replica import ReplicaError
 from cluster.replica.fixed_shards import FixedShards
 from cluster.replica.shards import Shard
 from cluster.service.free_space import FreeSpaceMonitor
@@ -32,7 +31,7 @@ from services.search.engine.interface import RebuildRequired, SearchIndex, Searc
 from services.search.errors import ShardNotLocal
 from services.search.local_shard import DIRECTORY, LocalShard
 from services.search.metrics import SearchMetrics
-from services.search.records import Change, DropShard, Header, PurgeTombstones, Records, group_of
+from services.search.records import Change, Header, Records, group_of, index_id_of
 from services.search.turns import TURN_S, TurnScheduler
 
 COMMIT_INTERVAL_S = 1.0
@@ -58,8 +57,6 @@ MERGING_WRITERS_MAX = 16
 RETRY_PAUSE_S = 2.0
 VERIFY_INTERVAL_S = 60.0
 SCRUB_INTERVAL_S = 3600.0
-COLLECT_INTERVAL_S = 5.0
-TOMBSTONE_RETENTION_S = 600.0
 BATCH_CHANGES_MAX = 2000
 BATCH_BYTES_MAX = 2 << 20
 COST_MAX = 8 << 20
@@ -83,10 +80,6 @@ class _Turn:
 
 def _is_buffer_full(shard: LocalShard) -> bool:
     return shard.buffered_cost >= COST_MAX or shard.buffered_entry_bytes >= ENTRY_BYTES_MAX
-
-
-def _index_id(key: bytes) -> int:
-    return int.from_bytes(key[:8], "big")
 
 
 class Feeder:
@@ -270,7 +263,7 @@ class Feeder:
         by_index: dict[int, list[LocalShard]] = {}
         shards = map(self.local, dict.fromkeys([*self.shards, *headers]))
         for shard in sorted(shards, key=lambda each: each.costly_batch_s):
-            by_index.setdefault(_index_id(shard.key), []).append(shard)
+            by_index.setdefault(index_id_of(shard.key), []).append(shard)
         return dict(sorted(by_index.items(), key=lambda each: each[1][-1].costly_batch_s))
 
     async def _run_turn(
@@ -591,28 +584,3 @@ class Feeder:
     def is_complete(self, shard: LocalShard, header: Header) -> bool:
         """Returns whether the written changes are a state of the shard, so that they may be committed."""
         return shard.position >= header.sequence
-
-    async def collect_deleted(self, group: Shard[Records]) -> None:
-        """Deletes the records of deleted indexes. It runs on the leader of a group until it is cancelled."""
-        while True:
-            await asyncio.sleep(COLLECT_INTERVAL_S)
-            with suppress(ReplicaError):
-                if suspects := await self.unknown_shards([*group.state.headers()], fresh=False):
-                    # An index is created before its first record, so a later linearizable read proves its deletion.
-                    for key in await self.unknown_shards(suspects, fresh=True):
-                        await self._groups.propose(DropShard(key))
-
-    async def purge_tombstones(self, group: Shard[Records]) -> None:
-        """Purges tombstones older than `TOMBSTONE_RETENTION_S`. It runs on a group's leader until it is cancelled."""
-        while True:
-            headers = group.state.headers()
-            await asyncio.sleep(TOMBSTONE_RETENTION_S)
-            with suppress(ReplicaError):
-                for key, header in headers.items():
-                    while group.state.tombstones(key, header.sequence, 1):
-                        await self._groups.propose(PurgeTombstones(key, header.sequence))
-
-    async def unknown_shards(self, keys: list[bytes], *, fresh: bool) -> list[bytes]:
-        """Returns the shards that belong to no index of the catalog."""
-        known = {index.id for index in (await self._catalog.read(fresh=fresh)).indexes.values()}
-        return [key for key in keys if _index_id(key) not in known]

@@ -25,6 +25,7 @@ from services.search.api.stats import StatsApi
 from services.search.api.templates import KINDS, TemplateApi
 from services.search.catalog import Catalog
 from services.search.catalog_store import CatalogStore
+from services.search.collector import Collector
 from services.search.compatibility import FEATURES
 from services.search.config import SearchConfig
 from services.search.documents import DocumentStore
@@ -170,9 +171,10 @@ class SearchService(PlacedService[SearchConfig]):
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
         assert self.feeder is not None
+        collector = Collector(self.catalog, self.groups)
         scope.spawn(self.groups.run(), name="documents")
-        scope.spawn(self.groups.run_on_leaders(self.feeder.collect_deleted, "index deletion"), name="deleted indexes")
-        scope.spawn(self.groups.run_on_leaders(self.feeder.purge_tombstones, "tombstone removal"), name="tombstones")
+        scope.spawn(self.groups.run_on_leaders(collector.collect_deleted, "index deletion"), name="deleted indexes")
+        scope.spawn(self.groups.run_on_leaders(collector.purge_tombstones, "tombstone removal"), name="tombstones")
         spawn_job(scope, "feeder", partial(self.feeder.run, scope))
         spawn_job(scope, "scroll expiry", self._expire_scrolls)
         scope.spawn(self._interrupt_overdue_steps(), name="time limits")

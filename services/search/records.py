@@ -93,6 +93,11 @@ def shard_key(index_id: int, number: int) -> bytes:
     return index_id.to_bytes(8, "big") + bytes([number])
 
 
+def index_id_of(key: bytes) -> int:
+    """Returns the ID of a shard's index."""
+    return int.from_bytes(key[:8], "big")
+
+
 def group_of(key: bytes) -> int:
     """Returns the number of the group that holds a shard. Consecutive shards are in different groups."""
     return (key[7] + key[8]) % GROUPS

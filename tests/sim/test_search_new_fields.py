@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from services.search import feeder
+from services.search import collector, feeder
 from services.search.engine.simulated import SimulatedIndex
 from services.search.searches import Searches
 from tests.sim.test_search_feeder import run_books
@@ -60,6 +60,6 @@ def test_a_search_stops_waiting_for_a_deleted_index(monkeypatch):
         search = asyncio.ensure_future(books.call("POST", "/_search", {}))
         await asyncio.sleep(0.05)
         await books.call("DELETE", "")
-        assert (await asyncio.wait_for(search, feeder.COLLECT_INTERVAL_S + 5))["status"] == 503
+        assert (await asyncio.wait_for(search, collector.COLLECT_INTERVAL_S + 5))["status"] == 503
 
     run_books(steps)

@@ -10,20 +10,21 @@ from cluster.replica import Steps
 from lab.sim.scenario_config import Patch
 from services.search import records
 from services.search.catalog import Catalog, ChangeCatalog
+from services.search.collector import Collector
 from services.search.feeder import Feeder
 from services.search.local_searches import LocalSearches
 from services.search.record_reads import RecordReads
 from services.search.searches import Searches
 
-_change_catalog, _unknown_shards, _search_shard = ChangeCatalog.apply, Feeder.unknown_shards, Searches._search_shard
+_change_catalog, _unknown_shards, _search_shard = ChangeCatalog.apply, Collector.unknown_shards, Searches._search_shard
 
 
 def _change_any_version(command: ChangeCatalog, state: Catalog) -> Steps[bool]:
     return _change_catalog(replace(command, version=state.version), state)
 
 
-async def _unknown_in_local_catalog(feeder: Feeder, keys: list[bytes], *, fresh: bool) -> list[bytes]:
-    return await _unknown_shards(feeder, keys, fresh=False)
+async def _unknown_in_local_catalog(collector: Collector, keys: list[bytes], *, fresh: bool) -> list[bytes]:
+    return await _unknown_shards(collector, keys, fresh=False)
 
 
 async def _local_replica(reads: RecordReads, key: bytes) -> object:
@@ -43,7 +44,7 @@ SAFEGUARDS: Mapping[str, Patch] = {
     "rebuild_after_purge": lambda: patch.object(Feeder, "has_missed_deletions", lambda *_: False),
     "catalog_version": lambda: patch.object(ChangeCatalog, "apply", _change_any_version),
     "wait_for_mapping": lambda: patch.object(Feeder, "has_mapping", lambda *_: True),
-    "confirm_index_deletion": lambda: patch.object(Feeder, "unknown_shards", _unknown_in_local_catalog),
+    "confirm_index_deletion": lambda: patch.object(Collector, "unknown_shards", _unknown_in_local_catalog),
     "report_failed_shards": lambda: patch.object(Searches, "_search_shard", _search_and_hide_failure),
 }
 """The patch that disables each safeguard. docs/simulator.md describes the resulting bugs."""

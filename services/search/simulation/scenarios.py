@@ -26,7 +26,7 @@ from lab.sim.scenario_config import (
 )
 from runtime import Runtime
 from runtime.sim import SimLimits, World
-from services.search import feeder
+from services.search import collector, feeder
 from services.search.catalog import Catalog
 from services.search.engine.simulated import SimulatedIndexes
 from services.search.local_shard import DIRECTORY, LocalShard
@@ -47,10 +47,11 @@ CLEANUP_S_MAX = 60.0
 
 
 @contextmanager
-def _shorten_intervals(tombstone_retention_s: float = feeder.TOMBSTONE_RETENTION_S) -> Iterator[None]:
+def _shorten_intervals(tombstone_retention_s: float = collector.TOMBSTONE_RETENTION_S) -> Iterator[None]:
     """Makes a rebuild take several batches, and runs the periodic tasks more often."""
-    with patch.multiple(
-        feeder, BATCH_CHANGES_MAX=2, COLLECT_INTERVAL_S=1.0, TOMBSTONE_RETENTION_S=tombstone_retention_s
+    with (
+        patch.object(feeder, "BATCH_CHANGES_MAX", 2),
+        patch.multiple(collector, COLLECT_INTERVAL_S=1.0, TOMBSTONE_RETENTION_S=tombstone_retention_s),
     ):
         yield
 
@@ -219,7 +220,7 @@ class MovingCluster(SimCluster):
             if (service := self.services.get(host.name)) is None:
                 return False
             keys = [*service.feeder.headers()]
-            if await service.feeder.unknown_shards(keys, fresh=False):
+            if await collector.Collector(service.catalog, service.groups).unknown_shards(keys, fresh=False):
                 return False
             directories = [f"{DIRECTORY}/{name}" for name in await host.disk.list(DIRECTORY)]
             indexes = {each for each in directories if await host.disk.list(each)}
