@@ -3,7 +3,7 @@
 const REMEMBERED = "orrery-key";
 export const EDIT_TOKEN = "orrery-edit-token";
 
-if (location.hash.length > 1) {
+if (location.hash.length > 1 && !/%(?![0-7][0-9a-f])/i.test(location.hash)) {  // Another fragment is not a key.
   localStorage.setItem(REMEMBERED, decodeURIComponent(location.hash.slice(1)));
   history.replaceState(null, "", location.pathname + location.search);  // Keeps the key out of screenshots.
 }
