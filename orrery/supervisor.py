@@ -42,7 +42,7 @@ from plugin.admin_client import Unreachable, admin_request
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
 from plugin.local.locks import wait_for_release
-from plugin.local.nodes import cluster_nodes, console_address, console_url_with_key, resolve_node
+from plugin.local.nodes import cluster_nodes, console_address, console_url_with_key, read_console_key, resolve_node
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState, write_atomically
 from runtime.loopback import is_loopback
 from runtime.toml_writer import Value
@@ -311,6 +311,7 @@ class Supervisor:
         """Starts the console unless it is running, and returns its URL with the key. Raises OperatorError."""
         address = console_address(state)
         create_key_file(self.directory.console_key)
+        read_console_key(self.directory)
         nodes = cluster_nodes(state)
         certificate = nodes[0].client_certificate
         asks = {

@@ -68,7 +68,7 @@ class AccessControl:
         allow unauthenticated reads. `edit_key` is accepted in place of `key`.
         """
         self._key = None if key is None else key.encode()
-        self._edit_key = edit_key.encode() or None
+        self._edit_key = edit_key.encode()
         self._is_open = is_open
         self._login = login
         self._logouts = Logouts()
@@ -186,7 +186,8 @@ def _identify(session: "Session") -> tuple[object, ...]:
 
 
 def _has_key(request: Request, key: bytes | None) -> bool:
-    return key is not None and hmac.compare_digest(request.headers.get(KEY_HEADER, "").encode("latin-1"), key)
+    given = request.headers.get(KEY_HEADER, "").encode("latin-1")
+    return bool(key and hmac.compare_digest(given, key))  # A missing header must not match an empty key.
 
 
 def cookie_header(request: Request) -> str:

@@ -6,6 +6,7 @@ It is usually idle, waiting for a browser (`waiting.py`). See docs/decisions/006
 """
 
 import asyncio
+import logging
 import math
 import socket
 import sys
@@ -23,6 +24,8 @@ from orrery.console.idle import CERTIFICATE, exec_idle_listener
 from orrery.console.login import LoginFile
 from orrery.console.server import LIMITS, Console
 from plugin.credentials import token_from_environment
+from plugin.errors import OperatorError
+from plugin.local.nodes import read_console_key
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.logs import configure_logs
 from runtime.process import StopSignal, run_process
@@ -36,9 +39,26 @@ UNUSED_S_MAX = 300.0
 """Seconds without a connection after which the console replaces itself with a minimal listener process."""
 
 
+_log = logging.getLogger(__name__)
+
+
+async def _serve_then_idle(directory: ClusterDirectory, listening: socket.socket, stop: StopSignal) -> None:
+    try:
+        await _serve_until_unused(directory, listening, stop)
+    except* (OSError, ValueError, OperatorError) as errors:
+        # A key or a certificate is unusable. The next connection reads them again.
+        _log.error("the console cannot serve requests", extra={"reason": str(errors.exceptions[0])})
+        listening.setblocking(False)
+        with suppress(OSError):
+            while True:
+                listening.accept()[0].close()
+    if not stop.is_set:
+        exec_idle_listener(directory, listening)
+
+
 async def _serve_until_unused(directory: ClusterDirectory, listening: socket.socket, stop: StopSignal) -> None:
     files = _tls_files(directory.require_state())
-    key = directory.console_key.read_text(encoding="utf-8").strip()
+    key = read_console_key(directory)
     edit_key = directory.console_edit_key.read_text(encoding="utf-8") if directory.console_edit_key.exists() else ""
     login = LoginFile(str(directory.console_login), key.encode())
     access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key.strip())
@@ -52,8 +72,6 @@ async def _serve_until_unused(directory: ClusterDirectory, listening: socket.soc
         await serve(LocalCluster(directory), access, files, listening, stop, unused_s_max=UNUSED_S_MAX)
         if following is not None:
             following.cancel()
-    if not stop.is_set:
-        exec_idle_listener(directory, listening)
 
 
 async def serve(
@@ -112,7 +130,7 @@ def main(directory: str, descriptor: str) -> int:
     """Serves on an inherited listening socket until stopped or idle."""
     configure_logs("console", "console")
     listening = socket.socket(fileno=int(descriptor))
-    return run_process(partial(_serve_until_unused, ClusterDirectory(directory), listening), STOP_S_MAX)
+    return run_process(partial(_serve_then_idle, ClusterDirectory(directory), listening), STOP_S_MAX)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from cluster.spec import StandardPort
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
+from plugin.value_files import read_value_file
 
 CONSOLE_PORT = 190
 """The console's port, as an offset from the cluster's port base."""
@@ -55,10 +56,19 @@ def console_url(state: ClusterState) -> str:
     return f"{'https' if state.certificates else 'http'}://{console_address(state)}/"
 
 
+def read_console_key(directory: ClusterDirectory) -> str:
+    """Returns the console's operator key. Raises OperatorError if its file is empty or unreadable."""
+    try:
+        return str(read_value_file("the console's key", str(directory.console_key), as_list=False))
+    except ValueError as error:
+        raise OperatorError(f"{error}; correct the file, or delete it and run `orrery up`") from error
+
+
 def console_url_with_key(directory: ClusterDirectory, state: ClusterState) -> str:
     """Returns the console's URL with the operator key in the fragment, which browsers do not send."""
-    file = directory.console_edit_key if directory.console_edit_key.exists() else directory.console_key
-    return f"{console_url(state)}#{file.read_text(encoding='utf-8').strip()}"
+    files = (each for each in (directory.console_edit_key, directory.console_key) if each.exists())
+    keys = (each.read_text(encoding="utf-8").strip() for each in files)
+    return f"{console_url(state)}#{next(filter(None, keys), '')}"
 
 
 def shared_ports(state: ClusterState, node: Node) -> dict[str, int]:

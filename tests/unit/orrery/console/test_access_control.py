@@ -69,6 +69,7 @@ def test_actions_and_restricted_reads_require_key() -> None:
         (OPEN.require_operator_key, {KEY_HEADER: "Secret"}),
         (OPEN.require_operator_key, {KEY_HEADER: "\xff"}),
         (closed.require_read_access, {}),
+        (AccessControl("", is_open=False).require_read_access, {}),
     ):
         with pytest.raises(HttpError) as error:
             check(request(**headers))

@@ -69,6 +69,19 @@ def test_console_runs_from_up_until_down(cluster: Cluster, capsys: pytest.Captur
     assert not is_alive(state.console_pid, state.console_start)
 
 
+def test_an_empty_key_closes_the_console_until_it_is_restored(cluster: Cluster, capsys) -> None:
+    assert cluster.up("--profile", "small") == 0
+    original, pid = key(cluster), cluster.directory.require_state().console_pid
+    cluster.directory.console_key.write_text("\n")
+    with pytest.raises((ConnectionError, urllib.error.URLError)):
+        call_api(cluster, "api/picture")
+    assert cluster.up() == 0
+    assert "there is no value in" in capsys.readouterr().err
+    cluster.directory.console_key.write_text(original)
+    assert states(cluster)
+    assert cluster.directory.require_state().console_pid == pid
+
+
 def test_adding_a_service_restarts_the_console(cluster: Cluster) -> None:
     assert cluster.up("--profile", "small") == 0
     before = cluster.directory.require_state()
