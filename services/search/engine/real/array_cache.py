@@ -43,24 +43,29 @@ class ArrayCache:
         """Caches a value, unless it is larger than the limit."""
         if size_bytes > CACHE_BYTES_MAX:
             return
-        with _lock:
-            _caches.add(self)
-            self._remove(key)
-            if len(self._entries) >= ENTRIES_MAX:
-                self._remove(min(self._entries, key=lambda each: self._entries[each].used))
-            self._entries[key] = _Entry(value, size_bytes, next(_clock))
-            self.size_bytes += size_bytes
-            if (excess := sum(each.size_bytes for each in _caches) - CACHE_BYTES_MAX) > 0:
-                excess += CACHE_BYTES_MAX // EVICTED_RATIO
-                entries = [(entry, cache, own) for cache in _caches for own, entry in cache._entries.items()]
-                for _, cache, own in sorted(entries, key=lambda each: each[0].used):
-                    if (excess := excess - cache._remove(own)) <= 0:
-                        break
+        with _lock:  # Python 3.13 would not release it after an interruption of a loop in this block.
+            self._add(key, _Entry(value, size_bytes, next(_clock)))
+
+    def _add(self, key: Hashable, added: _Entry) -> None:
+        _caches.add(self)
+        self._remove(key)
+        if len(self._entries) >= ENTRIES_MAX:
+            self._remove(min(self._entries, key=lambda each: self._entries[each].used))
+        self._entries[key] = added
+        self.size_bytes += added.size_bytes
+        if (excess := sum(each.size_bytes for each in _caches) - CACHE_BYTES_MAX) > 0:
+            excess += CACHE_BYTES_MAX // EVICTED_RATIO
+            entries = [(entry, cache, own) for cache in _caches for own, entry in cache._entries.items()]
+            for _, cache, own in sorted(entries, key=lambda each: each[0].used):
+                if (excess := excess - cache._remove(own)) <= 0:
+                    break
 
     def _remove(self, key: Hashable) -> int:
-        size_bytes = entry.size_bytes if (entry := self._entries.pop(key, None)) else 0
-        self.size_bytes -= size_bytes
-        return size_bytes
+        if (entry := self._entries.get(key)) is None:
+            return 0
+        del self._entries[key]  # A search could be interrupted after a call, before the size is updated.
+        self.size_bytes -= entry.size_bytes
+        return entry.size_bytes
 
 
 class Segment(msgspec.Struct, frozen=True):
