@@ -154,11 +154,24 @@ async def test_each_collection_is_created_and_edited(tab, redis):
         await tab.click(BUTTONS, "Edit ")
         await tab.submit("Save", **change)
         await tab.expect(ELEMENTS, *cells)
+        if kind == "list":  # An edit ends the selection.
+            await tab.click(f"{ELEMENTS}:first-child", "1")
         await tab.click(".data-detail .data-detail button", "Delete ")
         await tab.submit("Delete")
         await tab.expect(f"{ELEMENTS}:first-child", "0" if kind == "list" else "f")
         assert redis("TTL", key) > 2000
     assert redis("LRANGE", "edited:list", 0, -1) == [b"a"]
+
+
+async def test_a_row_of_a_list_that_has_shifted_selects_no_other_element(tab, redis):
+    redis("RPUSH", "shifted", "job-0", "job-1", "job-2")
+    await open_keys(tab, "shifted")
+    await open_key(tab, "shifted")
+    await tab.expect(f"{ELEMENTS}:last-child", "job-0", "job-1", "job-2")
+    redis("LPOP", "shifted")
+    await tab.click(ELEMENTS, "job-1")
+    await tab.expect_text(".data-detail .data-detail .problem", "The list has changed")
+    assert await tab.texts(".data-detail .data-detail button") == []
 
 
 async def test_a_stream_is_searched_and_changed(tab, redis):

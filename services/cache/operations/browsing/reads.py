@@ -199,7 +199,8 @@ def contains(part: bytes, kind: str, element: Element) -> bool:
 
 def _element_row(element: Element, values_max: int, bytes_max: int) -> ElementRow:
     values = [_value(each, bytes_max) for each in element.values[:values_max]]
-    return ElementRow(id_of(element.name), _value(element.name, bytes_max), values, len(element.values))
+    name = _value(element.name, bytes_max)
+    return ElementRow(id_of(element.name), name, values, len(element.values), version_of(element))
 
 
 async def list_elements(context: CallContext, asked: ListElements) -> ListPage[ElementRow]:
@@ -220,7 +221,6 @@ async def get_element(context: CallContext, asked: GetElement) -> ElementRow:
             raise HttpError(404, "the element does not exist")
         shares = max(1, min(len(element.values), ELEMENT_VALUES_MAX) // 2)
         row = _element_row(element, ELEMENT_VALUES_MAX, VALUE_BYTES_MAX // shares)
-        row.version = version_of(element)
         if asked.type == "hash":
             row.ttl_ms = _format_ttl((await connection.run("HPTTL", source.key, "FIELDS", 1, element.name))[0])
         return row

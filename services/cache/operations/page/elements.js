@@ -10,6 +10,8 @@ import { displayName, formatTtl, isCut, pairsOf, TYPES } from "./types.js";
 
 const TITLE_CHARACTERS_MAX = 80;
 
+const shortened = ({ data, size }) => previewValue({ data: btoa(atob(data).slice(0, TITLE_CHARACTERS_MAX)), size });
+
 function viewers(type, { name, values, value_count: total }) {
   if (type !== "stream") return [valueViewer(type === "set" || type === "zset" ? name : values[0])];
   const fields = pairsOf(values).flatMap(([field, value]) => [make("h3", {}, make("bdi", {}, displayName(field))), valueViewer(value)]);
@@ -25,25 +27,26 @@ export function collectionView(page, call, key, onChange) {
     empty: "There are no elements.",
     load: (part, signal) => call("list_elements", { ...part, ...target, contains: parseBytes(page.parameter("contains")) }, signal),
     columns,
-    id: row => row.id,
+    id: row => type === "list" ? `${row.id}:${row.version}` : row.id,  // An index alone can come to name another element.
     selection: "element",
     onSelect: () => detail.refresh().then(() => detail.element.scrollIntoView({ block: "nearest" })),
   });
 
-  const detail = new Detail(page, "element", async (id, signal) => {
+  const detail = new Detail(page, "element", async (selected, signal) => {
+    const [id, version] = type === "list" ? selected.split(":") : [selected];
     const element = await call("get_element", { ...target, element: id }, signal);
-    const name = element.name.size > TITLE_CHARACTERS_MAX
-      ? previewValue({ data: btoa(atob(element.name.data).slice(0, TITLE_CHARACTERS_MAX)), size: element.name.size })
-      : displayName(element.name);
+    if (version && version !== element.version) throw new Error("The list has changed. Refresh it, and select the element again.");
+    const name = element.name.size > TITLE_CHARACTERS_MAX ? shortened(element.name) : displayName(element.name);
     async function change(changed) {
       const next = await call("change_element", { ...target, element: id, version: element.version, content: changed });
-      if (!page.signal.aborted) page.update({ element: next }, { replace: true });
+      if (!page.signal.aborted) page.update({ element: type === "list" ? "" : next }, { replace: true });
       onChange({ isLast: changed === null && key.length === 1 && type !== "stream" });
     }
     const edit = changeButton(`Edit ${noun}`, () => editDialog(`Edit the ${noun} ${name}`, "Save", fields(element), values => change(content(values))));
     if ([element.name, ...element.values].some(isCut)) Object.assign(edit, { disabled: true, title: "The value is too large to edit here." });
+    const warning = type === "list" ? `Its value is ${shortened(element.values[0])}\n\nThis cannot be undone.` : undefined;
     const remove = changeButton(`Delete ${noun}`, () =>
-      confirmChange("Delete", `Delete the ${noun} ${name} of ${displayName(key.name)}?`, () => change(null)));
+      confirmChange("Delete", `Delete the ${noun} ${name} of ${displayName(key.name)}?`, () => change(null), warning));
     return {
       title: name,
       facts: type === "zset" ? { Score: atob(element.values[0].data) } : element.ttl_ms ? { TTL: formatTtl(element.ttl_ms) } : {},
