@@ -8,13 +8,14 @@ import threading
 import time
 from collections.abc import Callable
 from contextvars import copy_context
-from types import FrameType
+from types import CodeType, FrameType
 from typing import TypeVar
 
 ResultT = TypeVar("ResultT")
+FunctionT = TypeVar("FunctionT", bound=Callable[..., object])
 
 GRACE_PULSES = 20
-"""The pulses between a step's limit and its interruption: about one second in which the process has used the CPU."""
+"""The pulses between a step's limit and its interruption: about one second of CPU time."""
 
 
 class _Interrupted(BaseException):
@@ -32,14 +33,22 @@ class _Step:
 
 _steps: dict[int, _Step] = {}
 """The outermost step of each thread."""
+_uninterrupted: set[CodeType] = set()
 _lock = threading.RLock()  # A pulse can begin while the main thread holds it.
+
+
+def uninterrupted(function: FunctionT) -> FunctionT:
+    """Marks a function that fills a cache. If it were interrupted, each repetition of its step would fail too."""
+    _uninterrupted.add(function.__code__)
+    return function
 
 
 def run_interruptibly(step: Callable[[], ResultT], limit_s: float, error: Callable[[], Exception]) -> ResultT:
     """Calls `step`, and raises `error()` if it is interrupted. Within another step, only the outer limit applies.
 
-    The step can end after any call or iteration in Python, so it must not leave shared state incomplete at these
-    points. Native code and imports are not interrupted.
+    The limit is CPU time: that of the main thread for its steps, and that of the process for the others. The step can
+    end after any call or iteration in Python, so it must not leave shared state incomplete at these points. Native code
+    and imports are not interrupted.
     """
     if (thread := threading.get_ident()) in _steps:
         return step()
@@ -67,27 +76,32 @@ def interrupt_overdue_steps() -> None:
     """Interrupts each step that has exceeded its limit for `GRACE_PULSES` calls."""
     if not _steps:
         return
-    now_s, caller, is_own_step_due = time.monotonic(), threading.get_ident(), False
+    caller, is_own_step_due = threading.get_ident(), False
     with _lock:
         for thread, step in _steps.copy().items():
+            if thread != caller and thread == threading.main_thread().ident:
+                continue  # It could be about to call other listeners.
+            now_s = time.thread_time() if thread == caller else time.process_time()
             if step.seen_s is None:
                 step.seen_s = now_s
             step.overdue_pulses += now_s - step.seen_s >= step.limit_s
-            if step.overdue_pulses < GRACE_PULSES or _is_importing(sys._current_frames().get(thread)):
+            if step.overdue_pulses < GRACE_PULSES or _must_finish(sys._current_frames().get(thread)):
                 continue
             if thread == caller:
                 step.overdue_pulses, is_own_step_due = 0, True
-            elif thread != threading.main_thread().ident:  # The main thread could be about to call other listeners.
+            else:
                 step.overdue_pulses, step.was_interrupted = 0, True
                 _set_pending_exception(thread, _Interrupted)
     if is_own_step_due:
         raise _Interrupted
 
 
-def _is_importing(frame: FrameType | None) -> bool:
-    while frame is not None and not frame.f_code.co_filename.startswith("<frozen importlib"):
+def _must_finish(frame: FrameType | None) -> bool:
+    while frame is not None:
+        if frame.f_code in _uninterrupted or frame.f_code.co_filename.startswith("<frozen importlib"):
+            return True
         frame = frame.f_back
-    return frame is not None
+    return False
 
 
 def _set_pending_exception(thread: int, exception: type[BaseException] | None) -> None:

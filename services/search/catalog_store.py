@@ -347,7 +347,7 @@ class CatalogStore:
         if await self.has_older_member():
             check = partial(require_compatible_change, old, indexes, templates)
             await budget.run(check, [*indexes.values(), *templates.values()])
-        await budget.run(partial(self._size.check, old, new), self._size.unmeasured(old, new))
+        await budget.run(partial(self._size.check, old, new), self._size.unmeasured(old, new), limit_s=inf)
         if await self._state.propose(ChangeCatalog(old.version, encoded, templates)):
             return new
         await asyncio.sleep(0.01 * attempt * self._runtime.random.random())

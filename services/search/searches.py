@@ -46,8 +46,8 @@ SEARCHES_MAX = 256
 INLINE_MERGE_BYTES_MAX = 300_000
 """The size of the shards' results up to which aggregations, suggestions and groups are merged on the event loop."""
 INLINE_MERGE_HITS_MAX = 20_000
-INLINE_MERGE_S_MAX = 3.0
-"""The time after which a merge on the event loop fails. It should take milliseconds, and cannot be repeated."""
+INLINE_MERGE_S_MAX = 5.0
+"""The CPU time after which a merge on the event loop fails. It should take milliseconds, and cannot be repeated."""
 INLINE_FIELDS_MAX = 1000
 """The most fields of all indexes for which a search is compiled on the event loop. A pattern can select them all."""
 

@@ -24,7 +24,7 @@ INLINE_CHARACTERS_MAX = 20_000
 INLINE_S_MAX = 0.05
 """The time after which the steps of a request leave the event loop at their next charge or deadline check."""
 STEP_S_MAX = 120.0
-"""The time after which a step in a thread is interrupted."""
+"""The CPU time after which a step in a thread is interrupted."""
 THREADS_MAX = 3
 """The steps that run at a time. Each thread slows the event loop, and a step can take hundreds of megabytes."""
 _inline: "ContextVar[WorkBudget | None]" = ContextVar("inline_budget", default=None)

@@ -14,6 +14,7 @@ import numpy as np
 from tantivy import DocAddress
 from tantivy import Query as Native
 
+from runtime.real.interrupts import uninterrupted
 from services.search.engine import query as q
 from services.search.engine.columns import (
     Array,
@@ -181,6 +182,7 @@ class ColumnReader:
             segment.cache.put(key, (segment.deleted, value), value.nbytes)
         return values
 
+    @uninterrupted
     def column(self, field: str, rows: Array | None, native: Callable[[q.Query], Native]) -> Column:
         """Returns the values of a field in the given rows, or in all rows."""
         if field not in self._slots:
@@ -195,6 +197,7 @@ class ColumnReader:
             self._cache.put(("column", field), column, column.nbytes)
         return column if rows is None else column.take(rows)
 
+    @uninterrupted
     def linked_rows(self, link: str, native: Callable[[q.Query], Native]) -> Array:
         """Implements `Snapshot.linked_rows`."""
         linked: Array | None = self._cache.get(("linked", link))

@@ -35,7 +35,8 @@ def test_the_main_thread_is_interrupted_by_the_pulse():
     assert variable.get() == "outer"
 
 
-def test_a_step_within_its_limit_or_an_import_is_not_interrupted(tmp_path, monkeypatch):
+def test_a_step_within_its_limit_an_import_or_a_marked_function_is_not_interrupted(tmp_path, monkeypatch):
+    run_interruptibly(interrupts.uninterrupted(lambda: interrupt_overdue_steps()), 0, TimeoutError)
     assert run_interruptibly(lambda: [interrupt_overdue_steps(), interrupt_overdue_steps()], 1000, TimeoutError)
     (tmp_path / "long_import.py").write_text(f"import {interrupts.__name__} as own\nown.interrupt_overdue_steps()\n")
     monkeypatch.syspath_prepend(tmp_path)
