@@ -115,6 +115,28 @@ class IntervalFinder:
         """Returns the matches of a rule, given the positions of each term."""
         return self._merged(each for own in self._alternatives(rule, positions) for each in own)
 
+    def has_phrase(self, phrase: q.Phrase, positions: dict[str, list[int]]) -> bool:
+        """Returns whether the terms have distinct occurrences whose shifts differ by at most the slop."""
+        words = [(offset, term, positions.get(term, [])) for offset, term in phrase.terms]
+        if phrase.prefix:
+            offset, prefix = phrase.terms[-1]
+            words[-1] = (
+                offset,
+                prefix,
+                sorted(at for term in positions if term.startswith(prefix) for at in positions[term]),
+            )
+        least = -words[-1][0]
+        while True:
+            self._charge(len(words))
+            used, greatest = dict[str, int](), least
+            for offset, term, own in words:
+                if (at := bisect_left(own, max(least + offset, used.get(term, -1) + 1))) == len(own):
+                    return False
+                used[term], greatest = own[at], max(greatest, own[at] - offset)
+            if greatest - least <= phrase.slop:
+                return True
+            least = greatest - phrase.slop
+
     def _alternatives(self, rule: q.Rule, positions: dict[str, list[int]]) -> list[list[Interval]]:
         """Returns the matches for each choice. Merging them early would drop a longer one that leaves a smaller gap."""
         if isinstance(rule, q.Occurrence):

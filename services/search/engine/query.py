@@ -6,6 +6,7 @@ A field name starts with its kind: `t:` (text with positions), `k:` (keyword), `
 
 import math
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct
@@ -15,6 +16,7 @@ from services.search.engine.term_matching import count_instructions, is_within_e
 from services.search.mapping.geo import encode_point
 
 Value: TypeAlias = str | int | float
+SLOP_GROWTH_MAX = 16
 DEFAULT_EXPANSIONS = 50
 """The number of terms to which OpenSearch and tantivy expand the prefix of a phrase by default."""
 SCORE_MAX = 3.4028234663852886e38
@@ -58,6 +60,24 @@ class Phrase(_Node, frozen=True, tag="phrase"):
     def is_contiguous(self) -> bool:
         """Whether tantivy's phrase prefix can express the positions: it has no slop, and ignores a last gap."""
         return not self.slop and (len(self.terms) == 2 or self.terms[-1][0] == self.terms[-2][0] + 1)
+
+    @property
+    def is_too_sloppy(self) -> bool:
+        """Whether tantivy cannot run the phrase. Each inner term can multiply its list of positions by the slop."""
+        return bool((self.slop + 1) ** min(len(self.terms) - 2, SLOP_GROWTH_MAX) > SLOP_GROWTH_MAX)
+
+    def pairs(self) -> "Query":
+        """Returns a query for all adjacent terms within the slop. It has similar scores, and more matches."""
+        last = len(self.terms) - 2
+        pairs = dict.fromkeys(
+            (first, second, end - start, self.prefix and at == last)
+            for at, ((start, first), (end, second)) in enumerate(pairwise(self.terms))
+        )
+        phrases = tuple(
+            Phrase(self.field, [(0, first), (gap, second)], self.slop, prefix, self.expansions)
+            for first, second, gap, prefix in pairs
+        )
+        return Boost(Bool(must=phrases), len(self.terms) / (2 * len(phrases)))
 
     @property
     def may_need_patterns(self) -> bool:
@@ -320,10 +340,10 @@ Rule: TypeAlias = Occurrence | Choice | Sequence | Relation
 
 
 class Positional(Computed, frozen=True, tag="positional"):
-    """Keeps the matches whose text field `name` satisfies a rule. A span keeps its score."""
+    """Keeps the matches whose text field `name` satisfies a rule or has a phrase. A span keeps its score."""
 
     name: str
-    rule: Rule
+    rule: Rule | Phrase
     is_span: bool
     settings: dict[str, Any]
     definition: dict[str, Any]

@@ -1,6 +1,7 @@
 """Evaluates the queries that the index cannot answer by reading the stored document of each candidate."""
 
 from collections.abc import Iterator
+from itertools import accumulate
 
 import msgspec
 import numpy as np
@@ -18,6 +19,8 @@ from services.search.mapping.mapping import Mapping
 
 CANDIDATES_MAX = 100_000
 CANDIDATE_BYTES_MAX = 32 << 20
+PHRASE_CANDIDATES_MAX, PHRASE_BYTES_MAX = 5000, 4 << 20
+"""The candidates of a phrase are its matches if there are more than these."""
 
 
 def _candidates(snapshot: Snapshot, found: Matches) -> Iterator[Stored]:
@@ -59,15 +62,33 @@ def _positions(field: Field, values: list[str]) -> dict[str, list[int]]:
     return positions
 
 
+def _texts(snapshot: Snapshot, query: q.Positional, found: Matches) -> Iterator[dict[str, list[int]]]:
+    """Yields the positions of each candidate's terms."""
+    mapping = Mapping(query.settings, query.definition)
+    field = mapping.fields[query.name]
+    for stored in _candidates(snapshot, found):
+        values = field_values(mapping, msgspec.json.decode(stored.document.source), field.scope, copies=True)
+        yield _positions(field, values.get(field.name, []))
+
+
+def _are_few(snapshot: Snapshot, found: Matches) -> bool:
+    return len(found.rows) <= PHRASE_CANDIDATES_MAX and all(
+        size <= PHRASE_BYTES_MAX for size in accumulate(map(len, snapshot.stored(snapshot.addresses(found.rows))))
+    )
+
+
 def match_positions(snapshot: Snapshot, query: q.Positional, scores: bool) -> Matches:
     """Returns the documents in which a rule matches. Their text is analyzed again, because tantivy hides positions."""
     if not len((found := snapshot.matches(query.query, scores and query.is_span)).rows):
         return found
-    mapping, finder = Mapping(query.settings, query.definition), IntervalFinder(minimizes=not query.is_span)
-    field, shortest, frequencies = mapping.fields[query.name], shortest_length(query.rule), []
-    for stored in _candidates(snapshot, found):
-        values = field_values(mapping, msgspec.json.decode(stored.document.source), field.scope, copies=True)
-        intervals = finder.find(query.rule, _positions(field, values.get(field.name, [])))
+    finder = IntervalFinder(minimizes=not query.is_span)
+    if isinstance(rule := query.rule, q.Phrase):
+        if not _are_few(snapshot, found):
+            return found  # A common query must not fail in a large shard.
+        return found.take(np.array([finder.has_phrase(rule, own) for own in _texts(snapshot, query, found)], bool))
+    shortest, frequencies = shortest_length(rule), []
+    for positions in _texts(snapshot, query, found):
+        intervals = finder.find(rule, positions)
         frequencies.append(sum(1 / max(1, end - start + 2 - shortest) for start, end, _ in intervals))
     frequency = np.array(frequencies)
     return (found if query.is_span else found._replace(scores=frequency / (frequency + 1))).take(frequency > 0)

@@ -537,7 +537,15 @@ class Leaves:
             phrases = [[*phrase, (position - min(positions), term)] for phrase in phrases for term in terms]
         queries = tuple(q.Phrase(field.key, phrase, options.slop, prefix, options.expansions) for phrase in phrases)
         self._count_automaton(sum(map(phrase_bytes, queries)))
-        return queries[0] if len(queries) == 1 else q.DisMax(queries)
+        verified = tuple(self._verified(field, each) if options.slop else each for each in queries)
+        return verified[0] if len(verified) == 1 else q.DisMax(verified)
+
+    def _verified(self, field: Field, phrase: q.Phrase) -> q.Query:
+        """Adds a check of the documents to a phrase for which the index only finds candidates."""
+        mapping = self.mapping
+        if not phrase.is_too_sloppy or field.analyzer is None or mapping.fields.get(field.name) is not field:
+            return phrase
+        return q.Positional(phrase, field.name, phrase, True, mapping.settings, mapping.definition)
 
 
 def combine(clauses: list[q.Query], options: MatchOptions) -> q.Query:

@@ -13,6 +13,7 @@ import tantivy
 from tantivy import FieldType, Occur, Order
 from tantivy import Query as Native
 
+from runtime.real.interrupts import uninterrupted
 from services.search.engine import query as q
 from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
@@ -288,6 +289,8 @@ class TantivySnapshot:
         """Converts a query within the enclosing `budget`. Computed nodes have scores only with `scores`."""
         budget = budget or _ExpansionBudget(EXPANSION_BYTES_MAX)
         match query:
+            case q.Phrase() if query.slop and query.is_too_sloppy:
+                return self._native(query.pairs(), budget)
             case q.Phrase(prefix=True) if query.field in self._slots:
                 return self._phrase_prefix(query, budget)
             case q.Term() | q.Phrase():
@@ -406,6 +409,7 @@ class TantivySnapshot:
         inclusive = (query.include_lower or query.lower is None, query.include_upper or query.upper is None)
         return Native.range_query(self._schema, slot, kind, bounds[0], bounds[1], inclusive[0], inclusive[1], postings)
 
+    @uninterrupted
     def _dictionary(self, slot: str) -> list[str]:
         """Returns the sorted terms of a field."""
         terms: list[str] | None = self._dictionaries.get(slot)

@@ -1,5 +1,7 @@
 """Queries on analyzed text. The expected matches are those of OpenSearch 3.5."""
 
+import itertools
+import random
 from contextlib import closing
 
 import pytest
@@ -149,3 +151,42 @@ async def test_nested_scores_are_exact_and_their_matches_are_limited(tmp_path, m
         monkeypatch.setattr(computed, "RESOLVED_ROWS_MAX", 2000)
         with pytest.raises(QueryFailed, match="too many documents"):
             await scores([clause] * 11)
+
+
+def has_sloppy_phrase(words, phrase, slop):
+    """Tries each assignment of distinct positions."""
+    for own in itertools.product(*([at for at, word in enumerate(words) if word == each] for each in phrase)):
+        shifts = [at - offset for offset, at in enumerate(own)]
+        if len(set(own)) == len(own) and max(shifts) - min(shifts) <= slop:
+            return True
+    return False
+
+
+async def test_a_long_phrase_with_slop_is_verified_unless_it_has_many_candidates(tmp_path, monkeypatch):
+    draw = random.Random(0)
+    texts = [draw.choices("abcde", k=14) for _ in range(60)]
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load([{"text": " ".join(each)} for each in texts])
+        for _ in range(12):
+            phrase, slop = draw.choices("abcde", k=5), draw.randrange(2, 7)
+            query = {
+                draw.choice(["match_phrase", "match_phrase_prefix"]): {
+                    "text": {"query": " ".join(phrase), "slop": slop}
+                }
+            }
+            assert (count := await count_matches(index, query)) == sum(
+                has_sloppy_phrase(t, phrase, slop) for t in texts
+            )
+            with monkeypatch.context() as patch:
+                patch.setattr("services.search.engine.verification.PHRASE_CANDIDATES_MAX", 0)
+                assert count <= await count_matches(index, query) < len(texts)
+
+
+async def test_a_phrase_with_slop_does_not_take_exponential_memory(tmp_path):
+    text = " ".join(random.Random(1).choices("ab", k=100))
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load([{"text": text}])
+        query = {"match_phrase": {"text": {"query": "a b " * 12, "slop": 100}}}
+        (hit,) = (await index.search({"query": query, "highlight": {"fields": {"text": {}}}}))["hits"]["hits"]
+        assert hit["_score"] > 0
+        assert "<em>" in hit["highlight"]["text"][0]
