@@ -27,7 +27,9 @@ export class Detail {
     const id = this.page.parameter(this.selection);
     this.element.hidden = id === "";
     if (id !== this.id) this.element.replaceChildren();  // The buttons of the previous item must not remain.
-    this.id = id;
+    // Another parameter, such as an object's version, can select what the buttons change.
+    if (location.search !== this.search) this.element.querySelector(".toolbar")?.replaceChildren();
+    [this.id, this.search] = [id, location.search];
     if (id === "") return;
     this.element.ariaBusy = true;
     let children;

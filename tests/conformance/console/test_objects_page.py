@@ -182,6 +182,18 @@ async def test_versions_and_delete_markers_are_shown_and_deleted(tab, s3):
     assert [each["VersionId"] for each in s3.list_object_versions(Bucket="versioned")["Versions"]] == [new]
 
 
+async def test_no_button_of_the_previous_version_remains_while_another_loads(tab, s3):
+    s3.create_bucket(Bucket="loading")
+    s3.put_object(Bucket="loading", Key="note", Body="old")
+    await open_bucket(tab, "loading")
+    await tab.click(NAMES, "note")
+    await tab.expect_text(BUTTONS, "Delete")
+    await tab.expect(VERSIONS, "null (current)")
+    await tab.session.evaluate("fetch = () => new Promise(() => {}), 0")
+    await tab.click(VERSIONS, "null")
+    await tab.expect(".data-detail > .toolbar button")
+
+
 async def test_a_replaced_null_version_is_not_deleted(tab, s3):
     fill(s3, "replaced", ["note"])
     await open_bucket(tab, "replaced")
