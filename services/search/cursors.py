@@ -17,7 +17,7 @@ from services.search.engine.interface import COUNT_NONE, Address, Snapshot
 from services.search.errors import QUERY_SHARD, SearchError
 from services.search.execution.search import ShardSearch
 from services.search.mapping.fields import NODE
-from services.search.mapping.mapping import Mapping
+from services.search.mapping.mapping import Mapping, searched_mapping
 from services.search.peers import PointRequest
 from services.search.plan import Plan, ShardResult
 from services.search.plan_size import PLAN_BYTES_MAX, expanded_size, is_same_plan
@@ -78,6 +78,7 @@ class Cursor(Struct, eq=False):
 
     def restrict_to_first_matches(self, timed: TimedSnapshot) -> None:
         """Changes the plan so that it sees only the first `terminate_after` matches in indexing order. It blocks."""
+        searched_mapping.set(self.mapping)
         plan, snapshot = self.plan, cast("Snapshot", timed)
         query = plan.query if plan.post_filter is None else q.filtered(plan.query, plan.post_filter)
         if snapshot.count(query, self.terminate_after) > self.terminate_after:

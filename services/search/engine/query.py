@@ -345,9 +345,6 @@ class Positional(Computed, frozen=True, tag="positional"):
     name: str
     rule: Rule | Phrase
     is_span: bool
-    settings: dict[str, Any]
-    definition: dict[str, Any]
-    """The mapping, with which the text is analyzed."""
 
 
 class Resolved(Computed, frozen=True, tag="resolved"):

@@ -15,7 +15,7 @@ from services.search.errors import SearchError
 from services.search.mapping.analysis import POSITION_GAP
 from services.search.mapping.documents import Stored, decode_stored, field_values
 from services.search.mapping.fields import Field
-from services.search.mapping.mapping import Mapping
+from services.search.mapping.mapping import searched_mapping
 
 CANDIDATES_MAX = 100_000
 CANDIDATE_BYTES_MAX = 32 << 20
@@ -64,7 +64,7 @@ def _positions(field: Field, values: list[str]) -> dict[str, list[int]]:
 
 def _texts(snapshot: Snapshot, query: q.Positional, found: Matches) -> Iterator[dict[str, list[int]]]:
     """Yields the positions of each candidate's terms."""
-    mapping = Mapping(query.settings, query.definition)
+    mapping = searched_mapping.get()
     field = mapping.fields[query.name]
     for stored in _candidates(snapshot, found):
         values = field_values(mapping, msgspec.json.decode(stored.document.source), field.scope, copies=True)

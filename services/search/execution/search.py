@@ -13,7 +13,7 @@ from services.search.engine.interface import COUNT_NONE, Snapshot
 from services.search.execution.groups import add_inner_hits, search_groups
 from services.search.execution.hits import fetch_hits, merge_hits, merged_order, new_hits_size, rank_page
 from services.search.execution.ranking import Ranked
-from services.search.mapping.mapping import Mapping
+from services.search.mapping.mapping import Mapping, searched_mapping
 from services.search.plan import Hit, Hits, Plan, ShardResult
 from services.search.result_size import ResultSize, new_shard_results_size
 from services.search.suggest.execution import merge_suggestions, run_suggesters
@@ -69,6 +69,7 @@ class ShardSearch:
         The hits end early if their sources reach `source_bytes_max`. `size` counts the results of all shards.
         """
         plan = self._plan
+        searched_mapping.set(self._mapping)
         size = size or new_shard_results_size()
         hits_size = new_hits_size(size)
         if plan.groups:

@@ -16,6 +16,8 @@ from services.search.mapping.analysis_work import AnalysisWork
 from services.search.mapping.document_parser import Parser, is_plain, terms_size
 from services.search.mapping.fields import (
     IGNORED,
+    LONG_MARK,
+    LONG_TEXT_MIN,
     MARKS,
     NESTED_MARK,
     NODE,
@@ -154,6 +156,8 @@ def _plain_entry(mapping: Mapping, document: Document, source: dict[str, Any]) -
         fields[field.key] = values = [value]
         if field.type == "text":
             marks.append(f"has:{field.key}")
+            if len(value) >= LONG_TEXT_MIN:
+                marks.append(f"{LONG_MARK}{len(value).bit_length()}")
         else:
             sortable[field.key] = values
     if document.routing:
@@ -196,6 +200,8 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
                 fields[field.key] = sortable[field.key] = values
                 continue
             marks.append(f"has:{field.key}")
+            if (length := sum(map(len, values))) >= LONG_TEXT_MIN:
+                marks.append(f"{LONG_MARK}{length.bit_length()}")
             if field.analyzer is None or field.analyzer.is_standard:
                 fields[field.key] = values
             else:

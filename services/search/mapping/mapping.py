@@ -1,5 +1,6 @@
 """The mapping of an index: its fields, objects and rules for dynamic fields."""
 
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import accumulate, chain, takewhile
@@ -302,3 +303,7 @@ def _merge(path: str, current: dict[str, Any], update: Any, depth: int) -> dict[
     if path and merged.setdefault("type", "object") == "object" and "properties" in merged:
         del merged["type"]
     return merged
+
+
+searched_mapping = ContextVar[Mapping]("searched_mapping")
+"""The mapping of the shard that the current thread searches, for the queries that analyze documents again."""

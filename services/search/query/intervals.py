@@ -73,8 +73,7 @@ class _Compiler:
     def query(self, rule: q.Rule, *, is_span: bool) -> q.Query:
         assert self._field is not None
         self._leaves.count_clauses(_alternatives(rule))
-        mapping = self._leaves.mapping
-        return q.Positional(_candidates(rule), self._field.name, rule, is_span, mapping.settings, mapping.definition)
+        return q.Positional(_candidates(rule), self._field.name, rule, is_span)
 
     def _options(self, body: Any, depth: int) -> Options:
         if depth > build.DEPTH_MAX:

@@ -542,10 +542,9 @@ class Leaves:
 
     def _verified(self, field: Field, phrase: q.Phrase) -> q.Query:
         """Adds a check of the documents to a phrase for which the index only finds candidates."""
-        mapping = self.mapping
-        if not phrase.is_too_sloppy or field.analyzer is None or mapping.fields.get(field.name) is not field:
+        if not phrase.is_too_sloppy or field.analyzer is None or self.mapping.fields.get(field.name) is not field:
             return phrase
-        return q.Positional(phrase, field.name, phrase, True, mapping.settings, mapping.definition)
+        return q.Positional(phrase, field.name, phrase, True)
 
 
 def combine(clauses: list[q.Query], options: MatchOptions) -> q.Query:

@@ -19,6 +19,7 @@ from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
 from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.engine.real.sort_ranges import SortRanges
+from services.search.mapping.fields import LONG_MARK, LONG_TEXT_MIN, MARKS
 from structures.memoize import unlocked_property
 
 if TYPE_CHECKING:
@@ -44,6 +45,10 @@ TERM_BYTES, POSTINGS_BYTES = 128, 2048
 """The memory for a term in a set, without its text, and for a term whose positions a phrase reads."""
 CLAUSE_BYTES = 3072
 """The memory of a clause. One with several terms also has a bit for each document."""
+POSITION_BYTES_MAX = 256 << 20
+"""The limit on the positions that the phrases of one call to tantivy keep. Further phrases run separately."""
+CHARACTER_BYTES, SLOP_FACTOR = 4, 4
+"""The memory of a phrase for each character of the longest text, and its factor if the phrase has a slop."""
 PATTERN_EXPANSIONS_MAX = 15_000
 """tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
@@ -70,6 +75,7 @@ class _ExpansionBudget:
 
     def __init__(self, bytes_max: float) -> None:
         self._remaining_bytes = bytes_max
+        self.position_bytes = 0
 
     def charge(self, size: int) -> None:
         self._remaining_bytes -= size
@@ -291,9 +297,9 @@ class TantivySnapshot:
         match query:
             case q.Phrase() if query.slop and query.is_too_sloppy:
                 return self._native(query.pairs(), budget)
-            case q.Phrase(prefix=True) if query.field in self._slots:
-                return self._phrase_prefix(query, budget)
-            case q.Term() | q.Phrase():
+            case q.Phrase():
+                return self._phrase(query, budget)
+            case q.Term():
                 return self._scored(query)
             case q.All():
                 return Native.const_score_query(Native.all_query(), BM25_SCALE)
@@ -328,6 +334,25 @@ class TantivySnapshot:
             return Native.term_query(self._schema, slot, query.value, "freq")
         return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
 
+    @unlocked_property
+    def _longest_text(self) -> int:
+        """An upper bound of the characters in one field of a document. Release 0.4 has not marked long texts."""
+        return max(
+            (1 << int(mark.removeprefix(LONG_MARK)) for mark, _ in self.terms(MARKS, LONG_MARK)), default=LONG_TEXT_MIN
+        )
+
+    def _position_bytes(self, query: q.Phrase) -> int:
+        return CHARACTER_BYTES * self._longest_text * (SLOP_FACTOR if query.slop else 1)
+
+    def _phrase(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
+        size = self._position_bytes(query)
+        if budget.position_bytes and budget.position_bytes + size > POSITION_BYTES_MAX:
+            return self._computed(query, budget, scores=True)
+        budget.position_bytes += size
+        return (
+            self._phrase_prefix(query, budget) if query.prefix and query.field in self._slots else self._scored(query)
+        )
+
     def _phrase_prefix(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
         slot = self._slots[query.field]
         check_deadline()
@@ -337,8 +362,12 @@ class TantivySnapshot:
             if len(terms) > PATTERN_EXPANSIONS_MAX:
                 firsts = nsmallest(max(query.expansions, q.DEFAULT_EXPANSIONS), (term for term, _ in terms))
                 budget.charge(2 * POSTINGS_BYTES * len(firsts) * len(query.terms))
-                phrases = (q.Phrase(query.field, [*words, (position, term)], query.slop) for term in firsts)
-                return Native.disjunction_max_query(list(map(self._scored, phrases)), 0.0)
+                phrases = tuple(q.Phrase(query.field, [*words, (position, term)], query.slop) for term in firsts)
+                count = max(1, POSITION_BYTES_MAX // self._position_bytes(query))
+                if len(phrases) <= count:
+                    return self._native(q.DisMax(phrases), budget)
+                parts = (q.DisMax(phrases[at : at + count]) for at in range(0, len(phrases), count))
+                return Native.disjunction_max_query([self._computed(each, budget, scores=True) for each in parts], 0.0)
             if len(terms) > q.DEFAULT_EXPANSIONS or not query.is_contiguous:
                 budget.charge(POSTINGS_BYTES * len(terms))
                 patterns = [*((at, _regex(word)) for at, word in words), (position, _regex(prefix) + ".*")]

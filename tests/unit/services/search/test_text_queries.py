@@ -190,3 +190,25 @@ async def test_a_phrase_with_slop_does_not_take_exponential_memory(tmp_path):
         (hit,) = (await index.search({"query": query, "highlight": {"fields": {"text": {}}}}))["hits"]["hits"]
         assert hit["_score"] > 0
         assert "<em>" in hit["highlight"]["text"][0]
+
+
+@pytest.mark.parametrize("is_array", [False, True])
+async def test_the_phrases_on_a_long_text_run_separately_with_the_same_hits(tmp_path, monkeypatch, is_array):
+    async def search(bytes_max):
+        monkeypatch.setattr(search_snapshot, "POSITION_BYTES_MAX", bytes_max)
+        separate.clear()
+        return {hit["_id"]: hit["_score"] for hit in (await index.search({"query": query}))["hits"]["hits"]}
+
+    separate, original = [], search_snapshot.TantivySnapshot._computed
+    count = lambda *arguments, **options: separate.append(1) or original(*arguments, **options)  # noqa: E731
+    monkeypatch.setattr(search_snapshot.TantivySnapshot, "_computed", count)
+    monkeypatch.setattr(search_snapshot, "PATTERN_EXPANSIONS_MAX", 1)
+    phrases = [{"match_phrase": {"text": each}} for each in ("a b", "b a", "b x1")]
+    query = {"bool": {"should": [*phrases, {"match_phrase_prefix": {"text": {"query": "b x", "max_expansions": 99}}}]}}
+    long = {"text": "a b " * 20_000} if not is_array else {"text": ["a b " * 10_000] * 2}
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load([long, *({"text": f"a b x{n}"} for n in range(4))])
+        together = await search(1 << 30)
+        assert (len(together), separate) == (5, [])
+        assert await search(1 << 20) == pytest.approx(together)
+        assert separate
