@@ -96,6 +96,7 @@ async def _recover(
     for group in plan.without_majority:
         name = members[plan.sources[group].id].name
         print(f"  group {group}: {name}, last written at {written[name]}")
+    print("Each time is that of the node's last write to any group. Its replica of this group can be older.")
     losses = "They lose the writes that those replicas did not receive. Data stored only on the lost disks is lost too."
     if not confirm(losses, yes=yes):
         return None
