@@ -36,7 +36,7 @@ NODE = "i:_node"
 """A number that identifies a root or nested document in its shard and increases in indexing order."""
 ROOT = "i:_root"
 PARENT = "i:_parent"
-LONG_MARK, LONG_TEXT_MIN = "long:", 1 << 15
+LONG_MARK, LONG_TEXT_MIN = "long:", 1 << 10
 """A document with at least this many characters in a text field has this mark, and the bit length of their number."""
 MARKS = "k:_marks"
 """Keywords that describe a document: `path:P` (its nested path), `has:F` (a text field) and `many:F` (an array).

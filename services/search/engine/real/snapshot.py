@@ -19,7 +19,7 @@ from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
 from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.engine.real.sort_ranges import SortRanges
-from services.search.mapping.fields import LONG_MARK, LONG_TEXT_MIN, MARKS
+from services.search.mapping.fields import LONG_MARK, MARKS
 from structures.memoize import unlocked_property
 
 if TYPE_CHECKING:
@@ -37,6 +37,8 @@ SHORT_DOCUMENT_POSITION_BYTES = 256
 """The bytes of positions per document that `PHRASE_COST_FACTOR` covers, which is about 250 words."""
 POSITION_BYTE_COST = 0.25
 """The additional cost of a posting for each further byte. It assumes that the term fills much of the document."""
+LONG_CHARACTERS_PER_COST = 256
+"""The characters of long texts that add one to a phrase's cost. Short documents could hide them in the average."""
 AUTOMATON_INSTRUCTIONS_MAX = 64
 """tantivy builds an automaton recursively, and holds the GIL for up to a few milliseconds per instruction."""
 EXPANSION_BYTES_MAX = 512 << 20
@@ -49,6 +51,8 @@ POSITION_BYTES_MAX = 256 << 20
 """The limit on the positions that the phrases of one call to tantivy keep. Further phrases run separately."""
 CHARACTER_BYTES, SLOP_FACTOR = 4, 4
 """The memory of a phrase for each character of the longest text, and its factor if the phrase has a slop."""
+UNMARKED_CHARACTERS = 1 << 15
+"""The length that is assumed for the texts that release 0.4 has indexed."""
 PATTERN_EXPANSIONS_MAX = 15_000
 """tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
@@ -161,7 +165,7 @@ class TantivySnapshot:
                 case q.Term():
                     total += self._frequency(each.field, each.value)
                 case q.Phrase(prefix=False, slop=0) if len(each.terms) <= ESTIMATED_CLAUSES_MAX:
-                    total += self._phrase_cost * sum(self._frequency(each.field, term) for _, term in each.terms)
+                    total += self._cost_of_phrase(each)
                 case q.Terms() if len(each.values) <= ESTIMATED_CLAUSES_MAX:
                     total += sum(self._frequency(each.field, value) for value in each.values)
                 case q.Boost():
@@ -180,6 +184,14 @@ class TantivySnapshot:
             if not pending:
                 return total
         return inf
+
+    def _cost_of_phrase(self, query: q.Phrase) -> int:
+        """Adds the worst case for long texts, all of whose positions are read once for each repetition of a word."""
+        terms = [term for _, term in query.terms]
+        frequencies = [self._frequency(query.field, term) for term in terms]
+        longest, characters = self._long_texts
+        read = min(longest * min(frequencies), characters) * max(map(terms.count, terms))
+        return self._phrase_cost * sum(frequencies) + read // LONG_CHARACTERS_PER_COST
 
     def _frequency(self, field: str, value: q.Value) -> int:
         """Returns the number of documents that contain a term, including deleted ones."""
@@ -335,14 +347,13 @@ class TantivySnapshot:
         return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
 
     @unlocked_property
-    def _longest_text(self) -> int:
-        """An upper bound of the characters in one field of a document. Release 0.4 has not marked long texts."""
-        return max(
-            (1 << int(mark.removeprefix(LONG_MARK)) for mark, _ in self.terms(MARKS, LONG_MARK)), default=LONG_TEXT_MIN
-        )
+    def _long_texts(self) -> tuple[int, int]:
+        """Upper bounds of the characters in the longest marked text, and in all. Release 0.4 has marked none."""
+        sizes = [(1 << int(mark.removeprefix(LONG_MARK)), count) for mark, count in self.terms(MARKS, LONG_MARK)]
+        return max(sizes, default=(0, 0))[0], sum(size * count for size, count in sizes)
 
     def _position_bytes(self, query: q.Phrase) -> int:
-        return CHARACTER_BYTES * self._longest_text * (SLOP_FACTOR if query.slop else 1)
+        return CHARACTER_BYTES * max(self._long_texts[0], UNMARKED_CHARACTERS) * (SLOP_FACTOR if query.slop else 1)
 
     def _phrase(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
         size = self._position_bytes(query)

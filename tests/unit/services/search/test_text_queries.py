@@ -7,9 +7,11 @@ from contextlib import closing
 import pytest
 
 from services.search.engine import computed
+from services.search.engine import query as q
 from services.search.engine.interface import QueryFailed
 from services.search.engine.real import snapshot as search_snapshot
 from services.search.engine.real.index import TantivyIndexes
+from services.search.local_searches import INLINE_COST_MAX
 from tests.unit.services.search.local_index import LocalIndex
 
 pytestmark = pytest.mark.slow
@@ -212,3 +214,10 @@ async def test_the_phrases_on_a_long_text_run_separately_with_the_same_hits(tmp_
         assert (len(together), separate) == (5, [])
         assert await search(1 << 20) == pytest.approx(together)
         assert separate
+
+
+async def test_short_documents_do_not_hide_the_cost_of_a_phrase_on_a_long_text(tmp_path):
+    phrase = q.Phrase("t:text", [(at, "a") for at in range(16)])
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", INDEX).load([{"text": "a " * 1_500_000}, *[{"text": "b"}] * 2000])
+        assert max(each.snapshot.cost(q.any_of([phrase] * 2)) for each in index.shards) > INLINE_COST_MAX
