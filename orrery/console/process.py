@@ -25,7 +25,7 @@ from orrery.console.login import LoginFile
 from orrery.console.server import LIMITS, Console
 from plugin.credentials import token_from_environment
 from plugin.errors import OperatorError
-from plugin.local.nodes import read_console_key
+from plugin.local.nodes import read_console_key, read_optional_key
 from plugin.local.state import ClusterDirectory, ClusterState
 from runtime.logs import configure_logs
 from runtime.process import StopSignal, run_process
@@ -59,9 +59,9 @@ async def _serve_then_idle(directory: ClusterDirectory, listening: socket.socket
 async def _serve_until_unused(directory: ClusterDirectory, listening: socket.socket, stop: StopSignal) -> None:
     files = _tls_files(directory.require_state())
     key = read_console_key(directory)
-    edit_key = directory.console_edit_key.read_text(encoding="utf-8") if directory.console_edit_key.exists() else ""
+    edit_key = read_optional_key(directory.console_edit_key)
     login = LoginFile(str(directory.console_login), key.encode())
-    access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key.strip())
+    access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key)
     async with TaskScope("console") as scope:
         following = None
         if (state := directory.require_state()).users_keys_file:

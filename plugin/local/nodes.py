@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import PORTS_PER_NODE, Address, Node, join_address
@@ -64,11 +65,18 @@ def read_console_key(directory: ClusterDirectory) -> str:
         raise OperatorError(f"{error}; correct the file, or delete it and run `orrery up`") from error
 
 
+def read_optional_key(file: Path) -> str:
+    """Returns the key in a file, or an empty string if the file is missing, empty or unreadable."""
+    try:
+        return str(read_value_file("", str(file), as_list=False))
+    except ValueError:
+        return ""
+
+
 def console_url_with_key(directory: ClusterDirectory, state: ClusterState) -> str:
     """Returns the console's URL with the operator key in the fragment, which browsers do not send."""
-    files = (each for each in (directory.console_edit_key, directory.console_key) if each.exists())
-    keys = (each.read_text(encoding="utf-8").strip() for each in files)
-    return f"{console_url(state)}#{next(filter(None, keys), '')}"
+    key = read_optional_key(directory.console_edit_key) or read_optional_key(directory.console_key)
+    return f"{console_url(state)}#{key}"
 
 
 def shared_ports(state: ClusterState, node: Node) -> dict[str, int]:

@@ -197,10 +197,10 @@ def contains(part: bytes, kind: str, element: Element) -> bool:
     return any(each.has_search_text if isinstance(each, CutString) else part in each for each in searched)
 
 
-def _element_row(element: Element, values_max: int, bytes_max: int) -> ElementRow:
+def _element_row(element: Element, values_max: int, bytes_max: int, *, has_version: bool) -> ElementRow:
     values = [_value(each, bytes_max) for each in element.values[:values_max]]
-    name = _value(element.name, bytes_max)
-    return ElementRow(id_of(element.name), name, values, len(element.values), version_of(element))
+    version = version_of(element) if has_version else ""
+    return ElementRow(id_of(element.name), _value(element.name, bytes_max), values, len(element.values), version)
 
 
 async def list_elements(context: CallContext, asked: ListElements) -> ListPage[ElementRow]:
@@ -209,7 +209,7 @@ async def list_elements(context: CallContext, asked: ListElements) -> ListPage[E
         source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
         connection.reader.search_text = asked.contains
         found = await search(source, asked.cursor, asked.limit, partial(contains, asked.contains, asked.type))
-    rows = [_element_row(each, ROW_VALUES_MAX, PREVIEW_BYTES) for each in found.rows]
+    rows = [_element_row(each, ROW_VALUES_MAX, PREVIEW_BYTES, has_version=asked.type == "list") for each in found.rows]
     return ListPage(rows, found.next, found.scanned)
 
 
@@ -220,7 +220,7 @@ async def get_element(context: CallContext, asked: GetElement) -> ElementRow:
         if (element := await source.find(await resolve(source, asked.element))) is None:
             raise HttpError(404, "the element does not exist")
         shares = max(1, min(len(element.values), ELEMENT_VALUES_MAX) // 2)
-        row = _element_row(element, ELEMENT_VALUES_MAX, VALUE_BYTES_MAX // shares)
+        row = _element_row(element, ELEMENT_VALUES_MAX, VALUE_BYTES_MAX // shares, has_version=True)
         if asked.type == "hash":
             row.ttl_ms = _format_ttl((await connection.run("HPTTL", source.key, "FIELDS", 1, element.name))[0])
         return row
