@@ -236,6 +236,8 @@ def check_phrase(field: Field, positions: list[int], slop: int, own: Analyzer | 
         raise approximate(f"a phrase on the field [{field.name}], which has [index_phrases] and another analyzer,")
     if slop > _SLOP_MAX:
         raise approximate(f"a [slop] of more than {_SLOP_MAX}")
+    if slop + max(positions) - min(positions) + 1 - len(positions) > _SLOP_MAX:
+        raise approximate(f"a phrase whose stop words and [slop] together exceed {_SLOP_MAX}")
     if field.analyzer and field.analyzer.is_standard:  # The index leaves one position between the values of an array.
         if slop:
             raise approximate(f"[slop] on the field [{field.name}], which has the [standard] analyzer,")

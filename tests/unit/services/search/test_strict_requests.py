@@ -297,3 +297,10 @@ def test_a_null_among_terms_does_not_match_every_date():
     mapping = Mapping({}, {"properties": {"d": {"type": "date"}}})
     with pytest.raises(SearchError, match="No value specified"):
         compile_search("a", mapping, {"query": {"terms": {"d": ["2024-01-01", None]}}}, 0)
+
+
+def test_a_phrase_whose_stop_words_could_span_two_values_is_rejected():
+    mapping = Mapping({}, {"properties": {"t": {"type": "text", "analyzer": "stop"}}})
+    compile_search("", mapping, {"query": {"match_phrase": {"t": f"p {'the ' * 50} q"}}}, 0, is_strict=True)
+    with pytest.raises(SearchError, match="stop words"):
+        compile_search("", mapping, {"query": {"match_phrase": {"t": f"p {'the ' * 51} q"}}}, 0, is_strict=True)
