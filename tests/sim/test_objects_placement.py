@@ -11,7 +11,8 @@ from lab.sim.placement import MoveSchedule, fast_moves, placement_settings
 from net.s3.signature import Credentials
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
-from services.objects.metadata.cluster import DeleteAccessKey, PutAccessKey, PutUser
+from services.objects.errors import S3Error
+from services.objects.metadata.cluster import DeleteAccessKey, GetAccessKey, PutAccessKey, PutUser
 from services.objects.metadata.placed import CACHE_AGE_S_MAX
 from services.objects.metadata.replicated import NAME, RemoteMetadata
 from services.objects.records import AccessKey, User
@@ -99,6 +100,32 @@ def test_a_node_without_replicas_applies_policies_and_revocations(is_same_node: 
             await expect_upload_error("InvalidAccessKeyId")
 
         await world.host("client").boot(main)
+
+    with fast_moves():
+        run(1, scenario, options=SwarmOptions())
+
+
+def test_a_replica_that_is_cut_off_does_not_accept_a_revoked_key() -> None:
+    async def scenario(world: World) -> None:
+        cluster, holders, _ = await start_six_nodes(world)
+
+        async def main(runtime: Runtime) -> None:
+            channel = cluster.channel(runtime, holders[1], "peer")
+            metadata = RemoteMetadata(NAME, lambda _: channel, [0])
+            key = AccessKey(id=SECOND_KEY.id, secret=SECOND_KEY.secret, user="ann", created_ms=0)
+            await metadata.propose(PutUser(user=User(id="ann", name="ann")))
+            await metadata.propose(PutAccessKey(key=key))
+            await asyncio.sleep(1)
+            world.net.partition(holders[:1], holders[1:])
+            await asyncio.sleep(3)
+            await metadata.propose(DeleteAccessKey(id=key.id))
+
+        async def read_key() -> None:
+            with pytest.raises(S3Error, match="ServiceUnavailable"):
+                await cluster.services[holders[0]]._metadata.query(GetAccessKey(id=SECOND_KEY.id), fresh=False)
+
+        await world.host("client").boot(main)
+        await world.host(holders[0]).spawn(read_key(), name="read")
 
     with fast_moves():
         run(1, scenario, options=SwarmOptions())

@@ -61,11 +61,12 @@ class PlacedMetadata:
         return query.merge(await asyncio.gather(*(self.query_number(each, query, fresh=fresh) for each in numbers)))
 
     async def query_number(self, number: int, query: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
-        if fresh or self.shards.local(number) is not None:
-            return await self.shards.query_number(number, query, fresh=fresh)
-        if isinstance(query, _CACHED_QUERIES):
+        local = None if fresh else self.shards.local(number)
+        # A replica without a leader can miss revocations, while this node still reaches the shards of the buckets.
+        is_outdated = local is None or (self.shards.is_sparse and not local.replica.leadership.leader)
+        if not fresh and is_outdated and isinstance(query, _CACHED_QUERIES):
             return cast("ResultT", await self._query_cached(number, query))
-        return await self.shards.query_number(number, query)
+        return await self.shards.query_number(number, query, fresh=fresh or local is None)
 
     async def _query_cached(self, number: int, query: Query[ShardState, Any]) -> object:
         """Returns a recent result of a query. The absence of a record is never cached."""
