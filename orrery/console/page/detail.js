@@ -28,7 +28,10 @@ export class Detail {
     this.element.hidden = id === "";
     if (id !== this.id) this.element.replaceChildren();  // The buttons of the previous item must not remain.
     // Another parameter, such as an object's version, can select what the buttons change.
-    if (location.search !== this.search) this.element.querySelector(".toolbar")?.replaceChildren();
+    // They keep their place and the focus, which the attribute `disabled` would take.
+    for (const button of location.search === this.search ? [] : this.element.querySelectorAll(":scope > .toolbar button")) {
+      Object.assign(button, { onclick: null, ariaDisabled: true });
+    }
     [this.id, this.search] = [id, location.search];
     if (id === "") return;
     this.element.ariaBusy = true;

@@ -182,7 +182,7 @@ async def test_versions_and_delete_markers_are_shown_and_deleted(tab, s3):
     assert [each["VersionId"] for each in s3.list_object_versions(Bucket="versioned")["Versions"]] == [new]
 
 
-async def test_no_button_of_the_previous_version_remains_while_another_loads(tab, s3):
+async def test_the_buttons_of_the_previous_version_do_nothing_while_another_loads(tab, s3):
     s3.create_bucket(Bucket="loading")
     s3.put_object(Bucket="loading", Key="note", Body="old")
     await open_bucket(tab, "loading")
@@ -191,7 +191,9 @@ async def test_no_button_of_the_previous_version_remains_while_another_loads(tab
     await tab.expect(VERSIONS, "null (current)")
     await tab.session.evaluate("fetch = () => new Promise(() => {}), 0")
     await tab.click(VERSIONS, "null")
-    await tab.expect(".data-detail > .toolbar button")
+    await tab.expect(".data-detail > .toolbar [aria-disabled=true]", "Download", "Delete")
+    await tab.session.evaluate("document.querySelector('.data-detail > .toolbar :last-child').click(), 0")
+    await tab.expect("dialog[open]")
 
 
 async def test_a_replaced_null_version_is_not_deleted(tab, s3):
