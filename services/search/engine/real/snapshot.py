@@ -53,6 +53,8 @@ CHARACTER_BYTES, SLOP_FACTOR = 4, 4
 """The memory of a phrase for each character of the longest text, and its factor if the phrase has a slop."""
 UNMARKED_CHARACTERS = 1 << 15
 """The length that is assumed for the texts that release 0.4 has indexed."""
+LOADED_DOCUMENTS_MAX = 100
+"""A phrase of patterns loads all positions of a term that fewer documents of a segment have."""
 PATTERN_EXPANSIONS_MAX = 15_000
 """tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
@@ -355,6 +357,16 @@ class TantivySnapshot:
     def _position_bytes(self, query: q.Phrase) -> int:
         return CHARACTER_BYTES * max(self._long_texts[0], UNMARKED_CHARACTERS) * (SLOP_FACTOR if query.slop else 1)
 
+    def _loaded_bytes(self, query: q.Phrase, expansions: list[tuple[str, int]]) -> int:
+        """Estimates the positions of long texts that a phrase of patterns decodes in advance, once for each word."""
+        longest, characters = self._long_texts
+        if not (longest and expansions):
+            return 0
+        counts = [self._frequency(query.field, term) for _, term in query.terms[:-1]]
+        by_word = [min(count, LOADED_DOCUMENTS_MAX) for count in counts]
+        by_word.append(sum(min(count, LOADED_DOCUMENTS_MAX) for _, count in expansions))
+        return sum(min(documents * longest, characters) for documents in by_word) * CHARACTER_BYTES // 2
+
     def _phrase(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
         size = self._position_bytes(query)
         if budget.position_bytes and budget.position_bytes + size > POSITION_BYTES_MAX:
@@ -370,7 +382,11 @@ class TantivySnapshot:
         *words, (position, prefix) = query.terms
         if query.may_need_patterns:
             terms = self._searcher.terms_with_prefix(slot, prefix)
-            if len(terms) > PATTERN_EXPANSIONS_MAX:
+            needs_patterns = len(terms) > q.DEFAULT_EXPANSIONS or not query.is_contiguous
+            loaded_bytes = self._loaded_bytes(query, terms) if needs_patterns else 0
+            if len(terms) > PATTERN_EXPANSIONS_MAX or (
+                loaded_bytes and budget.position_bytes + loaded_bytes > POSITION_BYTES_MAX
+            ):
                 firsts = nsmallest(max(query.expansions, q.DEFAULT_EXPANSIONS), (term for term, _ in terms))
                 budget.charge(2 * POSTINGS_BYTES * len(firsts) * len(query.terms))
                 phrases = tuple(q.Phrase(query.field, [*words, (position, term)], query.slop) for term in firsts)
@@ -379,7 +395,8 @@ class TantivySnapshot:
                     return self._native(q.DisMax(phrases), budget)
                 parts = (q.DisMax(phrases[at : at + count]) for at in range(0, len(phrases), count))
                 return Native.disjunction_max_query([self._computed(each, budget, scores=True) for each in parts], 0.0)
-            if len(terms) > q.DEFAULT_EXPANSIONS or not query.is_contiguous:
+            if needs_patterns:
+                budget.position_bytes += loaded_bytes
                 budget.charge(POSTINGS_BYTES * len(terms))
                 patterns = [*((at, _regex(word)) for at, word in words), (position, _regex(prefix) + ".*")]
                 return Native.regex_phrase_query(self._schema, slot, [*patterns], query.slop)

@@ -221,3 +221,12 @@ async def test_short_documents_do_not_hide_the_cost_of_a_phrase_on_a_long_text(t
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", INDEX).load([{"text": "a " * 1_500_000}, *[{"text": "b"}] * 2000])
         assert max(each.snapshot.cost(q.any_of([phrase] * 2)) for each in index.shards) > INLINE_COST_MAX
+
+
+async def test_a_phrase_prefix_on_long_texts_does_not_load_all_their_positions(tmp_path, monkeypatch):
+    documents = [{"text": "a " * 20_000 + f"x{n:02}"} for n in range(8)]
+    query = {"match_phrase_prefix": {"text": {"query": "a a a x", "slop": 1}}}
+    monkeypatch.setattr(search_snapshot, "POSITION_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(search_snapshot, "_regex", None)
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        assert await count_matches(await LocalIndex(indexes, "a", INDEX).load(documents), query) == 8
