@@ -85,8 +85,9 @@ export function changeButton(label, onclick) {
 
 /** Shows a form until `submit(values)` succeeds or the user cancels. Resolves to whether it has succeeded.
  *
- *  `text` explains the change. `isDestructive` marks the button, and puts the focus on Cancel. */
-export function editDialog(title, verb, definitions, submit, { text = "", isDestructive = false } = {}) {
+ *  `submit` also receives a signal that aborts when the dialog closes. Unless it `isCancellable` by that signal, Cancel
+ *  becomes Close while it runs. `text` explains the change. `isDestructive` marks the button, and puts the focus on Cancel. */
+export function editDialog(title, verb, definitions, submit, { text = "", isDestructive = false, isCancellable = false } = {}) {
   const fields = definitions.map(createDialogField), problem = make("p", { className: "problem", role: "alert" });
   const accept = make("button", { className: isDestructive ? "confirm" : "" }, verb);
   const cancel = make("button", { type: "button", autofocus: isDestructive, onclick: () => dialog.close() }, "Cancel");
@@ -94,8 +95,9 @@ export function editDialog(title, verb, definitions, submit, { text = "", isDest
   async function run() {
     accept.disabled = true;
     problem.textContent = "";
+    if (!isCancellable) Object.assign(cancel, { textContent: "Close", title: "The change has been sent, and closing does not stop it." });
     try {
-      await submit(Object.fromEntries(fields.map(each => [each.name, each.read()])));
+      await submit(Object.fromEntries(fields.map(each => [each.name, each.read()])), leaving.signal);
       dialog.close();
       return true;
     } catch (error) {
@@ -104,12 +106,14 @@ export function editDialog(title, verb, definitions, submit, { text = "", isDest
       return false;
     } finally {
       accept.disabled = false;
+      Object.assign(cancel, { textContent: "Cancel", title: "" });
     }
   }
   const form = make("form", { onsubmit: event => { event.preventDefault(); submitted = run(); } },
     make("h2", {}, title), text && make("p", {}, text), ...fields.map(each => each.element), problem,
     make("div", { className: "buttons" }, cancel, accept));
   const dialog = make("dialog", { className: `editor ${fields.length ? "wide" : ""}`, ariaLabel: title }, form);
+  form.onbeforeinput = event => { if (accept.disabled) event.preventDefault(); };  // It would not be saved.
   let hasInput = false;
   form.oninput = () => { hasInput = true; };
   dialog.oncancel = event => {

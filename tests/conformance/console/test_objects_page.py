@@ -134,6 +134,23 @@ async def test_files_are_uploaded_downloaded_and_deleted(tab, s3, tmp_path):
     await tab.expect(NAMES, "large.bin")
 
 
+async def test_cancel_aborts_the_only_request_of_a_small_upload(tab, s3, tmp_path):
+    (small := tmp_path / "small.bin").write_bytes(b"new")
+    s3.create_bucket(Bucket="cancelled")
+    await open_bucket(tab, "cancelled")
+    await tab.session.evaluate("""{
+        const real = fetch;
+        window.alert = text => { window.alerted = text; };
+        window.fetch = (path, options) => !path.endsWith("/put") ? real(path, options)
+            : new Promise((_, fail) => { window.isSending = true; options.signal.onabort = fail; });
+    }""")
+    await choose_files(tab, small)
+    await tab.submit("Upload")
+    await until(lambda: tab.session.evaluate("window.isSending === true"), within_s=WITHIN_S)
+    await tab.submit("Cancel")
+    await until(lambda: tab.session.evaluate("/Check whether the object/.test(window.alerted)"), within_s=WITHIN_S)
+
+
 async def test_a_failed_upload_is_aborted(tab, s3, tmp_path):
     (large := tmp_path / "large.bin").write_bytes(bytes(PART_BYTES + 1))
     s3.create_bucket(Bucket="aborted")

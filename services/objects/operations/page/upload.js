@@ -14,10 +14,20 @@ const readPart = (file, start) => new Promise((done, fail) => {
   reader.readAsDataURL(file.slice(start, start + PART_BYTES));
 });
 
-/** `report(sentBytes)` is called before each part and before the completion. It throws to cancel the upload. */
-async function uploadFile(page, object, file, report) {
+/** Sends the call that stores an object. The console does not run it if `signal` aborts before it has the whole request. */
+async function store(page, name, parameters, signal) {
+  signal.throwIfAborted();
+  try {
+    await page.call(name, parameters, signal);
+  } catch (error) {
+    throw signal.aborted ? new Error("The upload was cancelled during its last request. Check whether the object was stored.") : error;
+  }
+}
+
+/** `report(sentBytes)` is called before each part and before the completion. `signal` cancels the upload. */
+async function uploadFile(page, object, file, signal, report) {
   report(0);
-  if (file.size <= PART_BYTES) return page.call("put", { ...object, data: await readPart(file, 0) });
+  if (file.size <= PART_BYTES) return store(page, "put", { ...object, data: await readPart(file, 0) }, signal);
   if (file.size > PART_BYTES * PARTS_MAX) throw new Error(`The console uploads at most ${bytes(PART_BYTES * PARTS_MAX)}; use \`aws s3 cp\`.`);
   const upload = { ...object, upload: await page.call("start_upload", object) }, etags = [];
   try {
@@ -26,7 +36,7 @@ async function uploadFile(page, object, file, report) {
       etags.push(await page.call("upload_part", { ...upload, number: etags.length + 1, data: await readPart(file, start) }));
     }
     report(file.size);
-    await page.call("complete_upload", { ...upload, etags });
+    await store(page, "complete_upload", { ...upload, etags }, signal);
   } catch (error) {
     await page.call("abort_upload", upload).catch(failure => {
       throw new Error(`${error.message}. The upload ${upload.upload} could not be aborted: ${failure.message}`);
@@ -38,7 +48,7 @@ async function uploadFile(page, object, file, report) {
 /** Returns the button that uploads files to a folder. `onChange` is called after each attempt. */
 export function uploadButton(page, bucket, folder, onChange) {
   return changeButton("Upload", () => {
-    const progress = make("p", { className: "quiet", role: "status" }), cancelled = new Error("The upload was cancelled");
+    const progress = make("p", { className: "quiet", role: "status" });
     const fields = [
       { name: "files", label: "Files", type: "file", multiple: true, required: true },
       { name: "subfolder", label: "Subfolder (optional)" },
@@ -46,26 +56,26 @@ export function uploadButton(page, bucket, folder, onChange) {
       { name: "progress", element: progress, read: () => "" },
     ];
     const uploaded = new Map();  // The key of each stored file, so that another attempt skips it.
-    editDialog(`Upload to ${bucket}/${displayText(folder)}`, "Upload", fields, async ({ files, subfolder, replace }) => {
+    editDialog(`Upload to ${bucket}/${displayText(folder)}`, "Upload", fields, async ({ files, subfolder, replace }, signal) => {
       const running = new AbortController();
       addEventListener("beforeunload", event => event.preventDefault(), { signal: running.signal });
       try {
         for (const [at, file] of files.entries()) {
           const key = folder + subfolder.replace(/[^/]$/, "$&/") + file.name;
           if (uploaded.get(file) === key) continue;
-          await uploadFile(page, { bucket, key, content_type: file.type, may_replace: replace }, file, sentBytes => {
-            if (!progress.isConnected) throw cancelled;
+          await uploadFile(page, { bucket, key, content_type: file.type, may_replace: replace }, file, signal, sentBytes => {
+            signal.throwIfAborted();
             progress.textContent = `File ${at + 1} of ${files.length}, ${file.name}: ${bytes(sentBytes)} of ${bytes(file.size)}`;
-          }).catch(error => { throw error === cancelled ? error : new Error(`${file.name}: ${error.message}`); });
+          }).catch(error => { throw error === signal.reason ? error : new Error(`${file.name}: ${error.message}`); });
           uploaded.set(file, key);
         }
       } catch (error) {
-        if (error !== cancelled) throw error;
+        if (error !== signal.reason) throw error;
       } finally {
         running.abort();
         progress.textContent = "";
         onChange();
       }
-    });
+    }, { isCancellable: true });
   });
 }
