@@ -45,7 +45,7 @@ def assemble(repository: Path, own: Path, target: Path) -> Path:
     layers.mkdir()
     (target / "protos.py").rename(layers / "protos.py")
     modules = Modules(repository)
-    for path in target.glob("*.py"):
+    for path in {*target.rglob("*.py")} - {layers / "protos.py"}:
         path.write_text(modules.rewritten(path.read_text()))
     protos: set[str] = set()
     written: set[str] = set()

@@ -1,57 +1,64 @@
-"""A social graph in kv. The edges `friends/ann/bob` and `friends/bob/ann` are written and deleted atomically."""
+"""A social graph. A friendship is one edge, from the smaller name to the greater, and queries follow it both ways."""
 
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 from examples.web import RequestError
-from orrery_client import Kv, Transaction
+from orrery_client import Conflict, Delete, Edge, Kv, Node, NodeNotFound, QueryTooLarge, unchanged
 
-CONCURRENT_READS = 16
+FRIEND = "friend"
 STEPS_MAX = 6
-PEOPLE_MAX = 10_000
-"""A search gives up after visiting this many people, because it would take too long."""
+ITEMS_MAX = 1_000_000
+"""A query gives up after this many friendships, because it would take too long."""
+OLD_PREFIX = "friends/"
+"""Release 0.4 stored a friendship in the keys `friends/ann/bob` and `friends/bob/ann`."""
+
+
+def _friendship(name: str, other: str) -> list[Node | Edge]:
+    return [Node(name, "person"), Node(other, "person"), Edge(min(name, other), FRIEND, max(name, other))]
 
 
 class Graph:
-    """Stateless graph queries. Every search reads the current edges."""
+    """Stateless graph queries. Each reads one revision of the graph."""
 
     def __init__(self, kv: Kv) -> None:
-        self._kv = kv
-        self._pool = ThreadPoolExecutor(CONCURRENT_READS)
+        self._graph = kv.graph("friends", items_max=ITEMS_MAX)
+        self._migrate(kv)
+
+    def _migrate(self, kv: Kv) -> None:
+        """Moves the friendships of release 0.4 into the graph. Several workers can do this at once."""
+        for record in kv.scan(OLD_PREFIX):
+            name, _, other = record.key.removeprefix(OLD_PREFIX).partition("/")
+            if name > other:
+                continue
+            try:
+                with suppress(Conflict):  # Another worker has moved it, and a user might have ended it since.
+                    self._graph.add(_friendship(name, other), when=unchanged(record))
+                    kv.transact([Delete(record.key), Delete(f"{OLD_PREFIX}{other}/{name}")], repeat=True)
+            except ValueError as error:
+                print(f"friends cannot move {record.key!r:.80}: {error}", flush=True)
 
     def add_friendship(self, name: str, other: str) -> dict[str, object]:
         """Makes two people friends."""
-        self._set_friendship(name, other, are_friends=True)
+        _require_two(name, other)
+        self._graph.add(_friendship(name, other))
         return {"friends": [name, other]}
 
     def remove_friendship(self, name: str, other: str) -> dict[str, object]:
         """Ends a friendship."""
-        self._set_friendship(name, other, are_friends=False)
+        _require_two(name, other)
+        self._graph.remove_edge(min(name, other), FRIEND, max(name, other))
         return {"friends": []}
-
-    def _set_friendship(self, name: str, other: str, *, are_friends: bool) -> None:
-        if name == other:
-            raise RequestError(400, "a friendship needs two different people")
-
-        def write(transaction: Transaction) -> None:
-            for key in (f"friends/{name}/{other}", f"friends/{other}/{name}"):
-                if are_friends and transaction.get(key) is None:
-                    transaction.put(key, "")
-                elif not are_friends and transaction.get(key) is not None:
-                    transaction.delete(key)
-
-        self._kv.change(write)
 
     def friends(self, name: str) -> list[str]:
         """Returns a person's friends."""
-        prefix = f"friends/{name}/"
-        return [record.key.removeprefix(prefix) for record in self._kv.scan(prefix)]
+        return sorted(self._graph.nodes(name).both(FRIEND).ids().to_list())
 
     def friends_of_friends(self, name: str) -> dict[str, int]:
         """Returns friends of friends who are not yet friends, each with the number of mutual friends."""
-        own = self.friends(name)
-        common = Counter(other for found in self._pool.map(self.friends, own) for other in found)
-        return {other: count for other, count in common.items() if other != name and other not in own}
+        own = self._graph.snapshot().nodes(name).both(FRIEND)
+        known = {name, *own.ids().to_list()}
+        return Counter(each for each in own.both(FRIEND).ids().to_list() if each not in known)
 
     def suggestions(self, name: str, limit: int = 5) -> list[str]:
         """Returns the people with the most mutual friends."""
@@ -59,32 +66,19 @@ class Graph:
         return sorted(common, key=lambda other: (-common[other], other))[:limit]
 
     def shortest_path(self, source: str, target: str) -> list[str]:
-        """Returns a shortest path by bidirectional breadth-first search, expanding the smaller frontier first."""
+        """Returns a shortest chain of friends."""
         if source == target:
             return [source]
-        sides: list[dict[str, str]] = [{source: ""}, {target: ""}]
-        edges = [[source], [target]]
-        for _ in range(STEPS_MAX):
-            side = 0 if len(edges[0]) <= len(edges[1]) else 1
-            known, others, edge = sides[side], sides[1 - side], edges[side]
-            edges[side] = []
-            for person, found in zip(edge, self._pool.map(self.friends, edge), strict=True):
-                for friend in found:
-                    if friend not in known:
-                        known[friend] = person
-                        edges[side].append(friend)
-            if met := sorted(others.keys() & set(edges[side])):
-                return [*_trace_path(sides[0], met[0])[::-1], *_trace_path(sides[1], met[0])[1:]]
-            if not edges[side]:
-                break
-            if len(known) > PEOPLE_MAX:
-                raise RequestError(422, "the search exceeded its limit of people")
+        try:
+            if path := self._graph.shortest_path(source, target, direction="both", cost_max=STEPS_MAX):
+                return [*map(str, path.nodes)]
+        except NodeNotFound:
+            pass
+        except QueryTooLarge:
+            raise RequestError(422, "the search exceeded its limit of friendships") from None
         raise RequestError(404, f"{source} and {target} are not connected within {STEPS_MAX} steps")
 
 
-def _trace_path(known: dict[str, str], person: str) -> list[str]:
-    """Returns the path from `person` back to the start of one side's search."""
-    way = [person]
-    while person := known[person]:
-        way.append(person)
-    return way
+def _require_two(name: str, other: str) -> None:
+    if name == other:
+        raise RequestError(400, "a friendship needs two different people")

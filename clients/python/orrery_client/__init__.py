@@ -13,6 +13,7 @@ from cluster.discovery import Endpoint
 from orrery_client.blocking import Kv, Locks, Message, Orrery, Queue, Queues, Services, Transaction
 from orrery_client.client import AsyncOrrery
 from orrery_client.errors import ClientError, Conflict, LockLost, NotGranted, Refused, Unavailable
+from orrery_client.graph import AsyncGraph, Edge, Graph, Node, NodeNotFound, QueryTooLarge
 from orrery_client.ids import IdsExhausted, InvalidId, parse_snowflake, parse_ulid, parse_uuid7, ulid, uuid7
 from orrery_client.kv import AsyncKv, Change
 from orrery_client.locks import AsyncLocks
@@ -23,6 +24,7 @@ from orrery_client.snowflakes import AsyncIds, AsyncSnowflakes, Ids, Snowflakes
 from orrery_client.transaction import AsyncTransaction
 
 __all__ = [
+    "AsyncGraph",
     "AsyncIds",
     "AsyncKv",
     "AsyncLocks",
@@ -37,8 +39,10 @@ __all__ = [
     "Conflict",
     "DeadLetter",
     "Delete",
+    "Edge",
     "Endpoint",
     "Grant",
+    "Graph",
     "Ids",
     "IdsExhausted",
     "InvalidId",
@@ -48,9 +52,12 @@ __all__ = [
     "LockLost",
     "Locks",
     "Message",
+    "Node",
+    "NodeNotFound",
     "NotGranted",
     "Orrery",
     "Put",
+    "QueryTooLarge",
     "Queue",
     "QueueState",
     "Queues",

@@ -8,6 +8,7 @@ from typing import Self, TypeVar
 
 from cluster.clients.queue import Message as AsyncMessage
 from cluster.clients.queue import Queue as AsyncQueue
+from orrery_client.graph import ITEMS_MAX, Graph
 from orrery_client.kv import AsyncKv
 from orrery_client.locks import AsyncLocks
 from orrery_client.portal import Blocking, Client, Portal, call, entered, iterate, scope, stream
@@ -69,6 +70,10 @@ class Kv(Client[AsyncKv]):
         calls, so the call is safe to retry after any error.
         """
         return self._portal.run(self._wrapped.once(key, self._wrap_in_thread(function)))
+
+    def graph(self, name: str, *, items_max: int = ITEMS_MAX) -> Graph:
+        """Returns a property graph without sending a request. `items_max` limits the size of each query."""
+        return Graph(self._wrapped.graph(name, items_max=items_max), self._portal)
 
     def _wrap_in_thread(self, function: Callable[[Transaction], T]) -> Callable[[AsyncTransaction], Awaitable[T]]:
         return lambda transaction: asyncio.to_thread(function, Transaction(transaction, self._portal))

@@ -15,13 +15,14 @@ from cluster.clients.openable import OpenableClient
 from cluster.pb.etcd.etcdserverpb import rpc_pb2 as pb
 from cluster.pb.etcd.mvccpb.kv_pb2 import Event, KeyValue
 from orrery_client.errors import Conflict
+from orrery_client.graph import ITEMS_MAX, AsyncGraph
 from orrery_client.reach import reach
 from orrery_client.records import ALWAYS, Condition, Delete, Lease, Put, Record, to_bytes, to_record, to_text
 from orrery_client.records import equals as equals  # Programs may know these four by this module.
 from orrery_client.records import held as held
 from orrery_client.records import missing as missing
 from orrery_client.records import unchanged as unchanged
-from orrery_client.transaction import AsyncTransaction
+from orrery_client.transaction import AsyncTransaction, retry_delays
 from runtime import Clock
 
 VARIABLE = "ETCDCTL_ENDPOINTS"
@@ -29,8 +30,6 @@ EVENTS_MAX = 10_000
 """Maximum number of events buffered for a watch. Later events are fetched after the buffer has drained."""
 PAUSE_S = 0.5
 RENEWALS_PER_TTL = 3
-AGAIN_S_MIN, AGAIN_S_MAX = 0.002, 0.2
-"""Backoff range in seconds after a transaction conflict."""
 
 T = TypeVar("T")
 
@@ -121,7 +120,7 @@ class AsyncKv(OpenableClient):
         `function` reads and writes through the transaction passed to it. It is called again if a key that it read was
         modified concurrently, so it should have no other side effects.
         """
-        pause_s = AGAIN_S_MIN
+        delays = retry_delays(self._at.random)
         while True:
             transaction = AsyncTransaction(self._client)
             result = await function(transaction)
@@ -130,8 +129,7 @@ class AsyncKv(OpenableClient):
             try:
                 await self._commit(transaction.writes, transaction.condition, repeat=False)
             except Conflict:
-                await asyncio.sleep(self._at.random.random() * pause_s)
-                pause_s = min(AGAIN_S_MAX, pause_s * 2)
+                await asyncio.sleep(next(delays))
             else:
                 return result
 
@@ -153,6 +151,10 @@ class AsyncKv(OpenableClient):
             if error.definite:
                 raise
             return await self.change(unless_done)
+
+    def graph(self, name: str, *, items_max: int = ITEMS_MAX) -> AsyncGraph:
+        """Returns a property graph without sending a request. `items_max` limits the size of each query."""
+        return AsyncGraph(self._client, self.transact, self._at.random, name, items_max)
 
     async def watch(self, key: str, *, prefix: bool = False) -> AsyncGenerator[Change, None]:
         """Yields the current value of `key` (with `prefix`, of each key that starts with it), then every change.

@@ -1,5 +1,6 @@
 """Optimistic read-modify-write transactions."""
 
+from collections.abc import Iterator
 from functools import reduce
 from operator import and_
 
@@ -17,6 +18,18 @@ from orrery_client.records import (
     to_record,
     unchanged,
 )
+from runtime import Randomness
+
+AGAIN_S_MIN, AGAIN_S_MAX = 0.002, 0.2
+"""Backoff range in seconds after a transaction conflict."""
+
+
+def retry_delays(random: Randomness) -> Iterator[float]:
+    """Yields the time to wait after each conflict."""
+    pause_s = AGAIN_S_MIN
+    while True:
+        yield random.random() * pause_s
+        pause_s = min(AGAIN_S_MAX, pause_s * 2)
 
 
 class AsyncTransaction:

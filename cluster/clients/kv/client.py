@@ -180,6 +180,33 @@ class KvClient:
             size.record_page(len(page.kvs), page.ByteSize())
             asked.key = page.kvs[-1].key + b"\0"
 
+    async def ranges(self, requests: Sequence[pb.RangeRequest]) -> list[pb.RangeResponse]:
+        """Reads several ranges at their common revision, in one transaction unless its response is too large.
+
+        A large range can have fewer records than its limit, with `more` set. Raises KvError.
+        """
+
+        async def attempt(member: KvStubs, timeout_s: float) -> pb.TxnResponse | None:
+            try:
+                return await member.kv.Txn(request, timeout=timeout_s)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
+                    return None
+                raise
+
+        request = pb.TxnRequest(success=[pb.RequestOp(request_range=each) for each in requests])
+        if (response := (await self._call(attempt))[0]) is not None:
+            found = [each.response_range for each in response.responses]
+            found[0].header.revision = response.header.revision
+            return found
+        if len(requests) == 1:
+            return [await anext(self.pages(requests[0]))]
+        copies, half = [each.request_range for each in request.success], len(requests) // 2
+        found = await self.ranges(copies[:half])
+        for each in copies[half:]:
+            each.revision = each.revision or found[0].header.revision
+        return found + await self.ranges(copies[half:])
+
     async def txn(self, request: pb.TxnRequest, *, repeat: bool = True) -> TxnResult:
         """Executes a transaction, which must be idempotent if `repeat` (retry) is set. Raises KvError."""
         return TxnResult(

@@ -7,6 +7,7 @@ from contextlib import suppress
 from threading import Event
 
 from orrery_client import Kv, Unavailable
+from tests.graph_invariants import check_graph
 from tests.programs.systems.workers import Workers
 
 PEOPLE = [f"person-{number}" for number in range(24)]
@@ -60,12 +61,12 @@ def play(workers: Workers, is_over: Event) -> str:
 
 
 def _graph(kv: Kv) -> dict[str, set[str]]:
-    """Reads a snapshot of the graph, and asserts that its edges are symmetric."""
-    edges = {tuple(record.key.split("/")[1:]) for record in kv.scan("friends/")}
-    assert all((other, one) in edges for one, other in edges), "an edge has one direction"
+    """Reads a snapshot of the graph, and asserts that each edge is stored under both of its nodes."""
+    check_graph(records := kv.scan("graphs/friends/"), "friends")
     graph = defaultdict(set)
-    for one, other in edges:
-        graph[one].add(other)
+    for _, _, kind, *parts in (record.key.split("/") for record in records):
+        if kind in ("out", "in"):
+            graph[parts[0]].add(parts[2])
     return graph
 
 

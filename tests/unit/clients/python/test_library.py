@@ -1,6 +1,7 @@
 """Tests the library modules, and runs the examples of docs/library.md against the assembled package."""
 
 import asyncio
+import os
 import re
 import subprocess
 import sys
@@ -15,12 +16,14 @@ from orrery_client import InvalidId, parse_snowflake, parse_ulid, parse_uuid7, u
 from orrery_client.caches import GenerationCache, LfuCache, LruCache
 from orrery_client.containers import RankedKeys, SkipList
 from orrery_client.resilience import BreakerOptions, CircuitBreaker, CircuitOpen, RateLimiter, TokenBucketLimiter
+from runtime.real import SystemClock, SystemRandomness
+from tests.local_kv import LocalNode
 
 ROOT = Path(__file__).parents[4]
 
 
 @pytest.mark.slow
-def test_the_documented_examples_run_without_the_repository(tmp_path: Path) -> None:
+async def test_the_documented_examples_run_without_the_repository(tmp_path: Path) -> None:
     assemble(ROOT, ROOT / "clients/python" / PACKAGE, tmp_path / PACKAGE)
     examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/library.md").read_text(), re.DOTALL)
     assert examples
@@ -30,7 +33,9 @@ sys.modules.update(dict.fromkeys({LAYERS!r}))  # Importing a layer now fails.
 import orrery_client
 assert not {{"caches", "containers", "crdt", "resilience"}} & set(vars(orrery_client)), "imported eagerly"
 """
-    subprocess.run([sys.executable, "-c", "\n".join([setup, *examples])], cwd=tmp_path, check=True)
+    async with LocalNode.start(clock=SystemClock(), random=SystemRandomness()) as node:
+        command, variables = [sys.executable, "-c", "\n".join([setup, *examples])], {"ETCDCTL_ENDPOINTS": node.address}
+        await asyncio.to_thread(subprocess.run, command, cwd=tmp_path, env=os.environ | variables, check=True)
 
 
 def test_the_breaker_opens_ignores_a_cancelled_probe_and_closes() -> None:

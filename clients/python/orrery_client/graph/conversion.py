@@ -1,0 +1,41 @@
+"""Converts between a stored graph and NetworkX."""
+
+from typing import Any
+
+from orrery_client.graph.elements import Edge, Node
+from orrery_client.graph.reader import Reader
+
+LABEL = "@label"
+"""The attribute of a NetworkX node that has its label. No property can have this name."""
+
+
+def from_networkx(graph: Any, label: str, edge_type: str) -> list[Node | Edge]:
+    """Returns the nodes and edges of a NetworkX graph. Raises ValueError for parallel edges of one type."""
+    nodes = [
+        Node(node, data.get(LABEL, label), {name: value for name, value in data.items() if name != LABEL})
+        for node, data in graph.nodes(data=True)
+    ]
+    if graph.is_multigraph():
+        rows = graph.edges(keys=True, data=True)
+    else:
+        rows = ((source, target, None, data) for source, target, data in graph.edges(data=True))
+    edges: dict[object, Edge] = {}
+    for source, target, key, data in rows:
+        edge = Edge(source, key if isinstance(key, str) else edge_type, target, dict(data))
+        if edges.setdefault((source, edge.type, target), edge) is not edge:
+            raise ValueError(f"the parallel edges from {source!r} to {target!r} need their types as string keys")
+    return [*nodes, *edges.values()]
+
+
+async def to_networkx(reader: Reader) -> Any:
+    """Returns a `MultiDiGraph` whose edge keys are the types."""
+    try:
+        import networkx as nx  # An optional dependency.
+    except ImportError:
+        raise ImportError("to_networkx needs NetworkX: pip install networkx") from None
+    graph = nx.MultiDiGraph()
+    async for records in reader.scan([reader.keys.prefix("node")]):
+        graph.add_nodes_from((each.id, each.properties | {LABEL: each.label}) for each in reader.decode_nodes(records))
+    async for links in reader.scan_links([reader.keys.prefix("out")]):
+        graph.add_edges_from((each.node, each.neighbor, each.type, each.to_edge().properties) for each in links)
+    return graph

@@ -1,0 +1,261 @@
+"""Changes a graph with optimistic transactions.
+
+- A node, its label and its index entries change in one transaction, and so do both keys of an edge.
+- A node's transaction requires that the list of indexes is unchanged, and an edge's that both nodes exist.
+- A removal replaces the node by a marker. Readers ignore the edges of marked nodes. Any client can delete these edges
+  and then the marker, and the node cannot be added again before that.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Protocol, TypeVar
+
+from cluster.clients.kv import KvClient
+from cluster.pb.etcd.etcdserverpb.rpc_pb2 import Compare
+from orrery_client.errors import Conflict, Unavailable
+from orrery_client.graph.elements import Edge, Node, NodeId, NodeNotFound
+from orrery_client.graph.layout import Keys, check_properties, decode, decode_node, encode, require_text
+from orrery_client.graph.reader import OPERATIONS_MAX, Reader, batches
+from orrery_client.records import ALWAYS, Condition, Delete, Put, Record, missing, to_bytes, unchanged
+from orrery_client.transaction import retry_delays
+from runtime import Randomness
+
+T = TypeVar("T")
+
+INDEXES_MAX = 32
+CHANGE_BYTES_MAX = 1400 << 10
+"""The size of a change's keys and values. The default limit of kv and etcd on a request is 1,536 KiB."""
+IMPORT_ELEMENTS, IMPORT_TRANSACTIONS = 40, 8
+"""The nodes or edges in one transaction of an import, and the number of its concurrent transactions."""
+
+
+class Transact(Protocol):
+    """The signature of `AsyncKv.transact`."""
+
+    async def __call__(self, writes: Sequence[Put | Delete], *, when: Condition, repeat: bool) -> int: ...
+
+
+class _ChangeTooLarge(ValueError):
+    """A change does not fit in one transaction."""
+
+
+class _Draft:
+    """One attempt of a change."""
+
+    def __init__(self, reader: Reader) -> None:
+        self.reader = reader
+        self.writes: list[Put | Delete] = []
+        self.condition = ALWAYS
+
+    async def read(self, keys: Sequence[str], existing: Sequence[str] = ()) -> dict[str, Record]:
+        """Returns records. The commit requires that `keys` are unchanged, and that `existing` exist."""
+        found = await self.reader.get([*keys, *existing])
+        for key in dict.fromkeys(keys):
+            self.condition &= unchanged(found[key]) if key in found else missing(key)
+        for key in existing:
+            self.condition &= Condition((Compare(key=key.encode(), result=Compare.GREATER, version=0),))
+        return found
+
+
+def _merged(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in (old | new).items() if value is not None}
+
+
+class Writer:
+    """The changes of one graph."""
+
+    def __init__(self, client: KvClient, transact: Transact, random: Randomness, keys: Keys) -> None:
+        self._client = client
+        self._transact = transact
+        self._random = random
+        self._keys = keys
+
+    async def add(self, elements: Sequence[Node | Edge], when: Condition = ALWAYS) -> None:
+        if len(elements) > OPERATIONS_MAX:
+            raise _ChangeTooLarge(f"a change is limited to {OPERATIONS_MAX} keys; use load() for many elements")
+        nodes, edges = self._validated(elements)
+        await self._change(lambda draft: self._draft_additions(draft, nodes, edges), when)
+
+    async def load(self, elements: Sequence[Node | Edge]) -> None:
+        async def add_in_parts(batch: Sequence[Node | Edge]) -> None:
+            try:
+                await self.add(batch)
+            except _ChangeTooLarge:
+                if len(batch) == 1:
+                    raise
+                for half in batches(batch, (len(batch) + 1) // 2):
+                    await add_in_parts(half)
+
+        kinds: Sequence[Sequence[Node | Edge]] = self._validated(elements)
+        for kind in kinds:
+            for group in batches([*batches(kind, IMPORT_ELEMENTS)], IMPORT_TRANSACTIONS):
+                for result in await asyncio.gather(*map(add_in_parts, group), return_exceptions=True):
+                    if result is not None:
+                        raise result
+
+    def _validated(self, elements: Sequence[Node | Edge]) -> tuple[list[Node], list[Edge]]:
+        nodes, edges = [], []
+        for each in elements:
+            if isinstance(each, Node):
+                self._keys.key("label", require_text(each.label), each.id)
+                nodes.append(each)
+            else:
+                self._keys.edge(each.source, each.type, each.target)
+                edges.append(each)
+            check_properties(each.properties)
+            encode(each.properties)
+        return nodes, edges
+
+    async def _draft_additions(self, draft: _Draft, nodes: list[Node], edges: list[Edge]) -> None:
+        keys = self._keys
+        own = {each.id: keys.key("node", each.id) for each in nodes}
+        ends = {end: keys.key("node", end) for each in edges for end in (each.source, each.target) if end not in own}
+        pairs = [keys.edge(each.source, each.type, each.target) for each in edges]
+        guarded = [keys.indexes, *own.values(), *map(keys.marker, own)] if own else []
+        found = await draft.read([*guarded, *(out for out, _ in pairs)], [*ends.values()])
+        for end, key in ends.items():
+            if key not in found:
+                raise NodeNotFound(f"the node {end!r} does not exist; add it before its edges")
+        indexes = decode(found.get(keys.indexes))
+        for node_id, key in own.items():
+            if keys.marker(node_id) in found:
+                await self.delete_edges(node_id)  # The commit fails, and the next attempt finds no marker.
+            old = decode_node(found[key]) if key in found else None
+            new = old or Node(node_id, "")
+            for each in nodes:
+                if each.id == node_id:
+                    new = replace(each, properties=_merged(new.properties, each.properties))
+            value = encode({"label": new.label, "properties": new.properties})
+            if old is None or value != found[key].value:
+                # An index that is being built may lack the old entry, and its builder skips newer nodes.
+                present = keys.entries(old, (name for name, index in indexes.items() if index["is_ready"]))
+                wanted = keys.entries(new, indexes)
+                draft.writes += [Put(key, value), *(Put(each, "") for each in wanted - present)]
+                draft.writes += map(Delete, keys.entries(old, indexes) - wanted)
+        properties = {pair: decode(found.get(pair[0])) for pair in pairs}
+        for pair, edge in zip(pairs, edges, strict=True):
+            properties[pair] = _merged(properties[pair], edge.properties)
+        for pair, value in zip(properties, map(encode, properties.values()), strict=True):
+            if pair[0] not in found or value != found[pair[0]].value:
+                draft.writes += (Put(each, value) for each in pair)
+
+    async def remove_edge(self, source: NodeId, kind: str, target: NodeId) -> None:
+        async def draft_removal(draft: _Draft) -> None:
+            if await draft.read(pair[:1]):
+                draft.writes += map(Delete, pair)
+
+        pair = self._keys.edge(source, kind, target)
+        await self._change(draft_removal)
+
+    async def remove_node(self, node: NodeId) -> None:
+        async def draft_removal(draft: _Draft) -> None:
+            if key in (found := await draft.read([key, keys.indexes])):
+                entries = keys.entries(decode_node(found[key]), decode(found.get(keys.indexes)))
+                draft.writes += [Delete(key), *map(Delete, entries), Put(keys.marker(node), "")]
+
+        keys, key = self._keys, self._keys.key("node", node)
+        await self._change(draft_removal)
+        with suppress(Unavailable):  # The removal has taken effect.
+            await self.delete_edges(node)
+
+    async def delete_edges(self, node: NodeId) -> None:
+        """Deletes the edges of a removed node, and then its marker."""
+
+        async def draft_batch(draft: _Draft) -> bool:
+            if not await draft.read([keys.marker(node)]):
+                return False
+            for side in ("out", "in"):
+                # A reader at the latest revision need not skip the edges that are already deleted.
+                if edges := await Reader(self._client, keys).first(keys.prefix(side, node), OPERATIONS_MAX // 2):
+                    size = CHANGE_BYTES_MAX // (3 * max(len(to_bytes(each.key)) for each in edges))
+                    draft.writes += (Delete(key) for each in edges[:size] for key in (each.key, keys.mirror(each.key)))
+                    return True
+            draft.writes.append(Delete(keys.marker(node)))
+            return False
+
+        keys = self._keys
+        while await self._change(draft_batch, is_repeatable=True):
+            pass
+
+    async def create_index(self, name: str) -> None:
+        async def draft_start(draft: _Draft) -> int:
+            indexes = decode((await draft.read([keys.indexes])).get(keys.indexes))
+            if name not in indexes:
+                if len(indexes) >= INDEXES_MAX:
+                    raise ValueError(f"a graph is limited to {INDEXES_MAX} indexes")
+                indexes[name] = {"since": draft.reader.revision, "is_ready": False}
+                draft.writes.append(Put(keys.indexes, encode(indexes)))
+            return int(indexes[name]["since"])
+
+        async def draft_batch(draft: _Draft) -> str:
+            stored = (await draft.read([keys.indexes])).get(keys.indexes)
+            indexes = decode(stored)
+            if stored is None or indexes.get(name) != {"since": since, "is_ready": False}:
+                return ""  # Another client has finished or dropped it.
+            records = await Reader(self._client, keys).first(keys.prefix("node"), OPERATIONS_MAX - 1, after)
+            for record in records:
+                if record.revision < stored.revision:  # The writer of a newer node has added its entry.
+                    for entry in keys.index_entries(decode_node(record), [name]):
+                        draft.writes.append(Put(entry, ""))
+                        draft.condition &= unchanged(record)
+            if not records:
+                draft.writes.append(Put(keys.indexes, encode(indexes | {name: {"since": since, "is_ready": True}})))
+            return records[-1].key if records else ""
+
+        keys, after = self._keys, ""
+        keys.prefix("index", require_text(name))
+        since = await self._change(draft_start, is_repeatable=True)
+        while after := await self._change(draft_batch, is_repeatable=True):
+            pass
+
+    async def drop_index(self, name: str) -> None:
+        async def draft_drop(draft: _Draft) -> None:
+            indexes = decode((await draft.read([keys.indexes])).get(keys.indexes))
+            if indexes.pop(require_text(name), None):
+                draft.writes += [Put(keys.indexes, encode(indexes)), Delete(keys.prefix("index", name), prefix=True)]
+
+        keys = self._keys
+        await self._change(draft_drop)
+
+    async def clear(self) -> None:
+        await self._transact([Delete(self._keys.root, prefix=True)], when=ALWAYS, repeat=False)
+
+    async def _change(
+        self, prepare: Callable[[_Draft], Awaitable[T]], when: Condition = ALWAYS, *, is_repeatable: bool = False
+    ) -> T:
+        """Commits a draft, and prepares it again after a conflict.
+
+        After an unknown outcome, it succeeds if the graph already has the change. Only a repeatable change is applied
+        again, because another would overwrite what a client has written since the first attempt.
+        """
+        delays = retry_delays(self._random)
+        while True:
+            result = await prepare(draft := _Draft(Reader(self._client, self._keys)))
+            if not draft.writes and not when.compares:
+                return result
+            condition = draft.condition & when
+            size = sum(len(to_bytes(each.key)) + len(getattr(each, "value", "")) for each in draft.writes)
+            size += sum(len(each.key) for each in condition.compares)
+            if max(len(draft.writes), len(condition.compares)) > OPERATIONS_MAX or size > CHANGE_BYTES_MAX:
+                limit = f"{OPERATIONS_MAX} keys and {CHANGE_BYTES_MAX} bytes"
+                raise _ChangeTooLarge(f"a change is limited to {limit}; use load() for many elements")
+            try:
+                await self._transact(draft.writes, when=condition, repeat=True)
+            except Conflict:
+                if when.compares:
+                    await self._transact([], when=when, repeat=True)  # Raises Conflict if the caller's has failed.
+            except Unavailable as error:
+                if error.definite:
+                    raise
+                if not is_repeatable:
+                    with suppress(Unavailable, NodeNotFound, ValueError):
+                        result = await prepare(draft := _Draft(Reader(self._client, self._keys)))
+                        if not draft.writes:
+                            return result
+                    raise
+                is_repeatable = False  # If kv stays unavailable, the call must end.
+            else:
+                return result
+            await asyncio.sleep(next(delays))
