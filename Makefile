@@ -327,6 +327,7 @@ bench-explore: ## measure the overhead of one rerun of orrery explore
 bench-fixture: ## measure how long the test fixture takes to start and to reset a cluster
 bench-gateway: clients ## compare one gateway process with other proxies (needs wrk, nginx, haproxy, h2load)
 bench-gateway-faults: ## plot request outcomes while servers behind the gateway fail; writes to build/
+bench-graph: ## measure a two-hop query on property graphs with 20,000 and 200,000 edges
 bench-idle: ## measure the start time of a cluster, and its CPU and memory use at rest
 bench-kv: ## measure the write throughput of three kv nodes (needs etcd-client, etcd-server)
 bench-kv-latency: ## measure single-client write latency (needs etcd-server)

@@ -404,6 +404,13 @@ BENCHMARKS = {
         "--tests 1 --rounds 1 --report-only",
         timeout_s=900,
     ),
+    "graph": Benchmark(
+        "Property graph",
+        "bench.graph",
+        "Each graph is in its own cluster of three kv members, and each node has ten outgoing edges. One blocking "
+        "client queries the graphs in turn. A query starts at a random node, and returns the 100 nodes that are two "
+        "edges away, with their properties.",
+    ),
     "ids": Benchmark(
         "ID generation",
         "bench.ids",
