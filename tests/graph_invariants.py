@@ -6,7 +6,7 @@ from urllib.parse import unquote
 
 def check_graph(records, name):
     """Asserts the invariants of one revision's records. Returns the number of removals that are not finished."""
-    kinds = {kind: {} for kind in ("node", "out", "in", "label", "index", "meta")}
+    kinds = {kind: {} for kind in ("node", "out", "in", "label", "index", "meta", "guard")}
     for record in records:
         kind, *parts = record.key.removeprefix(f"graphs/{name}/").split("/")
         kinds[kind][*map(unquote, parts)] = json.loads(record.value or "{}")

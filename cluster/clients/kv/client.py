@@ -181,9 +181,9 @@ class KvClient:
             asked.key = page.kvs[-1].key + b"\0"
 
     async def ranges(self, requests: Sequence[pb.RangeRequest]) -> list[pb.RangeResponse]:
-        """Reads several ranges at their common revision, in one transaction unless its response is too large.
+        """Reads ranges in one transaction. Raises KvError.
 
-        A large range can have fewer records than its limit, with `more` set. Raises KvError.
+        If the response would be too large, it returns only the first ranges, or the first records of the first one.
         """
 
         async def attempt(member: KvStubs, timeout_s: float) -> pb.TxnResponse | None:
@@ -201,11 +201,7 @@ class KvClient:
             return found
         if len(requests) == 1:
             return [await anext(self.pages(requests[0]))]
-        copies, half = [each.request_range for each in request.success], len(requests) // 2
-        found = await self.ranges(copies[:half])
-        for each in copies[half:]:
-            each.revision = each.revision or found[0].header.revision
-        return found + await self.ranges(copies[half:])
+        return await self.ranges(requests[: max(1, len(requests) // 4)])
 
     async def txn(self, request: pb.TxnRequest, *, repeat: bool = True) -> TxnResult:
         """Executes a transaction, which must be idempotent if `repeat` (retry) is set. Raises KvError."""

@@ -1,11 +1,14 @@
 """The blocking API of a graph. The functions that a query receives run in the client's own thread."""
 
+from collections.abc import Iterable
 from typing import Any, TypeVar
 
 from orrery_client.graph.client import AsyncGraph, AsyncGraphView
-from orrery_client.graph.elements import NodeId
+from orrery_client.graph.conversion import from_networkx
+from orrery_client.graph.elements import Edge, Node, NodeId
 from orrery_client.graph.traversal import Traversal
 from orrery_client.portal import Blocking, call
+from orrery_client.records import ALWAYS, Condition
 
 ViewT_co = TypeVar("ViewT_co", bound=AsyncGraphView, covariant=True)
 
@@ -38,12 +41,21 @@ class Graph(GraphView[AsyncGraph]):
 
     add_node = call(AsyncGraph.add_node)
     add_edge = call(AsyncGraph.add_edge)
-    add = call(AsyncGraph.add)
-    load = call(AsyncGraph.load)
-    load_networkx = call(AsyncGraph.load_networkx)
     remove_edge = call(AsyncGraph.remove_edge)
     remove_node = call(AsyncGraph.remove_node)
     vacuum = call(AsyncGraph.vacuum)
     create_index = call(AsyncGraph.create_index)
     drop_index = call(AsyncGraph.drop_index)
     clear = call(AsyncGraph.clear)
+
+    def add(self, elements: Iterable[Node | Edge], *, when: Condition = ALWAYS) -> None:
+        """Calls `AsyncGraph.add`. It iterates over the elements in the caller's thread."""
+        self._portal.run(self._wrapped.add([*elements], when=when))
+
+    def load(self, elements: Iterable[Node | Edge]) -> None:
+        """Calls `AsyncGraph.load`. It iterates over the elements in the caller's thread."""
+        self._portal.run(self._wrapped.load([*elements]))
+
+    def load_networkx(self, graph: Any, *, label: str = "node", edge_type: str = "edge") -> None:
+        """Adds a NetworkX graph, as `AsyncGraph.load_networkx` does."""
+        self.load(from_networkx(graph, label, edge_type))

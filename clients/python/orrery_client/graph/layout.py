@@ -7,6 +7,7 @@
     index/PROPERTY/VALUE/ID
     meta/indexes                {PROPERTY: {"since": revision, "is_ready": ...}}
     meta/removed/ID             exists until the edges of a removed node are deleted
+    guard/NUMBER                is written by each removal of a key that hashes to it
 
 In each part, `%`, `/` and `#` are percent-encoded. An integer is `#` and its digits.
 """
@@ -16,13 +17,15 @@ from collections.abc import Iterable
 from math import isfinite
 from typing import Any, TypeAlias
 from urllib.parse import unquote
+from zlib import crc32
 
+from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from orrery_client.graph.elements import Node, NodeId
-from orrery_client.records import Record
 
 NAME_BYTES_MAX = 1024
 VALUE_BYTES_MAX = 256 << 10
 DEPTH_MAX = 32
+GUARDS = 256
 INDEXED_CHARACTERS_MAX = 128
 """An index has only the start of a longer text. A query checks the property of each node that it finds."""
 Indexes: TypeAlias = dict[str, dict[str, Any]]
@@ -51,9 +54,9 @@ def require_text(name: str) -> str:
     return name
 
 
-def last_part(record: Record) -> NodeId:
+def last_part(record: KeyValue) -> NodeId:
     """Returns the ID at the end of a record's key."""
-    return unescape(record.key.rpartition("/")[2])
+    return unescape(record.key.rpartition(b"/")[2].decode())
 
 
 def indexed_value(value: object) -> NodeId | None:
@@ -67,6 +70,8 @@ def indexed_value(value: object) -> NodeId | None:
 
 def check_properties(properties: dict[str, Any]) -> None:
     """Raises ValueError for a property that JSON would reject or change. A tuple becomes a list."""
+    if not isinstance(properties, dict):
+        raise TypeError(f"properties must be a dictionary, not {properties!r:.80}")
     for name, value in properties.items():
         if require_text(name).startswith("@"):
             raise ValueError(f"the property name {name!r:.80} is reserved, because it starts with @")
@@ -90,12 +95,12 @@ def encode(value: dict[str, Any]) -> bytes:
     return encoded
 
 
-def decode(record: Record | None) -> dict[str, Any]:
+def decode(record: KeyValue | None) -> dict[str, Any]:
     """Returns a stored value, which is empty for a missing record."""
     return json.loads(record.value) if record and record.value else {}
 
 
-def decode_node(record: Record) -> Node:
+def decode_node(record: KeyValue) -> Node:
     """Returns the node of a record under `node/`."""
     return Node(last_part(record), **decode(record))
 
@@ -115,6 +120,9 @@ class Keys:
 
     def marker(self, node: NodeId) -> str:
         return self.key("meta/removed", node)
+
+    def guard(self, key: str) -> str:
+        return self.key("guard", crc32(key.encode()) % GUARDS)
 
     def edge(self, source: NodeId, kind: str, target: NodeId) -> tuple[str, str]:
         return self.key("out", source, require_text(kind), target), self.key("in", target, kind, source)

@@ -6,9 +6,9 @@ from typing import NamedTuple, Self, TypeVar
 
 from cluster.clients.kv import KvClient, prefix_end
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import RangeRequest, RangeResponse
+from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from orrery_client.graph.elements import Direction, Edge, Node, NodeId, NodeNotFound, QueryTooLarge
 from orrery_client.graph.layout import Indexes, Keys, decode, decode_node, last_part, require_text, unescape
-from orrery_client.records import Record, to_record
 
 T = TypeVar("T")
 
@@ -21,7 +21,7 @@ ITEM_BYTES = 1024
 _DIRECTIONS = {"out": ["out"], "in": ["in"], "both": ["out", "in"]}
 
 
-def batches(items: Sequence[T], size: int = OPERATIONS_MAX) -> Iterator[Sequence[T]]:
+def batches(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     """Yields consecutive slices."""
     return (items[at : at + size] for at in range(0, len(items), size))
 
@@ -33,7 +33,7 @@ class Link(NamedTuple):
     neighbor: NodeId
     is_outgoing: bool
     type: str
-    record: Record
+    record: KeyValue
 
     def to_edge(self) -> Edge:
         source, target = (self.node, self.neighbor) if self.is_outgoing else (self.neighbor, self.node)
@@ -58,7 +58,7 @@ class Reader:
         """Reads `indexes` and `removed`, which every query needs."""
         async for records in self.scan([self.keys.prefix("meta")]):
             for each in records:
-                if each.key == self.keys.indexes:
+                if each.key.decode() == self.keys.indexes:
                     self.indexes = decode(each)
                 else:
                     self.removed.add(last_part(each))
@@ -72,31 +72,27 @@ class Reader:
             reason = f"the query needs more than {self._items_max} nodes, edges and paths"
             raise QueryTooLarge(reason + "; narrow it, index a property, or raise the graph's items_max")
 
-    async def get(self, keys: Iterable[str]) -> dict[str, Record]:
-        """Returns the records of those keys that exist."""
-        found: dict[str, Record] = {}
-        for batch in batches([*dict.fromkeys(keys)]):
-            for response in await self._read([RangeRequest(key=each.encode()) for each in batch]):
-                found |= {each.key: each for each in self._records(response)}
-        return found
+    async def get(self, keys: Iterable[str]) -> dict[str, KeyValue]:
+        """Returns those keys that exist."""
+        requests = [RangeRequest(key=each.encode()) for each in dict.fromkeys(keys)]
+        return {pair.key.decode(): pair async for batch in self._read(requests) for _, own in batch for pair in own.kvs}
 
-    async def first(self, prefix: str, limit: int, after: str = "") -> list[Record]:
+    async def first(self, prefix: str, limit: int, after: bytes = b"") -> Sequence[KeyValue]:
         """Returns up to `limit` of the first records with a prefix, and at least one if there is any."""
         request = _range(prefix, limit)
-        request.key = after.encode() + b"\0" if after else request.key
-        return self._records((await self._read([request]))[0])
+        request.key = after + b"\0" if after else request.key
+        return [pair async for batch in self._read([request]) for pair in batch[0][1].kvs]
 
-    async def scan(self, prefixes: Sequence[str]) -> AsyncIterator[list[Record]]:
+    async def scan(self, prefixes: Sequence[str], *, keys_only: bool = False) -> AsyncIterator[Sequence[KeyValue]]:
         """Yields the records with the prefixes. Those of one prefix are in key order."""
-        for batch in batches(prefixes):
-            requests = [_range(each, FIRST_RECORDS) for each in batch]
-            responses = await self._read(requests)
-            yield [each for response in responses for each in self._records(response)]
-            for request, response in zip(requests, responses, strict=True):
+        async for batch in self._read([_range(each, FIRST_RECORDS, keys_only=keys_only) for each in prefixes]):
+            yield [pair for _, response in batch for pair in response.kvs]
+            for request, response in batch:
                 if response.more:
                     request.key, request.limit, request.revision = response.kvs[-1].key + b"\0", 0, self.revision
                     async for page in self._client.pages(request):
-                        yield self._records(page)
+                        self._count_response(page)
+                        yield page.kvs
 
     async def nodes(self, ids: Iterable[NodeId]) -> dict[NodeId, Node]:
         """Returns a dictionary that includes those of the nodes that exist."""
@@ -110,40 +106,47 @@ class Reader:
             if each not in found:
                 raise NodeNotFound(f"the node {each!r} does not exist")
 
-    def decode_nodes(self, records: Iterable[Record]) -> list[Node]:
+    def decode_nodes(self, records: Iterable[KeyValue]) -> list[Node]:
         nodes = [*map(decode_node, records)]
         self._nodes |= {each.id: each for each in nodes}
         return nodes
 
-    def links(self, nodes: Iterable[NodeId], direction: Direction, types: Sequence[str]) -> AsyncIterator[list[Link]]:
-        """Yields the edges of nodes. No types selects all."""
+    def links(
+        self, nodes: Iterable[NodeId], direction: Direction, types: Sequence[str], *, keys_only: bool = False
+    ) -> AsyncIterator[list[Link]]:
+        """Yields the edges of nodes. No types selects all. `keys_only` omits their properties."""
         if direction not in _DIRECTIONS:
             raise ValueError(f"the direction must be out, in or both, not {direction!r}")
         parts = [[require_text(each)] for each in dict.fromkeys([types] if isinstance(types, str) else types)] or [[]]
         sides = _DIRECTIONS[direction]
-        return self.scan_links([self.keys.prefix(s, node, *each) for node in nodes for s in sides for each in parts])
+        prefixes = [self.keys.prefix(side, node, *each) for node in nodes for side in sides for each in parts]
+        return self.scan_links(prefixes, keys_only=keys_only)
 
-    async def scan_links(self, prefixes: Sequence[str]) -> AsyncIterator[list[Link]]:
+    async def scan_links(self, prefixes: Sequence[str], *, keys_only: bool = False) -> AsyncIterator[list[Link]]:
         """Yields the edges with the prefixes, except those of removed nodes."""
         start, removed = len(self.keys.root), self.removed
-        async for records in self.scan(prefixes):
+        async for records in self.scan(prefixes, keys_only=keys_only):
             links = []
             for record in records:
-                side, node, kind, neighbor = record.key[start:].split("/")
+                side, node, kind, neighbor = record.key.decode()[start:].split("/")
                 links.append(Link(unescape(node), unescape(neighbor), side == "out", str(unescape(kind)), record))
             yield [each for each in links if each.node not in removed and each.neighbor not in removed]
 
-    def _records(self, response: RangeResponse) -> list[Record]:
+    def _count_response(self, response: RangeResponse) -> None:
         self.count(len(response.kvs) + response.ByteSize() // ITEM_BYTES)
-        return [*map(to_record, response.kvs)]
 
-    async def _read(self, requests: list[RangeRequest]) -> list[RangeResponse]:
-        for each in requests:
-            each.revision = self.revision
-        responses = await self._client.ranges(requests)
-        self.revision = self.revision or responses[0].header.revision
-        return responses
+    async def _read(self, requests: list[RangeRequest]) -> AsyncIterator[list[tuple[RangeRequest, RangeResponse]]]:
+        done, size = 0, OPERATIONS_MAX
+        while batch := requests[done : done + size]:
+            for each in batch:
+                each.revision = self.revision
+            responses = await self._client.ranges(batch)
+            self.revision = self.revision or responses[0].header.revision
+            for response in responses:
+                self._count_response(response)
+            yield [*zip(batch, responses, strict=False)]
+            done, size = done + len(responses), len(responses)
 
 
-def _range(prefix: str, limit: int) -> RangeRequest:
-    return RangeRequest(key=prefix.encode(), range_end=prefix_end(prefix.encode()), limit=limit)
+def _range(prefix: str, limit: int, *, keys_only: bool = False) -> RangeRequest:
+    return RangeRequest(key=prefix.encode(), range_end=prefix_end(prefix.encode()), limit=limit, keys_only=keys_only)

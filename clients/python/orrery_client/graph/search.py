@@ -6,7 +6,7 @@ from itertools import count
 from math import inf
 
 from orrery_client.graph.elements import Direction, Node, NodeId, Path
-from orrery_client.graph.layout import decode
+from orrery_client.graph.layout import decode, require_text
 from orrery_client.graph.reader import Link, Reader
 
 READ_AHEAD = 32
@@ -20,7 +20,7 @@ class Search:
     def __init__(self, reader: Reader, direction: Direction, types: Sequence[str]) -> None:
         self._reader = reader
         self._direction = direction
-        self._types = types
+        self._types = [types] if isinstance(types, str) else [*types]
         self._links: dict[NodeId, list[Link]] = {}
 
     async def breadth_first(self, start: NodeId, depth_max: float) -> dict[NodeId, int]:
@@ -39,7 +39,7 @@ class Search:
             if (node := stack.pop()) not in visited:
                 visited[node] = None
                 if node not in self._links:
-                    await self._read_links([node, *stack[-READ_AHEAD:]])
+                    await self._read_links([node, *stack[-READ_AHEAD:]], keys_only=True)
                 stack += [each.neighbor for each in reversed(self._links[node]) if each.neighbor not in visited]
         return [*visited]
 
@@ -81,7 +81,9 @@ class Search:
             if node in self._links:
                 self._reader.count(1)  # A heuristic that is not consistent can reopen a node many times.
             else:
-                read = await self._read_links([node, *(each[3] for each in heap[:READ_AHEAD])])
+                read = await self._read_links(
+                    [node, *(each[3] for each in heap[:READ_AHEAD])], keys_only=weight is None
+                )
                 if heuristic is not None:
                     nodes = await self._reader.nodes(each.neighbor for each in read)
             for link in self._links[node]:
@@ -89,24 +91,26 @@ class Search:
                 if total < costs.get(neighbor, inf) and total <= cost_max:
                     costs[neighbor], parents[neighbor] = total, node
                     rest = heuristic(nodes[neighbor], nodes[target]) if heuristic and target is not None else 0
-                    heappush(heap, (total + rest, next(order), total, neighbor))
+                    if total + rest <= cost_max:
+                        heappush(heap, (total + max(rest, 0), next(order), total, neighbor))
         return costs, []
 
     async def _next_level(
         self, level: list[NodeId], direction: Direction, parents: dict[NodeId, NodeId | None]
     ) -> list[NodeId]:
         following = []
-        async for links in self._reader.links(level, direction, self._types):
+        async for links in self._reader.links(level, direction, self._types, keys_only=True):
             for link in links:
                 if link.neighbor not in parents:
                     parents[link.neighbor] = link.node
                     following.append(link.neighbor)
         return following
 
-    async def _read_links(self, nodes: Iterable[NodeId]) -> list[Link]:
+    async def _read_links(self, nodes: Iterable[NodeId], *, keys_only: bool) -> list[Link]:
         """Caches the edges of nodes, and returns the newly read ones."""
         unread = {each: list[Link]() for each in nodes if each not in self._links}
-        read = [each async for links in self._reader.links(unread, self._direction, self._types) for each in links]
+        pages = self._reader.links(unread, self._direction, self._types, keys_only=keys_only)
+        read = [each async for links in pages for each in links]
         for link in read:
             unread[link.node].append(link)
         self._links |= unread
@@ -121,7 +125,7 @@ def _ancestors(parents: dict[NodeId, NodeId | None], node: NodeId) -> list[NodeI
 
 
 def _weight(link: Link, name: str | None) -> float:
-    weight = 1 if name is None else decode(link.record).get(name, 1)
+    weight = 1 if name is None else decode(link.record).get(require_text(name), 1)
     if not isinstance(weight, int | float) or weight < 0:
         edge = link.to_edge()
         raise ValueError(f"{name!r} of the edge from {edge.source!r} to {edge.target!r} is negative or not a number")

@@ -9,11 +9,12 @@ import operator
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from types import CoroutineType
 from typing import Any, Generic, Self, TypeAlias, TypeVar
 
 from orrery_client.graph.elements import Direction, Node, NodeId
 from orrery_client.graph.layout import decode, indexed_value, last_part, require_text
-from orrery_client.graph.patterns import PatternEdge, plan_pattern
+from orrery_client.graph.patterns import Join, PatternEdge, plan_pattern
 from orrery_client.graph.reader import Reader, batches
 
 ResultT_co = TypeVar("ResultT_co", covariant=True)
@@ -47,7 +48,16 @@ class _Output:
 def _holds(properties: dict[str, Any], name: str, wanted: Any) -> bool:
     if name not in properties:
         return False
-    return wanted is _ANY or bool(wanted(properties[name]) if callable(wanted) else properties[name] == wanted)
+    if callable(wanted):
+        return _test(wanted, properties[name])
+    return wanted is _ANY or bool(properties[name] == ([*wanted] if isinstance(wanted, tuple) else wanted))
+
+
+def _test(predicate: Callable[[Any], object], value: object) -> bool:
+    if isinstance(result := predicate(value), CoroutineType):
+        result.close()
+        raise TypeError("a condition must not be an async function")
+    return bool(result)
 
 
 async def _stream(paths: Paths) -> Stream:
@@ -73,7 +83,7 @@ def _follow(
             for path in paths:
                 by_node[path[at]].append(path)
             cost = 1 + max(map(len, paths), default=0) // PATH_NODES
-            async for links in query.reader.links(by_node, direction, types):
+            async for links in query.reader.links(by_node, direction, types, keys_only=not wanted):
                 extended: Paths = []
                 for link in links:
                     if wanted and not all(_holds(decode(link.record), *each) for each in wanted.items()):
@@ -90,6 +100,18 @@ def _follow(
     return step
 
 
+def _require_edge(join: Join) -> Step:
+    """Returns a step that looks up the edge between two bound variables, instead of reading all edges of one."""
+
+    async def step(query: _Query, stream: Stream) -> Stream:
+        async for rows in stream:
+            keys = [query.reader.keys.edge(row[join.start], join.types[0], row[join.end])[0] for row in rows]
+            found = await query.reader.get(keys)
+            yield [row for row, key in zip(rows, keys, strict=True) if key in found]
+
+    return step
+
+
 def _select(convert: Callable[[Paths], Paths]) -> Step:
     return lambda _, stream: (convert(paths) async for paths in stream)
 
@@ -98,7 +120,7 @@ def _filter(predicate: Predicate) -> Step:
     async def step(query: _Query, stream: Stream) -> Stream:
         async for paths in stream:
             nodes = await query.reader.nodes(path[-1] for path in paths)
-            yield [path for path in paths if predicate(nodes[path[-1]])]
+            yield [path for path in paths if _test(predicate, nodes[path[-1]])]
 
     return step
 
@@ -198,14 +220,18 @@ class Traversal(Generic[ResultT_co]):
                 query.reader.count(len(level))
                 async for paths in _apply(inner._steps, query, _stream(level)):
                     nodes = await query.reader.nodes(path[-1] for path in paths) if until else {}
-                    ends = [iterations == times or (until is not None and until(nodes[path[-1]])) for path in paths]
+                    ends = [
+                        iterations == times or (until is not None and _test(until, nodes[path[-1]])) for path in paths
+                    ]
                     following += [path for path, has_ended in zip(paths, ends, strict=True) if not has_ended]
                     yield [path for path, has_ended in zip(paths, ends, strict=True) if has_ended or emit]
                 level = following
 
-        inner = body(Traversal(self._execute))
-        if inner._output is not None or inner._has_only_filters:
-            raise ValueError("the body of repeat must follow edges, and cannot use path, values, ids or match")
+        inner: Any = body(Traversal(self._execute))
+        if not isinstance(inner, Traversal) or inner._output is not None or inner._has_only_filters:
+            raise ValueError(
+                "the body of repeat must return steps that follow edges, and cannot use path, values, ids or match"
+            )
         if not (times is None or operator.index(times) >= 0) or (times is None and not (until or emit)):
             raise ValueError("repeat needs `until`, `emit`, or a number of `times` that is not negative")
         return self._then() if times == 0 else self._then(step)
@@ -220,7 +246,10 @@ class Traversal(Generic[ResultT_co]):
         steps = [_select(lambda paths: [path[-1:] for path in paths])]
         steps += [_filter(conditions[variables[0]])] if variables[0] in conditions else []
         for join in joins:
-            steps += [_follow(join.direction, join.types, {}, join.start, is_distinct=True), _select(join.select)]
+            if join.types and not join.binds:
+                steps.append(_require_edge(join))
+            else:
+                steps += [_follow(join.direction, join.types, {}, join.start, is_distinct=True), _select(join.select)]
             if join.binds in conditions:
                 steps.append(_filter(conditions[join.binds]))
         return self._finish(_Output(lambda nodes: dict(zip(variables, nodes, strict=True)), slice(None)), *steps)

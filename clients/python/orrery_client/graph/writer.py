@@ -1,7 +1,9 @@
 """Changes a graph with optimistic transactions.
 
 - A node, its label and its index entries change in one transaction, and so do both keys of an edge.
-- A node's transaction requires that the list of indexes is unchanged, and an edge's that both nodes exist.
+- A node's transaction requires that the list of indexes is unchanged, and an edge's that both nodes still exist.
+- A key that is missing again looks unchanged. Each removal therefore writes a guard, which an addition compares, so
+  that a delayed or repeated request cannot undo it.
 - A removal replaces the node by a marker. Readers ignore the edges of marked nodes. Any client can delete these edges
   and then the marker, and the node cannot be added again before that.
 """
@@ -14,20 +16,25 @@ from typing import Any, Protocol, TypeVar
 
 from cluster.clients.kv import KvClient
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import Compare
+from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from orrery_client.errors import Conflict, Unavailable
 from orrery_client.graph.elements import Edge, Node, NodeId, NodeNotFound
 from orrery_client.graph.layout import Keys, check_properties, decode, decode_node, encode, require_text
 from orrery_client.graph.reader import OPERATIONS_MAX, Reader, batches
-from orrery_client.records import ALWAYS, Condition, Delete, Put, Record, missing, to_bytes, unchanged
+from orrery_client.records import ALWAYS, Condition, Delete, Put, to_bytes
 from orrery_client.transaction import retry_delays
 from runtime import Randomness
 
 T = TypeVar("T")
 
 INDEXES_MAX = 32
+VALIDATED_ELEMENTS = 1000
+"""The elements after which the event loop runs other tasks, such as the keep-alives of locks."""
 CHANGE_BYTES_MAX = 1400 << 10
 """The size of a change's keys and values. The default limit of kv and etcd on a request is 1,536 KiB."""
-IMPORT_ELEMENTS, IMPORT_TRANSACTIONS = 40, 8
+BATCH_RECORDS = 56
+"""The edges that a transaction deletes, or the nodes that it indexes. They fit even with the longest names."""
+IMPORT_ELEMENTS, IMPORT_TRANSACTIONS = 30, 8
 """The nodes or edges in one transaction of an import, and the number of its concurrent transactions."""
 
 
@@ -47,16 +54,23 @@ class _Draft:
     def __init__(self, reader: Reader) -> None:
         self.reader = reader
         self.writes: list[Put | Delete] = []
-        self.condition = ALWAYS
+        self.compares: dict[str, Compare] = {}
 
-    async def read(self, keys: Sequence[str], existing: Sequence[str] = ()) -> dict[str, Record]:
-        """Returns records. The commit requires that `keys` are unchanged, and that `existing` exist."""
+    async def read(self, keys: Sequence[str], existing: Sequence[str] = ()) -> dict[str, KeyValue]:
+        """Returns records. The commit requires that `keys` are unchanged, and that `existing` are not deleted."""
         found = await self.reader.get([*keys, *existing])
-        for key in dict.fromkeys(keys):
-            self.condition &= unchanged(found[key]) if key in found else missing(key)
-        for key in existing:
-            self.condition &= Condition((Compare(key=key.encode(), result=Compare.GREATER, version=0),))
+        for key in keys:
+            self.require(key, target=Compare.MOD, mod_revision=found[key].mod_revision if key in found else 0)
+        for key in found.keys() & existing:
+            self.require(key, target=Compare.CREATE, create_revision=found[key].create_revision)
         return found
+
+    def require(self, key: str, **comparison: Any) -> None:
+        self.compares[key] = Compare(key=key.encode(), **comparison)
+
+    def require_not_removed(self, key: str) -> None:
+        guard = self.reader.keys.guard(key)
+        self.require(guard, target=Compare.MOD, result=Compare.LESS, mod_revision=self.reader.revision + 1)
 
 
 def _merged(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
@@ -75,7 +89,7 @@ class Writer:
     async def add(self, elements: Sequence[Node | Edge], when: Condition = ALWAYS) -> None:
         if len(elements) > OPERATIONS_MAX:
             raise _ChangeTooLarge(f"a change is limited to {OPERATIONS_MAX} keys; use load() for many elements")
-        nodes, edges = self._validated(elements)
+        nodes, edges = await self._validated(elements)
         await self._change(lambda draft: self._draft_additions(draft, nodes, edges), when)
 
     async def load(self, elements: Sequence[Node | Edge]) -> None:
@@ -88,25 +102,33 @@ class Writer:
                 for half in batches(batch, (len(batch) + 1) // 2):
                     await add_in_parts(half)
 
-        kinds: Sequence[Sequence[Node | Edge]] = self._validated(elements)
+        kinds: Sequence[Sequence[Node | Edge]] = await self._validated(elements)
         for kind in kinds:
             for group in batches([*batches(kind, IMPORT_ELEMENTS)], IMPORT_TRANSACTIONS):
                 for result in await asyncio.gather(*map(add_in_parts, group), return_exceptions=True):
                     if result is not None:
                         raise result
 
-    def _validated(self, elements: Sequence[Node | Edge]) -> tuple[list[Node], list[Edge]]:
-        nodes, edges = [], []
-        for each in elements:
-            if isinstance(each, Node):
-                self._keys.key("label", require_text(each.label), each.id)
-                nodes.append(each)
-            else:
-                self._keys.edge(each.source, each.type, each.target)
-                edges.append(each)
-            check_properties(each.properties)
-            encode(each.properties)
-        return nodes, edges
+    async def _validated(self, elements: Sequence[Node | Edge]) -> tuple[list[Node], list[Edge]]:
+        """Returns the nodes and the edges, of which the updates of one are merged in order."""
+        merged: dict[str, Node | Edge] = {}
+        for batch in batches(elements, VALIDATED_ELEMENTS):
+            for each in batch:
+                if isinstance(each, Node):
+                    self._keys.key("label", require_text(each.label))
+                    key = self._keys.key("node", each.id)
+                elif isinstance(each, Edge):
+                    key = self._keys.edge(each.source, each.type, each.target)[0]
+                else:
+                    raise TypeError(f"an element must be a Node or an Edge, not {each!r:.80}")
+                check_properties(each.properties)
+                encode(each.properties)
+                merged[key] = (
+                    replace(each, properties=merged[key].properties | each.properties) if key in merged else each
+                )
+            await asyncio.sleep(0)
+        found = merged.values()
+        return [each for each in found if isinstance(each, Node)], [each for each in found if isinstance(each, Edge)]
 
     async def _draft_additions(self, draft: _Draft, nodes: list[Node], edges: list[Edge]) -> None:
         keys = self._keys
@@ -118,15 +140,14 @@ class Writer:
         for end, key in ends.items():
             if key not in found:
                 raise NodeNotFound(f"the node {end!r} does not exist; add it before its edges")
+        for key in {*own.values(), *(out for out, _ in pairs)} - found.keys():
+            draft.require_not_removed(key)
         indexes = decode(found.get(keys.indexes))
-        for node_id, key in own.items():
-            if keys.marker(node_id) in found:
-                await self.delete_edges(node_id)  # The commit fails, and the next attempt finds no marker.
+        for node, key in zip(nodes, own.values(), strict=True):
+            if keys.marker(node.id) in found:
+                await self.delete_edges(node.id)  # The commit fails, and the next attempt finds no marker.
             old = decode_node(found[key]) if key in found else None
-            new = old or Node(node_id, "")
-            for each in nodes:
-                if each.id == node_id:
-                    new = replace(each, properties=_merged(new.properties, each.properties))
+            new = replace(node, properties=_merged(old.properties if old else {}, node.properties))
             value = encode({"label": new.label, "properties": new.properties})
             if old is None or value != found[key].value:
                 # An index that is being built may lack the old entry, and its builder skips newer nodes.
@@ -134,17 +155,15 @@ class Writer:
                 wanted = keys.entries(new, indexes)
                 draft.writes += [Put(key, value), *(Put(each, "") for each in wanted - present)]
                 draft.writes += map(Delete, keys.entries(old, indexes) - wanted)
-        properties = {pair: decode(found.get(pair[0])) for pair in pairs}
         for pair, edge in zip(pairs, edges, strict=True):
-            properties[pair] = _merged(properties[pair], edge.properties)
-        for pair, value in zip(properties, map(encode, properties.values()), strict=True):
+            value = encode(_merged(decode(found.get(pair[0])), edge.properties))
             if pair[0] not in found or value != found[pair[0]].value:
                 draft.writes += (Put(each, value) for each in pair)
 
     async def remove_edge(self, source: NodeId, kind: str, target: NodeId) -> None:
         async def draft_removal(draft: _Draft) -> None:
             if await draft.read(pair[:1]):
-                draft.writes += map(Delete, pair)
+                draft.writes += [*map(Delete, pair), Put(self._keys.guard(pair[0]), "")]
 
         pair = self._keys.edge(source, kind, target)
         await self._change(draft_removal)
@@ -153,7 +172,12 @@ class Writer:
         async def draft_removal(draft: _Draft) -> None:
             if key in (found := await draft.read([key, keys.indexes])):
                 entries = keys.entries(decode_node(found[key]), decode(found.get(keys.indexes)))
-                draft.writes += [Delete(key), *map(Delete, entries), Put(keys.marker(node), "")]
+                draft.writes += [
+                    Delete(key),
+                    *map(Delete, entries),
+                    Put(keys.marker(node), ""),
+                    Put(keys.guard(key), ""),
+                ]
 
         keys, key = self._keys, self._keys.key("node", node)
         await self._change(draft_removal)
@@ -168,9 +192,9 @@ class Writer:
                 return False
             for side in ("out", "in"):
                 # A reader at the latest revision need not skip the edges that are already deleted.
-                if edges := await Reader(self._client, keys).first(keys.prefix(side, node), OPERATIONS_MAX // 2):
-                    size = CHANGE_BYTES_MAX // (3 * max(len(to_bytes(each.key)) for each in edges))
-                    draft.writes += (Delete(key) for each in edges[:size] for key in (each.key, keys.mirror(each.key)))
+                if edges := await Reader(self._client, keys).first(keys.prefix(side, node), BATCH_RECORDS):
+                    own = [each.key.decode() for each in edges]
+                    draft.writes += map(Delete, [*own, *map(keys.mirror, own)])
                     return True
             draft.writes.append(Delete(keys.marker(node)))
             return False
@@ -189,22 +213,22 @@ class Writer:
                 draft.writes.append(Put(keys.indexes, encode(indexes)))
             return int(indexes[name]["since"])
 
-        async def draft_batch(draft: _Draft) -> str:
+        async def draft_batch(draft: _Draft) -> bytes:
             stored = (await draft.read([keys.indexes])).get(keys.indexes)
             indexes = decode(stored)
             if stored is None or indexes.get(name) != {"since": since, "is_ready": False}:
-                return ""  # Another client has finished or dropped it.
-            records = await Reader(self._client, keys).first(keys.prefix("node"), OPERATIONS_MAX - 1, after)
+                return b""  # Another client has finished or dropped it.
+            records = await Reader(self._client, keys).first(keys.prefix("node"), BATCH_RECORDS, after)
             for record in records:
-                if record.revision < stored.revision:  # The writer of a newer node has added its entry.
+                if record.mod_revision < stored.mod_revision:  # The writer of a newer node has added its entry.
                     for entry in keys.index_entries(decode_node(record), [name]):
                         draft.writes.append(Put(entry, ""))
-                        draft.condition &= unchanged(record)
+                        draft.require(record.key.decode(), target=Compare.MOD, mod_revision=record.mod_revision)
             if not records:
                 draft.writes.append(Put(keys.indexes, encode(indexes | {name: {"since": since, "is_ready": True}})))
-            return records[-1].key if records else ""
+            return records[-1].key if records else b""
 
-        keys, after = self._keys, ""
+        keys, after = self._keys, b""
         keys.prefix("index", require_text(name))
         since = await self._change(draft_start, is_repeatable=True)
         while after := await self._change(draft_batch, is_repeatable=True):
@@ -220,7 +244,15 @@ class Writer:
         await self._change(draft_drop)
 
     async def clear(self) -> None:
-        await self._transact([Delete(self._keys.root, prefix=True)], when=ALWAYS, repeat=False)
+        async def draft_clear(draft: _Draft) -> None:
+            indexes = decode((await draft.read([keys.indexes])).get(keys.indexes))
+            if indexes or any([await draft.reader.first(each, 1) for each in prefixes]):
+                # The list of indexes stays, as the guard against delayed additions of nodes.
+                draft.writes += [*(Delete(each, prefix=True) for each in prefixes), Put(keys.indexes, "")]
+
+        keys = self._keys
+        prefixes = [*map(keys.prefix, ("node", "out", "in", "label", "index", "guard", "meta/removed"))]
+        await self._change(draft_clear)
 
     async def _change(
         self, prepare: Callable[[_Draft], Awaitable[T]], when: Condition = ALWAYS, *, is_repeatable: bool = False
@@ -235,7 +267,7 @@ class Writer:
             result = await prepare(draft := _Draft(Reader(self._client, self._keys)))
             if not draft.writes and not when.compares:
                 return result
-            condition = draft.condition & when
+            condition = Condition(tuple(draft.compares.values())) & when
             size = sum(len(to_bytes(each.key)) + len(getattr(each, "value", "")) for each in draft.writes)
             size += sum(len(each.key) for each in condition.compares)
             if max(len(draft.writes), len(condition.compares)) > OPERATIONS_MAX or size > CHANGE_BYTES_MAX:

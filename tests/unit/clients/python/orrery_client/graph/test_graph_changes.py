@@ -40,7 +40,7 @@ async def test_additions_merge_properties_atomically(kv, graph):
     assert await graph.edges("a", direction="both") == [Edge("a", "e", "a", {"w": 1, "v": [1, 2]})]
     await check(kv)
     await graph.clear()
-    assert await kv.scan() == []
+    assert [(each.key, each.value) for each in await kv.scan()] == [("graphs/g/meta/indexes", b"")]
 
 
 @pytest.mark.parametrize(
@@ -49,6 +49,7 @@ async def test_additions_merge_properties_atomically(kv, graph):
         ([Node((1, 2), "")], "string or an integer"),
         ([Node(True, "")], "string or an integer"),
         ([Node("x" * 1025, "")], "1024 bytes"),
+        ([("a", "e", "b")], "a Node or an Edge"),
         ([Node("a", 1)], "must be a string"),
         ([Node("a", "", {"@label": 1})], "reserved"),
         ([Node("a", "", {"p": "x" * 300_000})], "262144 bytes"),
@@ -96,6 +97,43 @@ async def test_the_client_of_a_removal_can_die_at_any_point(kv, graph, monkeypat
     assert not (await graph.to_networkx()).edges
     await (graph.vacuum() if finish == "vacuum" else graph.add_node("hub", "l"))
     assert (await check(kv), await kv.scan("graphs/g/out/")) == (0, [])
+
+
+@pytest.mark.parametrize("removal", ["edge", "end", "node", "clear"])
+async def test_a_delayed_copy_of_an_addition_does_not_undo_a_removal(kv, graph, monkeypatch, removal):
+    async def keep(commit):
+        copies.append(commit)
+        await commit()
+
+    copies = []
+    await graph.add_node("a", "")
+    await intercept(kv, monkeypatch, keep).add([Edge("a", "e", "a") if removal in ("edge", "end") else Node("b", "")])
+    match removal:
+        case "edge":
+            await graph.remove_edge("a", "e", "a")
+        case "end":
+            await graph.remove_node("a")
+            await graph.add_node("a", "")
+        case _:
+            await (graph.remove_node("b") if removal == "node" else graph.clear())
+    with pytest.raises(Conflict):
+        await copies[0]()
+
+
+async def test_load_applies_the_updates_of_an_element_in_order(graph):
+    await graph.load(Node(n, "", {"v": v, f"p{v}": 1, "p0": None}) for v in range(3) for n in range(40))
+    assert [each.properties for each in await graph.nodes().to_list()] == [{"v": 2, "p1": 1, "p2": 1}] * 40
+
+
+@pytest.mark.slow
+async def test_the_longest_names_can_be_indexed_and_removed(kv):
+    graph, names = kv.graph(long := "/" * 1024), [f"{n:/>1024}" for n in range(60)]
+    await graph.load([Node(each, long, {long: long}) for each in [long, *names]])
+    await graph.load(Edge(long, long, each) for each in names)
+    await graph.create_index(long)
+    await graph.remove_node(long)
+    assert len(await graph.nodes().has(long, long).to_list()) == 60
+    assert not [each for each in await kv.scan() if "/out/" in each.key]
 
 
 async def test_a_lost_response_is_resolved_or_reported(kv, graph, monkeypatch):

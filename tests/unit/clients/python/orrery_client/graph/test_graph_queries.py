@@ -180,16 +180,18 @@ async def test_a_level_is_read_in_batches_at_one_revision(kv, graph, monkeypatch
 
 
 @pytest.mark.slow
-async def test_a_level_can_exceed_the_size_of_a_response(graph):
+async def test_a_level_can_exceed_the_size_of_a_response(kv, graph):
     await load_star(graph, 40, text="x" * 250_000)
-    assert len(await graph.nodes("hub").out().values("text").to_list()) == 40
+    assert len(await graph.nodes("hub").out(text=bool).values("text").to_list()) == 40
+    small = kv.graph("g", items_max=100)
+    assert len(await small.nodes("hub").out().ids().to_list()) == 40
 
 
 async def test_invalid_queries_name_their_cause(graph):
     await graph.add([Node("a", ""), Edge("a", "e", "a", {"w": -1})])
     for message, build in {
         "only limit can follow": lambda t: t.path().out(),
-        "must follow edges": lambda t: t.repeat(lambda own: own, times=1),
+        "that follow edges": lambda t: t.repeat(lambda own: own, times=1),
         "repeat needs": lambda t: t.repeat(lambda own: own.out()),
         "not connected": lambda t: t.match(("a", None, "b"), ("c", None, "d")),
         "no variable 'c'": lambda t: t.match(("a", None, "b"), c=bool),
@@ -199,5 +201,9 @@ async def test_invalid_queries_name_their_cause(graph):
             build(graph.nodes())
     with pytest.raises(ValueError, match="negative"):
         await graph.distances("a", weight="w")
+    with pytest.raises(TypeError, match="must be a string"):
+        await graph.distances("a", weight=len)
+    with pytest.raises(TypeError, match="async function"):
+        await graph.nodes().filter(graph.node).to_list()
     with pytest.raises(NodeNotFound, match="'b'"):
         await graph.shortest_path("a", "b")
