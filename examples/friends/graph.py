@@ -4,12 +4,15 @@ from collections import Counter
 from contextlib import suppress
 
 from examples.web import RequestError
-from orrery_client import Conflict, Delete, Edge, Kv, Node, NodeNotFound, QueryTooLarge, unchanged
+from orrery_client import Condition, Conflict, Delete, Edge, Kv, Node, NodeNotFound, QueryTooLarge, unchanged
 
 FRIEND = "friend"
 STEPS_MAX = 6
 ITEMS_MAX = 1_000_000
 """A query gives up after this many friendships, because it would take too long."""
+NAME_BYTES_MAX = 1024
+MOVED_KEYS = 12
+"""The keys of one step of the migration. Their people and friendships fit in one change of the graph."""
 OLD_PREFIX = "friends/"
 """Release 0.4 stored a friendship in the keys `friends/ann/bob` and `friends/bob/ann`."""
 
@@ -27,16 +30,21 @@ class Graph:
 
     def _migrate(self, kv: Kv) -> None:
         """Moves the friendships of release 0.4 into the graph. Several workers can do this at once."""
-        for record in kv.scan(OLD_PREFIX):
-            name, _, other = record.key.removeprefix(OLD_PREFIX).partition("/")
-            if name > other:
-                continue
-            try:
-                with suppress(Conflict):  # Another worker has moved it, and a user might have ended it since.
-                    self._graph.add(_friendship(name, other), when=unchanged(record))
-                    kv.transact([Delete(record.key), Delete(f"{OLD_PREFIX}{other}/{name}")], repeat=True)
-            except ValueError as error:
-                print(f"friends cannot move {record.key!r:.80}: {error}", flush=True)
+        after = ""
+        while records := kv.scan(OLD_PREFIX, after=after, limit=MOVED_KEYS):
+            elements, keys, condition = list[Node | Edge](), list[str](), Condition()
+            for record in records:
+                name, _, other = record.key.removeprefix(OLD_PREFIX).partition("/")
+                if max(len(name.encode()), len(other.encode())) > NAME_BYTES_MAX:
+                    print(f"friends cannot move {record.key!r:.80}, because a name is too long", flush=True)
+                else:
+                    elements += _friendship(name, other)
+                    keys += [record.key, f"{OLD_PREFIX}{other}/{name}"]
+                    condition &= unchanged(record)
+            with suppress(Conflict):  # Another worker has moved some, and a user might have ended one since.
+                self._graph.add(elements, when=condition)
+                kv.transact(map(Delete, set(keys)), repeat=True)
+                after = records[-1].key
 
     def add_friendship(self, name: str, other: str) -> dict[str, object]:
         """Makes two people friends."""

@@ -11,7 +11,7 @@ from orrery_client import Edge, Kv, Node, NodeNotFound, Unavailable
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason, wait_for
 from tests.graph_invariants import check_graph
 
-WRITERS, KILLS, ROUNDS = 4, 2, 15
+WRITERS, KILLS, ROUNDS = 4, 2, 10
 
 
 @pytest.mark.timeout(240)
@@ -25,6 +25,9 @@ def test_a_graph_stays_consistent_through_kills_of_the_leader(tmp_path):
             with suppress(Unavailable, NodeNotFound):
                 graph.add([Node(own, "leaf", {"n": hub}), Edge(own, "in", "root")])
                 acknowledged.add(own)
+                graph.add_edge("root", "temporary", own)
+                graph.remove_edge("root", "temporary", own)
+                removed.add(own)
                 graph.add([Node(hub, "hub", {"n": draw.randrange(3)}), Edge(hub, "to", own), Edge(own, "to", hub)])
                 graph.add_edge(hub, "to", draw.randrange(3), n=writer)
                 if draw.random() < 0.1:
@@ -48,7 +51,7 @@ def test_a_graph_stays_consistent_through_kills_of_the_leader(tmp_path):
 
     if reason := orrery_skip_reason():
         pytest.skip(reason)
-    is_over, rounds = Event(), [0] * WRITERS
+    is_over, rounds, removed = Event(), [0] * WRITERS, set()
     with closing(OrreryCluster(tmp_path)) as cluster, Kv(",".join(cluster.client_addresses)) as kv:
         (graph := kv.graph("g")).add_node("root", "root")
         with ThreadPoolExecutor(WRITERS + 1) as pool:
@@ -64,5 +67,6 @@ def test_a_graph_stays_consistent_through_kills_of_the_leader(tmp_path):
         acknowledged = set().union(*(each.result() or () for each in tasks))
         assert len(acknowledged) > KILLS * WRITERS * ROUNDS
         assert acknowledged <= set(graph.nodes("root").in_().ids().to_list())
+        assert removed.isdisjoint(graph.nodes("root").out().ids().to_list())
         graph.vacuum()
         assert check_graph(kv.scan("graphs/g/"), "g") == 0

@@ -112,11 +112,11 @@ class Keys:
         self.root = f"graphs/{escape(require_text(name))}/"
         self.indexes = self.root + "meta/indexes"
 
-    def key(self, kind: str, *parts: NodeId) -> str:
-        return self.root + "/".join([kind, *map(escape, parts)])
+    def key(self, section: str, *parts: NodeId) -> str:
+        return self.root + "/".join([section, *map(escape, parts)])
 
-    def prefix(self, kind: str, *parts: NodeId) -> str:
-        return self.key(kind, *parts) + "/"
+    def prefix(self, section: str, *parts: NodeId) -> str:
+        return self.key(section, *parts) + "/"
 
     def marker(self, node: NodeId) -> str:
         return self.key("meta/removed", node)
@@ -124,8 +124,8 @@ class Keys:
     def guard(self, key: str) -> str:
         return self.key("guard", crc32(key.encode()) % GUARDS)
 
-    def edge(self, source: NodeId, kind: str, target: NodeId) -> tuple[str, str]:
-        return self.key("out", source, require_text(kind), target), self.key("in", target, kind, source)
+    def edge(self, source: NodeId, edge_type: str, target: NodeId) -> tuple[str, str]:
+        return self.key("out", source, require_text(edge_type), target), self.key("in", target, edge_type, source)
 
     def mirror(self, key: str) -> str:
         """Returns the other key of an edge."""

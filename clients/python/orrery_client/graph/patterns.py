@@ -35,7 +35,7 @@ def plan_pattern(edges: Sequence[PatternEdge], constrained: Iterable[str]) -> tu
     while remaining:
         edge = max(remaining, key=lambda each: (each[0] in variables) + (each[2] in variables))
         remaining.remove(edge)
-        source, kind, target = edge
+        source, edge_type, target = edge
         start, end = (source, target) if source in variables else (target, source)
         if start not in variables:
             raise ValueError(f"the edge {edge} is not connected to the variable {variables[0]!r}")
@@ -43,7 +43,13 @@ def plan_pattern(edges: Sequence[PatternEdge], constrained: Iterable[str]) -> tu
         variables += [end] if binds else []
         direction: Direction = "out" if start == source else "in"
         joins.append(
-            Join(variables.index(start), direction, () if kind is None else (kind,), binds, variables.index(end))
+            Join(
+                variables.index(start),
+                direction,
+                () if edge_type is None else (edge_type,),
+                binds,
+                variables.index(end),
+            )
         )
     if unknown := {*constrained} - {*variables}:
         raise ValueError(f"the pattern has no variable {min(unknown)!r}")

@@ -128,8 +128,8 @@ class Reader:
         async for records in self.scan(prefixes, keys_only=keys_only):
             links = []
             for record in records:
-                side, node, kind, neighbor = record.key.decode()[start:].split("/")
-                links.append(Link(unescape(node), unescape(neighbor), side == "out", str(unescape(kind)), record))
+                side, node, edge_type, neighbor = record.key.decode()[start:].split("/")
+                links.append(Link(unescape(node), unescape(neighbor), side == "out", str(unescape(edge_type)), record))
             yield [each for each in links if each.node not in removed and each.neighbor not in removed]
 
     def _count_response(self, response: RangeResponse) -> None:

@@ -102,9 +102,9 @@ class Writer:
                 for half in batches(batch, (len(batch) + 1) // 2):
                     await add_in_parts(half)
 
-        kinds: Sequence[Sequence[Node | Edge]] = await self._validated(elements)
-        for kind in kinds:
-            for group in batches([*batches(kind, IMPORT_ELEMENTS)], IMPORT_TRANSACTIONS):
+        phases: Sequence[Sequence[Node | Edge]] = await self._validated(elements)
+        for phase in phases:
+            for group in batches([*batches(phase, IMPORT_ELEMENTS)], IMPORT_TRANSACTIONS):
                 for result in await asyncio.gather(*map(add_in_parts, group), return_exceptions=True):
                     if result is not None:
                         raise result
@@ -160,12 +160,12 @@ class Writer:
             if pair[0] not in found or value != found[pair[0]].value:
                 draft.writes += (Put(each, value) for each in pair)
 
-    async def remove_edge(self, source: NodeId, kind: str, target: NodeId) -> None:
+    async def remove_edge(self, source: NodeId, edge_type: str, target: NodeId) -> None:
         async def draft_removal(draft: _Draft) -> None:
             if await draft.read(pair[:1]):
                 draft.writes += [*map(Delete, pair), Put(self._keys.guard(pair[0]), "")]
 
-        pair = self._keys.edge(source, kind, target)
+        pair = self._keys.edge(source, edge_type, target)
         await self._change(draft_removal)
 
     async def remove_node(self, node: NodeId) -> None:

@@ -1,14 +1,16 @@
 """Tests that changes keep a graph consistent if they race, are interrupted, or lose their responses."""
 
 import asyncio
+import itertools
 import random
 from contextlib import suppress
 
 import networkx as nx
 import pytest
 
+from examples.friends.graph import MOVED_KEYS
 from examples.friends.graph import Graph as Friends
-from orrery_client import Conflict, Edge, Kv, Node, NodeNotFound, Unavailable, missing
+from orrery_client import Condition, Conflict, Edge, Kv, Node, NodeNotFound, Unavailable, missing, unchanged
 from orrery_client.graph import layout
 from tests.graph_invariants import check_graph
 
@@ -120,6 +122,18 @@ async def test_a_delayed_copy_of_an_addition_does_not_undo_a_removal(kv, graph, 
         await copies[0]()
 
 
+async def test_the_builder_of_an_index_adds_no_entry_for_a_node_that_has_changed(kv, graph, monkeypatch):
+    async def change_before_second_commit(commit):
+        if next(commits) == 1:
+            await graph.add_node("a", "", n=2)
+        await commit()
+
+    commits = itertools.count()
+    await graph.add_node("a", "", n=1)
+    await intercept(kv, monkeypatch, change_before_second_commit).create_index("n")
+    assert (await check(kv), await graph.indexes()) == (0, ["n"])
+
+
 async def test_load_applies_the_updates_of_an_element_in_order(graph):
     await graph.load(Node(n, "", {"v": v, f"p{v}": 1, "p0": None}) for v in range(3) for n in range(40))
     assert [each.properties for each in await graph.nodes().to_list()] == [{"v": 2, "p1": 1, "p2": 1}] * 40
@@ -177,16 +191,26 @@ async def test_every_revision_of_concurrent_changes_is_consistent(kv, monkeypatc
     assert await check(kv) == 0
 
 
+async def test_a_step_of_the_friends_migration_fits_in_one_change(kv, graph):
+    old = await kv.put("old", "")
+    elements = [each for n in range(MOVED_KEYS) for each in (Node(n, ""), Node(~n, ""), Edge(n, "", ~n))]
+    await graph.add(elements, when=Condition(unchanged(old).compares * MOVED_KEYS))
+    assert len(await graph.nodes().out().to_list()) == MOVED_KEYS
+
+
 async def test_the_friends_example_opens_the_data_of_release_0_4(node):
     def run():
         with Kv(node.address) as kv:
             for one, other in [("ann", "bob"), ("bob", "é%"), ("ann", "x" * 2000)]:
                 kv.put(f"friends/{one}/{other}", "")
                 kv.put(f"friends/{other}/{one}", "")
+            stale = [kv.scan("friends/")]
             friends = Friends(kv)
             assert (friends.friends("bob"), friends.friends_of_friends("ann")) == (["ann", "é%"], {"é%": 1})
             assert friends.shortest_path("é%", "ann") == ["é%", "bob", "ann"]
             friends.remove_friendship("bob", "ann")
+            # A second worker read the old keys before the first one moved them.
+            kv.scan = lambda *arguments, **options: stale.pop() if stale else Kv.scan(kv, *arguments, **options)
             assert (Friends(kv).friends("ann"), len(kv.scan("friends/"))) == ([], 2)
 
     await asyncio.to_thread(run)

@@ -171,11 +171,11 @@ async def test_a_level_is_read_in_batches_at_one_revision(kv, graph, monkeypatch
         await kv.delete("graphs/g/", prefix=True)
         return responses
 
-    await load_star(graph, 60)
+    await load_star(graph, 70)
     snapshot, original, sizes = await graph.snapshot(), kv._client.ranges, []
     monkeypatch.setattr(kv._client, "ranges", ranges)
-    assert await graph.nodes("hub").out().in_().ids().to_list() == ["hub"] * 60
-    assert sizes == [1, 1, 1, 60]
+    assert await graph.nodes("hub").out().in_().ids().to_list() == ["hub"] * 70
+    assert sizes == [1, 1, 1, reader.FIRST_RECORDS, 70 - reader.FIRST_RECORDS]
     assert (await graph.node(5), await snapshot.edge("hub", "has", 5)) == (None, Edge("hub", "has", 5))
 
 
