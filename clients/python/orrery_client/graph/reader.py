@@ -72,9 +72,9 @@ class Reader:
             reason = f"the query needs more than {self._items_max} nodes, edges and paths"
             raise QueryTooLarge(reason + "; narrow it, index a property, or raise the graph's items_max")
 
-    async def get(self, keys: Iterable[str]) -> dict[str, KeyValue]:
+    async def get(self, keys: Iterable[str], *, keys_only: bool = False) -> dict[str, KeyValue]:
         """Returns those keys that exist."""
-        requests = [RangeRequest(key=each.encode()) for each in dict.fromkeys(keys)]
+        requests = [RangeRequest(key=each.encode(), keys_only=keys_only) for each in dict.fromkeys(keys)]
         return {pair.key.decode(): pair async for batch in self._read(requests) for _, own in batch for pair in own.kvs}
 
     async def first(self, prefix: str, limit: int, after: bytes = b"") -> Sequence[KeyValue]:

@@ -91,8 +91,8 @@ class Search:
                 if total < costs.get(neighbor, inf) and total <= cost_max:
                     costs[neighbor], parents[neighbor] = total, node
                     rest = heuristic(nodes[neighbor], nodes[target]) if heuristic and target is not None else 0
-                    if total + rest <= cost_max:
-                        heappush(heap, (total + max(rest, 0), next(order), total, neighbor))
+                    if (estimate := total + (max(0, rest))) <= cost_max:  # NaN counts as 0 too.
+                        heappush(heap, (estimate, next(order), total, neighbor))
         return costs, []
 
     async def _next_level(

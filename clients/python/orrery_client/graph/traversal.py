@@ -106,7 +106,7 @@ def _require_edge(join: Join) -> Step:
     async def step(query: _Query, stream: Stream) -> Stream:
         async for rows in stream:
             keys = [query.reader.keys.edge(row[join.start], join.types[0], row[join.end])[0] for row in rows]
-            found = await query.reader.get(keys)
+            found = await query.reader.get(keys, keys_only=True)
             yield [row for row, key in zip(rows, keys, strict=True) if key in found]
 
     return step

@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from math import inf
 from typing import Any, Protocol, TypeVar
 
 from cluster.clients.kv import KvClient
@@ -34,6 +35,7 @@ CHANGE_BYTES_MAX = 1400 << 10
 """The size of a change's keys and values. The default limit of kv and etcd on a request is 1,536 KiB."""
 BATCH_RECORDS = 56
 """The edges that a transaction deletes, or the nodes that it indexes. They fit even with the longest names."""
+IMPORT_ATTEMPTS = 2
 IMPORT_ELEMENTS, IMPORT_TRANSACTIONS = 30, 8
 """The nodes or edges in one transaction of an import, and the number of its concurrent transactions."""
 
@@ -86,17 +88,18 @@ class Writer:
         self._random = random
         self._keys = keys
 
-    async def add(self, elements: Sequence[Node | Edge], when: Condition = ALWAYS) -> None:
+    async def add(self, elements: Sequence[Node | Edge], when: Condition = ALWAYS, attempts_max: float = inf) -> None:
         if len(elements) > OPERATIONS_MAX:
             raise _ChangeTooLarge(f"a change is limited to {OPERATIONS_MAX} keys; use load() for many elements")
         nodes, edges = await self._validated(elements)
-        await self._change(lambda draft: self._draft_additions(draft, nodes, edges), when)
+        await self._change(lambda draft: self._draft_additions(draft, nodes, edges), when, attempts_max=attempts_max)
 
     async def load(self, elements: Sequence[Node | Edge]) -> None:
         async def add_in_parts(batch: Sequence[Node | Edge]) -> None:
             try:
-                await self.add(batch)
-            except _ChangeTooLarge:
+                # A smaller batch compares fewer guards, so concurrent removals cannot starve it.
+                await self.add(batch, attempts_max=IMPORT_ATTEMPTS if len(batch) > 1 else inf)
+            except (_ChangeTooLarge, Conflict):
                 if len(batch) == 1:
                     raise
                 for half in batches(batch, (len(batch) + 1) // 2):
@@ -255,7 +258,12 @@ class Writer:
         await self._change(draft_clear)
 
     async def _change(
-        self, prepare: Callable[[_Draft], Awaitable[T]], when: Condition = ALWAYS, *, is_repeatable: bool = False
+        self,
+        prepare: Callable[[_Draft], Awaitable[T]],
+        when: Condition = ALWAYS,
+        *,
+        is_repeatable: bool = False,
+        attempts_max: float = inf,
     ) -> T:
         """Commits a draft, and prepares it again after a conflict.
 
@@ -276,6 +284,8 @@ class Writer:
             try:
                 await self._transact(draft.writes, when=condition, repeat=True)
             except Conflict:
+                if (attempts_max := attempts_max - 1) <= 0:
+                    raise
                 if when.compares:
                     await self._transact([], when=when, repeat=True)  # Raises Conflict if the caller's has failed.
             except Unavailable as error:

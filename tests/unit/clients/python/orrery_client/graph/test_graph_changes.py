@@ -134,6 +134,18 @@ async def test_the_builder_of_an_index_adds_no_entry_for_a_node_that_has_changed
     assert (await check(kv), await graph.indexes()) == (0, ["n"])
 
 
+async def test_load_splits_a_batch_that_keeps_conflicting(kv, graph, monkeypatch):
+    async def reject_large(writes, **options):
+        if len(writes) > 4:
+            raise Conflict("a guard has changed")
+        await transact(writes, **options)
+
+    transact = kv.transact
+    monkeypatch.setattr(kv, "transact", reject_large)
+    await kv.graph("g").load(Node(n, "") for n in range(10))
+    assert len(await graph.nodes().to_list()) == 10
+
+
 async def test_load_applies_the_updates_of_an_element_in_order(graph):
     await graph.load(Node(n, "", {"v": v, f"p{v}": 1, "p0": None}) for v in range(3) for n in range(40))
     assert [each.properties for each in await graph.nodes().to_list()] == [{"v": 2, "p1": 1, "p2": 1}] * 40

@@ -187,6 +187,11 @@ async def test_a_level_can_exceed_the_size_of_a_response(kv, graph):
     assert len(await small.nodes("hub").out().ids().to_list()) == 40
 
 
+async def test_a_heuristic_may_return_nan(graph):
+    await load_star(graph, 1)
+    assert (await graph.shortest_path("hub", 0, heuristic=lambda *_: float("nan"))).nodes == ["hub", 0]
+
+
 async def test_invalid_queries_name_their_cause(graph):
     await graph.add([Node("a", ""), Edge("a", "e", "a", {"w": -1})])
     for message, build in {
