@@ -83,6 +83,9 @@ def _is_json(value: object, depth: int) -> bool:
     if isinstance(value, dict):
         return all(isinstance(each, str) for each in value) and _is_json([*value.values()], depth)
     if isinstance(value, list | tuple):
+        types = {*map(type, value)}
+        if types <= {str, int} or (types == {float} and all(map(isfinite, value))):  # Vectors can be long.
+            return depth > 0
         return depth > 0 and all(_is_json(each, depth - 1) for each in value)
     return isfinite(value) if isinstance(value, float) else value is None or isinstance(value, str | int)
 

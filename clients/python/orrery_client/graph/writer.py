@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from math import inf
 from typing import Any, Protocol, TypeVar
 
@@ -29,8 +30,8 @@ from runtime import Randomness
 T = TypeVar("T")
 
 INDEXES_MAX = 32
-VALIDATED_ELEMENTS = 1000
-"""The elements after which the event loop runs other tasks, such as the keep-alives of locks."""
+VALIDATED_BYTES = 32 << 10
+"""The size of the validated elements after which the event loop runs other tasks, such as the keep-alives of locks."""
 CHANGE_BYTES_MAX = 1400 << 10
 """The size of a change's keys and values. The default limit of kv and etcd on a request is 1,536 KiB."""
 BATCH_RECORDS = 56
@@ -88,53 +89,53 @@ class Writer:
         self._random = random
         self._keys = keys
 
-    async def add(self, elements: Sequence[Node | Edge], when: Condition = ALWAYS, attempts_max: float = inf) -> None:
+    async def add(self, elements: Sequence[Node | Edge], when: Condition) -> None:
         if len(elements) > OPERATIONS_MAX:
             raise _ChangeTooLarge(f"a change is limited to {OPERATIONS_MAX} keys; use load() for many elements")
-        nodes, edges = await self._validated(elements)
-        await self._change(lambda draft: self._draft_additions(draft, nodes, edges), when, attempts_max=attempts_max)
+        await self._change(partial(self._draft_additions, await self._validated(elements)), when)
 
     async def load(self, elements: Sequence[Node | Edge]) -> None:
         async def add_in_parts(batch: Sequence[Node | Edge]) -> None:
             try:
                 # A smaller batch compares fewer guards, so concurrent removals cannot starve it.
-                await self.add(batch, attempts_max=IMPORT_ATTEMPTS if len(batch) > 1 else inf)
+                attempts_max = IMPORT_ATTEMPTS if len(batch) > 1 else inf
+                await self._change(partial(self._draft_additions, batch), attempts_max=attempts_max)
             except (_ChangeTooLarge, Conflict):
                 if len(batch) == 1:
                     raise
                 for half in batches(batch, (len(batch) + 1) // 2):
                     await add_in_parts(half)
 
-        phases: Sequence[Sequence[Node | Edge]] = await self._validated(elements)
-        for phase in phases:
+        valid = await self._validated(elements)
+        for phase in ([each for each in valid if isinstance(each, own)] for own in (Node, Edge)):
             for group in batches([*batches(phase, IMPORT_ELEMENTS)], IMPORT_TRANSACTIONS):
                 for result in await asyncio.gather(*map(add_in_parts, group), return_exceptions=True):
                     if result is not None:
                         raise result
 
-    async def _validated(self, elements: Sequence[Node | Edge]) -> tuple[list[Node], list[Edge]]:
-        """Returns the nodes and the edges, of which the updates of one are merged in order."""
+    async def _validated(self, elements: Sequence[Node | Edge]) -> list[Node | Edge]:
+        """Returns the elements, of which the updates of one are merged in order."""
         merged: dict[str, Node | Edge] = {}
-        for batch in batches(elements, VALIDATED_ELEMENTS):
-            for each in batch:
-                if isinstance(each, Node):
-                    self._keys.key("label", require_text(each.label))
-                    key = self._keys.key("node", each.id)
-                elif isinstance(each, Edge):
-                    key = self._keys.edge(each.source, each.type, each.target)[0]
-                else:
-                    raise TypeError(f"an element must be a Node or an Edge, not {each!r:.80}")
-                check_properties(each.properties)
-                encode(each.properties)
-                merged[key] = (
-                    replace(each, properties=merged[key].properties | each.properties) if key in merged else each
-                )
-            await asyncio.sleep(0)
-        found = merged.values()
-        return [each for each in found if isinstance(each, Node)], [each for each in found if isinstance(each, Edge)]
+        size = 0
+        for each in elements:
+            if isinstance(each, Node):
+                self._keys.key("label", require_text(each.label))
+                key = self._keys.key("node", each.id)
+            elif isinstance(each, Edge):
+                key = self._keys.edge(each.source, each.type, each.target)[0]
+            else:
+                raise TypeError(f"an element must be a Node or an Edge, not {each!r:.80}")
+            check_properties(each.properties)
+            merged[key] = replace(each, properties=merged[key].properties | each.properties) if key in merged else each
+            if (size := size + len(key) + len(encode(each.properties))) > VALIDATED_BYTES:
+                size = 0
+                await asyncio.sleep(0)
+        return [*merged.values()]
 
-    async def _draft_additions(self, draft: _Draft, nodes: list[Node], edges: list[Edge]) -> None:
+    async def _draft_additions(self, elements: Sequence[Node | Edge], draft: _Draft) -> None:
         keys = self._keys
+        nodes = [each for each in elements if isinstance(each, Node)]
+        edges = [each for each in elements if isinstance(each, Edge)]
         own = {each.id: keys.key("node", each.id) for each in nodes}
         ends = {end: keys.key("node", end) for each in edges for end in (each.source, each.target) if end not in own}
         pairs = [keys.edge(each.source, each.type, each.target) for each in edges]

@@ -55,7 +55,10 @@ async def test_additions_merge_properties_atomically(kv, graph):
         ([Node("a", 1)], "must be a string"),
         ([Node("a", "", {"@label": 1})], "reserved"),
         ([Node("a", "", {"p": "x" * 300_000})], "262144 bytes"),
-        *(([Node("a", "", {"p": each})], "'p' is not a JSON value") for each in (float("nan"), b"", {1: 2}, [{3}])),
+        *(
+            ([Node("a", "", {"p": each})], "'p' is not a JSON value")
+            for each in (float("nan"), [0.5, float("inf")], b"", {1: 2}, [{3}])
+        ),
         ([Node(n, "") for n in range(100)], "use load"),
     ],
 )
@@ -175,6 +178,9 @@ async def test_a_lost_response_is_resolved_or_reported(kv, graph, monkeypatch):
         await lossy.add_node("a", "", n=2)
     assert not raised.value.definite
     assert await graph.nodes().values("n").to_list() == [3]
+    meanwhile = graph.indexes
+    await lossy.clear()
+    assert await graph.node("a") is None
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -208,6 +214,17 @@ async def test_a_step_of_the_friends_migration_fits_in_one_change(kv, graph):
     elements = [each for n in range(MOVED_KEYS) for each in (Node(n, ""), Node(~n, ""), Edge(n, "", ~n))]
     await graph.add(elements, when=Condition(unchanged(old).compares * MOVED_KEYS))
     assert len(await graph.nodes().out().to_list()) == MOVED_KEYS
+
+
+async def test_the_blocking_client_reads_elements_in_the_calling_thread(node):
+    def run():
+        with Kv(node.address) as kv:
+            graph = kv.graph("g")
+            graph.add_node(1, "", pair=(1, 2))
+            graph.load(Edge(each.id, "e", each.id) for n in [1] if (each := graph.node(n)))
+            assert graph.nodes().has("pair", (1, 2)).out().ids().to_list() == [1]
+
+    await asyncio.to_thread(run)
 
 
 async def test_the_friends_example_opens_the_data_of_release_0_4(node):
