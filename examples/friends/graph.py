@@ -35,8 +35,10 @@ class Graph:
             elements, keys, condition = list[Node | Edge](), list[str](), Condition()
             for record in records:
                 name, _, other = record.key.removeprefix(OLD_PREFIX).partition("/")
-                if max(len(name.encode()), len(other.encode())) > NAME_BYTES_MAX:
-                    print(f"friends cannot move {record.key!r:.80}, because a name is too long", flush=True)
+                if not (_is_valid(name) and _is_valid(other)):
+                    print(
+                        f"friends cannot move {record.key!r:.80}, because a name is too long or not UTF-8", flush=True
+                    )
                 else:
                     elements += _friendship(name, other)
                     keys += [record.key, f"{OLD_PREFIX}{other}/{name}"]
@@ -85,6 +87,11 @@ class Graph:
         except QueryTooLarge:
             raise RequestError(422, "the search exceeded its limit of friendships") from None
         raise RequestError(404, f"{source} and {target} are not connected within {STEPS_MAX} steps")
+
+
+def _is_valid(name: str) -> bool:
+    encoded = name.encode(errors="replace")
+    return len(encoded) <= NAME_BYTES_MAX and encoded.decode() == name
 
 
 def _require_two(name: str, other: str) -> None:

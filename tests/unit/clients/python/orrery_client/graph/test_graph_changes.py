@@ -230,7 +230,7 @@ async def test_the_blocking_client_reads_elements_in_the_calling_thread(node):
 async def test_the_friends_example_opens_the_data_of_release_0_4(node):
     def run():
         with Kv(node.address) as kv:
-            for one, other in [("ann", "bob"), ("bob", "é%"), ("ann", "x" * 2000)]:
+            for one, other in [("ann", "bob"), ("bob", "é%"), ("ann", "x" * 2000), ("ann", "\udcff")]:
                 kv.put(f"friends/{one}/{other}", "")
                 kv.put(f"friends/{other}/{one}", "")
             stale = [kv.scan("friends/")]
@@ -240,6 +240,6 @@ async def test_the_friends_example_opens_the_data_of_release_0_4(node):
             friends.remove_friendship("bob", "ann")
             # A second worker read the old keys before the first one moved them.
             kv.scan = lambda *arguments, **options: stale.pop() if stale else Kv.scan(kv, *arguments, **options)
-            assert (Friends(kv).friends("ann"), len(kv.scan("friends/"))) == ([], 2)
+            assert (Friends(kv).friends("ann"), len(kv.scan("friends/"))) == ([], 4)
 
     await asyncio.to_thread(run)
