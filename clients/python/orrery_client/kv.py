@@ -47,9 +47,9 @@ class AsyncKv(OpenableClient):
     """Client of the key-value store, for `async with AsyncKv() as kv:`.
 
     Requests are retried for up to 7 seconds. A write is retried only if the retry cannot overwrite a concurrent write;
-    otherwise `Unavailable` is raised with `definite=False`. A write is safe to retry if it has a `missing` or
-    `unchanged` condition for each key that it writes. `repeat=True` allows retries regardless. Every method can raise
-    Refused and Unavailable.
+    otherwise `Unavailable` is raised with `definite=False`. A write is retried if it has a `missing` or `unchanged`
+    condition for each key that it writes, although `missing` holds again after a deletion. `repeat=True` allows retries
+    regardless. Every method can raise Refused and Unavailable.
     """
 
     def __init__(self, address: str | None = None, *, clock: Clock | None = None) -> None:

@@ -48,12 +48,14 @@ class Graph(GraphView[AsyncGraph]):
     drop_index = call(AsyncGraph.drop_index)
     clear = call(AsyncGraph.clear)
 
+    # These three iterate over their arguments in the caller's thread.
+
     def add(self, elements: Iterable[Node | Edge], *, when: Condition = ALWAYS) -> None:
-        """Calls `AsyncGraph.add`. It iterates over the elements in the caller's thread."""
+        """Adds nodes and edges in one transaction. Raises NodeNotFound, or Conflict if `when` does not hold."""
         self._portal.run(self._wrapped.add([*elements], when=when))
 
     def load(self, elements: Iterable[Node | Edge]) -> None:
-        """Calls `AsyncGraph.load`. It iterates over the elements in the caller's thread."""
+        """Adds any number of nodes, and then of edges, in several transactions. After an error, call it again."""
         self._portal.run(self._wrapped.load([*elements]))
 
     def load_networkx(self, graph: Any, *, label: str = "node", edge_type: str = "edge") -> None:
