@@ -4,7 +4,7 @@ import { displayText } from "../../bytes.js";
 import { bytes, make } from "../../dom.js";
 import { changeButton, editDialog } from "../../forms.js";
 
-const PART_BYTES = 8 << 20, PARTS_MAX = 10_000;
+const PART_BYTES = 8 << 20, PARTS_MAX = 10_000, NOT_FOUND = 404;
 
 /** Returns a part in Base64. The browser's encoder for data URLs is much faster than a script. */
 const readPart = (file, start) => new Promise((done, fail) => {
@@ -20,7 +20,7 @@ async function store(page, name, parameters, signal) {
   try {
     await page.call(name, parameters, signal);
   } catch (error) {
-    throw signal.aborted ? new Error("The upload was cancelled during its last request. Check whether the object was stored.") : error;
+    throw signal.aborted ? new Error("The upload was cancelled during its last request. Check whether the object was stored") : error;
   }
 }
 
@@ -39,7 +39,9 @@ async function uploadFile(page, object, file, signal, report) {
     await store(page, "complete_upload", { ...upload, etags }, signal);
   } catch (error) {
     await page.call("abort_upload", upload).catch(failure => {
-      throw new Error(`${error.message}. The upload ${upload.upload} could not be aborted: ${failure.message}`);
+      if (failure.status === NOT_FOUND) return;  // It has been completed.
+      const cause = error === signal.reason ? "The upload was cancelled" : error.message;
+      throw new Error(`${cause}. The upload ${upload.upload} could not be aborted: ${failure.message}`);
     });
     throw error;
   }
