@@ -48,8 +48,8 @@ class AsyncKv(OpenableClient):
 
     Requests are retried for up to 7 seconds. A write is retried only if the retry cannot overwrite a concurrent write;
     otherwise `Unavailable` is raised with `definite=False`. A write is retried if it has a `missing` or `unchanged`
-    condition for each key that it writes, although `missing` holds again after a deletion. `repeat=True` allows retries
-    regardless. Every method can raise Refused and Unavailable.
+    condition for each key that it writes. With `missing`, it can thus create a key that was deleted since the first
+    attempt. `repeat=True` allows retries regardless. Every method can raise Refused and Unavailable.
     """
 
     def __init__(self, address: str | None = None, *, clock: Clock | None = None) -> None:

@@ -2,7 +2,8 @@
 
 A query with `fresh=False` reads the local replica if one serves requests. Otherwise it is linearizable, because
 consecutive requests can reach different replicas, and a process must see its own writes. The records that every request
-needs are an exception: they are cached briefly, so that an upload makes one RPC instead of four.
+needs are an exception: they are cached briefly, so that an upload makes one RPC instead of four. Once shards
+can move, these records are not read from a local replica that has no leader.
 """
 
 import asyncio
