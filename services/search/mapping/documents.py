@@ -200,10 +200,9 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
                 fields[field.key] = sortable[field.key] = values
                 continue
             marks.append(f"has:{field.key}")
-            if (length := sum(map(len, values))) >= LONG_TEXT_MIN:
-                marks.append(f"{LONG_MARK}{length.bit_length()}")
             if field.analyzer is None or field.analyzer.is_standard:
                 fields[field.key] = values
+                length = sum(map(len, values))
             else:
                 analyzed: list[list[tuple[str, int]]] = []
                 with suppress(SearchError):
@@ -215,6 +214,9 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
                         analyzed.append([(term, at + POSITION_GAP) for term, at in terms] if analyzed else terms)
                     if analyzed:
                         fields[field.key] = analyzed
+                length = 2 * sum(map(len, analyzed))  # An analyzer can produce more terms than the text has characters.
+            if length >= LONG_TEXT_MIN:
+                marks.append(f"{LONG_MARK}{length.bit_length()}")
         for name, count in node.negative_zeros.items():
             marks.append(f"negative_zero:{name}")
             if count == node.values[name].count(0.0):

@@ -230,3 +230,17 @@ async def test_a_phrase_prefix_on_long_texts_does_not_load_all_their_positions(t
     monkeypatch.setattr(search_snapshot, "_regex", None)
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         assert await count_matches(await LocalIndex(indexes, "a", INDEX).load(documents), query) == 8
+
+
+async def test_a_short_text_with_many_terms_is_marked_as_long(tmp_path):
+    analysis = {
+        "char_filter": {"grow": {"type": "mapping", "mappings": ["z => a a a a a a a a."]}},
+        "analyzer": {"grow": {"tokenizer": "standard", "char_filter": ["grow"]}},
+    }
+    definition = {
+        "settings": {"analysis": analysis},
+        "mappings": {"properties": {"t": {"type": "text", "analyzer": "grow"}}},
+    }
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", definition).load([{"t": "z " * 300}])
+        assert max(each.snapshot._long_texts[0] for each in index.shards) >= 2 * 8 * 300
