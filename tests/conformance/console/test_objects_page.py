@@ -151,6 +151,17 @@ async def test_cancel_aborts_the_only_request_of_a_small_upload(tab, s3, tmp_pat
     await until(lambda: tab.session.evaluate("/Check whether the object/.test(window.alerted)"), within_s=WITHIN_S)
 
 
+async def test_a_file_that_is_moved_after_its_selection_is_not_uploaded(tab, s3, tmp_path):
+    (file := tmp_path / "moved.bin").write_bytes(b"content")
+    s3.create_bucket(Bucket="moved")
+    await open_bucket(tab, "moved")
+    await choose_files(tab, file)
+    file.unlink()
+    await tab.submit("Upload")
+    await tab.expect_text(PROBLEM, "moved.bin: ")
+    assert "Contents" not in s3.list_objects_v2(Bucket="moved")
+
+
 async def test_a_failed_upload_is_aborted(tab, s3, tmp_path):
     (large := tmp_path / "large.bin").write_bytes(bytes(PART_BYTES + 1))
     s3.create_bucket(Bucket="aborted")

@@ -11,7 +11,8 @@ const readPart = (file, start) => new Promise((done, fail) => {
   const reader = new FileReader();
   reader.onload = () => done(reader.result.split(",")[1] ?? "");
   reader.onerror = () => fail(reader.error);
-  reader.readAsDataURL(file.slice(start, start + PART_BYTES));
+  // A file that has been moved can have the size 0, and only a read without a slice then fails.
+  reader.readAsDataURL(file.size <= PART_BYTES ? file : file.slice(start, start + PART_BYTES));
 });
 
 /** Sends the call that stores an object. The console does not run it if `signal` aborts before it has the whole request. */
