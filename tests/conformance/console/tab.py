@@ -49,7 +49,7 @@ class Tab:
 
     async def click(self, selector: str, part: str) -> None:
         script = f"""[...document.querySelectorAll({json.dumps(selector)})]
-            .find(each => !each.ariaDisabled && each.textContent.includes({json.dumps(part)}))
+            .find(each => each.ariaDisabled !== "true" && each.textContent.includes({json.dumps(part)}))
             ?.dispatchEvent(new MouseEvent("click", {{ bubbles: true, cancelable: true }})) !== undefined"""
         await until(lambda: self.session.evaluate(script), within_s=WITHIN_S)
 
