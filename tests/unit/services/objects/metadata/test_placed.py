@@ -13,5 +13,7 @@ async def test_concurrent_requests_share_the_read_of_a_remote_record():
 
     queries = []
     metadata = PlacedMetadata(SimpleNamespace(group_ids=[1], local=lambda _: None, query_number=query_number))
-    assert await asyncio.gather(*(metadata.query(GetBucket(bucket="b"), fresh=False) for _ in range(5))) == ["record"] * 5
+    assert (
+        await asyncio.gather(*(metadata.query(GetBucket(bucket="b"), fresh=False) for _ in range(5))) == ["record"] * 5
+    )
     assert len(queries) == 1
