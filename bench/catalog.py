@@ -408,8 +408,8 @@ BENCHMARKS = {
         "Property graph",
         "bench.graph",
         "Each graph is in its own cluster of three kv members, and each node has ten outgoing edges. One blocking "
-        "client queries the graphs in turn. A query starts at a random node, and returns the 100 nodes that are two "
-        "edges away, with their properties.",
+        "client queries the graphs in turn. A query starts at a random node, and returns the last node of each of "
+        "its 100 paths of two edges, with its properties.",
     ),
     "ids": Benchmark(
         "ID generation",

@@ -118,7 +118,7 @@ export function editDialog(title, verb, definitions, submit, { text = "", isDest
   form.oninput = () => { hasInput = true; };
   dialog.oncancel = event => {
     if (!hasInput || event.target !== dialog) return;  // A file input also sends this event.
-    if (accept.disabled) return;  // The change has been sent, so it cannot be discarded.
+    if (accept.disabled && !isCancellable) return;  // The change has been sent, so it cannot be discarded.
     event.preventDefault();
     hasInput = false;
     problem.textContent = "Press Escape again to discard your changes.";

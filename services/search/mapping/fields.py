@@ -39,7 +39,7 @@ PARENT = "i:_parent"
 LONG_MARK, LONG_TEXT_MIN = "long:", 1 << 10
 """A document with at least this many characters in a text field has this mark, and the bit length of their number.
 
-With another analyzer than `standard`, each term counts as two characters.
+With an analyzer other than `standard`, each term counts as two characters.
 """
 MARKS = "k:_marks"
 """Keywords that describe a document: `path:P` (its nested path), `has:F` (a text field) and `many:F` (an array).

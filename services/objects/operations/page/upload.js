@@ -40,7 +40,7 @@ async function uploadFile(page, object, file, signal, report) {
     await store(page, "complete_upload", { ...upload, etags }, signal);
   } catch (error) {
     await page.call("abort_upload", upload).catch(failure => {
-      if (failure.status === NOT_FOUND) return;  // It has been completed.
+      if (failure.status === NOT_FOUND) return;  // It has been completed or aborted.
       const cause = error === signal.reason ? "The upload was cancelled" : error.message;
       throw new Error(`${cause}. The upload ${upload.upload} could not be aborted: ${failure.message}`);
     });
