@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from contextvars import copy_context
 from typing import Any, TypeVar
 
 import msgspec
@@ -218,10 +219,10 @@ class SimulatedIndexes:
             await self._disk.sync_directory(directory)
 
     async def run(self, search: Callable[[], ResultT]) -> ResultT:
-        return search()
+        return copy_context().run(search)  # As in a real index, the search's variables end with it.
 
     def run_inline(self, search: Callable[[], ResultT]) -> ResultT | None:
-        return search()
+        return copy_context().run(search)
 
     async def release_memory(self) -> None:
         """Does nothing, because all simulated nodes share one process."""
