@@ -15,15 +15,13 @@ def timed_out(subject: str = "the search") -> SearchError:
     return SearchError(TIMEOUT, f"{subject} exceeded its time limit", 504)
 
 
-def run_within(
-    now_s: Callable[[], float], limit_s: float, step: Callable[[], ResultT], error: Callable[[], Exception] = timed_out
-) -> ResultT:
-    """Calls `step`, whose checks of the deadline raise `error()` after `limit_s`."""
+def run_within(now_s: Callable[[], float], limit_s: float, step: Callable[[], ResultT]) -> ResultT:
+    """Calls `step`, whose checks of the deadline raise SearchError after `limit_s`."""
     deadline_s = now_s() + limit_s
 
     def check() -> None:
         if now_s() > deadline_s:
-            raise error()
+            raise timed_out()
 
     return run_with_deadline(check, step)
 

@@ -17,6 +17,7 @@ from services.search.mapping.geo import encode_point
 
 Value: TypeAlias = str | int | float
 SLOP_GROWTH_MAX = 16
+"""The greatest factor by which the slop of a phrase may multiply the positions that tantivy keeps."""
 DEFAULT_EXPANSIONS = 50
 """The number of terms to which OpenSearch and tantivy expand the prefix of a phrase by default."""
 SCORE_MAX = 3.4028234663852886e38
