@@ -64,7 +64,10 @@ def free_block(extra_offsets: Iterable[int] = ()) -> int:
     Optional services need `extra_offsets`, because their ports lie in a later block.
     """
     offsets = sorted({*range(BLOCK), *extra_offsets})
-    for base in itertools.islice(_blocks, len(OWN_CLUSTER_PORTS) // BLOCK):
-        if base + offsets[-1] in OWN_CLUSTER_PORTS and all(_is_free(base + offset) for offset in offsets):
-            return base
+    # A larger cluster prefers the start of a span, so that it leaves room for a second one.
+    for alignment in (_CLUSTER_SPAN, BLOCK) if offsets[-1] >= BLOCK else (BLOCK,):
+        for base in itertools.islice(_blocks, len(OWN_CLUSTER_PORTS) // BLOCK):
+            fits = base % alignment == 0 and base + offsets[-1] in OWN_CLUSTER_PORTS
+            if fits and all(_is_free(base + offset) for offset in offsets):
+                return base
     raise AssertionError("no free ports")
