@@ -59,7 +59,8 @@ async def _serve_then_idle(directory: ClusterDirectory, listening: socket.socket
 async def _serve_until_unused(directory: ClusterDirectory, listening: socket.socket, stop: StopSignal) -> None:
     files = _tls_files(directory.require_state())
     key = read_console_key(directory)
-    edit_key = read_optional_key(directory.console_edit_key)
+    if not (edit_key := read_optional_key(directory.console_edit_key)):
+        _log.warning("the edit key is missing, empty or unreadable", extra={"file": str(directory.console_edit_key)})
     login = LoginFile(str(directory.console_login), key.encode())
     access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key)
     async with TaskScope("console") as scope:
