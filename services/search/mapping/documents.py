@@ -157,7 +157,7 @@ def _plain_entry(mapping: Mapping, document: Document, source: dict[str, Any]) -
         if field.type == "text":
             marks.append(f"has:{field.key}")
             if len(value) >= LONG_TEXT_MIN:
-                marks.append(f"{LONG_MARK}{len(value).bit_length()}")
+                marks.append(f"{LONG_MARK}{len(value).bit_length()}:{field.key}")
         else:
             sortable[field.key] = values
     if document.routing:
@@ -216,7 +216,7 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
                         fields[field.key] = analyzed
                 length = 2 * sum(map(len, analyzed))  # An analyzer can produce more terms than the text has characters.
             if length >= LONG_TEXT_MIN:
-                marks.append(f"{LONG_MARK}{length.bit_length()}")
+                marks.append(f"{LONG_MARK}{length.bit_length()}:{field.key}")
         for name, count in node.negative_zeros.items():
             marks.append(f"negative_zero:{name}")
             if count == node.values[name].count(0.0):

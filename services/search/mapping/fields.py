@@ -37,7 +37,7 @@ NODE = "i:_node"
 ROOT = "i:_root"
 PARENT = "i:_parent"
 LONG_MARK, LONG_TEXT_MIN = "long:", 1 << 10
-"""A document with at least this many characters in a text field has this mark, and the bit length of their number.
+"""A text field F with at least this many characters is marked `long:N:F`, where N is the bit length of their number.
 
 With an analyzer other than `standard`, each term counts as two characters.
 """

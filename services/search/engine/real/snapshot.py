@@ -3,6 +3,7 @@
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from heapq import nsmallest
 from math import inf
 from operator import itemgetter
@@ -18,6 +19,7 @@ from services.search.engine import query as q
 from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
 from services.search.engine.real.array_cache import ArrayCache, Segment
+from services.search.engine.real.phrase_estimates import PhraseEstimates
 from services.search.engine.real.sort_ranges import SortRanges
 from services.search.mapping.fields import LONG_MARK, MARKS
 from structures.memoize import unlocked_property
@@ -31,14 +33,6 @@ BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant scor
 BUCKETS_MAX = 65_000
 """tantivy's limit on the buckets of one aggregation."""
 ESTIMATED_CLAUSES_MAX = 16
-PHRASE_COST_FACTOR = 4
-"""The cost of a posting with its positions, relative to the cost of a posting alone."""
-SHORT_DOCUMENT_POSITION_BYTES = 256
-"""The bytes of positions per document that `PHRASE_COST_FACTOR` covers, which is about 250 words."""
-POSITION_BYTE_COST = 0.25
-"""The additional cost of a posting for each further byte. It assumes that the term fills much of the document."""
-LONG_CHARACTERS_PER_COST = 256
-"""The characters of long texts that add one to a phrase's cost. Short documents could hide them in the average."""
 AUTOMATON_INSTRUCTIONS_MAX = 64
 """tantivy builds an automaton recursively, and holds the GIL for up to a few milliseconds per instruction."""
 EXPANSION_BYTES_MAX = 512 << 20
@@ -49,12 +43,6 @@ CLAUSE_BYTES = 3072
 """The memory of a clause. One with several terms also has a bit for each document."""
 POSITION_BYTES_MAX = 256 << 20
 """The limit on the positions that the phrases of one call to tantivy keep. Further phrases run separately."""
-CHARACTER_BYTES, SLOP_FACTOR = 4, 4
-"""The memory of a phrase for each character of the longest text, and its factor if the phrase has a slop."""
-UNMARKED_CHARACTERS = 1 << 15
-"""The length that is assumed for the texts that release 0.4 has indexed."""
-LOADED_DOCUMENTS_MAX = 100
-"""A phrase of patterns loads all positions of a term that fewer documents of a segment have."""
 PATTERN_EXPANSIONS_MAX = 15_000
 """tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
@@ -113,9 +101,11 @@ class TantivySnapshot:
         self._schema = index.schema
         self._searcher: Any = index.searcher()
         self._documents = int(self._searcher.num_docs)
-        excess_bytes = position_bytes / max(1, self.row_count) - SHORT_DOCUMENT_POSITION_BYTES
-        self._phrase_cost = PHRASE_COST_FACTOR + int(POSITION_BYTE_COST * max(0, excess_bytes))
         self._slots = slots
+        self._phrases = PhraseEstimates(
+            position_bytes / max(1, self.row_count),
+            partial(self._searcher.terms_with_prefix, slots[MARKS], LONG_MARK) if MARKS in slots else list,
+        )
         self._sort_ranges = SortRanges(self._searcher, slots, segments)
         self._dictionaries = ArrayCache()
         self._last_frequency: tuple[str, q.Value, int] = ("", "", 0)
@@ -167,7 +157,7 @@ class TantivySnapshot:
                 case q.Term():
                     total += self._frequency(each.field, each.value)
                 case q.Phrase(prefix=False, slop=0) if len(each.terms) <= ESTIMATED_CLAUSES_MAX:
-                    total += self._cost_of_phrase(each)
+                    total += self._phrases.cost(each, [self._frequency(each.field, term) for _, term in each.terms])
                 case q.Terms() if len(each.values) <= ESTIMATED_CLAUSES_MAX:
                     total += sum(self._frequency(each.field, value) for value in each.values)
                 case q.Boost():
@@ -186,14 +176,6 @@ class TantivySnapshot:
             if not pending:
                 return total
         return inf
-
-    def _cost_of_phrase(self, query: q.Phrase) -> int:
-        """Adds the worst case for long texts, all of whose positions are read once for each repetition of a word."""
-        terms = [term for _, term in query.terms]
-        frequencies = [self._frequency(query.field, term) for term in terms]
-        longest, characters = self._long_texts
-        read = min(longest * min(frequencies), characters) * max(map(terms.count, terms))
-        return self._phrase_cost * sum(frequencies) + read // LONG_CHARACTERS_PER_COST
 
     def _frequency(self, field: str, value: q.Value) -> int:
         """Returns the number of documents that contain a term, including deleted ones."""
@@ -348,27 +330,8 @@ class TantivySnapshot:
             return Native.term_query(self._schema, slot, query.value, "freq")
         return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
 
-    @unlocked_property
-    def _long_texts(self) -> tuple[int, int]:
-        """Upper bounds of the characters in the longest marked text, and in all. Release 0.4 has marked none."""
-        sizes = [(1 << int(mark.removeprefix(LONG_MARK)), count) for mark, count in self.terms(MARKS, LONG_MARK)]
-        return max(sizes, default=(0, 0))[0], sum(size * count for size, count in sizes)
-
-    def _position_bytes(self, query: q.Phrase) -> int:
-        return CHARACTER_BYTES * max(self._long_texts[0], UNMARKED_CHARACTERS) * (SLOP_FACTOR if query.slop else 1)
-
-    def _loaded_bytes(self, query: q.Phrase, expansions: list[tuple[str, int]]) -> int:
-        """Estimates the positions of long texts that a phrase of patterns decodes in advance, once for each word."""
-        longest, characters = self._long_texts
-        if not (longest and expansions):
-            return 0
-        counts = [self._frequency(query.field, term) for _, term in query.terms[:-1]]
-        by_word = [min(count, LOADED_DOCUMENTS_MAX) for count in counts]
-        by_word.append(sum(min(count, LOADED_DOCUMENTS_MAX) for _, count in expansions))
-        return sum(min(documents * longest, characters) for documents in by_word) * CHARACTER_BYTES // 2
-
     def _phrase(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
-        size = self._position_bytes(query)
+        size = self._phrases.position_bytes(query)
         if budget.position_bytes and budget.position_bytes + size > POSITION_BYTES_MAX:
             return self._computed(query, budget, scores=True)
         budget.position_bytes += size
@@ -383,14 +346,15 @@ class TantivySnapshot:
         if query.may_need_patterns:
             terms = self._searcher.terms_with_prefix(slot, prefix)
             needs_patterns = len(terms) > q.DEFAULT_EXPANSIONS or not query.is_contiguous
-            loaded_bytes = self._loaded_bytes(query, terms) if needs_patterns else 0
+            frequencies = (self._frequency(query.field, word) for _, word in words)
+            loaded_bytes = self._phrases.loaded_bytes(query, frequencies, terms) if needs_patterns else 0
             if len(terms) > PATTERN_EXPANSIONS_MAX or (
                 loaded_bytes and budget.position_bytes + loaded_bytes > POSITION_BYTES_MAX
             ):
                 firsts = nsmallest(max(query.expansions, q.DEFAULT_EXPANSIONS), (term for term, _ in terms))
                 budget.charge(2 * POSTINGS_BYTES * len(firsts) * len(query.terms))
                 phrases = tuple(q.Phrase(query.field, [*words, (position, term)], query.slop) for term in firsts)
-                count = max(1, POSITION_BYTES_MAX // self._position_bytes(query))
+                count = max(1, POSITION_BYTES_MAX // self._phrases.position_bytes(query))
                 if len(phrases) <= count:
                     return self._native(q.DisMax(phrases), budget)
                 parts = (q.DisMax(phrases[at : at + count]) for at in range(0, len(phrases), count))

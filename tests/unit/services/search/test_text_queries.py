@@ -223,6 +223,16 @@ async def test_short_documents_do_not_hide_the_cost_of_a_phrase_on_a_long_text(t
         assert max(each.snapshot.cost(q.any_of([phrase] * 2)) for each in index.shards) > INLINE_COST_MAX
 
 
+async def test_a_long_text_does_not_affect_the_phrases_of_another_field(tmp_path, monkeypatch):
+    monkeypatch.setattr(search_snapshot.TantivySnapshot, "_computed", None)
+    monkeypatch.setattr(search_snapshot, "POSITION_BYTES_MAX", 1 << 20)
+    definition = {"mappings": {"properties": {"title": {"type": "text"}, "title:body": {"type": "text"}}}}
+    query = {"bool": {"should": [{"match_phrase": {"title": f"a {word}"}} for word in "bcd"]}}
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", definition).load([{"title": "a b", "title:body": "a " * 200_000}])
+        assert await count_matches(index, query) == 1
+
+
 async def test_a_phrase_prefix_on_long_texts_does_not_load_all_their_positions(tmp_path, monkeypatch):
     documents = [{"text": "a " * 20_000 + f"x{n:02}"} for n in range(8)]
     query = {"match_phrase_prefix": {"text": {"query": "a a a x", "slop": 1}}}
@@ -243,4 +253,4 @@ async def test_a_short_text_with_many_terms_is_marked_as_long(tmp_path):
     }
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", definition).load([{"t": "z " * 300}])
-        assert max(each.snapshot._long_texts[0] for each in index.shards) >= 2 * 8 * 300
+        assert max(each.snapshot._phrases.long_texts["t:t"].longest for each in index.shards) >= 2 * 8 * 300
