@@ -17,7 +17,7 @@ from cluster.pb.descriptors import FILES
 from cluster.pb.etcd.etcdserverpb import rpc_pb2, rpc_pb2_grpc
 from tests.conformance.clients import BUILD_DIR, build_or_skip, run_session
 from tests.conformance.clusters import OrreryCluster, etcdctl_skip_reason
-from tests.conformance.rpc.test_tools import run, tool
+from tests.conformance.rpc.test_tools import run, run_h2spec, tool
 
 CATALOG = "/registry/v1/catalog/services"
 
@@ -79,7 +79,7 @@ async def test_h2load(cluster: OrreryCluster) -> None:
 
 async def test_h2spec(cluster: OrreryCluster) -> None:
     host, port = cluster.gateway_addresses[0].split(":")
-    _, output = await run(tool("h2spec"), "-h", host, "-p", port, "-P", CATALOG)
+    _, output = await run_h2spec(host, port, CATALOG)
     # The port serves both protocols, so an invalid preface gets an HTTP/1.1 response.
     failures = re.findall(r"^\s+× (.*)$", output, re.MULTILINE)
     assert failures == ["2: Sends invalid connection preface"], output

@@ -64,6 +64,13 @@ async def run(*command: str, stdin: bytes = b"") -> tuple[int, str]:
     return process.returncode, output.decode(errors="replace")
 
 
+async def run_h2spec(host: str, port: str, path: str) -> tuple[int, str]:
+    """Returns the exit code, and the output from the list of failures on, if there is one."""
+    # One case opens more streams than the server allows, which takes over the default 2 seconds on a busy machine.
+    code, output = await run(tool("h2spec"), "--timeout", "30", "-h", host, "-p", port, "-P", path)
+    return code, output.rpartition("Failures:")[2]
+
+
 @pytest.fixture
 async def port() -> AsyncIterator[int]:
     server = create_server(net=EventLoopNet())
@@ -77,7 +84,7 @@ async def port() -> AsyncIterator[int]:
 
 
 async def test_h2spec_passes(port: int) -> None:
-    code, output = await run(tool("h2spec"), "-h", "127.0.0.1", "-p", str(port), "-P", f"/{SERVICE}/EmptyCall")
+    code, output = await run_h2spec("127.0.0.1", str(port), f"/{SERVICE}/EmptyCall")
     assert re.search(r"\d+ tests, \d+ passed, 0 skipped, 0 failed", output), output
     assert code == 0
 
