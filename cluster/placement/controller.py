@@ -28,6 +28,8 @@ POLL_INTERVAL_S = 1.0
 COMMIT_POLL_S, COMMIT_POLLS_MAX = 0.05, 40
 STALLED_S = 30.0
 """The time without a response after which a move to a node is abandoned."""
+ELECTION_S = 10.0
+"""The time without a leader after which a majority of a shard's replicas count as missing."""
 SPREAD_BYTES_MIN = 1 << 20
 """The size up to which a range shard is not split to spread it."""
 
@@ -54,6 +56,7 @@ class PlacementController(Collector):
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         self._responded_s: dict[int, float] = {}
+        self._leaderless_since_s: dict[int, float] = {}
         self._throttled_until_s: dict[int, float] = {}
         self._sizes: dict[int, int] = {}
         self._declined: dict[int, str] = {}
@@ -72,6 +75,7 @@ class PlacementController(Collector):
             if not self._is_leader():
                 self.summary = None
                 self._responded_s.clear()
+                self._leaderless_since_s.clear()
                 self._declined.clear()
             elif self._view.table.replicas:
                 await self._run_round()
@@ -240,15 +244,20 @@ class PlacementController(Collector):
     ) -> None:
         names, shards = self._identity.names, []
         down = {node.id for node in nodes if node.health is not Health.UP}
+        now_s, before = self._loop.time(), self._leaderless_since_s
+        self._leaderless_since_s = {group: before.get(group, now_s) for group in placements if group not in leaders}
         for group, placement in sorted(placements.items()):
             leader, report = leaders.get(group, (0, None))
             holders = set(placement.holders) - {placement.joining}
             unavailable = holders & down.union(report.lagging if report else ())
+            available = len(holders - unavailable)
+            if now_s - self._leaderless_since_s.get(group, now_s) >= ELECTION_S:
+                available = min(available, len(holders) // 2)  # Only a leader knows which replicas are recovering.
             shard = ShardSummary(
                 group,
                 self._names(tuple(holders)),
                 self._names(tuple(unavailable)),
-                max(0, min(replicas, len(nodes)) - len(holders - unavailable)),
+                max(0, min(replicas, len(nodes)) - available),
                 names.get(leader, ""),
                 self._sizes.get(group, 0),
                 names.get(placement.joining, ""),

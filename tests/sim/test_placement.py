@@ -252,6 +252,21 @@ def test_growing_losing_a_node_and_shrinking_keep_three_replicas():
     simulate(scenario, is_scripted=False, nodes=3)
 
 
+def test_a_shard_without_a_leader_has_missing_replicas_although_its_nodes_respond():
+    async def scenario(cluster):
+        def missing():
+            return cluster.service(4).placement.summary.shards[0].missing
+
+        for node in (1, 2):
+            cluster.isolate(SHARD, [node])
+        await asyncio.sleep(controller.ELECTION_S + 10)
+        assert missing() == 2
+        cluster.reconnect(SHARD)
+        await cluster.until(lambda: missing() == 0, "an election")
+
+    simulate(scenario)
+
+
 def test_a_member_that_no_other_can_replace_keeps_its_replica_until_it_has_left():
     async def scenario(cluster):
         cluster.boot_all()
