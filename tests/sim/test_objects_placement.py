@@ -105,9 +105,11 @@ def test_a_node_without_replicas_applies_policies_and_revocations(is_same_node: 
         run(1, scenario, options=SwarmOptions())
 
 
-def test_a_replica_that_is_cut_off_does_not_accept_a_revoked_key() -> None:
+@pytest.mark.parametrize("cause", ["partition", "full disk"])
+def test_a_replica_that_is_behind_does_not_accept_a_revoked_key(cause: str) -> None:
     async def scenario(world: World) -> None:
         cluster, holders, _ = await start_six_nodes(world)
+        holders.sort(key=lambda name: cluster.services[name].replicas.leads(0))
 
         async def main(runtime: Runtime) -> None:
             channel = cluster.channel(runtime, holders[1], "peer")
@@ -116,16 +118,30 @@ def test_a_replica_that_is_cut_off_does_not_accept_a_revoked_key() -> None:
             await metadata.propose(PutUser(user=User(id="ann", name="ann")))
             await metadata.propose(PutAccessKey(key=key))
             await asyncio.sleep(1)
-            world.net.partition(holders[:1], holders[1:])
-            await asyncio.sleep(3)
+            assert key in await read_key()
+            if cause == "partition":
+                world.net.partition(holders[:1], holders[1:])
+            else:
+                disk = world.host(holders[0]).disk
+                disk.capacity_bytes = disk.used_bytes
+                for _ in range(100):  # These fill the space that the log has allocated.
+                    await metadata.propose(PutUser(user=User(id="bob", name="b" * 50_000)))
             await metadata.propose(DeleteAccessKey(id=key.id))
+            await asyncio.sleep(CACHE_AGE_S_MAX)
+            assert await read_key() == "ServiceUnavailable"
 
-        async def read_key() -> None:
-            with pytest.raises(S3Error, match="ServiceUnavailable"):
-                await cluster.services[holders[0]]._metadata.query(GetAccessKey(id=SECOND_KEY.id), fresh=False)
+        async def read_key() -> object:
+            async def read() -> object:
+                try:
+                    return await cluster.services[holders[0]]._metadata.query(
+                        GetAccessKey(id=SECOND_KEY.id), fresh=False
+                    )
+                except S3Error as error:
+                    return error.code
+
+            return await world.host(holders[0]).spawn(read(), name="read")
 
         await world.host("client").boot(main)
-        await world.host(holders[0]).spawn(read_key(), name="read")
 
     with fast_moves():
         run(1, scenario, options=SwarmOptions())

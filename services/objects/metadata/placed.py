@@ -2,8 +2,8 @@
 
 A query with `fresh=False` reads the local replica if one serves requests. Otherwise it is linearizable, because
 consecutive requests can reach different replicas, and a process must see its own writes. The records that every request
-needs are an exception: they are cached briefly, so that an upload makes one RPC instead of four. Once shards
-can move, these records are not read from a local replica that has no leader.
+needs are an exception: they are cached briefly, so that an upload makes one RPC instead of four. A local
+replica serves these records only for the same time after a linearizable read, because it can fall behind unnoticed.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from services.objects.metadata import buckets, cluster
 from services.objects.metadata.interface import ShardState
 
 CACHE_AGE_S_MAX = 0.5
-"""The time for which a record of another node's shard is used, from the start of the read. The README states it."""
+"""The time for which a record is used without a linearizable read, from the start of the read. The README states it."""
 _CACHED_QUERIES = (buckets.GetBucket, cluster.GetAccessKey, cluster.GetSecret, cluster.ListUsers)
 _INVALIDATING_COMMANDS = frozenset({
     buckets.CompareAndSetBucketSetting, buckets.CreateBucket, buckets.DeleteBucket, buckets.EnableObjectLock,
@@ -44,6 +44,7 @@ class PlacedMetadata:
         self.shards = shards
         self.shard_count = len(shards.group_ids)
         self._cache: OrderedDict[object, _CachedResult] = OrderedDict()
+        self._current_until_s = [0.0] * self.shard_count
         self._loading: dict[object, asyncio.Event] = {}
         self._leadership_callbacks: defaultdict[int, list[Callable[[Leadership], None]]] = defaultdict(list)
 
@@ -63,11 +64,16 @@ class PlacedMetadata:
 
     async def query_number(self, number: int, query: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
         local = None if fresh else self.shards.local(number)
-        # A replica without a leader can miss revocations, while this node still reaches the shards of the buckets.
-        is_outdated = local is None or (self.shards.is_sparse and not local.replica.leadership.leader)
-        if not fresh and is_outdated and isinstance(query, _CACHED_QUERIES):
+        if fresh or not isinstance(query, _CACHED_QUERIES):
+            return await self.shards.query_number(number, query, fresh=fresh or local is None)
+        if local is None:
             return cast("ResultT", await self._query_cached(number, query))
-        return await self.shards.query_number(number, query, fresh=fresh or local is None)
+        now_s = asyncio.get_running_loop().time()
+        is_current = now_s < self._current_until_s[number]
+        result = await self.shards.query_number(number, query, fresh=not is_current)
+        if not is_current:
+            self._current_until_s[number] = now_s + CACHE_AGE_S_MAX
+        return cast("ResultT", result)
 
     async def _query_cached(self, number: int, query: Query[ShardState, Any]) -> object:
         """Returns a recent result of a query. The absence of a record is never cached."""
