@@ -80,11 +80,6 @@ class Phrase(_Node, frozen=True, tag="phrase"):
         )
         return Boost(Bool(must=phrases), len(self.terms) / (2 * len(phrases)))
 
-    @property
-    def may_need_patterns(self) -> bool:
-        """Whether the index may have to convert each term to a pattern."""
-        return self.prefix and not (self.is_contiguous and self.expansions <= DEFAULT_EXPANSIONS)
-
 
 class Range(_Node, frozen=True, tag="range"):
     """Matches values between two bounds. A bound of None is open, so a range without bounds tests for existence."""

@@ -42,10 +42,3 @@ def regexp_bytes(query: q.Regexp) -> int:
     states = len(query.pattern.encode()) + _ANY_CHARACTER_STATES * query.pattern.count(".")
     states = min(states, _PATTERN_STATES_MAX) if is_plain else _PATTERN_STATES_MAX
     return _PATTERN_STATE_BYTES * states + REGEXP_BYTES_MAX * len(query.others)
-
-
-def phrase_bytes(query: q.Phrase) -> int:
-    """Returns the size of a phrase's automata."""
-    if not query.may_need_patterns:
-        return 0
-    return sum(wildcard_bytes(q.Wildcard(query.field, [list(word), []])) for _, word in query.terms)

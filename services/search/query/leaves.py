@@ -28,7 +28,7 @@ from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, as_text, split_list
 from services.search.query import exactness, shingles
-from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, phrase_bytes, regexp_bytes, wildcard_bytes
+from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, regexp_bytes, wildcard_bytes
 from services.search.query.metadata import METADATA
 from services.search.query.ranges import date_bound, or_zero, range_relation, value_range
 from services.search.query.regexp import FLAGS, compile_regexp
@@ -536,7 +536,6 @@ class Leaves:
             self.count_clauses(len(phrases) * len(terms))
             phrases = [[*phrase, (position - min(positions), term)] for phrase in phrases for term in terms]
         queries = tuple(q.Phrase(field.key, phrase, options.slop, prefix, options.expansions) for phrase in phrases)
-        self._count_automaton(sum(map(phrase_bytes, queries)))
         verified = tuple(self._verified(field, each) if options.slop else each for each in queries)
         return verified[0] if len(verified) == 1 else q.DisMax(verified)
 

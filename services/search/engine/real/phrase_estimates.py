@@ -20,8 +20,6 @@ CHARACTER_BYTES, SLOP_FACTOR = 4, 4
 """The memory of a phrase for each character of the longest text, and its factor if the phrase has a slop."""
 UNMARKED_CHARACTERS = 1 << 15
 """The length that is assumed for the texts that release 0.4 has indexed."""
-LOADED_DOCUMENTS_MAX = 100
-"""A phrase of patterns loads all positions of a term that fewer documents of a segment have."""
 
 
 class LongTexts(NamedTuple):
@@ -59,15 +57,3 @@ class PhraseEstimates:
         """Returns the memory for the positions of the document that a phrase is checking."""
         characters = max(self.long_texts[query.field].longest, UNMARKED_CHARACTERS)
         return CHARACTER_BYTES * characters * (SLOP_FACTOR if query.slop else 1)
-
-    def loaded_bytes(self, query: q.Phrase, frequencies: Iterable[int], expansions: list[tuple[str, int]]) -> int:
-        """Returns the memory for the positions of long texts that a phrase of patterns decodes in advance.
-
-        `frequencies` are those of the complete words.
-        """
-        longest, characters = self.long_texts[query.field]
-        if not (longest and expansions):
-            return 0
-        by_word = [min(count, LOADED_DOCUMENTS_MAX) for count in frequencies]
-        by_word.append(sum(min(count, LOADED_DOCUMENTS_MAX) for _, count in expansions))
-        return sum(min(documents * longest, characters) for documents in by_word) * CHARACTER_BYTES // 2

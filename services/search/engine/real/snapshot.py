@@ -43,8 +43,6 @@ CLAUSE_BYTES = 3072
 """The memory of a clause. One with several terms also has a bit for each document."""
 POSITION_BYTES_MAX = 256 << 20
 """The limit on the positions that the phrases of one call to tantivy keep. Further phrases run separately."""
-PATTERN_EXPANSIONS_MAX = 15_000
-"""tantivy fails a phrase of patterns that match more than 16,384 terms together, including its complete words."""
 _KEY_AND_COUNT = itemgetter("key", "doc_count")
 
 
@@ -342,34 +340,32 @@ class TantivySnapshot:
     def _phrase_prefix(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
         slot = self._slots[query.field]
         check_deadline()
-        *words, (position, prefix) = query.terms
-        if query.may_need_patterns:
+        *words, (_, prefix) = query.terms
+        if not query.is_contiguous or query.expansions > q.DEFAULT_EXPANSIONS:
             terms = self._searcher.terms_with_prefix(slot, prefix)
-            needs_patterns = len(terms) > q.DEFAULT_EXPANSIONS or not query.is_contiguous
-            frequencies = (self._frequency(query.field, word) for _, word in words)
-            loaded_bytes = self._phrases.loaded_bytes(query, frequencies, terms) if needs_patterns else 0
-            if len(terms) > PATTERN_EXPANSIONS_MAX or (
-                loaded_bytes and budget.position_bytes + loaded_bytes > POSITION_BYTES_MAX
-            ):
+            if len(terms) > q.DEFAULT_EXPANSIONS or not query.is_contiguous:
                 firsts = nsmallest(max(query.expansions, q.DEFAULT_EXPANSIONS), (term for term, _ in terms))
-                budget.charge(2 * POSTINGS_BYTES * len(firsts) * len(query.terms))
-                phrases = tuple(q.Phrase(query.field, [*words, (position, term)], query.slop) for term in firsts)
-                count = max(1, POSITION_BYTES_MAX // self._phrases.position_bytes(query))
-                if len(phrases) <= count:
-                    return self._native(q.DisMax(phrases), budget)
-                parts = (q.DisMax(phrases[at : at + count]) for at in range(0, len(phrases), count))
-                return Native.disjunction_max_query([self._computed(each, budget, scores=True) for each in parts], 0.0)
-            if needs_patterns:
-                budget.position_bytes += loaded_bytes
-                budget.charge(POSTINGS_BYTES * len(terms))
-                patterns = [*((at, _regex(word)) for at, word in words), (position, _regex(prefix) + ".*")]
-                return Native.regex_phrase_query(self._schema, slot, [*patterns], query.slop)
+                return self._expanded_phrase(query, firsts, budget)
         phrase = Native.phrase_prefix_query(self._schema, slot, list(query.terms))
         if len(words) > 1:
             return phrase
         # With one complete word, tantivy returns a constant score and ignores boosts.
         word = self._scored(q.Term(query.field, words[0][1]))
         return Native.boolean_query([(Occur.Must, word), (Occur.Must, Native.const_score_query(phrase, 0.0))])
+
+    def _expanded_phrase(self, query: q.Phrase, last_terms: list[str], budget: _ExpansionBudget) -> Native:
+        """Returns one phrase for each term. tantivy's phrase of patterns would load all positions of the rare terms."""
+        if not last_terms:
+            return Native.empty_query()
+        *words, (position, _) = query.terms
+        budget.charge(2 * POSTINGS_BYTES * len(last_terms) * len(query.terms))
+        phrases = tuple(q.Phrase(query.field, [*words, (position, term)], query.slop) for term in last_terms)
+        size = self._phrases.position_bytes(query)
+        if budget.position_bytes + size * len(phrases) <= POSITION_BYTES_MAX:
+            return self._native(q.DisMax(phrases), budget)
+        count = max(1, POSITION_BYTES_MAX // size)
+        parts = (q.DisMax(phrases[at : at + count]) for at in range(0, len(phrases), count))
+        return Native.disjunction_max_query([self._computed(each, budget, scores=True) for each in parts], 0.0)
 
     def _boolean(self, query: q.Bool, budget: _ExpansionBudget, *, scores: bool) -> Native:
         if query.minimum > len(query.should):

@@ -153,7 +153,6 @@ CHINESE_TERM = "".join(chr(0x4E00 + 300 * n) for n in range(64))
         ({"fuzzy": {"k": "библиотеки"}}, 569),
         ({"prefix": {"k": "a" * 990}}, 131),
         ({"wildcard": {"k": "*a??????"}}, 131),
-        ({"match_phrase_prefix": {"t": {"query": f"{'a' * 250} {'b' * 250}", "slop": 1}}}, 242),
     ],
 )
 def test_the_automata_of_a_query_share_a_memory_limit(clause, count_max):

@@ -104,7 +104,7 @@ async def count_matches(index, query):
     ("terms", "options", "expected"),
     [
         (500, {"max_expansions": 1000}, 500),
-        (500, {"slop": 1}, 500),
+        (500, {"slop": 1}, 50),
         (40, {"max_expansions": 1000}, 40),
         (17_000, {"slop": 1}, 50),
         (17_000, {"max_expansions": 300}, 300),
@@ -134,7 +134,7 @@ async def test_clauses_share_a_limit_on_the_terms_that_they_select(tmp_path, mon
     documents = [{"raw": f"a{n}", "text": f"order a{n}", "parts": {"name": "bolt"}} for n in range(1000)]
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", INDEX).load(documents)
-        assert await count_matches(index, {"bool": {"should": [clause] * 2}}) > 100
+        assert await count_matches(index, {"bool": {"should": [clause] * 2}}) >= 50
         with pytest.raises(QueryFailed, match="too many terms"):
             await count_matches(index, {"bool": {"should": [clause] * 10}})
 
@@ -204,9 +204,8 @@ async def test_the_phrases_on_a_long_text_run_separately_with_the_same_hits(tmp_
     separate, original = [], search_snapshot.TantivySnapshot._computed
     count = lambda *arguments, **options: separate.append(1) or original(*arguments, **options)  # noqa: E731
     monkeypatch.setattr(search_snapshot.TantivySnapshot, "_computed", count)
-    monkeypatch.setattr(search_snapshot, "PATTERN_EXPANSIONS_MAX", 1)
     phrases = [{"match_phrase": {"text": each}} for each in ("a b", "b a", "b x1")]
-    query = {"bool": {"should": [*phrases, {"match_phrase_prefix": {"text": {"query": "b x", "max_expansions": 99}}}]}}
+    query = {"bool": {"should": [*phrases, {"match_phrase_prefix": {"text": {"query": "b x", "slop": 1}}}]}}
     long = {"text": "a b " * 20_000} if not is_array else {"text": ["a b " * 10_000] * 2}
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", INDEX).load([long, *({"text": f"a b x{n}"} for n in range(4))])
@@ -233,13 +232,14 @@ async def test_a_long_text_does_not_affect_the_phrases_of_another_field(tmp_path
         assert await count_matches(index, query) == 1
 
 
-async def test_a_phrase_prefix_on_long_texts_does_not_load_all_their_positions(tmp_path, monkeypatch):
+async def test_the_expansions_of_a_phrase_prefix_on_long_texts_run_separately(tmp_path, monkeypatch):
     documents = [{"text": "a " * 20_000 + f"x{n:02}"} for n in range(8)]
     query = {"match_phrase_prefix": {"text": {"query": "a a a x", "slop": 1}}}
     monkeypatch.setattr(search_snapshot, "POSITION_BYTES_MAX", 1 << 20)
-    monkeypatch.setattr(search_snapshot, "_regex", None)
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
-        assert await count_matches(await LocalIndex(indexes, "a", INDEX).load(documents), query) == 8
+        index = await LocalIndex(indexes, "a", INDEX).load(documents)
+        assert await count_matches(index, query) == 8
+        assert await count_matches(index, {"match_phrase_prefix": {"text": {"query": "a a z", "slop": 1}}}) == 0
 
 
 async def test_a_short_text_with_many_terms_is_marked_as_long(tmp_path):
