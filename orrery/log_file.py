@@ -32,6 +32,13 @@ class LogFile:
             self._handle.cancel()
             self._handle = None
 
+    def move(self, path: str) -> None:
+        """Appends the output so far to another file, and continues there. Raises OSError."""
+        with open(self._path, "rb") as earlier:  # noqa: PTH123 - no pathlib in a server for one call
+            self._path = path
+            self._redirect()
+            os.write(1, earlier.read())
+
     def rotate_when_full(self) -> bool:
         """Rotates the file if it exceeds its maximum size, and returns whether it did. No lines are lost."""
         try:

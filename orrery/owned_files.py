@@ -24,6 +24,8 @@ KAFKA_ADDRESS_FILE = "orrery-kafka-address"
 """The file in `config` with the published address of a container's Kafka port."""
 TEMPLATE = "orrery-template"
 """The directory in `config` with the data that the reset of a test cluster restores."""
+STANDBY = "orrery-standby"
+"""The directory in `config` with the data of a test cluster's standby processes."""
 _HISTORIES = "chaos"
 _NODES = [f"{service}-{'[0-9]' * digits}" for service in SERVICES for digits in (1, 2)]
 _CERTIFICATES = (*_NODES, *filter(None, (spec.shared_certificate for spec in SERVICES.values())))
@@ -51,6 +53,7 @@ def _patterns() -> dict[str, list[str]]:
             "orrery-init-pending",
             "orrery-project.json",
             KAFKA_ADDRESS_FILE,
+            STANDBY,
             TEMPLATE,
             "shared-ports",
         ],

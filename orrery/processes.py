@@ -88,11 +88,13 @@ class ChildProcess:
         return self.returncode
 
 
-def fork(main: Callable[[], int], log: Path, environment: Mapping[str, str], directory: Path) -> ChildProcess:
+def fork(
+    main: Callable[[], int], log: Path, environment: Mapping[str, str], directory: Path, channel: int | None = None
+) -> ChildProcess:
     """Forks a process that runs `main` and outlives this process and its terminal. Its output is appended to `log`.
 
     The child shares this process's imported modules. Imports dominate a service's startup time, so eight processes pay
-    for them once instead of eight times.
+    for them once instead of eight times. It inherits no descriptor but `channel`, as number 3.
     """
     sys.stdout.flush()
     sys.stderr.flush()
@@ -117,7 +119,9 @@ def fork(main: Callable[[], int], log: Path, environment: Mapping[str, str], dir
             os.dup2(opened, descriptor)
         os.dup2(1, 2)
         # These include the lock of the cluster's directory, which the child must not hold.
-        close_descriptors_from(3)
+        if channel is not None and channel != 3:
+            os.dup2(channel, 3, inheritable=False)
+        close_descriptors_from(3 if channel is None else 4)
         os.environ.clear()
         os.environ.update(environment)
         os.chdir(directory)

@@ -78,16 +78,15 @@ def serve_all(
     async def run(stop: StopSignal) -> None:
         if bounded is not None:
             bounded.start()
-        watch = None if cluster_dir is None else asyncio.create_task(_exit_if_replaced(cluster_dir / "data", stop))
+        watch = None if cluster_dir is None else asyncio.create_task(exit_if_replaced(cluster_dir / "data", stop))
         try:
             if len(parts) == 1:
                 await run_service(*parts[0], stop)
                 return
-            needs = {name: {other for other, _ in SERVICES[name].needs.values()} for name, _ in wanted}
-            colocation = StartupCoordinator(needs, stop)
+            colocation = StartupCoordinator(service_needs([name for name, _ in wanted]), stop)
             async with asyncio.TaskGroup() as group:
                 for kind, config in parts:
-                    group.create_task(_run_colocated(kind, config, stop, colocation), name=config.node)
+                    group.create_task(run_colocated(kind, config, stop, colocation), name=config.node)
         finally:
             if watch is not None:
                 watch.cancel()
@@ -97,7 +96,12 @@ def serve_all(
     return run_process(run, STOP_S_MAX)
 
 
-async def _exit_if_replaced(directory: Path, stop: StopSignal) -> None:
+def service_needs(services: Sequence[str]) -> dict[str, set[str]]:
+    """Returns the services on which each service depends."""
+    return {name: {other for other, _ in SERVICES[name].needs.values()} for name in services}
+
+
+async def exit_if_replaced(directory: Path, stop: StopSignal) -> None:
     """Ends the process without a flush if the path no longer leads to the directory that it had at the start.
 
     A node writes through both open files and paths, so it would lose writes or mix two directories.
@@ -121,9 +125,10 @@ def _is_replaced(path: Path, descriptor: int) -> bool:
         return isinstance(error, FileNotFoundError | NotADirectoryError)
 
 
-async def _run_colocated(
+async def run_colocated(
     kind: type[Service[ServiceConfig]], config: ServiceConfig, stop: StopSignal, colocation: StartupCoordinator
 ) -> None:
+    """Runs one of the services of this process until it is stopped."""
     LOG_IDENTITY.set((kind.name, config.node))
     await run_service(kind, config, stop, colocation)
 

@@ -257,14 +257,21 @@ class Supervisor:
         for node in nodes:
             self._write_node_files(state, node)
         log = self.directory.log_path(nodes[0].name)
-        root = Path(__file__).resolve().parents[1]
         insecure = state.ports_are_public or not is_loopback(state.host)
-        main = partial(serve_nodes, self.directory, nodes, log, insecure=insecure)
-        child = processes.fork(main, log, environment_for_nodes(os.environ), root)
+        child = self.fork(partial(serve_nodes, self.directory, nodes, log, insecure=insecure), log)
+        self.record(state, [node.name for node in nodes], child)
+
+    def fork(self, main: Callable[[], int], log: Path, channel: int | None = None) -> processes.ChildProcess:
+        """Forks a process with the environment of a node."""
+        root = Path(__file__).resolve().parents[1]
+        return processes.fork(main, log, environment_for_nodes(os.environ), root, channel)
+
+    def record(self, state: ClusterState, names: Sequence[str], child: processes.ChildProcess) -> None:
+        """Records in the state that a process runs these nodes."""
         start = process_start_time(child.pid) or "ended"
-        for node in nodes:
-            self.children[node.name] = child
-            known = state.nodes[node.name]
+        for name in names:
+            self.children[name] = child
+            known = state.nodes[name]
             known.desired, known.pid, known.start, known.started_wall_s = "running", child.pid, start, time.time()
         self.directory.save(state)
         self.directory.claim_processes(state)
@@ -329,9 +336,7 @@ class Supervisor:
                 CertificateAuthority(self.directory.certificates).issue(
                     CERTIFICATE, [address.host, "localhost", "127.0.0.1", "::1"]
                 )
-            main = partial(exec_console, self.directory, address)
-            root = Path(__file__).resolve().parents[1]
-            child = processes.fork(main, self.directory.log_path("console"), environment_for_nodes(os.environ), root)
+            child = self.fork(partial(exec_console, self.directory, address), self.directory.log_path("console"))
             state.console_pid, state.console_start = child.pid, process_start_time(child.pid) or "ended"
             try:
                 self.directory.save(state)

@@ -81,6 +81,16 @@ class StopSignal:
     async def wait(self) -> None:
         await self._event.wait()
 
+    async def wait_for(self, event: asyncio.Event) -> None:
+        """Waits for an event, or until shutdown is requested."""
+        if not event.is_set():
+            waits = [asyncio.ensure_future(each.wait()) for each in (event, self._event)]
+            try:
+                await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                for each in waits:
+                    each.cancel()
+
 
 def run_process(main: Callable[[StopSignal], Awaitable[None]], stop_timeout_s: float) -> int:
     """Runs `main` on uvloop and returns the exit code for `sys.exit`.

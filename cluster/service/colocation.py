@@ -8,10 +8,11 @@ bounded, and the retries remain.
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from cluster.presence.presence import REGISTRY
 from net.http import Handler
+from runtime import Net
 from runtime.process import StopSignal
 
 WAIT_S_MAX = 3.0
@@ -25,13 +26,27 @@ class StartupStatus(NamedTuple):
     is_registered: Callable[[], bool]
 
 
+class Standby(Protocol):
+    """A process that starts before the one that it replaces has ended, and may start some services only on demand."""
+
+    has_taken_over: asyncio.Event
+    all_start: asyncio.Event
+
+    @property
+    def net(self) -> Net: ...
+
+    async def start_all(self) -> None:
+        """Starts the remaining services, and waits until they are ready."""
+
+
 class StartupCoordinator:
     """Orders the startup of services that share one process, according to their dependencies."""
 
-    def __init__(self, needs: Mapping[str, Collection[str]], stop: StopSignal) -> None:
+    def __init__(self, needs: Mapping[str, Collection[str]], stop: StopSignal, standby: Standby | None = None) -> None:
         """Creates the coordinator. `needs` maps each service of the process to the services that it depends on."""
         self._needs = needs
         self._stop = stop
+        self.standby = standby
         self.progress: dict[str, StartupStatus] = {}
         """The startup status of each service, which the service adds when it begins to start."""
         self.aws_handlers: dict[str, Handler] = {}
@@ -46,9 +61,23 @@ class StartupCoordinator:
                 lambda: all(each in self.progress and self.progress[each].is_registered() for each in others)
             )
 
-    async def wait_until_registrable(self, name: str) -> None:
-        """Waits until the first registration can succeed and can report the service as healthy."""
-        await self._wait_until(lambda: self._is_ready(name) and self._is_ready(REGISTRY))
+    async def wait_until_healthy(self, name: str) -> None:
+        """Waits until the first report of a service's health can be positive."""
+        await self._wait_until(lambda: self._is_ready(name))
+
+    async def wait_until_registrable(self) -> bool:
+        """Waits until the first registration can succeed. Returns whether other services have started on demand."""
+        is_late = self.standby is not None and not self.standby.all_start.is_set()
+        if self.standby is not None and is_late:
+            await self.standby.all_start.wait()
+            await self.wait_until_ready([name for name, needs in self._needs.items() if REGISTRY not in needs])
+        await self._wait_until(lambda: self._is_ready(REGISTRY))
+        return is_late
+
+    async def wait_until_ready(self, names: Collection[str]) -> None:
+        """Waits for services without a time limit."""
+        while not all(map(self._is_ready, names)):  # noqa: ASYNC110 - readiness checks have no events
+            await asyncio.sleep(POLL_S)
 
     def _is_ready(self, name: str) -> bool:
         return name not in self._needs or (name in self.progress and self.progress[name].is_ready())

@@ -130,9 +130,12 @@ async def run(
     kind: type[Service[ConfigT]], config: ConfigT, stop: StopSignal, colocation: StartupCoordinator | None = None
 ) -> None:
     """Runs a service on the real runtime until `stop` is set. Raises the errors that `serve` raises."""
-    runtime = real_runtime(config.data_dir, config.cut_links_file, config.room_file)
+    standby = None if colocation is None else colocation.standby
+    net, are_free = (None, None) if standby is None else (standby.net, standby.has_taken_over)
+    runtime = real_runtime(config.data_dir, config.cut_links_file, config.room_file, net)
     if config.shared_ports:
-        runtime = replace(runtime, net=SharedPortsNet(runtime.net, config.shared_addresses, config.shared_ports_dir))
+        shared = SharedPortsNet(runtime.net, config.shared_addresses, config.shared_ports_dir, are_free)
+        runtime = replace(runtime, net=shared)
     try:
         await serve(kind, runtime, config, stop, colocation)
     finally:
@@ -172,6 +175,8 @@ async def serve(
     process = Process(kind.name, runtime, config, readiness_checks, kind.permissions, kind.name_grpc_method)
     process.jobs.install()
     process.colocation = colocation
+    if colocation is not None and colocation.standby is not None:
+        process.presence.before_discovery = colocation.standby.start_all
     service = kind(process, config)
 
     def process_info() -> Info:
@@ -237,8 +242,8 @@ async def serve(
             if (detector := service.quorum_detector()) is not None:
                 scope.spawn(process.quorum.run(detector), name="quorum")
             if colocation is not None:
-                await colocation.wait_until_registrable(kind.name)
-            scope.spawn(process.presence.run(), name="presence")
+                await colocation.wait_until_healthy(kind.name)
+            scope.spawn(_run_presence(process), name="presence")
             if process.tls is not None:
                 spawn_job(scope, "certificate reload", process.tls.reload_periodically)
             health = scope.spawn(_report_health(process, readiness_checks), name="health")
@@ -269,6 +274,13 @@ async def serve(
         await process.span_exporter.close()
         await admin.stop()
         process.request_log.close()
+
+
+async def _run_presence(process: Process) -> None:
+    is_late = process.colocation is not None and await process.colocation.wait_until_registrable()
+    if is_late and (membership := process.presence.membership) is not None:
+        membership.join_now()
+    await process.presence.run()
 
 
 async def _stop_ports(ports: Iterable[Port]) -> None:

@@ -36,6 +36,7 @@ from orrery.standard_ports import chosen_numbers
 from orrery.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Supervisor
 from orrery.testing.command import RUN_MARKER
 from orrery.testing.owned_rules import OwnedRules
+from orrery.testing.standby import Standbys
 from orrery.testing.template import restore_templates, save_templates
 from orrery.up import REGISTERED_S_MAX, wait_until_registered
 from plugin.errors import OperatorError
@@ -63,6 +64,8 @@ class Controller:
         self._parent = os.getppid()
         self._is_terminated = False
         self._project: Project | None = None
+        self._standbys: Standbys | None = None
+        """None until the first reset."""
         self._sessions = [os.getsid(0)]
         """The sessions in which seed steps and the parent's command run."""
         self._commands: list[tuple[int, str]] = []
@@ -212,6 +215,7 @@ class Controller:
         return format_recent_errors(str(self._directory.root), self._command_start_wall_s)
 
     def add_fault(self, rule: str, probability: float, seed: int | None) -> str:
+        self._start_remaining_services()
         return self._rules.add(rule, probability, seed)
 
     def count_fault(self, rule_id: str) -> dict[str, int]:
@@ -258,7 +262,11 @@ class Controller:
         if self._directory.load() is None:
             raise OperatorError("`orrery reset` has deleted the test cluster and its keys; use `Cluster.reset` instead")
         self._rules.synchronize()
+        if self._standbys is None:
+            self._standbys = Standbys(self._supervisor, self._initial, self._timeout_s, self.exit_if_orphaned)
+            self._cleanup.callback(self._standbys.close)
         with self._directory.locked():
+            self._standbys.begin_reset()
             if not self._kill_all():
                 raise OperatorError("a server of the cluster was killed, but has not exited yet; reset it again")
             state = self._initial
@@ -269,13 +277,20 @@ class Controller:
             for node in cluster_nodes(state):
                 for name in node.service.secret_files:
                     (self._directory.secrets / name).unlink(missing_ok=True)
-            self._start_all(state)
+            if not self._standbys.take_over():
+                self._start_all(state)
+            self._standbys.end_reset()
         if self._project is not None and self._project.has_scripts:
             reject_other_servers(self._project, self._directory, state)
         self._create_resources(restored)
         self._run_seed_steps()
 
+    def prepare_standby(self) -> None:
+        if self._standbys is not None:
+            self._standbys.prepare()
+
     def leader(self, service: str) -> str:
+        self._start_remaining_services()
         service, deadline_s = service_name(service), time.monotonic() + self._timeout_s
         while True:
             state = self._directory.require_state()
@@ -290,7 +305,12 @@ class Controller:
             time.sleep(POLL_S)
 
     def status(self) -> list[dict[str, object]]:
+        self._start_remaining_services()
         return [asdict(row) for row in status.collect_status(self._directory, self._directory.require_state()).rows]
+
+    def _start_remaining_services(self) -> None:
+        if self._standbys is not None:
+            self._standbys.start_all()
 
     def _start_all(self, state: ClusterState) -> None:
         self._supervisor.start_all(state, self.exit_if_orphaned)
@@ -362,6 +382,7 @@ def main() -> None:
                 except (OperatorError, OSError) as error:
                     response = [request_id, str(error), None]
                 responses.write(json.dumps(response).encode() + b"\n")
+                controller.prepare_standby()
     # Finalizing the interpreter would take longer than the whole cleanup.
     sys.stderr.flush()
     os._exit(0)

@@ -85,6 +85,24 @@ async def connect_unix(protocol_factory: Callable[[], asyncio.Protocol], path: s
     await asyncio.get_running_loop().create_unix_connection(protocol_factory, path)
 
 
+def bind_socket(address: tuple[str, int], kind: socket.SocketKind) -> socket.socket:
+    """Returns a bound socket, which listens if it is for TCP. Raises OSError."""
+    sock = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, kind)
+    try:
+        if sock.family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # IPv4 has a socket of its own.
+        if kind == socket.SOCK_STREAM:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            configure_listener(sock.setsockopt)
+        sock.bind(address)
+        if kind == socket.SOCK_STREAM:
+            sock.listen(ACCEPT_BACKLOG)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
 def configure_listener(set_option: Callable[[int, int, int], None]) -> None:
     """Sets the options that accepted connections inherit. `set_option` is the listening socket's `setsockopt`."""
     limit_unsent_bytes(set_option, UNSENT_BYTES_MAX)

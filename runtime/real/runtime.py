@@ -8,7 +8,7 @@ from runtime.real.cut_links import PartitionableNet
 from runtime.real.disk import RealDisk
 from runtime.real.net import EventLoopNet
 from runtime.real.worker import ProcessWorker
-from runtime.runtime import Runtime
+from runtime.runtime import Net, Runtime
 
 
 class SystemClock:
@@ -30,7 +30,7 @@ class SystemRandomness(random.SystemRandom):
     bytes = random.SystemRandom.randbytes
 
 
-def real_runtime(data_dir: str, cut_links_file: str = "", room_file: str = "") -> Runtime:
+def real_runtime(data_dir: str, cut_links_file: str = "", room_file: str = "", net: Net | None = None) -> Runtime:
     """Returns the production runtime. Its disk is rooted at `data_dir`, which is created if it is missing.
 
     `cut_links_file` injects network partitions, and `room_file` limits free space; see `cut_links.py` and `quota.py`.
@@ -38,5 +38,7 @@ def real_runtime(data_dir: str, cut_links_file: str = "", room_file: str = "") -
     Raises OSError if the directory cannot be created or written.
     """
     disk = RealDisk(data_dir, room_file)
-    net = PartitionableNet(EventLoopNet(), cut_links_file) if cut_links_file else EventLoopNet()
+    net = net or EventLoopNet()
+    if cut_links_file:
+        net = PartitionableNet(net, cut_links_file)
     return Runtime(SystemClock(), SystemRandomness(), disk, net, ProcessWorker(disk.root), notify_while_busy)

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, Unpack, cast
 
-from runtime.real.net import ACCEPT_BACKLOG, configure_listener
+from runtime.real.net import bind_socket
 from runtime.real.socket_handoff import offer_socket, receive_socket, wait_readable
 from runtime.runtime import DatagramFactory, Datagrams, ListenOptions, Net, StreamFactory
 
@@ -48,12 +48,15 @@ class SharedAddress(NamedTuple):
 class SharedPortsNet:
     """A `Net` whose listeners on selected ports also accept connections on a port that processes share."""
 
-    def __init__(self, net: Net, addresses: Sequence[SharedAddress], directory: str) -> None:
-        """Wraps `net`. The sockets of `addresses` are passed between processes via `directory`."""
+    def __init__(
+        self, net: Net, addresses: Sequence[SharedAddress], directory: str, are_free: asyncio.Event | None = None
+    ) -> None:
+        """Wraps `net`. Processes pass the sockets of `addresses` via `directory`, once these `are_free`."""
         self._net = net
         self.connect = net.connect
         self._addresses = addresses
         self._directory = directory
+        self._are_free = are_free
         self._tasks: set[asyncio.Task[None]] = set()
         self.accept_delay_s: Callable[[], float] = float
         """A function that returns the seconds for which this process lets others accept a connection first."""
@@ -98,9 +101,11 @@ class SharedPortsNet:
         address = at.host or own_host, at.port
         name = f"{at.port}.{'tcp' if kind == socket.SOCK_STREAM else 'udp'}{'6' if ':' in at.host else ''}"
         attempts = 0
+        if self._are_free is not None:
+            await self._are_free.wait()
         while True:
             try:
-                with await receive_socket(self._directory, name) or _bind(address, kind) as shared:
+                with await receive_socket(self._directory, name) or bind_socket(address, kind) as shared:
                     shared.setblocking(False)
                     with offer_socket(shared, self._directory, name):
                         await serve(shared)
@@ -154,23 +159,6 @@ async def _stays_readable(listener: socket.socket, duration_s: float) -> bool:
             if not selector.select(0):
                 return False
     return True
-
-
-def _bind(address: tuple[str, int], kind: socket.SocketKind) -> socket.socket:
-    sock = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, kind)
-    try:
-        if sock.family == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # IPv4 has a socket of its own.
-        if kind == socket.SOCK_STREAM:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            configure_listener(sock.setsockopt)
-        sock.bind(address)
-        if kind == socket.SOCK_STREAM:
-            sock.listen(ACCEPT_BACKLOG)
-    except OSError:
-        sock.close()
-        raise
-    return sock
 
 
 async def _attach_protocol(factory: StreamFactory, tls: ssl.SSLContext | None, connection: socket.socket) -> None:

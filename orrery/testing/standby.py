@@ -1,0 +1,191 @@
+"""The controller's side of the standby processes, which make a reset fast. See `standby_process.py`."""
+
+import os
+import select
+import shutil
+import signal
+import socket
+import tempfile
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from pathlib import Path
+
+from cluster.deployment.catalog import SERVICES
+from cluster.presence.presence import REGISTRY
+from orrery import layout
+from orrery.owned_files import STANDBY
+from orrery.standard_ports import require_standard_ports_held
+from orrery.supervisor import POLL_S, Supervisor
+from orrery.testing.standby_process import LOG, SERVING, SERVING_ALL, START_ALL, TAKE_OVER, StandbyProcess
+from plugin.local.liveness import is_process_suspended
+from plugin.local.nodes import cluster_nodes
+from plugin.local.state import ClusterDirectory, ClusterState
+
+SHORT_TEST_S = 1.0
+"""The time between two resets from which a standby starts all services, whichever of them the test has used."""
+
+
+class _Standby:
+    """One process, before and after its takeover."""
+
+    def __init__(self, supervisor: Supervisor, state: ClusterState, first: Collection[str]) -> None:
+        directory, nodes = supervisor.directory, cluster_nodes(state)
+        parent = directory.root / "config" / STANDBY
+        parent.mkdir(exist_ok=True)
+        self.folder = folder = Path(tempfile.mkdtemp(prefix="", dir=parent))
+        self.first = first
+        self._received = b""
+        self._channel, other = socket.socketpair()
+        with other:
+            self.process = supervisor.fork(
+                lambda: StandbyProcess(directory, nodes, folder, first).main(), folder / LOG, other.fileno()
+            )
+
+    def send(self, *commands: str) -> None:
+        with suppress(OSError):  # `wait_for` notices that the process has exited.
+            self._channel.sendall("".join(f"{command}\n" for command in commands).encode())
+
+    def wait_for(self, report: str, timeout_s: float, check: Callable[[], None]) -> bool:
+        """Returns whether the report arrives before the process exits or is paused."""
+        deadline_s = time.monotonic() + timeout_s
+        while report not in self._reports():
+            check()
+            if not self._receive(POLL_S) or time.monotonic() > deadline_s or is_process_suspended(self.process.pid):
+                return False
+        return True
+
+    def used_services(self) -> set[str]:
+        self._receive(0)
+        return self._reports() - {SERVING, SERVING_ALL}
+
+    def close(self) -> None:
+        """Kills the process, and deletes what only it uses."""
+        if self.process.poll() is None:
+            os.kill(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+        self._channel.close()
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    def _reports(self) -> set[str]:
+        return set(self._received.decode().split("\n")[:-1])
+
+    def _receive(self, timeout_s: float) -> bool:
+        """Returns False if the process has exited."""
+        if not select.select([self._channel], [], [], timeout_s)[0]:
+            return True
+        data = b""
+        with suppress(OSError):
+            data = self._channel.recv(65536)
+        self._received += data
+        return bool(data)
+
+
+class Standbys:
+    """Keeps a process ready for the next reset of a cluster with the small profile."""
+
+    def __init__(
+        self, supervisor: Supervisor, state: ClusterState, timeout_s: float, check: Callable[[], None]
+    ) -> None:
+        """`check` is called periodically during waits, and may raise an exception."""
+        self._supervisor = supervisor
+        self._state = state
+        self._timeout_s = timeout_s
+        self._check = check
+        self._is_possible = state.profile == "small" and state.host == layout.HOST and not state.ports_are_public
+        self._waiting: _Standby | None = None
+        self._serving: _Standby | None = None
+        self._inputs: object = None
+        """The state of the files that a standby reads, as of the last start of the nodes by a reset."""
+        self._needed: Collection[str] = state.services
+        """The services for which a reset waits."""
+        self._reset_s = 0.0
+
+    def prepare(self) -> None:
+        """Starts a standby if the cluster has been reset before. It does not wait."""
+        if self._is_possible and self._waiting is None and self._inputs is not None:
+            with suppress(OSError):  # The next reset works without it.
+                self._waiting = _Standby(self._supervisor, self._state, self._needed)
+
+    def begin_reset(self) -> None:
+        """Records what the test has used, and discards a standby that may have read a file that the test changed."""
+        if self._serving is None or time.monotonic() - self._reset_s > SHORT_TEST_S:
+            self._needed = self._state.services
+        elif used := self._serving.used_services():
+            self._needed = _services_to_start(self._state, used)
+        if self._waiting is not None and self._inputs != _stat_inputs(self._supervisor.directory, self._state):
+            self.close()
+        self._inputs = None
+
+    def take_over(self) -> bool:
+        """Lets the standby serve in place of the killed nodes. Returns False if they need an ordinary start."""
+        if self._serving is not None:
+            self._serving.close()
+        self._serving, self._waiting = self._waiting, None
+        if (standby := self._serving) is None:
+            return False
+        self._supervisor.record(self._state, list(self._state.nodes), standby.process)
+        needs_all = set(self._needed) == set(self._state.services) or not set(self._needed) <= set(standby.first)
+        standby.send(TAKE_OVER, *[START_ALL] * needs_all)
+        if standby.wait_for(SERVING_ALL if needs_all else SERVING, self._timeout_s, self._check):
+            require_standard_ports_held(self._supervisor.directory, self._state)
+            return True
+        standby.close()
+        self._supervisor.wait_for_servers(self._state, list(self._state.nodes))
+        self._serving = None
+        self._is_possible = standby.process.returncode != 0  # It has exited because it would have been visible.
+        return False
+
+    def end_reset(self) -> None:
+        """Records that the nodes have started. Later changes of their files, even by seed steps, are a test's."""
+        self._inputs, self._reset_s = _stat_inputs(self._supervisor.directory, self._state), time.monotonic()
+
+    def start_all(self) -> None:
+        """Waits until the services that start on demand are ready, because admin requests have short timeouts."""
+        if self._serving is not None:
+            self._serving.send(START_ALL)
+            self._serving.wait_for(SERVING_ALL, self._timeout_s, self._check)
+
+    def close(self) -> None:
+        """Ends the standby that has not taken over."""
+        if self._waiting is not None:
+            self._waiting.close()
+            self._waiting = None
+
+
+def _services_to_start(state: ClusterState, used: Collection[str]) -> Collection[str]:
+    """Returns the used service with its dependencies if these work without the others, and otherwise all services.
+
+    Two services can find each other through gossip, which needs all. So do users, traces and health pages.
+    """
+    everything = state.services
+    has_other_ports = state.ports is not None or any(
+        "listen" in key for each in state.settings.values() for key in each
+    )
+    if has_other_ports or state.dev or state.users_keys_file or "telemetry" in everything:
+        return everything
+    if any(SERVICES[service].runs_external_server for service in everything):
+        return everything
+    for service in set(used) & set(everything):
+        needed = layout.services_with_dependencies([service], state.profile)
+        if set(used) <= set(needed) and REGISTRY not in needed:
+            return needed
+    return everything
+
+
+def _stat_inputs(directory: ClusterDirectory, state: ClusterState) -> list[object]:
+    """Returns the versions of the files from which a standby could have taken a test's settings, keys or faults."""
+    paths = [directory.state_file, directory.secrets, *sorted(directory.secrets.glob("*"))]
+    for name in state.nodes:
+        paths += [directory.config_path(name), directory.partition_rules_path(name), directory.space_limit_path(name)]
+    values = (value for settings in state.settings.values() for value in settings.values())
+    paths += [Path(value) for value in values if isinstance(value, str) and value.startswith("/")]
+    return [_version(path) for path in paths]
+
+
+def _version(path: Path) -> object:
+    try:
+        status = path.stat()
+    except (OSError, ValueError):
+        return None
+    return status.st_ino, status.st_size, status.st_ctime_ns

@@ -1,0 +1,168 @@
+"""The process of a standby: it starts the nodes of a test cluster in advance, and takes over at the next reset.
+
+It exchanges lines with the controller. Decision: docs/decisions/0087-test-clusters.md.
+"""
+
+import asyncio
+import os
+import socket
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from cluster.deployment.topology import Node
+from cluster.service.colocation import StartupCoordinator
+from orrery.log_file import LogFile
+from orrery.serve import STOP_S_MAX, exit_if_replaced, load_service, run_colocated, service_needs
+from plugin.local.state import ClusterDirectory
+from runtime.logs import configure_logs
+from runtime.process import StopSignal, run_process
+from runtime.real.standby_net import SocketPort, StandbyNet
+
+TAKE_OVER, START_ALL = "take over", "start all"
+"""The controller's commands."""
+SERVING, SERVING_ALL = "serving", "serving all"
+"""The standby's reports. Any other line is the name of a service that has had its first client."""
+ANY_SERVICE = "*"
+"""The name that is reported for a request that needs all services."""
+LOG = "log"
+CHANNEL_DESCRIPTOR = 3
+
+
+class StandbyProcess:
+    """Runs `nodes` with their data in `folder`. Those of other services than `first` start only on demand."""
+
+    def __init__(
+        self, directory: ClusterDirectory, nodes: Sequence[Node], folder: Path, first: Collection[str]
+    ) -> None:
+        self._directory = directory
+        self._nodes = nodes
+        self._folder = folder
+        self._first = first
+        self._channel = socket.socket(fileno=CHANNEL_DESCRIPTOR)
+        self._log = LogFile(str(folder / LOG))
+        self._is_logging = False
+        self._used: set[str] = set()
+        self.has_taken_over = asyncio.Event()
+        self.all_start = asyncio.Event()
+        self._all_are_ready = asyncio.Event()
+        if all(node.service.name in first for node in nodes):
+            self.all_start.set()
+        # An external server binds its ports itself, so its node starts after the takeover.
+        own = [node for node in nodes if not node.service.runs_external_server]
+        self._users = {
+            node.ports[name]: ANY_SERVICE if name in ("admin", "membership") else node.service.name
+            for node in own
+            for name in node.service.ports
+        }
+        """The service that the clients of each port need."""
+        datagram_ports = [
+            node.ports[name] for node in own for name, at in node.service.ports.items() if at.has_datagrams
+        ]
+        ports = [SocketPort(number, socket.SOCK_STREAM) for number in self._users]
+        ports += [SocketPort(number, socket.SOCK_DGRAM) for number in datagram_ports]
+        self.net = StandbyNet(nodes[0].host, ports, self._on_client, self._on_foreign_address)
+
+    def main(self) -> int:
+        return run_process(self._run, STOP_S_MAX)
+
+    async def start_all(self) -> None:
+        """Starts the remaining services, and waits until they are ready."""
+        if not self.all_start.is_set():
+            self._on_use(ANY_SERVICE)
+        if self.has_taken_over.is_set():
+            await self._all_are_ready.wait()
+
+    async def _run(self, stop: StopSignal) -> None:
+        colocation = StartupCoordinator(service_needs([node.service.name for node in self._nodes]), stop, self)
+        asyncio.get_running_loop().add_reader(CHANNEL_DESCRIPTOR, self._read_commands)
+        self._log.start()
+        async with asyncio.TaskGroup() as group:
+            helpers = [
+                group.create_task(exit_if_replaced(self._directory.root / "data", stop)),
+                group.create_task(self._open_ports(colocation)),
+            ]
+            await asyncio.wait(
+                [group.create_task(self._run_node(node, stop, colocation), name=node.name) for node in self._nodes]
+            )
+            for task in helpers:
+                task.cancel()
+
+    async def _run_node(self, node: Node, stop: StopSignal, colocation: StartupCoordinator) -> None:
+        if node.service.runs_external_server:
+            await stop.wait_for(self.has_taken_over)
+        if node.service.name not in self._first:
+            await stop.wait_for(self.all_start)
+        if stop.is_set:
+            return
+        environment = dict(os.environ)
+        if not self.has_taken_over.is_set():
+            (self._folder / node.name).mkdir()
+            environment["ORRERY_DATA_DIR"] = str(self._folder / node.name)
+        file = str(self._directory.config_path(node.name))
+        kind, config = load_service(node.service.name, file, environment, insecure=False)
+        if not self._is_logging:
+            self._is_logging = True
+            configure_logs(node.service.name, node.name, level=config.log.level.upper())
+        await run_colocated(kind, config, stop, colocation)
+
+    async def _open_ports(self, colocation: StartupCoordinator) -> None:
+        await self.has_taken_over.wait()
+        await colocation.wait_until_ready(self._first)
+        await self.net.serve({number for number, service in self._users.items() if service in self._first})
+        self._report(SERVING)
+        await self.all_start.wait()
+        await colocation.wait_until_ready([node.service.name for node in self._nodes])
+        self._all_are_ready.set()
+        await self.net.serve(self._users)
+        self._report(SERVING_ALL)
+
+    def _read_commands(self) -> None:
+        received = b""
+        with suppress(OSError):
+            received = self._channel.recv(1024)
+        if not received:
+            asyncio.get_running_loop().remove_reader(CHANNEL_DESCRIPTOR)
+            self._exit_unless_taken_over()
+        for command in received.decode().splitlines():
+            if command == START_ALL:
+                self.all_start.set()
+                continue
+            try:
+                self._take_over()
+            except OSError:
+                os._exit(1)  # The controller starts the nodes in the ordinary way, which reports the cause.
+
+    def _take_over(self) -> None:
+        self.net.bind()
+        for node in self._nodes:
+            own, final = self._folder / node.name, self._directory.data_path(node.name)
+            if own.exists():
+                own.rename(final)
+                own.symlink_to(final)  # The node keeps using this path.
+            else:
+                final.mkdir(exist_ok=True)
+        self._log.move(str(self._directory.log_path(self._nodes[0].name)))
+        self.has_taken_over.set()
+
+    def _on_client(self, port: int) -> None:
+        self._on_use(self._users[port])
+
+    def _on_use(self, service: str) -> None:
+        if service not in self._used:
+            self._used.add(service)
+            self._report(service)
+            if service not in self._first:
+                self.all_start.set()
+
+    def _on_foreign_address(self) -> None:
+        """A standby must not be visible, for example through the health checks of a gateway's upstream."""
+        self._exit_unless_taken_over()
+
+    def _exit_unless_taken_over(self) -> None:
+        if not self.has_taken_over.is_set():
+            os._exit(0)
+
+    def _report(self, line: str) -> None:
+        with suppress(OSError):  # A cluster of `orrery run` outlives the controllers that attach to it.
+            self._channel.sendall(f"{line}\n".encode())
