@@ -77,6 +77,8 @@ class Cluster:
         self._command: list[str] = []
         self._unset: list[str] = []
         self._controller: subprocess.Popen[bytes] | None = None
+        self._prepared: subprocess.Popen[bytes] | None = None
+        """A controller that is importing the services, and has no cluster yet."""
         self._deferred_environment: dict[str, str] | None = None
         """The environment of the controller that the first request starts, after `_attach_lazily`."""
         self._has_been_called = False
@@ -97,8 +99,13 @@ class Cluster:
         """Starts the cluster and waits until every node is ready."""
         if self._controller is not None or self._deferred_environment is not None:
             raise ClusterError("the cluster is already running")
-        self._start_controller(None)
+        is_prepared = self._prepared is not None
+        self._controller, self._prepared = self._prepared, None
+        if not is_prepared:
+            self._start_controller(None)
         try:
+            if is_prepared:
+                self._request("inherit", environment=dict(os.environ), directory=str(Path.cwd()))
             if self._attached_dir:
                 self.data_dir = self._attached_dir
                 description = self._request("attach", data_dir=self.data_dir, timeout_s=self._timeout_s)
@@ -111,6 +118,19 @@ class Cluster:
         self._set_description(description)
         self._has_been_called = False
         return self
+
+    def _prepare(self) -> None:
+        """Starts the controller, which imports the services of the project while the caller continues."""
+        self._start_controller(None)
+        self._send("preload", {"project_dir": self._options["project_dir"]})
+        self._controller, self._prepared = None, self._controller
+
+    def _adopt_controller(self, other: Cluster) -> None:
+        """Takes the controller that another instance has prepared, if it has the same command."""
+        is_usable = other._command_name == self._command_name and other._owner_pid == os.getpid()
+        if other._prepared is not None and is_usable and not self._attached_dir:
+            self._prepared, other._prepared = other._prepared, None
+            self._command, self._owner_pid, self._request_id = other._command, other._owner_pid, other._request_id
 
     def _attach_lazily(self, data_dir: str, description: Mapping[str, Any]) -> Self:
         """Replaces `__enter__` for a cluster that its own controller has described. It starts no process."""
@@ -144,7 +164,9 @@ class Cluster:
         if os.getpid() != self._owner_pid:  # pytest-forked also tears down the session's fixtures in its children.
             return
         self._deferred_environment = None
-        controller, self._controller = self._controller, None
+        if self._prepared is not None:
+            self._prepared.kill()
+        controller, self._controller, self._prepared = self._controller or self._prepared, None, None
         if controller is None:
             return
         controller.terminate()
@@ -244,19 +266,24 @@ class Cluster:
                 self._deferred_environment = None
             return self._exchange(operation, arguments)
 
-    def _exchange(self, operation: str, arguments: Mapping[str, object]) -> Any:
+    def _send(self, operation: str, arguments: Mapping[str, object]) -> subprocess.Popen[bytes]:
         __tracebackhide__ = True
         controller = self._controller
-        if controller is None or controller.stdin is None or controller.stdout is None:
+        if controller is None or controller.stdin is None:
             raise ClusterError("the cluster is not running; use it in a `with` block")
         self._request_id += 1
         with suppress(BrokenPipeError):
             controller.stdin.write(json.dumps([self._request_id, operation, arguments]).encode() + b"\n")
             controller.stdin.flush()
-        for line in controller.stdout:
+        return controller
+
+    def _exchange(self, operation: str, arguments: Mapping[str, object]) -> Any:
+        __tracebackhide__ = True
+        controller = self._send(operation, arguments)
+        for line in controller.stdout or ():
             request_id, error, result = json.loads(line)
             if request_id != self._request_id:
-                continue  # The response to a request that a test's timeout interrupted.
+                continue  # The response to `preload`, or to a request that a test's timeout interrupted.
             if error:
                 raise ClusterError(error)
             return result

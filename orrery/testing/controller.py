@@ -18,12 +18,14 @@ from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from cluster.deployment.catalog import service_name
+from cluster.deployment.catalog import SERVICES, default_services, service_name
+from cluster.deployment.topology import Node
 from orrery import layout, processes, status
 from orrery.chaos import faults
 from orrery.node_selection import find_leader
 from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
+from orrery.preload import preload_services
 from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
 from orrery.project.environment import aws_isolation, command_environment, omitted_variables, project_variables
 from orrery.project.file import Project
@@ -78,6 +80,22 @@ class Controller:
         """Raises SystemExit if this process was terminated or its parent exited. Every wait calls it periodically."""
         if self._is_terminated or os.getppid() != self._parent:
             raise SystemExit
+
+    def preload(self, project_dir: str) -> None:
+        """Imports the services of the project, or the default ones, until the next request arrives."""
+        project = find_project(Path(project_dir))
+        names = [name for name in (project and project.services) or default_services() if name in SERVICES]
+        for name in layout.services_with_dependencies(names, "small"):
+            if select.select([0], [], [], 0)[0]:
+                return
+            with suppress(ImportError):  # `create` reports that a package is missing.
+                preload_services([Node.on_shared_host(f"{name}-1", name, layout.HOST, layout.PORT_BASE)])
+
+    def inherit(self, environment: Mapping[str, str], directory: str) -> None:
+        """Takes the parent's current variables and directory, as if this process had only just started."""
+        _replace_environment(environment)
+        os.chdir(directory)
+        tempfile.tempdir = None
 
     def create(
         self,

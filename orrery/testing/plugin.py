@@ -1,4 +1,4 @@
-"""The pytest plugin. pytest loads it in every run, so it imports nothing until it starts a cluster.
+"""The pytest plugin. pytest loads it in every run, so it imports nothing until it expects a cluster.
 
 This module is also part of the package in clients/pytest, so it must run on Python 3.8 and pytest 7.0.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -22,6 +23,8 @@ _STARTED = pytest.StashKey["tuple[Cluster, dict[str, Any]]"]()
 """The pytest stash key for the test session's cluster and its options."""
 _AUTOSTARTED = pytest.StashKey["Cluster"]()
 """The pytest stash key for the cluster that `orrery_autostart` started."""
+_PREPARED = pytest.StashKey["Cluster | None"]()
+"""The pytest stash key for the instance whose controller imports the services during the collection."""
 _INHERITED = dict(os.environ)
 """The variables of pytest's caller. Those that the tests set themselves may refer to the cluster, and are kept."""
 _ALWAYS_UNSET = ("AWS_ENDPOINT_URL_S3", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "AWS_PROFILE", "AWS_SESSION_TOKEN")
@@ -42,7 +45,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Starts the cluster before the application is imported, if `orrery_autostart` is set."""
     arguments = early_config.known_args_namespace
-    if not early_config.getini("orrery_autostart") or arguments.help or arguments.version:
+    if arguments.help or arguments.version:
+        return
+    if not early_config.getini("orrery_autostart"):
+        if (early_config.rootpath / "orrery.toml").exists():
+            _prepare_controller(early_config)
         return
     cluster = early_config.stash[_AUTOSTARTED] = _start_cluster(early_config, {}, pytest.UsageError)
     early_config.add_cleanup(cluster.close)
@@ -52,6 +59,29 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     _set_variables(cluster, monkeypatch)
     if inherited_dir and _is_parallel(early_config) and "PYTEST_XDIST_WORKER" not in os.environ:
         monkeypatch.setenv("ORRERY_DATA_DIR", inherited_dir)  # The workers must recognize an enclosing `orrery run`.
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Lets the imports of the cluster overlap with the rest of the collection."""
+    if "orrery_cluster" in getattr(item, "fixturenames", ()) and _AUTOSTARTED not in item.config.stash:
+        _prepare_controller(item.config)
+
+
+def _prepare_controller(config: pytest.Config) -> None:
+    if _PREPARED in config.stash:
+        return
+    from orrery.testing.cluster import Cluster
+    from orrery.testing.command import ClusterError, run_data_dir
+
+    config.stash[_PREPARED] = None
+    runs_no_tests = _is_parallel(config) and "PYTEST_XDIST_WORKER" not in os.environ
+    if runs_no_tests or getattr(config.known_args_namespace, "collectonly", False) or run_data_dir():
+        return
+    cluster = Cluster(**_default_options(config))
+    config.add_cleanup(cluster.close)
+    with suppress(ClusterError, OSError):  # The first test that needs a cluster reports it.
+        cluster._prepare()
+        config.stash[_PREPARED] = cluster
 
 
 @pytest.fixture(scope="session")
@@ -179,16 +209,23 @@ def pytest_runtest_teardown(item: pytest.Item) -> None:
     item.session.stash[_IS_FRESH] = item.session.stash[_IS_PREPARED] = False
 
 
+def _default_options(config: pytest.Config) -> dict[str, Any]:
+    from orrery.testing.command import COMMAND_VARIABLE
+
+    defaults: dict[str, Any] = {"project_dir": config.rootpath, "command": os.environ.get(COMMAND_VARIABLE)}
+    if (command := config.getini("orrery_command")) and not defaults["command"]:
+        is_relative_path = os.sep in command and not command.startswith("~")
+        defaults["command"] = config.rootpath / command if is_relative_path else command
+    return defaults
+
+
 def _start_cluster(
     config: pytest.Config, options: dict[str, Any], error_type: Callable[[str], BaseException]
 ) -> Cluster:
     from orrery.testing.cluster import Cluster
-    from orrery.testing.command import COMMAND_VARIABLE, ClusterError, run_data_dir
+    from orrery.testing.command import ClusterError, run_data_dir
 
-    defaults: dict[str, Any] = {"project_dir": config.rootpath}
-    if (command := config.getini("orrery_command")) and not os.environ.get(COMMAND_VARIABLE):
-        is_relative_path = os.sep in command and not command.startswith("~")
-        defaults["command"] = config.rootpath / command if is_relative_path else command
+    defaults = _default_options(config)
     is_parallel = _is_parallel(config)
     # Only one cluster can have the project's fixed ports.
     if is_parallel or run_data_dir():
@@ -196,6 +233,8 @@ def _start_cluster(
     defaults["attach"] = not is_parallel and not options
     try:
         cluster = Cluster(**{**defaults, **options})
+        if prepared := config.stash.get(_PREPARED, None):
+            cluster._adopt_controller(prepared)
         session: Any = config.pluginmanager.get_plugin("orrery-explore-session")
         if cluster._attached_dir and getattr(session, "data_dir", None) == cluster._attached_dir:
             cluster._read_log = session.read_log

@@ -271,3 +271,27 @@ def test_it(clean_orrery):
 @pytest.mark.slow
 def test_a_wiped_cluster_is_reported(run):
     assert "1 passed" in run(WIPING_TEST, *PYTEST)
+
+
+def test_the_controller_starts_before_the_collection_and_gets_the_later_variables(run, tmp_path):
+    tests = """
+import os, pytest
+from orrery.testing.plugin import _PREPARED
+os.mkdir("later")
+os.environ["TMPDIR"] = os.path.abspath("later")
+@pytest.fixture(scope="session", autouse=True)
+def prepared(request):
+    return request.config.stash[_PREPARED]._prepared
+def test_it(prepared, orrery_cluster):
+    assert orrery_cluster._controller is prepared
+    assert orrery_cluster.data_dir.startswith(os.environ["TMPDIR"])
+"""
+    assert "1 passed" in run(tests, *PYTEST)
+    tests = """
+from orrery.testing.plugin import _PREPARED
+def test_unused(request):
+    open("pid", "w").write(str(request.config.stash[_PREPARED]._prepared.pid))
+"""
+    assert "1 passed" in run(tests, *PYTEST)
+    with pytest.raises(ProcessLookupError):
+        os.kill(int((tmp_path / "pid").read_text()), 0)
