@@ -5,7 +5,7 @@
 # heading, and `make bench-list` those with a `##+` heading.
 # Targets have relative paths, because make splits a name at white space. Recipes use "$$PWD" for an absolute path.
 
-PYTHON ?= python3
+PYTHON ?= "$$(tools/choose-python)"
 VENV := .venv
 BIN := $(VENV)/bin
 STAMPS := $(VENV)/.stamps
