@@ -386,8 +386,10 @@ BENCHMARKS = {
     "fixture": Benchmark(
         "Test fixture",
         "bench.fixture",
-        "`orrery.testing.Cluster` starts, resets and closes the default services in the small profile. If PostgreSQL "
-        "is installed, a second table has the medians with and without `postgres`, whose init file creates a table of "
+        "`orrery.testing.Cluster` starts, resets and closes the default services in the small profile. The second "
+        "table has the waits of a pytest session in a project with an `orrery.toml`, in alternating rounds. Each reset "
+        "there includes one request to each service that the tests use: the cache, or the cache and kv. If PostgreSQL "
+        "is installed, a third table has the medians with and without `postgres`, whose init file creates a table of "
         "10,000 rows. All rows are updated before each reset.",
         "--rounds 3 --report-only",
         "--rounds 1 --report-only",

@@ -2,12 +2,14 @@
 
     python -m bench.fixture [--services kv,cache] [--rounds 5]
 
-The goals are 1.5 s for a start and 0.5 s for a reset. If PostgreSQL is installed, a second table has the time that
+The goals are 1.5 s for a start and 0.5 s for a reset. A second table compares what a test waits for with release 0.4,
+in alternating rounds, and always with the default services. If PostgreSQL is installed, a third table has the time that
 it adds, with a seeded database to which each round writes; the goals are 1 s and 0.3 s. The exit code is 1 if a
 median misses its goal.
 """
 
 import argparse
+import json
 import statistics
 import subprocess
 import sys
@@ -20,9 +22,17 @@ from bench.report import print_table
 from cluster.deployment.catalog import default_services
 from orrery.testing import Cluster
 from services.postgres.server.installation import find_installation
+from tests.upgrade.release import make_release, release_skip_reason
 
 GOALS_S = {"start": 1.5, "reset": 0.5}
 POSTGRES_GOALS_S = {"start": 1.0, "reset": 0.3}
+SESSION_GOALS_S = {
+    "first test, no time for collection": 0.7,
+    "first test, 1 s of collection": 0.7,
+    "reset, two services, 0.4 s between tests": 0.05,
+    "reset, one service, back to back": 0.1,
+}
+RELEASE = "0.4"
 RESETS_PER_ROUND = 3
 _PROJECT = 'services = ["postgres"]\n[create]\ndatabases = [{ name = "postgres", init = ["seed.sql"] }]\n'
 _SEED = "CREATE TABLE items AS SELECT id, md5(id::text) FROM generate_series(1, 10000) id;"
@@ -45,6 +55,23 @@ def measure(services: str | None, rounds: int, project_dir: str | None = None) -
             start_s = time.perf_counter()
         seconds["close"].append(time.perf_counter() - start_s)
     return seconds
+
+
+def compare_with_release(rounds: int) -> bool:
+    """Prints the medians of `fixture_session.py` in both versions, and returns whether this one misses a goal."""
+    pythons = [str(make_release(RELEASE).python), sys.executable]
+    results: dict[str, list[dict[str, float]]] = defaultdict(list)
+    for number in range(rounds):
+        for python in pythons[:: -1 if number % 2 else 1]:
+            command = [python, "-P", str(Path(__file__).with_name("fixture_session.py"))]
+            results[python].append(json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout))
+    medians = {
+        name: [statistics.median(each[name] for each in results[python]) for python in pythons]
+        for name in results[sys.executable][0]
+    }
+    rows = [(name, *values, SESSION_GOALS_S.get(name)) for name, values in medians.items()]
+    print_table(("wait", f"release {RELEASE}, s", "this version, s", "goal, s"), rows)
+    return any(medians[name][1] > goal for name, goal in SESSION_GOALS_S.items())
 
 
 def compare_with_postgres(services: str | None, rounds: int) -> bool:
@@ -81,6 +108,10 @@ def main() -> int:
         missed |= goal is not None and median > goal
         rows.append((name, median, min(values), max(values), goal))
     print_table(("operation", "median, s", "minimum, s", "maximum, s", "goal, s"), rows)
+    if reason := release_skip_reason(RELEASE):
+        print(f"Skipping release {RELEASE}: {reason}", file=sys.stderr)
+    else:
+        missed |= compare_with_release(options.rounds)
     try:
         find_installation()
     except ValueError as error:
