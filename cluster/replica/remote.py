@@ -62,6 +62,8 @@ class RemoteStateClient(Generic[StateT]):
     """A `ReplicatedState` client that calls the members with replicas, failing over between them."""
 
     refused: type[CommandRefused] = CommandRefused
+    unavailable_code = ""
+    """The code of a refusal that means that the member has no quorum, so that the next call goes to another one."""
 
     def __init__(self, name: str, channel: Callable[[int], grpc.aio.Channel | None], members: Sequence[int]) -> None:
         """Creates a client of the state `name` on `members`. `channel` returns the channel for a member ID."""
@@ -90,7 +92,8 @@ class RemoteStateClient(Generic[StateT]):
         attempts: int,
     ) -> ResultT:
         while True:
-            channel = self._channel(self._members[self._next % len(self._members)])
+            index, attempts = self._next, attempts - 1
+            channel = self._channel(self._members[index % len(self._members)])
             assert channel is not None, "a member of the cluster has an address"
             call = channel.unary_unary(
                 f"/{self._name}/{method}", type(request).SerializeToString, StateAnswer.FromString
@@ -98,8 +101,7 @@ class RemoteStateClient(Generic[StateT]):
             try:
                 answer: StateAnswer = await call(request, timeout=timeout_s + MARGIN_S)
             except grpc.aio.AioRpcError as error:
-                self._next += 1
-                attempts -= 1
+                self._next = index + 1
                 if not attempts:
                     raise self.refused.unavailable(
                         RemoteUnreachable(f"{error.code().name}: {error.details()}")
@@ -107,6 +109,10 @@ class RemoteStateClient(Generic[StateT]):
                 continue
             if answer.WhichOneof("answer") == "refusal":
                 code, message, details = _rejection_decoder.decode(answer.refusal)
+                if code == self.unavailable_code:
+                    self._next = index + 1
+                    if attempts:
+                        continue
                 raise self.refused(code, message, **details)
             return cast("ResultT", result_decoder(type(operation)).decode(answer.result))
 

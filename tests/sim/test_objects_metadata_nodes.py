@@ -1,4 +1,4 @@
-"""The members in `objects.metadata_nodes` cannot be removed, because no other member takes over their replicas."""
+"""Clusters in which only the members in `objects.metadata_nodes` have replicas."""
 
 import asyncio
 
@@ -12,6 +12,9 @@ from lab.sim.cluster import SimCluster
 from runtime import Runtime
 from runtime.sim import SwarmOptions, World, run
 from services.objects.main import ObjectsService
+from services.objects.metadata.cluster import DeleteAccessKey, GetAccessKey, PutAccessKey, PutUser
+from services.objects.metadata.placed import CACHE_AGE_S_MAX
+from services.objects.records import AccessKey, User
 from services.objects.simulation.client import KEY
 
 METADATA_NODES = ("objects-1", "objects-2", "objects-3")
@@ -47,4 +50,32 @@ def test_every_member_rejects_the_removal_of_a_metadata_node_before_draining_it(
             assert cluster.services[name].info_sections() == {"replicas": [*METADATA_NODES], "missing_replicas": []}
 
     monkeypatch.setattr(ObjectsService, "still_needed", drain)
+    run(1, scenario, options=SwarmOptions())
+
+
+def test_a_node_without_replicas_leaves_a_metadata_node_that_has_missed_a_revocation() -> None:
+    async def scenario(world: World) -> None:
+        cluster = SimCluster(world, {"objects": 4}, [], {"objects": SETTINGS})
+        cluster.boot_all()
+        await asyncio.sleep(20)
+        names = [member.name for member in cluster.services["objects-4"]._metadata_members()]
+        query = GetAccessKey(id="key")
+
+        async def call(node, request):
+            async def send():
+                return await request(cluster.services[node]._metadata)
+
+            return await world.host(node).spawn(send(), name="request")
+
+        await call(names[1], lambda metadata: metadata.propose(PutUser(user=User(id="ann", name="ann"))))
+        key = AccessKey(id="key", secret="secret", user="ann", created_ms=0)
+        await call(names[1], lambda metadata: metadata.propose(PutAccessKey(key=key)))
+        assert await call("objects-4", lambda metadata: metadata.query(query))
+        victim = names.pop(cluster.services["objects-4"]._metadata._next % 3)
+        world.net.partition([victim], names)
+        await asyncio.sleep(5)
+        await call(names[0], lambda metadata: metadata.propose(DeleteAccessKey(id="key")))
+        await asyncio.sleep(CACHE_AGE_S_MAX)
+        assert await call("objects-4", lambda metadata: metadata.query(query, fresh=False)) is None
+
     run(1, scenario, options=SwarmOptions())

@@ -9,7 +9,7 @@ from cluster.replica.interface import Leadership
 from cluster.replica.record_machine import in_memory_state_machine
 from cluster.replica.remote import RemoteStateClient
 from cluster.replica.state import LocalReplicatedState, StateReplica
-from services.objects.errors import S3Error
+from services.objects.errors import ErrorCode, S3Error
 
 # All modules that have commands or queries.
 from services.objects.metadata import (  # noqa: F401
@@ -52,6 +52,7 @@ class RemoteMetadata(RemoteStateClient[ShardState]):
     """The `Metadata` implementation of a tool, or of a process that `objects.metadata_nodes` does not name."""
 
     refused = S3Error
+    unavailable_code = ErrorCode.SERVICE_UNAVAILABLE
 
 
 def local_metadata(shards: int = 1) -> ReplicatedMetadata:
