@@ -121,7 +121,7 @@ export function editDialog(title, verb, definitions, submit, { text = "", isDest
     if (accept.disabled && !isCancellable) return;  // The change has been sent, so it cannot be discarded.
     event.preventDefault();
     hasInput = false;
-    problem.textContent = "Press Escape again to discard your changes.";
+    problem.textContent = `Press Escape again to ${accept.disabled ? "cancel. The change continues until then" : "discard your changes"}.`;
   };
   const leaving = new AbortController();
   addEventListener("popstate", () => dialog.close(), { signal: leaving.signal });

@@ -15,13 +15,13 @@ const readPart = (file, start) => new Promise((done, fail) => {
   reader.readAsDataURL(file.size <= PART_BYTES ? file : file.slice(start, start + PART_BYTES));
 });
 
-/** Sends the call that stores an object. The console does not run it if `signal` aborts before it has the whole request. */
+/** Sends the call that stores an object. The console does not run it if `signal` aborts before the browser has sent all of it. */
 async function store(page, name, parameters, signal) {
   signal.throwIfAborted();
   try {
     await page.call(name, parameters, signal);
   } catch (error) {
-    throw signal.aborted ? new Error("The upload was cancelled during its last request. Check whether the object was stored") : error;
+    throw signal.aborted ? new Error("The upload was cancelled during its last request, which may still arrive. Check whether the object is stored") : error;
   }
 }
 
