@@ -154,6 +154,8 @@ class TargetSender:
         the request is then repeated. A longer timeout would not suffice, because the target may have disconnected.
         """
         fields, deduplication_id = [(ID_HEADER, message_id), *headers], deduplication_id or message_id
+        if self._presence is not None and self._presence.before_discovery is not None:
+            await self._presence.before_discovery()
 
         async def request(timeout: asyncio.Timeout) -> None:
             if isinstance(target, HttpTarget):

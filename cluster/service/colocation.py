@@ -1,8 +1,8 @@
 """The start order of services that share one operating system process.
 
 Services on separate machines find each other by retrying with backoff, which adds about a second to a start. In one
-process, each can instead begin as soon as its dependencies are ready. The order is only an optimization: every wait is
-bounded, and the retries remain.
+process, each can instead begin as soon as its dependencies are ready. The order is only an optimization: every wait for
+a started service is bounded, and the retries remain.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ class StartupCoordinator:
 
     async def wait_for_dependencies(self, name: str) -> None:
         """Waits for a service's dependencies. A registry client also waits for non-client services to register."""
-        await self._wait_until(lambda: all(self._is_ready(other) for other in self._needs[name]))
+        await self._wait_until(lambda: all(self.is_ready(other) for other in self._needs[name]))
         if REGISTRY in self._needs[name]:
             others = [other for other, needs in self._needs.items() if REGISTRY not in needs]
             await self._wait_until(
@@ -63,23 +63,20 @@ class StartupCoordinator:
 
     async def wait_until_healthy(self, name: str) -> None:
         """Waits until the first report of a service's health can be positive."""
-        await self._wait_until(lambda: self._is_ready(name))
+        await self._wait_until(lambda: self.is_ready(name))
 
     async def wait_until_registrable(self) -> bool:
         """Waits until the first registration can succeed. Returns whether other services have started on demand."""
         is_late = self.standby is not None and not self.standby.all_start.is_set()
         if self.standby is not None and is_late:
             await self.standby.all_start.wait()
-            await self.wait_until_ready([name for name, needs in self._needs.items() if REGISTRY not in needs])
-        await self._wait_until(lambda: self._is_ready(REGISTRY))
+            others = [name for name, needs in self._needs.items() if REGISTRY not in needs]
+            await self._wait_until(lambda: all(map(self.is_ready, others)))
+        await self._wait_until(lambda: self.is_ready(REGISTRY))
         return is_late
 
-    async def wait_until_ready(self, names: Collection[str]) -> None:
-        """Waits for services without a time limit."""
-        while not all(map(self._is_ready, names)):  # noqa: ASYNC110 - readiness checks have no events
-            await asyncio.sleep(POLL_S)
-
-    def _is_ready(self, name: str) -> bool:
+    def is_ready(self, name: str) -> bool:
+        """Returns whether a service is ready, or is not in this process."""
         return name not in self._needs or (name in self.progress and self.progress[name].is_ready())
 
     async def _wait_until(self, condition: Callable[[], bool]) -> None:

@@ -268,6 +268,7 @@ class Controller:
     def partition(self, sides: Sequence[Sequence[str]], one_way: bool) -> None:
         if not sides:
             raise OperatorError("partition needs at least one group of nodes")
+        self._start_remaining_services()
         faults.partition(self._directory, sides, one_way=one_way)
 
     def heal(self) -> None:

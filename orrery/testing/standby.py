@@ -1,5 +1,6 @@
 """The controller's side of the standby processes, which make a reset fast. See `standby_process.py`."""
 
+import glob
 import os
 import select
 import shutil
@@ -164,6 +165,8 @@ def _services_to_start(state: ClusterState, used: Collection[str]) -> Collection
     )
     if has_other_ports or state.dev or state.users_keys_file or "telemetry" in everything:
         return everything
+    if _named_files(state):  # A later start could read what the test has written to them.
+        return everything
     if any(SERVICES[service].runs_external_server for service in everything):
         return everything
     for service in set(used) & set(everything):
@@ -175,12 +178,19 @@ def _services_to_start(state: ClusterState, used: Collection[str]) -> Collection
 
 def _stat_inputs(directory: ClusterDirectory, state: ClusterState) -> list[object]:
     """Returns the versions of the files from which a standby could have taken a test's settings, keys or faults."""
-    paths = [directory.state_file, directory.secrets, *sorted(directory.secrets.glob("*"))]
+    paths = [directory.state_file, directory.secrets, *sorted(directory.secrets.rglob("*"))]
     for name in state.nodes:
         paths += [directory.config_path(name), directory.partition_rules_path(name), directory.space_limit_path(name)]
-    values = (value for settings in state.settings.values() for value in settings.values())
-    paths += [Path(value) for value in values if isinstance(value, str) and value.startswith("/")]
+    for pattern in _named_files(state):
+        paths += map(Path, [pattern, *sorted(glob.glob(pattern))])  # noqa: PTH207 - the pattern is absolute
     return [_version(path) for path in paths]
+
+
+def _named_files(state: ClusterState) -> list[str]:
+    """Returns the absolute paths and patterns among the settings."""
+    values = (value for settings in state.settings.values() for value in settings.values())
+    items = (item for value in values for item in (value if isinstance(value, list | tuple) else [value]))
+    return [item for item in items if isinstance(item, str) and item.startswith("/")]
 
 
 def _version(path: Path) -> object:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from cluster.deployment.topology import Node
-from cluster.service.colocation import StartupCoordinator
+from cluster.service.colocation import POLL_S, WAIT_S_MAX, StartupCoordinator
 from orrery.log_file import LogFile
 from orrery.serve import STOP_S_MAX, exit_if_replaced, load_service, run_colocated, service_needs
 from plugin.local.state import ClusterDirectory
@@ -26,6 +26,7 @@ SERVING, SERVING_ALL = "serving", "serving all"
 ANY_SERVICE = "*"
 """The name that is reported for a request that needs all services."""
 LOG = "log"
+OVERDUE_POLL_S = 0.1
 CHANNEL_DESCRIPTOR = 3
 
 
@@ -45,7 +46,7 @@ class StandbyProcess:
         self._used: set[str] = set()
         self.has_taken_over = asyncio.Event()
         self.all_start = asyncio.Event()
-        self._all_are_ready = asyncio.Event()
+        self._have_started = asyncio.Event()
         if all(node.service.name in first for node in nodes):
             self.all_start.set()
         # An external server binds its ports itself, so its node starts after the takeover.
@@ -71,7 +72,7 @@ class StandbyProcess:
         if not self.all_start.is_set():
             self._on_use(ANY_SERVICE)
         if self.has_taken_over.is_set():
-            await self._all_are_ready.wait()
+            await self._have_started.wait()
 
     async def _run(self, stop: StopSignal) -> None:
         colocation = StartupCoordinator(service_needs([node.service.name for node in self._nodes]), stop, self)
@@ -108,12 +109,23 @@ class StandbyProcess:
 
     async def _open_ports(self, colocation: StartupCoordinator) -> None:
         await self.has_taken_over.wait()
-        await colocation.wait_until_ready(self._first)
+        while not all(map(colocation.is_ready, self._first)):  # noqa: ASYNC110 - readiness checks have no events
+            await asyncio.sleep(POLL_S)
         await self.net.serve({number for number, service in self._users.items() if service in self._first})
         self._report(SERVING)
         await self.all_start.wait()
-        await colocation.wait_until_ready([node.service.name for node in self._nodes])
-        self._all_are_ready.set()
+        now_s, services = asyncio.get_running_loop().time, [node.service.name for node in self._nodes]
+        began_s = now_s()
+        while not all(map(colocation.is_ready, services)):
+            if is_overdue := now_s() - began_s > WAIT_S_MAX:  # A test can partition a service before it is ready.
+                self._have_started.set()
+                for node in self._nodes:
+                    if colocation.is_ready(node.service.name):
+                        await self.net.serve(node.ports.values())
+                    elif node.service.name in colocation.progress:
+                        await self.net.serve([node.ports["admin"]])
+            await asyncio.sleep(OVERDUE_POLL_S if is_overdue else POLL_S)
+        self._have_started.set()
         await self.net.serve(self._users)
         self._report(SERVING_ALL)
 
@@ -155,8 +167,10 @@ class StandbyProcess:
             if service not in self._first:
                 self.all_start.set()
 
-    def _on_foreign_address(self) -> None:
+    def _on_foreign_address(self, port: int) -> None:
         """A standby must not be visible, for example through the health checks of a gateway's upstream."""
+        if not self.has_taken_over.is_set() and any(port in node.ports.values() for node in self._nodes):
+            raise ConnectionRefusedError(f"port {port} is not open yet")
         self._exit_unless_taken_over()
 
     def _exit_unless_taken_over(self) -> None:

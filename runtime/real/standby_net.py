@@ -58,24 +58,29 @@ class _DatagramEndpoint(_Endpoint):
 
     def sendto(self, data: bytes, addr: tuple[str, int]) -> None:
         private = self.private_address(addr)
-        transport = self.private if private or self.public is None else self.public
-        cast("asyncio.DatagramTransport", transport).sendto(data, private or addr)
+        if (transport := self.private if private else self.public) is not None:
+            cast("asyncio.DatagramTransport", transport).sendto(data, private or addr)
 
 
 class StandbyNet:
     """A `Net` that leaves `ports` on `host` to another process until `bind`."""
 
     def __init__(
-        self, host: str, ports: Iterable[SocketPort], on_client: Callable[[int], None], on_foreign: Callable[[], None]
+        self,
+        host: str,
+        ports: Iterable[SocketPort],
+        on_client: Callable[[int], None],
+        on_foreign: Callable[[int], None],
     ) -> None:
-        """`on_client` gets the number of a public port that a client uses. `on_foreign` is called before any use of an
-        address that is not one of `ports`.
+        """`on_client` gets the number of a public port that a client uses. `on_foreign` gets that of any other address
+        before it is used, and may raise OSError.
         """
         self._net = EventLoopNet()
         self._host = host
         self._on_client = on_client
         self._on_foreign = on_foreign
         self._private_numbers = dict.fromkeys(ports, 0)
+        self._datagram_twins: set[int] = set()
         self._endpoints: dict[SocketPort, _Endpoint] = {}
         self._unserved: dict[SocketPort, socket.socket] = {}
         """The public sockets whose clients are waiting."""
@@ -84,7 +89,7 @@ class StandbyNet:
         self, protocol_factory: StreamFactory, host: str, port: int, **options: Unpack[ListenOptions]
     ) -> asyncio.Server:
         if (own := SocketPort(port, socket.SOCK_STREAM)) not in self._private_numbers or host != self._host:
-            self._on_foreign()
+            self._on_foreign(port)
             return await self._net.listen(protocol_factory, host, port, **options)
         server = await self._net.listen(protocol_factory, host, 0, tls=options.get("tls"))
         self._private_numbers[own] = server.sockets[0].getsockname()[1]
@@ -95,7 +100,7 @@ class StandbyNet:
         self, protocol_factory: StreamFactory, host: str, port: int, **tls: Unpack[ClientTlsOptions]
     ) -> Stream:
         if (private := self._private_address(socket.SOCK_STREAM, (host, port))) is None:
-            self._on_foreign()
+            self._on_foreign(port)
         elif not private[1]:
             raise ConnectionRefusedError(f"{host}:{port} is not open yet")
         elif tls.get("tls") is not None and not tls.get("server_hostname"):
@@ -106,10 +111,11 @@ class StandbyNet:
         self, protocol_factory: DatagramFactory, host: str, port: int, *, remote: tuple[str, int] | None = None
     ) -> Datagrams:
         if (own := SocketPort(port, socket.SOCK_DGRAM)) not in self._private_numbers or host != self._host:
-            self._on_foreign()
+            self._on_foreign(port)
             return await self._net.datagram(protocol_factory, host, port, remote=remote)
         transport, protocol = await self._net.datagram(protocol_factory, host, 0)
         self._private_numbers[own] = transport.get_extra_info("sockname")[1]
+        self._datagram_twins.add(self._private_numbers[own])
         self._endpoints[own] = endpoint = _DatagramEndpoint(transport, protocol_factory)
         endpoint.private_address = self._datagram_address
         return cast("asyncio.DatagramTransport", endpoint), protocol
@@ -151,4 +157,5 @@ class StandbyNet:
         return (self._host, number or 0) if is_own else None
 
     def _datagram_address(self, address: tuple[str, int]) -> tuple[str, int] | None:
-        return self._private_address(socket.SOCK_DGRAM, address)
+        is_twin = address[0] == self._host and address[1] in self._datagram_twins  # A reply goes to the sender's port.
+        return address if is_twin else self._private_address(socket.SOCK_DGRAM, address)

@@ -204,6 +204,13 @@ def test_services_that_start_on_demand_find_each_other():
         s3, sqs = clients.aws("s3"), clients.aws("sqs")
         reset_until_only_one_service_starts(cluster, s3.list_buckets)
         s3.create_bucket(Bucket="uploads")
+        missing = {"QueueArn": "arn:aws:sqs:us-east-1:000000000000:missing", "Events": ["s3:ObjectCreated:*"]}
+        with pytest.raises(ClientError, match="InvalidArgument"):
+            s3.put_bucket_notification_configuration(
+                Bucket="uploads", NotificationConfiguration={"QueueConfigurations": [missing]}
+            )
+        reset_until_only_one_service_starts(cluster, s3.list_buckets)
+        s3.create_bucket(Bucket="uploads")
         url = sqs.create_queue(QueueName="events")["QueueUrl"]  # The objects node forwards it.
         arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
         events = {"QueueConfigurations": [{"QueueArn": arn, "Events": ["s3:ObjectCreated:*"]}]}
@@ -231,6 +238,25 @@ def test_data_survives_a_kill_of_a_process_that_has_taken_over():
         cluster.reset()
         with pytest.raises(ClientError, match="404"):
             clients.aws("s3").head_bucket(Bucket="kept")
+
+
+def test_a_service_that_cannot_start_does_not_block_the_others():
+    with Cluster("cache,lock") as cluster:
+        clients = Clients(cluster)
+        reset_until_only_one_service_starts(cluster, lambda: clients.redis("PING"))
+        clients.orrery("partition", "lock-1")
+        assert "header" in clients.http(cluster.env["ETCDCTL_ENDPOINTS"] + "/v3/kv/put", {"key": MARK_BASE64})
+
+
+def test_a_standby_is_discarded_if_a_test_changes_a_file_in_a_list(tmp_path):
+    rules = "groups: [{name: %s, rules: [{record: a, expr: up}]}]"
+    (file := tmp_path / "rules.yml").write_text(rules % "first")
+    with Cluster("telemetry", settings={"telemetry.rules.files": [file]}) as cluster:
+        cluster.reset()
+        wait_for_standby(cluster, len(cluster.endpoints))
+        file.write_text(rules % "second")
+        cluster.reset()
+        assert "second" in Clients(cluster).http(cluster.env["ORRERY_PROMETHEUS_URL"] + "/api/v1/rules")
 
 
 def status_of(url, key=""):
