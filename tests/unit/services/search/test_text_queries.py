@@ -194,6 +194,34 @@ async def test_a_phrase_with_slop_does_not_take_exponential_memory(tmp_path):
         assert "<em>" in hit["highlight"]["text"][0]
 
 
+@pytest.mark.parametrize(
+    ("analyzer", "repeats"),
+    [
+        ({"tokenizer": "standard", "filter": ["ngram"]}, True),
+        ({"tokenizer": "standard", "filter": ["grams", "lowercase"]}, True),
+        ({"tokenizer": "standard", "filter": ["folding"]}, True),
+        ({"tokenizer": "path_hierarchy"}, True),
+        ({"tokenizer": "ngram"}, False),
+        ({"type": "english"}, False),
+        ({"type": "standard"}, False),
+    ],
+)
+async def test_tantivy_gets_no_long_phrase_with_slop_on_repeated_terms(tmp_path, monkeypatch, analyzer, repeats):
+    lengths, original = [], search_snapshot.TantivySnapshot._scored
+    record = lambda own, query: lengths.append(len(getattr(query, "terms", ""))) or original(own, query)  # noqa: E731
+    monkeypatch.setattr(search_snapshot.TantivySnapshot, "_scored", record)
+    filters = {"grams": {"type": "ngram"}, "folding": {"type": "asciifolding", "preserve_original": True}}
+    definition = {
+        "settings": {"analysis": {"filter": filters, "analyzer": {"own": analyzer}}},
+        "mappings": {"properties": {"t": {"type": "text", "analyzer": "own", "search_analyzer": "standard"}}},
+    }
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = await LocalIndex(indexes, "a", definition).load([{"t": "bbb x ccc d"}, {"t": "b x c d"}, {"t": "d"}])
+        count = await count_matches(index, {"match_phrase": {"t": {"query": "b c d", "slop": 1}}})
+    assert max(lengths) == (2 if repeats else 3)
+    assert count == 2 or analyzer.get("filter") != ["ngram"]
+
+
 @pytest.mark.parametrize("is_array", [False, True])
 async def test_the_phrases_on_a_long_text_run_separately_with_the_same_hits(tmp_path, monkeypatch, is_array):
     async def search(bytes_max):
