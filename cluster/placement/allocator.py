@@ -111,7 +111,11 @@ class _Planner:
         """The failure domain of each node that is up and stays."""
         self._usable = [node for node in nodes if node.id in self._domains and not node.is_full]
         self._usable_zones = {node.zone for node in self._usable}
-        self._receiving = {shard.joining for shard in shards if shard.has_leader}
+        full = {node.id for node in nodes if node.is_full}
+        # A move that may be unable to commit must not keep its target from the repair of other shards.
+        self._receiving = {
+            shard.joining for shard in shards if shard.joining and shard.has_leader and full.isdisjoint(shard.voters)
+        }
         self._receiving |= {node.id for node in nodes if node.is_throttled}
         self._loads = dict.fromkeys(self._nodes, 0)
         self._shards_on: dict[int, list[ShardState]] = {node: [] for node in self._nodes}
