@@ -90,10 +90,10 @@ def limited_tokens(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]
     charge_analysis(size)
 
 
-_STACKING_TOKENIZERS = ("path_hierarchy",)
+_STACKING_TOKENIZERS = ("path_hierarchy", "PathHierarchy")
 _STACKING_FILTERS = frozenset((
-    "edge_ngram", "keyword_repeat", "ngram", "pattern_capture", "shingle", "synonym", "synonym_graph", "word_delimiter",
-    "word_delimiter_graph",
+    "edgeNGram", "edge_ngram", "keyword_repeat", "nGram", "ngram", "pattern_capture", "shingle", "synonym",
+    "synonym_graph", "word_delimiter", "word_delimiter_graph",
 ))  # fmt: skip
 _STACKING_OPTIONS = ("preserve_original", "output_unigrams")
 """The components and options that can put several tokens at one position."""
