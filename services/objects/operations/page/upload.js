@@ -9,7 +9,12 @@ const PART_BYTES = 8 << 20, PARTS_MAX = 10_000, NOT_FOUND = 404;
 /** Returns a part in Base64. The browser's encoder for data URLs is much faster than a script. */
 const readPart = (file, start) => new Promise((done, fail) => {
   const reader = new FileReader();
-  reader.onload = () => done(reader.result.split(",")[1] ?? "");
+  reader.onload = () => {
+    const data = reader.result.split(",").at(-1), size = Math.min(PART_BYTES, file.size - start);
+    if (!size) done("");  // The URL of an empty file can lack the comma.
+    else if (data.length === 4 * Math.ceil(size / 3)) done(data);
+    else fail(new Error("The file could not be read completely."));
+  };
   reader.onerror = () => fail(reader.error);
   // A file that has been moved can have the size 0, and only a read without a slice then fails.
   reader.readAsDataURL(file.size <= PART_BYTES ? file : file.slice(start, start + PART_BYTES));
