@@ -90,15 +90,6 @@ def limited_tokens(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]
     charge_analysis(size)
 
 
-_STACKING_TOKENIZERS = ("path_hierarchy", "PathHierarchy")
-_STACKING_FILTERS = frozenset((
-    "edgeNGram", "edge_ngram", "keyword_repeat", "nGram", "ngram", "pattern_capture", "shingle", "synonym",
-    "synonym_graph", "word_delimiter", "word_delimiter_graph",
-))  # fmt: skip
-_STACKING_OPTIONS = ("preserve_original", "output_unigrams")
-"""The components and options that can put several tokens at one position."""
-
-
 class Component(NamedTuple):
     """The definition of a character filter, a tokenizer or a token filter."""
 
@@ -131,15 +122,6 @@ class Analyzer:
     def filter_count(self) -> int:
         """The number of `filters` that the definition has. A subfield of `search_as_you_type` adds further ones."""
         return len(self.components) - len(self.char_filters) - 1
-
-    @property
-    def may_repeat_terms(self) -> bool:
-        """Whether a term can occur several times at one position. Any later filter can make two terms equal."""
-        return len(self.filters) > self.filter_count >= 0 or any(
-            each.kind in (_STACKING_TOKENIZERS if each.section == "tokenizer" else _STACKING_FILTERS)
-            or any(each.options.get(name) not in (None, False, "false") for name in _STACKING_OPTIONS)
-            for each in self.components
-        )
 
     def normalize(self, text: str) -> str:
         """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""

@@ -1,6 +1,7 @@
 """Validation of documents, and their conversion to index entries."""
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import accumulate, starmap
@@ -15,6 +16,7 @@ from services.search.mapping.analysis import POSITION_GAP
 from services.search.mapping.analysis_work import AnalysisWork
 from services.search.mapping.document_parser import Parser, is_plain, terms_size
 from services.search.mapping.fields import (
+    COPIES_MAX,
     IGNORED,
     LONG_MARK,
     LONG_TEXT_MIN,
@@ -22,6 +24,8 @@ from services.search.mapping.fields import (
     NESTED_MARK,
     NODE,
     PARENT,
+    REPEATS_MARK,
+    REPEATS_MAX,
     ROOT,
     STRUCTURED_TYPES,
     range_keys,
@@ -166,6 +170,13 @@ def _plain_entry(mapping: Mapping, document: Document, source: dict[str, Any]) -
     return Entry(fields, _encode_stored(Stored(document, sortable, [])))
 
 
+def _has_many_repeats(values: list[list[tuple[str, int]]]) -> bool:
+    repeats = sum(len(terms) - len(set(terms)) for terms in values)
+    if not 0 < repeats <= REPEATS_MAX:
+        return repeats > 0
+    return any(count > COPIES_MAX for terms in values for count in Counter(terms).values())
+
+
 def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[Entry], int, int]:
     """Returns the entries of a document, the size of its values, and the size of its analyzed terms."""
     size_max = REBUILD_FACTOR * _indexed_size_max(document.source)
@@ -214,6 +225,8 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
                         analyzed.append([(term, at + POSITION_GAP) for term, at in terms] if analyzed else terms)
                     if analyzed:
                         fields[field.key] = analyzed
+                if _has_many_repeats(analyzed):
+                    marks.append(REPEATS_MARK + field.key)
                 length = 2 * sum(map(len, analyzed))  # An analyzer can produce more terms than the text has characters.
             if length >= LONG_TEXT_MIN:
                 marks.append(f"{LONG_MARK}{length.bit_length()}:{field.key}")

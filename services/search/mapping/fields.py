@@ -41,6 +41,8 @@ LONG_MARK, LONG_TEXT_MIN = "long:", 1 << 10
 
 With an analyzer other than `standard`, each term counts as two characters.
 """
+REPEATS_MARK, COPIES_MAX, REPEATS_MAX = "repeats:", 2, 64
+"""A text field F is marked `repeats:F` if a term has more copies at one position, or it has more repetitions in all."""
 MARKS = "k:_marks"
 """Keywords that describe a document: `path:P` (its nested path), `has:F` (a text field) and `many:F` (an array).
 

@@ -541,13 +541,9 @@ class Leaves:
 
     def _verified(self, field: Field, phrase: q.Phrase) -> q.Query:
         """Adds a check of the documents to a phrase for which the index only finds candidates."""
-        if field.analyzer is None or len(phrase.terms) == 2:
+        if not phrase.is_too_sloppy or field.analyzer is None or self.mapping.fields.get(field.name) is not field:
             return phrase
-        # For three or more words, tantivy's time and memory are quadratic in the copies of a term at one position.
-        candidates = phrase.pairs() if field.analyzer.may_repeat_terms else phrase
-        if (candidates is phrase and not phrase.is_too_sloppy) or self.mapping.fields.get(field.name) is not field:
-            return candidates
-        return q.Positional(candidates, field.name, phrase, True)
+        return q.Positional(phrase, field.name, phrase, True)
 
 
 def combine(clauses: list[q.Query], options: MatchOptions) -> q.Query:

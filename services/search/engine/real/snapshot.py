@@ -21,7 +21,7 @@ from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
 from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.engine.real.phrase_estimates import PhraseEstimates
 from services.search.engine.real.sort_ranges import SortRanges
-from services.search.mapping.fields import LONG_MARK, MARKS
+from services.search.mapping.fields import LONG_MARK, MARKS, REPEATS_MARK
 from structures.memoize import unlocked_property
 
 if TYPE_CHECKING:
@@ -289,7 +289,7 @@ class TantivySnapshot:
         """Converts a query within the enclosing `budget`. Computed nodes have scores only with `scores`."""
         budget = budget or _ExpansionBudget(EXPANSION_BYTES_MAX)
         match query:
-            case q.Phrase() if query.slop and query.is_too_sloppy:
+            case q.Phrase() if query.slop and (query.is_too_sloppy or self._may_meet_repeats(query)):
                 return self._native(query.pairs(), budget)
             case q.Phrase():
                 return self._phrase(query, budget)
@@ -327,6 +327,10 @@ class TantivySnapshot:
         if isinstance(query, q.Term):
             return Native.term_query(self._schema, slot, query.value, "freq")
         return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
+
+    def _may_meet_repeats(self, query: q.Phrase) -> bool:
+        """For three or more words, tantivy's time and memory are quadratic in the copies of a term at one position."""
+        return len(query.terms) > 2 and self._frequency(MARKS, REPEATS_MARK + query.field) > 0
 
     def _phrase(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
         size = self._phrases.position_bytes(query)

@@ -198,9 +198,9 @@ async def test_a_phrase_with_slop_does_not_take_exponential_memory(tmp_path):
     ("analyzer", "repeats"),
     [
         ({"tokenizer": "standard", "filter": ["ngram"]}, True),
-        ({"tokenizer": "standard", "filter": ["grams", "lowercase"]}, True),
-        ({"tokenizer": "standard", "filter": ["folding"]}, True),
-        ({"tokenizer": "path_hierarchy"}, True),
+        ({"tokenizer": "standard", "filter": ["ngram", "remove_duplicates"]}, False),
+        ({"tokenizer": "standard", "filter": ["keyword_repeat"]}, False),
+        ({"tokenizer": "standard", "filter": ["synonyms"]}, False),
         ({"tokenizer": "ngram"}, False),
         ({"type": "english"}, False),
         ({"type": "standard"}, False),
@@ -210,7 +210,7 @@ async def test_tantivy_gets_no_long_phrase_with_slop_on_repeated_terms(tmp_path,
     lengths, original = [], search_snapshot.TantivySnapshot._scored
     record = lambda own, query: lengths.append(len(getattr(query, "terms", ""))) or original(own, query)  # noqa: E731
     monkeypatch.setattr(search_snapshot.TantivySnapshot, "_scored", record)
-    filters = {"grams": {"type": "ngram"}, "folding": {"type": "asciifolding", "preserve_original": True}}
+    filters = {"synonyms": {"type": "synonym", "synonyms": ["b, y"]}}
     definition = {
         "settings": {"analysis": {"filter": filters, "analyzer": {"own": analyzer}}},
         "mappings": {"properties": {"t": {"type": "text", "analyzer": "own", "search_analyzer": "standard"}}},
@@ -218,7 +218,7 @@ async def test_tantivy_gets_no_long_phrase_with_slop_on_repeated_terms(tmp_path,
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", definition).load([{"t": "bbb x ccc d"}, {"t": "b x c d"}, {"t": "d"}])
         count = await count_matches(index, {"match_phrase": {"t": {"query": "b c d", "slop": 1}}})
-    assert max(lengths) == (2 if repeats else 3)
+    assert (2 in lengths) == repeats
     assert count == 2 or analyzer.get("filter") != ["ngram"]
 
 
