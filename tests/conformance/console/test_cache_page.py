@@ -178,6 +178,7 @@ async def test_a_stream_is_searched_and_changed(tab, redis):
     redis("XADD", "stream:a", "1-1", "name", MARKUP)
     await open_keys(tab, "stream:a")
     await open_key(tab, "stream:a")
+    await tab.expect(".data-detail .status", "Page 1: 1 row.")  # The new entry then shows that the view was reloaded.
     await tab.click(BUTTONS, "Add entry")
     await tab.submit("Add", fields="a=1=2\nb=\\xff")
     await tab.expect(f"{ELEMENTS}:last-child", r"a=1=2, b=\xff", f"name={MARKUP}")

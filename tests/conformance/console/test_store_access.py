@@ -40,11 +40,17 @@ def ann(tmp_path_factory):
             )
         url = variables[CONSOLE_VARIABLE].partition("/#")[0]
         basic = urllib3.make_headers(basic_auth=f"ann:{password}")
-        wait_for("ann logs in", lambda: urllib3.request("POST", f"{url}/api/login", headers=basic).status == 200, 60)
-        login = urllib3.request("POST", f"{url}/api/login", headers=basic)
+        wait_for(
+            "ann logs in",
+            lambda: urllib3.request("POST", f"{url}/api/login", headers=basic, timeout=60).status == 200,
+            60,
+        )
+        login = urllib3.request("POST", f"{url}/api/login", headers=basic, timeout=60)
         session = {"cookie": login.headers["set-cookie"].partition(";")[0]}
         session["x-orrery-edit-token"] = login.json()["edit_token"]
-        yield lambda call, **body: urllib3.request("POST", f"{url}/api/calls/{call}", json=body, headers=session)
+        yield lambda call, **body: urllib3.request(
+            "POST", f"{url}/api/calls/{call}", json=body, headers=session, timeout=60
+        )
 
 
 def encode(text):

@@ -116,8 +116,16 @@ def test_a_user_reads_only_what_its_grants_allow(cluster, variables):
         cluster.command("users", "grants", "add", "ann", *grant.split())
     password = json.loads(cluster.command("users", "add", "ann", "--role", "ann", "--json"))["password"]
     url, basic = variables["ORRERY_CONSOLE_URL"].partition("/#")[0], urllib3.make_headers(basic_auth=f"ann:{password}")
-    wait_for("ann can log in", lambda: urllib3.request("POST", f"{url}/api/login", headers=basic).status == 200, 60)
-    ann = {"cookie": urllib3.request("POST", f"{url}/api/login", headers=basic).headers["set-cookie"].partition(";")[0]}
+    wait_for(
+        "ann can log in",
+        lambda: urllib3.request("POST", f"{url}/api/login", headers=basic, timeout=60).status == 200,
+        60,
+    )
+    ann = {
+        "cookie": urllib3.request("POST", f"{url}/api/login", headers=basic, timeout=60)
+        .headers["set-cookie"]
+        .partition(";")[0]
+    }
 
     assert call(variables, "tables/query", {}, sql="SELECT 1").status == 401
     assert [row["name"] for row in call(variables, "tables/list", ann).json()["rows"]] == ["shop"]

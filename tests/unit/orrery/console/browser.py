@@ -34,6 +34,8 @@ class Browser:
         while True:
             answer = json.loads((await self._reader.readuntil(b"\0"))[:-1])
             if answer.get("id") == self._number:
+                if method == "Runtime.evaluate" and "navigated" in answer.get("error", {}).get("message", ""):
+                    return await self.call(method, **parameters)  # The page has reloaded, as after a login.
                 assert "error" not in answer, answer
                 result: dict[str, Any] = answer["result"]
                 return result
