@@ -112,10 +112,10 @@ class _Planner:
         self._usable = [node for node in nodes if node.id in self._domains and not node.is_full]
         self._usable_zones = {node.zone for node in self._usable}
         full = {node.id for node in nodes if node.is_full}
+        moving = [shard for shard in shards if shard.joining and shard.has_leader]
         # A move that may be unable to commit must not keep its target from the repair of other shards.
-        self._receiving = {
-            shard.joining for shard in shards if shard.joining and shard.has_leader and full.isdisjoint(shard.voters)
-        }
+        self._receiving = {shard.joining for shard in moving if full.isdisjoint(shard.voters)}
+        self._full, self._receiving_from_full = full, {shard.joining for shard in moving} - self._receiving
         self._receiving |= {node.id for node in nodes if node.is_throttled}
         self._loads = dict.fromkeys(self._nodes, 0)
         self._shards_on: dict[int, list[ShardState]] = {node: [] for node in self._nodes}
@@ -186,6 +186,8 @@ class _Planner:
             return
         fewest = min(zones.get(node.zone, 0) for node in candidates)
         best = [node.id for node in candidates if zones.get(node.zone, 0) == fewest]
+        if not self._full.isdisjoint(shard.voters):
+            best = [each for each in best if each not in self._receiving_from_full]
         if ready := [each for each in best if each not in self._receiving and each not in shard.obsolete_copies]:
             self._add(shard, min(ready, key=self._loads.__getitem__), (source,) if source else (), reason)
         else:
@@ -223,7 +225,7 @@ class _Planner:
         loads, movable = self._loads, {}
         sources = sorted(self._nodes, key=loads.__getitem__, reverse=True)
         for target in sorted(self._usable, key=lambda node: loads[node.id]):
-            if target.id in self._receiving:
+            if target.id in self._receiving or target.id in self._receiving_from_full:
                 continue
             for source in sources:
                 if loads[source] * (1 - LOAD_MARGIN) <= loads[target.id]:

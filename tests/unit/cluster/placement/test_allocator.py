@@ -129,4 +129,6 @@ def test_more_replicas_are_added_up_to_the_number_of_nodes():
 def test_a_move_that_waits_for_a_full_disk_does_not_delay_the_repair_of_another_shard():
     nodes = [*map(NodeState, (1, 2, 3)), NodeState(4, is_full=True), NodeState(5, health=Health.DEAD)]
     shards = [ShardState(1, (1, 3, 4), joining=3, is_moving=True), ShardState(2, (1, 2, 5))]
-    assert [(move.group, move.target) for move in plan_moves(nodes, shards, 3).moves] == [(2, 3)]
+    shards.insert(1, ShardState(3, (1, 4, 5)))
+    shards.append(ShardState(4, (2, 4, 5)))
+    assert [(move.group, move.target) for move in plan_moves(nodes, shards, 3).moves] == [(3, 2), (2, 3), (4, 1)]
