@@ -71,7 +71,7 @@ class PlacementStatus:
         wanted, shards = min(self.replicas, len(self.zones)), []
         for shard in self.shards:
             unavailable = [node for node in shard.nodes if node in shard.unavailable or node not in live]
-            missing = max(0, wanted - len(shard.nodes) + len(unavailable))
+            missing = max(shard.missing, wanted - len(shard.nodes) + len(unavailable))
             leader = shard.leader if shard.leader in live else ""
             shards.append(replace(shard, unavailable=unavailable, missing=missing, leader=leader))
         return replace(self, shards=shards)
