@@ -118,6 +118,8 @@ class ObjectsBackup(ServiceBackup):
             await write_drive_label(runtime.disk, directory, drive.id, drive.capacity_bytes, cluster)
             opened.append((await open_drive(runtime, directory, cluster)).drive)
             drives.put(drive, opened[-1], is_local=True)
+        if not opened:  # The backup has fewer drives than there are members.
+            return
         # A member that is restored alone cannot count the fragments on the others, so it must store all of its own.
         own = frozenset(drive.number for drive in drives.drive_records if len(runtimes) < len(members))
         stripes = StripeIo(drives, lambda blob, drive: None)
