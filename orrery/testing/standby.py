@@ -18,7 +18,7 @@ from orrery import layout
 from orrery.owned_files import STANDBY
 from orrery.standard_ports import require_standard_ports_held
 from orrery.supervisor import POLL_S, Supervisor
-from orrery.testing.standby_process import LOG, SERVING, SERVING_ALL, START_ALL, TAKE_OVER, StandbyProcess
+from orrery.testing.standby_process import LOG, SERVING, SERVING_ALL, START_ALL, STARTED, TAKE_OVER, StandbyProcess
 from plugin.local.liveness import is_process_suspended
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -58,7 +58,7 @@ class _Standby:
 
     def used_services(self) -> set[str]:
         self._receive(0)
-        return self._reports() - {SERVING, SERVING_ALL}
+        return self._reports() - {SERVING, STARTED, SERVING_ALL}
 
     def close(self) -> None:
         """Kills the process, and deletes what only it uses."""
@@ -145,7 +145,7 @@ class Standbys:
         """Waits until the services that start on demand are ready, because admin requests have short timeouts."""
         if self._serving is not None:
             self._serving.send(START_ALL)
-            self._serving.wait_for(SERVING_ALL, self._timeout_s, self._check)
+            self._serving.wait_for(STARTED, self._timeout_s, self._check)
 
     def close(self) -> None:
         """Ends the standby that has not taken over."""

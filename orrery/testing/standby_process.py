@@ -21,8 +21,8 @@ from runtime.real.standby_net import SocketPort, StandbyNet
 
 TAKE_OVER, START_ALL = "take over", "start all"
 """The controller's commands."""
-SERVING, SERVING_ALL = "serving", "serving all"
-"""The standby's reports. Any other line is the name of a service that has had its first client."""
+SERVING, STARTED, SERVING_ALL = "serving", "started", "serving all"
+"""The standby's reports. `STARTED` also follows a timeout. Any other line names a service that has had a client."""
 ANY_SERVICE = "*"
 """The name that is reported for a request that needs all services."""
 LOG = "log"
@@ -118,16 +118,21 @@ class StandbyProcess:
         began_s = now_s()
         while not all(map(colocation.is_ready, services)):
             if is_overdue := now_s() - began_s > WAIT_S_MAX:  # A test can partition a service before it is ready.
-                self._have_started.set()
+                self._end_start()
                 for node in self._nodes:
                     if colocation.is_ready(node.service.name):
                         await self.net.serve(node.ports.values())
                     elif node.service.name in colocation.progress:
                         await self.net.serve([node.ports["admin"]])
             await asyncio.sleep(OVERDUE_POLL_S if is_overdue else POLL_S)
-        self._have_started.set()
         await self.net.serve(self._users)
+        self._end_start()
         self._report(SERVING_ALL)
+
+    def _end_start(self) -> None:
+        if not self._have_started.is_set():
+            self._have_started.set()
+            self._report(STARTED)
 
     def _read_commands(self) -> None:
         received = b""
@@ -167,9 +172,10 @@ class StandbyProcess:
             if service not in self._first:
                 self.all_start.set()
 
-    def _on_foreign_address(self, port: int) -> None:
+    def _on_foreign_address(self, host: str, port: int) -> None:
         """A standby must not be visible, for example through the health checks of a gateway's upstream."""
-        if not self.has_taken_over.is_set() and any(port in node.ports.values() for node in self._nodes):
+        is_own = any(host == node.host and port in node.ports.values() for node in self._nodes)
+        if is_own and not self.has_taken_over.is_set():
             raise ConnectionRefusedError(f"port {port} is not open yet")
         self._exit_unless_taken_over()
 

@@ -70,9 +70,9 @@ class StandbyNet:
         host: str,
         ports: Iterable[SocketPort],
         on_client: Callable[[int], None],
-        on_foreign: Callable[[int], None],
+        on_foreign: Callable[[str, int], None],
     ) -> None:
-        """`on_client` gets the number of a public port that a client uses. `on_foreign` gets that of any other address
+        """`on_client` gets the number of a public port that a client uses. `on_foreign` gets any other address
         before it is used, and may raise OSError.
         """
         self._net = EventLoopNet()
@@ -89,7 +89,7 @@ class StandbyNet:
         self, protocol_factory: StreamFactory, host: str, port: int, **options: Unpack[ListenOptions]
     ) -> asyncio.Server:
         if (own := SocketPort(port, socket.SOCK_STREAM)) not in self._private_numbers or host != self._host:
-            self._on_foreign(port)
+            self._on_foreign(host, port)
             return await self._net.listen(protocol_factory, host, port, **options)
         server = await self._net.listen(protocol_factory, host, 0, tls=options.get("tls"))
         self._private_numbers[own] = server.sockets[0].getsockname()[1]
@@ -100,7 +100,7 @@ class StandbyNet:
         self, protocol_factory: StreamFactory, host: str, port: int, **tls: Unpack[ClientTlsOptions]
     ) -> Stream:
         if (private := self._private_address(socket.SOCK_STREAM, (host, port))) is None:
-            self._on_foreign(port)
+            self._on_foreign(host, port)
         elif not private[1]:
             raise ConnectionRefusedError(f"{host}:{port} is not open yet")
         elif tls.get("tls") is not None and not tls.get("server_hostname"):
@@ -111,7 +111,7 @@ class StandbyNet:
         self, protocol_factory: DatagramFactory, host: str, port: int, *, remote: tuple[str, int] | None = None
     ) -> Datagrams:
         if (own := SocketPort(port, socket.SOCK_DGRAM)) not in self._private_numbers or host != self._host:
-            self._on_foreign(port)
+            self._on_foreign(host, port)
             return await self._net.datagram(protocol_factory, host, port, remote=remote)
         transport, protocol = await self._net.datagram(protocol_factory, host, 0)
         self._private_numbers[own] = transport.get_extra_info("sockname")[1]

@@ -128,7 +128,7 @@ async def test_the_directory_is_still_checked_during_a_graceful_stop(tmp_path, m
     monkeypatch.setattr(os, "_exit", exit_process := Mock())
     stop = StopSignal()
     stop.set("SIGTERM")
-    await serve._exit_if_replaced(tmp_path, stop)
+    await serve.exit_if_replaced(tmp_path, stop)
     exit_process.assert_called_once_with(1)
 
 

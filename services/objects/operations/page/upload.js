@@ -10,10 +10,10 @@ const PART_BYTES = 8 << 20, PARTS_MAX = 10_000, NOT_FOUND = 404;
 const readPart = (file, start) => new Promise((done, fail) => {
   const reader = new FileReader();
   reader.onload = () => {
-    const data = reader.result.split(",").at(-1), size = Math.min(PART_BYTES, file.size - start);
-    if (!size) done("");  // The URL of an empty file can lack the comma.
-    else if (data.length === 4 * Math.ceil(size / 3)) done(data);
-    else fail(new Error("The file could not be read completely."));
+    const data = reader.result.includes(",") ? reader.result.split(",").at(-1) : "";  // An empty file's URL can lack the comma.
+    const size = data.length / 4 * 3 - (data.endsWith("==") ? 2 : data.endsWith("=") ? 1 : 0);
+    if (size === Math.min(PART_BYTES, file.size - start)) done(data);
+    else fail(new Error("The file has changed since it was selected, or could not be read completely."));
   };
   reader.onerror = () => fail(reader.error);
   // A file that has been moved can have the size 0, and only a read without a slice then fails.

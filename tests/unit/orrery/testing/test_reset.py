@@ -241,10 +241,11 @@ def test_data_survives_a_kill_of_a_process_that_has_taken_over():
 
 
 def test_a_service_that_cannot_start_does_not_block_the_others():
-    with Cluster("cache,lock") as cluster:
+    with Cluster("cache,lock", timeout_s=3600) as cluster:
         clients = Clients(cluster)
         reset_until_only_one_service_starts(cluster, lambda: clients.redis("PING"))
         clients.orrery("partition", "lock-1")
+        assert len(cluster.status()) == 3
         assert "header" in clients.http(cluster.env["ETCDCTL_ENDPOINTS"] + "/v3/kv/put", {"key": MARK_BASE64})
 
 
