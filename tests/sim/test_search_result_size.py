@@ -192,6 +192,9 @@ def test_the_path_of_a_new_field_is_limited():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1", {"n" * 16_382: {"a": 1}})
         await assert_rejected(call, "path of a field", "PUT", "/books/_doc/2", {"n" * 16_382: {"ab": 1}})
+        await assert_rejected(call, "65000 bytes", "PUT", "/books/_doc/2", {"\U0001d41a" * 16_300: "text"})
+        percentiles = {"aggs": {"a": {"percentiles": {"field": "n", "percents": [50] * 1001}}}}
+        await assert_rejected(call, "1000 numbers", "POST", "/books/_search", percentiles)
 
     run_client(steps)
 

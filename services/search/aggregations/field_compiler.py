@@ -77,9 +77,7 @@ def non_negative(name: str, options: Options, key: str, default: float) -> float
 def percentile_options(options: Options, key: str) -> dict[str, Any]:
     """Reads the list of `percents`, or of the `values` whose ranks are requested."""
     given = as_list(options.get(key, [1, 5, 25, 50, 75, 95, 99] if key == "percents" else None))
-    if options.name == "percentiles":
-        given = given[:PERCENTS_MAX]
-    elif not 0 < len(given) <= PERCENTS_MAX or None in given:
+    if len(given) > PERCENTS_MAX or (options.name != "percentiles" and (not given or None in given)):
         raise illegal(f"[{key}] must have between 1 and {PERCENTS_MAX} numbers")
     limits = (0, 100) if key == "percents" else (-1e308, 1e308)
     numbers = {Options(options.name, {key: each}).number(key, 0.0, *limits) for each in given}

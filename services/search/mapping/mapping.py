@@ -27,6 +27,8 @@ FIELDS_MAX = 1000
 DEPTH_MAX = 20
 SOURCE_PATTERNS_MAX = 128
 PATH_LENGTH_MAX = 16_384
+PATH_BYTES_MAX = 65_000
+"""The marks of a document contain its paths, and tantivy omits a term of more than 65,530 bytes."""
 PATHS_LENGTH_MAX = 2_000_000
 FIELD_BYTES = 500
 """The limit on the path of a new field. A mapping holds the whole path of each field."""
@@ -276,6 +278,8 @@ def _merge(path: str, current: dict[str, Any], update: Any, depth: int) -> dict[
         raise SearchError(ILLEGAL_ARGUMENT, f"Limit of mapping depth [{DEPTH_MAX}] has been exceeded by [{path}]")
     if len(path) > PATH_LENGTH_MAX and not current:
         raise SearchError(ILLEGAL_ARGUMENT, f"the path of a field has more than {PATH_LENGTH_MAX} characters")
+    if not current and len(path.encode(errors="surrogatepass")) > PATH_BYTES_MAX:
+        raise SearchError(ILLEGAL_ARGUMENT, f"the path of a field has more than {PATH_BYTES_MAX} bytes")
     options = Options(path or "mappings", update, MAPPER_PARSING)
     old, new = current.get("type", "object"), options.unread.get("type", "object")
     if current and old != new and (old != "nested" or "type" in options.unread):
