@@ -188,6 +188,15 @@ def test_a_long_path_counts_for_each_nested_document_and_new_field(value):
     run_client(steps)
 
 
+def test_the_range_fields_of_a_mapping_are_limited():
+    async def steps(call):
+        fields = {f"r{number}": {"type": "long_range"} for number in range(1001)}
+        definition = {"settings": {"mapping.total_fields.limit": 2000}, "mappings": {"properties": fields}}
+        await assert_rejected(call, "1000 range fields", "PUT", "/ranges", definition)
+
+    run_client(steps)
+
+
 def test_the_path_of_a_new_field_is_limited():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1", {"n" * 16_382: {"a": 1}})

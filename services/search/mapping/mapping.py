@@ -24,6 +24,8 @@ from structures.json_values import decode_json_value
 INLINE_SOURCE_BYTES_MAX = 16 << 10
 _USUAL_CONVERSIONS, _PATTERN_STEPS_PER_CHARACTER = 8, 40
 FIELDS_MAX = 1000
+RANGE_FIELDS_MAX = 1000
+"""A range field takes up to 32 of tantivy's 65,535 fields."""
 DEPTH_MAX = 20
 SOURCE_PATTERNS_MAX = 128
 PATH_LENGTH_MAX = 16_384
@@ -103,6 +105,8 @@ class Mapping:
         self._fields_max, self._path_characters = min(limit, 10 * FIELDS_MAX), 0
         self._add_object("", options, ObjectField("", False, "true", True))
         self._check_size()
+        if sum(each.bound is not None for each in self.fields.values()) > RANGE_FIELDS_MAX:
+            raise SearchError(ILLEGAL_ARGUMENT, f"a mapping can have at most {RANGE_FIELDS_MAX} range fields")
         for name, path in () if is_layer else self.aliases.items():
             if path not in self.fields or self.fields[path].scope != self.objects[name.rpartition(".")[0]].scope:
                 reason = "an alias must refer to an existing field in the same nested scope"
