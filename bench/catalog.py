@@ -391,8 +391,9 @@ BENCHMARKS = {
         "there includes one request to each service that the tests use: the cache, or the cache and kv. If PostgreSQL "
         "is installed, a third table has the medians with and without `postgres`, whose init file creates a table of "
         "10,000 rows. All rows are updated before each reset.",
-        "--rounds 3 --report-only",
+        "--rounds 2 --report-only",
         "--rounds 1 --report-only",
+        timeout_s=400,
     ),
     "explore": Benchmark(
         "Exploration",
