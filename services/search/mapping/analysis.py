@@ -46,6 +46,8 @@ _WORD_LISTS = (
     "filter",
     "char_filter",
 )
+_BUILT_IN_OPTIONS = {"stopwords_path", "stopwords_case", "stem_exclusion", "stem_exclusion_path", "version"}
+"""The options of OpenSearch's built-in analyzers, besides those that `_built_in` reads. It ignores all others."""
 NORMALIZERS = (
     "lowercase",
     "uppercase",
@@ -228,11 +230,10 @@ class Analysis:
         if (kind := options.text("type", "custom")) == "custom":
             tokenizer, filters = options.required("tokenizer"), as_list(options.get("filter"))
         else:
-            options.get("tokenizer")  # OpenSearch ignores it.
             tokenizer, filters = _built_in(kind, options)
         references = as_list(options.get("char_filter"))
         options.choice("position_increment_gap", (str(POSITION_GAP),), str(POSITION_GAP))
-        options.finish()
+        options.finish(*(() if kind == "custom" else options.unread.keys() - _BUILT_IN_OPTIONS))
         if len(filters) > FILTERS_MAX or (len(references) > FILTERS_MAX and not self._is_first_format):
             raise unsupported(f"an analyzer with more than {FILTERS_MAX} filters")
         components = [self._component("char_filter", each) for each in references]

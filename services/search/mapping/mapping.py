@@ -29,11 +29,11 @@ RANGE_FIELDS_MAX = 1000
 DEPTH_MAX = 20
 SOURCE_PATTERNS_MAX = 128
 PATH_LENGTH_MAX = 16_384
+"""The limit on the path of a new field. A mapping holds the whole path of each field."""
 PATH_BYTES_MAX = 65_000
 """The marks of a document contain its paths, and tantivy omits a term of more than 65,530 bytes."""
 PATHS_LENGTH_MAX = 2_000_000
 FIELD_BYTES = 500
-"""The limit on the path of a new field. A mapping holds the whole path of each field."""
 METADATA_FIELDS = ("_id", "_index", "_source", "_routing", "_version", "_seq_no")
 _UNSEARCHABLE = ("_index", "_routing", "_version", "_seq_no", "_source", "_ignored", "_field_names", "_nested_path")
 _UPDATABLE = (

@@ -286,6 +286,12 @@ def test_patterns_are_truncated_and_an_uncertain_case_is_approximate():
         check_pattern_text(Mapping({}, {}).analysis.build(chain("trim")), "new ")
 
 
-def test_a_built_in_analyzer_ignores_a_tokenizer():
-    settings = {"analysis": {"analyzer": {"url": {"type": "standard", "tokenizer": "keyword"}}}}
-    assert terms({"analyzer": "url"}, "A b", settings) == "a@0|b@1"
+@pytest.mark.parametrize("option", [{"tokenizer": "keyword"}, {"filter": ["reverse"]}, {" stopwords": "_english_"}])
+def test_a_built_in_analyzer_ignores_an_option_that_it_does_not_have(option):
+    settings = {"analysis": {"analyzer": {"url": {"type": "standard", **option}}}}
+    assert terms({"analyzer": "url"}, "A bc", settings) == "a@0|bc@1"
+
+
+def test_a_built_in_analyzer_rejects_an_option_that_would_change_its_terms():
+    with pytest.raises(SearchError, match="stopwords_path"):
+        Mapping({}, {}).analysis.build({"type": "standard", "stopwords_path": "words.txt"})
