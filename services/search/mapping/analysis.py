@@ -334,7 +334,7 @@ def _built_in(kind: str, options: Options) -> tuple[Any, list[Any]]:
         case "cjk":
             default = [{"type": "stop", "stopwords": [*CJK_STOP_WORDS]}]
             return standard, [component("cjk_width"), lower, component("cjk_bigram"), *(stop(None) or default)]
-    language = options.text("language", "english").lower() if kind == "snowball" else kind
+    language = options.text("language", options.text("name", "english")).lower() if kind == "snowball" else kind
     if language not in LANGUAGES:
         raise unsupported(f"the analyzer [{kind}]")
     first = {"english": [{"type": "stemmer", "name": "possessive_english"}], "french": [{"type": "elision"}]}

@@ -295,3 +295,8 @@ def test_a_built_in_analyzer_ignores_an_option_that_it_does_not_have(option):
 def test_a_built_in_analyzer_rejects_an_option_that_would_change_its_terms():
     with pytest.raises(SearchError, match="stopwords_path"):
         Mapping({}, {}).analysis.build({"type": "standard", "stopwords_path": "words.txt"})
+
+
+def test_the_snowball_analyzer_takes_its_language_from_the_option_name():
+    settings = {"analysis": {"analyzer": {"german": {"type": "snowball", "name": "German"}}}}
+    assert terms({"analyzer": "german"}, "running Katzen", settings) == "running@0|katz@1"
