@@ -1,5 +1,6 @@
 """Authenticates the requests of an AWS API other than S3. Request bodies must be buffered."""
 
+from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -126,15 +127,22 @@ class AwsAuthenticator:
         )
         # Parameters may repeat. Unlike S3, these services encode the path a second time.
         encoded = sorted(canonical_query({name: value}).partition("=") for name, value in pairs)
-        canonical = canonical_request(
+        canonical = partial(
+            canonical_request,
             http.method,
             quote(http.target.partition("?")[0], safe="/~"),
             "&".join("".join(pair) for pair in encoded if pair[1]),
-            headers,
-            signed.signed_names,
-            sha256(http.body).hexdigest(),
+            signed_names=signed.signed_names,
+            payload=sha256(http.body).hexdigest(),
         )
-        sigv4.verify_signature(key[0], signed, time, canonical)
+        try:
+            sigv4.verify_signature(key[0], signed, time, canonical(headers))
+        except sigv4.SignatureError:
+            # Some clients, such as aiodynamo, sign the host without its port, which AWS's own endpoints do not have.
+            host, _, port = headers.get("host", "").rpartition(":")
+            if not (host and port.isdigit()):
+                raise
+            sigv4.verify_signature(key[0], signed, time, canonical(headers | {"host": host}))
         return key
 
     def _record_failure(self, request: AwsRequest) -> None:

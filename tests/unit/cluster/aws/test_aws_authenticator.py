@@ -46,6 +46,16 @@ def test_signature_covers_path_query_and_body(target: str) -> None:
             user_of(changed)
 
 
+@pytest.mark.parametrize("host", ["localhost", "[::1]"])
+def test_a_signature_can_omit_the_port_but_not_name_another_host(host: str) -> None:
+    request = AWSRequest("POST", f"http://{host}/")
+    SigV4Auth(Credentials("orrery", "secret"), "dynamodb", "us-east-1").add_auth(request)
+    headers = [(name.lower(), value) for name, value in request.headers.items()]
+    assert user_of(Request("POST", "/", Headers([("host", f"{host}:8000"), *headers]), b"", "1.1")) == "root"
+    with pytest.raises(AwsError, match="does not match"):
+        user_of(Request("POST", "/", Headers([("host", "other:8000"), *headers]), b"", "1.1"))
+
+
 def test_unknown_key_and_missing_signature_are_rejected() -> None:
     with pytest.raises(AwsError, match="is invalid"):
         user_of(signed("/", key="other"))
