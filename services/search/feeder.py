@@ -105,6 +105,8 @@ class Feeder:
         self._wake = asyncio.Event()
         self._idle = asyncio.Event()
         self._turns = TurnScheduler(self._now_s, self._wake)
+        self._due_s = inf
+        """The earliest time at which a shard that this pass skipped after a recent commit can commit again."""
         self._activity: list[tuple[int, int]] = []
         self._active_s = self._released_s = self._now_s()
         self._initial_replicas = {each for each in groups.shards if each.state.index}
@@ -242,6 +244,7 @@ class Feeder:
                 self.local(bytes.fromhex(name))
         while True:
             self._wake.clear()
+            self._due_s = inf
             catalog = await self._catalog.read(fresh=False)
             owners = {key: index for index in catalog.indexes.values() for key in index.shard_keys}
             headers = self.headers()
@@ -256,7 +259,8 @@ class Feeder:
             self._detect_idleness()
             self._metrics.lag.set(sum(self.lag(key) for key in headers if key in owners))
             has_waiters = any(shard.waiters for shard in self.shards.values())
-            await wait_for_event(self._wake, CATALOG_POLL_S if has_waiters else COMMIT_INTERVAL_S)
+            pause_s = min(COMMIT_INTERVAL_S, max(CATALOG_POLL_S, self._due_s - self._now_s()))
+            await wait_for_event(self._wake, CATALOG_POLL_S if has_waiters else pause_s)
 
     def _shards_by_index(self, headers: dict[bytes, Header]) -> dict[int, list[LocalShard]]:
         """Returns the shards by index ID. Costly indexes, and an index's costly shards, take turns and are last."""
@@ -403,6 +407,7 @@ class Feeder:
             return False
         if not shard.is_dirty:
             if self._now_s() - shard.committed_s < COMMIT_INTERVAL_S and not shard.waiters and not is_long:
+                self._due_s = min(self._due_s, shard.committed_s + COMMIT_INTERVAL_S)
                 return False
             shard.dirtied_s = self._now_s()
         changes, entries = await self._next_changes(shard, index, entry) if self._fits(shard) else ([], [])

@@ -76,6 +76,20 @@ async def load(books, seconds):
     return watermarks - {0}
 
 
+def test_a_pass_shortly_after_a_commit_does_not_delay_the_next_commit():
+    async def steps(books):
+        await books.add(1, "?refresh")
+        assert await books.count() == 1
+        await books.add(1)
+        await asyncio.sleep(0.8)
+        books.cluster.services["search-1"].feeder.verify(books.shard().key)  # It starts a pass.
+        books.shard().must_verify = False
+        await asyncio.sleep(0.4)
+        assert books.shard().watermark == 2
+
+    run_books(steps)
+
+
 @patch.object(feeder, "BATCH_CHANGES_MAX", 4)
 def test_a_bulk_load_commits_rarely_until_it_is_searched():
     async def steps(books):

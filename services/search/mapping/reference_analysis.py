@@ -96,6 +96,7 @@ _KNOWN = {
 }
 _IGNORED_OPTIONS = {"simple": "stopwords", "whitespace": "max_token_length"}
 """The options of built-in analyzers that OpenSearch ignores, in addition to `char_filter`."""
+_COMBINING_OPTIONS = ("preserve_original", "catenate_words", "catenate_numbers", "catenate_all")
 _LENGTH_LIMITED = ("standard", "uax_url_email", "whitespace", "letter", "lowercase", "char_group")
 _CLASS_TESTS: dict[str, Callable[[str], bool]] = {
     "digit": lambda text: any(each.isdigit() and not each.isdecimal() for each in text),
@@ -147,6 +148,21 @@ def require_exact_components(analyzer: Analyzer) -> None:
                 token_filter.is_exact = _has_exact_phrases(analyzer, filters[:at], component)
             if not token_filter.is_exact:
                 raise Approximate(f"a rule of {_label(component)}")
+
+
+def can_reorder_parts(analyzer: Analyzer) -> bool:
+    """Returns whether OpenSearch can index the parts of a word in another order.
+
+    `word_delimiter` sorts them by their offsets if it also keeps or joins the word. The offsets are all equal if an
+    earlier component has changed the word's length.
+    """
+    changes_length = False
+    for section, kind, options in analyzer.components:
+        combines = any(str(options.get(key)).lower() == "true" for key in _COMBINING_OPTIONS)
+        if kind == "word_delimiter" and combines and changes_length:
+            return True
+        changes_length |= section != "tokenizer" and kind not in ("lowercase", "stop")
+    return False
 
 
 def require_same_synonyms(old: Analyzer, current: Analyzer) -> None:

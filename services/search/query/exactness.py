@@ -17,6 +17,7 @@ from services.search.mapping.fields import IGNORED, Field, parse_number
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.reference_analysis import (
     Approximate,
+    can_reorder_parts,
     check_pattern_text,
     reference_terms,
     require_exact_components,
@@ -234,6 +235,8 @@ def check_phrase(field: Field, positions: list[int], slop: int, own: Analyzer | 
     if "index_phrases" in field.hints and not all(each.is_standard for each in analyzers):
         # OpenSearch searches word pairs, which include the positions of removed words.
         raise approximate(f"a phrase on the field [{field.name}], which has [index_phrases] and another analyzer,")
+    if field.analyzer and can_reorder_parts(field.analyzer):
+        raise approximate(f"a phrase on the field [{field.name}], whose [word_delimiter] follows a change of length,")
     if slop > _SLOP_MAX:
         raise approximate(f"a [slop] of more than {_SLOP_MAX}")
     if slop + max(positions) - min(positions) + 1 - len(positions) > _SLOP_MAX:

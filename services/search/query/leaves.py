@@ -24,7 +24,7 @@ from services.search.mapping.fields import (
     is_negative,
     parse_number,
 )
-from services.search.mapping.mapping import Mapping
+from services.search.mapping.mapping import PATH_BYTES_MAX, Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, as_text, split_list
 from services.search.query import exactness, shingles
@@ -273,6 +273,8 @@ class Leaves:
             if field.key[0] == "-" and (field.type != "binary" or self.mapping.is_first_format):
                 # The index has no record of its values, so a negation would match everything.
                 raise unsupported(f"an [exists] query on the field [{field.name}] of type [{field.type}]")
+            if field.key[0] not in "kif" and len(field.name.encode(errors="surrogatepass")) > PATH_BYTES_MAX:
+                raise unsupported(f"an [exists] query on a field whose path has more than {PATH_BYTES_MAX} bytes")
         has_marks = not self.mapping.is_first_format
         keys = ("_routing" if field is METADATA["_routing"] and has_marks else field.key for field in fields)
         queries: list[q.Query] = [q.Range(key) if key[0] in "kif" else q.Terms(MARKS, [f"has:{key}"]) for key in keys]

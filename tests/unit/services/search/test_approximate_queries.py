@@ -214,3 +214,17 @@ def test_an_empty_group_is_a_syntax_error(text):
 
 def test_a_comparison_includes_escaped_characters():
     assert plan(KEYWORD, r"v:<New\ York\(NY\)") == plan(KEYWORD, 'v:{* TO "New York(NY)"}')
+
+
+def test_a_phrase_is_rejected_if_opensearch_can_reorder_the_parts_of_a_word():
+    keeps_word = {"type": "word_delimiter", "preserve_original": True}
+    assert_rejected(analyzed("asciifolding", keeps_word), 'v:"grosse rote"')
+    plan(analyzed("asciifolding", keeps_word), "v:grosse")
+    plan(analyzed("lowercase", keeps_word, "asciifolding"), 'v:"grosse rote"')
+
+
+def test_exists_is_rejected_for_a_stored_field_whose_path_is_too_long_for_a_mark():
+    name = "\U0001d41a" * 16_383
+    mapping = Mapping({}, {"properties": {name: TEXT}})
+    with pytest.raises(SearchError, match="65000 bytes"):
+        compile_search("a", mapping, {"query": {"bool": {"must_not": {"exists": {"field": name}}}}}, 0)
