@@ -25,7 +25,7 @@ from services.documents.execution.batching import WriteBatcher
 from services.documents.execution.consistent_reads import ConsistentItemExecutor
 from services.documents.execution.items import ItemExecutor
 from services.documents.execution.leader import LeaderTasks
-from services.documents.execution.space import ShardSpace, is_mostly_garbage
+from services.documents.execution.space import ShardSpace
 from services.documents.execution.store import Store
 from services.documents.execution.tables import TableExecutor
 from services.documents.execution.transactions import Coordinator
@@ -125,5 +125,6 @@ class DocumentsService(PlacedService[DocumentsConfig]):
         scope.spawn(store.shards.run(), name="shards")
         scope.spawn(store.shards.run_on_leaders(leader_tasks.run), name="shard leaders")
         spawn_job(scope, "table changes", TableExecutor(store).run)
-        live_bytes = ShardSpace(store, scope).live_bytes
-        scope.spawn(self.space_reclaimer.run(store.shards, live_bytes, is_mostly_garbage), name="shard space")
+        space = ShardSpace(store, scope)
+        reclaiming = self.space_reclaimer.run(store.shards, space.live_bytes, space.needs_compaction)
+        scope.spawn(reclaiming, name="shard space")

@@ -97,7 +97,7 @@ class LsmEngine(EngineCore):
         if self._active.bytes_taken >= memtable_bytes_max:
             self._freeze_memtable()
 
-    def sample_keys(self, low: bytes, high: bytes) -> Iterator[tuple[bytes, int]]:
+    def sample_keys(self, low: bytes, high: bytes, *, with_memtables: bool = True) -> Iterator[tuple[bytes, int]]:
         """Yields unordered keys in [low, high), each with the approximate stored bytes that it represents.
 
         The keys come from table indexes and memtables, so they need not exist and no block is read. Overwritten and
@@ -109,7 +109,7 @@ class LsmEngine(EngineCore):
             stride = len(keys) // SAMPLES_PER_LAYER + 1
             for key in keys[::stride]:
                 yield key, stride * table.meta.size_bytes // len(separators)
-        for memtable in (self._active, *self._frozen):
+        for memtable in (self._active, *self._frozen) if with_memtables else ():
             # The stride is odd because records that are written together often come in pairs.
             stride = (len(memtable.entries) // SAMPLES_PER_LAYER) | 1
             for key, entry in islice(memtable.entries.items(), 0, None, stride):

@@ -36,10 +36,10 @@ def number(value: int) -> dict:
 
 
 class DocumentsCluster(SimCluster):
-    """Three members, and one table named `things` with the partition key `k`."""
+    """Three members by default, and one table named `things` with the partition key `k`."""
 
-    def __init__(self, world: World, settings: dict) -> None:
-        super().__init__(world, {"documents": 3}, ["client"], {"documents": settings})
+    def __init__(self, world: World, settings: dict, nodes: int = 3) -> None:
+        super().__init__(world, {"documents": nodes}, ["client"], {"documents": settings})
 
     async def call(self, action: str, *, via: int | None = None, **request) -> dict:
         """Sends one request to a member, by default a random running one. Raises ErrorResponse or OSError."""
@@ -152,9 +152,11 @@ class DocumentsCluster(SimCluster):
         return records
 
 
-def simulate(scenario: Callable[[DocumentsCluster], Awaitable[None]], settings: dict | None = None) -> None:
+def simulate(
+    scenario: Callable[[DocumentsCluster], Awaitable[None]], settings: dict | None = None, nodes: int = 3
+) -> None:
     async def main(world: World) -> None:
-        cluster = DocumentsCluster(world, settings or {})
+        cluster = DocumentsCluster(world, settings or {}, nodes)
         cluster.boot_all()
         cluster.runtime = await boot_idle_runtime(cluster.clients[0])
         await cluster.settle()

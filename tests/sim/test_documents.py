@@ -295,6 +295,24 @@ def test_the_space_of_a_deleted_table_is_reclaimed_without_further_writes():
     simulate(scenario)
 
 
+def test_a_moved_half_of_a_split_leaves_no_copy_of_its_items(monkeypatch):
+    monkeypatch.setattr("services.documents.execution.space.SPLIT_GARBAGE_BYTES_MIN", 1 << 16)
+
+    async def scenario(cluster):
+        def shards():
+            return [shard for store in cluster.stores() for shard in store.shards.shards]
+
+        await cluster.create()
+        for name in range(100):
+            await cluster.things("PutItem", Item={**key(name), "v": {"S": cluster.world.random.randbytes(10**4).hex()}})
+        await cluster.until(lambda: all(len(store.shards.shards) > 1 for store in cluster.stores()))
+        await asyncio.sleep(120)
+        assert sum(shard.engine.size_bytes for shard in shards()) < 1.3 * 3 * 100 * 20_000
+        assert len(await cluster.scan()) == 100
+
+    simulate(scenario, nodes=6)
+
+
 def test_a_full_disk_rejects_puts_and_accepts_deletes():
     async def scenario(cluster):
         await cluster.create()

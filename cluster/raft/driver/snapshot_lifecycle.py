@@ -29,6 +29,8 @@ from storage.wal import Wal
 
 REWRITE_BYTES_MAX = 4 << 20
 """The size in bytes of live entries above which an idle group is snapshotted, not rewritten in the WAL."""
+KEPT_FILE_BYTES_MAX = 4 << 20
+"""The size up to which the file that an on-disk state was restored from stays until the next regular snapshot."""
 REBUILD_STEP_BYTES = 64 << 10
 """The log bytes that a state machine rebuild replays before it yields to the event loop."""
 RETRY_INTERVAL_S = 0.1
@@ -251,8 +253,11 @@ class SnapshotLifecycle:
             if meta is None:
                 await self._rebuild(group)
             else:
-                await self._host.store.restore(group.machine, group.group_id, meta)
+                size_bytes = await self._host.store.restore(group.machine, group.group_id, meta)
                 group.end_restore(meta)
+                if group.is_on_disk and size_bytes > KEPT_FILE_BYTES_MAX:
+                    # The next entry starts a snapshot, which removes the file.
+                    group.since_snapshot.entries = self._policy.entries
             self._host.schedule(group)
             if meta is not None:
                 await self._host.store.remove_older(group.group_id, meta)

@@ -180,14 +180,22 @@ class SnapshotStore:
         finally:
             await file.close()
 
-    async def restore(self, machine: GroupStateMachine, group: int, meta: SnapshotMeta) -> None:
-        """Restores a state machine from a snapshot. Raises ReplicaCorrupted."""
-        path = self.path(group, meta)
-        async with aclosing(self.read(path, group, meta)) as chunks:
+    async def restore(self, machine: GroupStateMachine, group: int, meta: SnapshotMeta) -> int:
+        """Restores a state machine from a snapshot, and returns the size of its data. Raises ReplicaCorrupted."""
+        path, size_bytes = self.path(group, meta), 0
+
+        async def counted(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+            nonlocal size_bytes
+            async for chunk in chunks:
+                size_bytes += len(chunk)
+                yield chunk
+
+        async with aclosing(self.read(path, group, meta)) as chunks, aclosing(counted(chunks)) as own:
             try:
-                await machine.restore(chunks, meta.index)
+                await machine.restore(own, meta.index)
             except ValueError as error:
                 raise ReplicaCorrupted(path, 0, f"the state machine rejected the snapshot: {error}") from error
+        return size_bytes
 
     async def read_header(self, path: str) -> tuple[int, SnapshotMeta]:
         """Returns the group and the metadata of a snapshot file. Raises ReplicaCorrupted, OSError."""

@@ -1,4 +1,4 @@
-"""Returns the disk space of dropped tables and trimmed streams, and on a full disk also that of deleted items."""
+"""Returns the disk space of dropped tables, trimmed streams and splits, and on a full disk that of deleted items."""
 
 from contextlib import suppress
 from math import inf
@@ -16,6 +16,8 @@ from services.documents.state.shard import ItemShard
 
 GARBAGE_BYTES_MIN = 1 << 20
 """The size below which a shard's garbage does not justify a forced compaction."""
+SPLIT_GARBAGE_BYTES_MIN = 4 << 20
+"""The same for the other half of a split. It exceeds the error of the samples, one block for each kind of record."""
 
 
 def _entry_bytes(shard: Shard[ItemShard]) -> tuple[int, int]:
@@ -38,10 +40,20 @@ def _stream_bytes(shard: Shard[ItemShard]) -> tuple[int, int]:
     return retained, trimmed
 
 
-def is_mostly_garbage(shard: Shard[ItemShard]) -> bool:
+def _is_mostly_garbage(shard: Shard[ItemShard]) -> bool:
     """Returns whether dropped tables and trimmed streams take most of a shard's space."""
     (entries, dropped), (changes, trimmed) = _entry_bytes(shard), _stream_bytes(shard)
     return dropped + trimmed > max(GARBAGE_BYTES_MIN, entries + changes)
+
+
+def _keeps_other_half(shard: Shard[ItemShard]) -> bool:
+    """Returns whether the records that splits have assigned to other shards take a third of a shard's space."""
+    state, other = shard.state, 0
+    for prefix in (records.ITEM, *records.LOCAL_INDEXES):
+        low, high = state.record_range(prefix)
+        for bounds in (prefix, low), (high, prefix_end(prefix)):
+            other += sum(size for _, size in shard.engine.sample_keys(*bounds, with_memtables=False))
+    return other > max(SPLIT_GARBAGE_BYTES_MIN, shard.engine.size_bytes // 3)
 
 
 class ShardSpace:
@@ -53,6 +65,10 @@ class ShardSpace:
         self._live_share = 1.0
         """The undeleted share of the entries in existing tables. All shards of one check use the same value."""
         self._expires_s = -inf
+
+    def needs_compaction(self, shard: Shard[ItemShard]) -> bool:
+        """Returns whether a compaction is due. If every node has all shards, the halves of a split share its files."""
+        return _is_mostly_garbage(shard) or (self._store.shards.is_sparse and _keeps_other_half(shard))
 
     def live_bytes(self, shard: Shard[ItemShard]) -> int:
         """Returns an estimate of a shard's undeleted data. Only the sum of all shards' counters is meaningful."""

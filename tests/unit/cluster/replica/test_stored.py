@@ -256,6 +256,22 @@ async def test_on_demand_snapshot_install_survives_power_loss() -> None:
         await cluster.stop()
 
 
+@pytest.mark.parametrize(("kept_bytes_max", "files"), [(100, 0), (1000, 1)])
+async def test_a_large_received_snapshot_is_removed_after_the_next_entry(monkeypatch, kept_bytes_max, files):
+    monkeypatch.setattr("cluster.raft.driver.snapshot_lifecycle.KEPT_FILE_BYTES_MAX", kept_bytes_max)
+    cluster = await cluster_with_lagging_member(1)
+    (away,) = {1, 2, 3} - set(cluster.hosts)
+    await catch_up(cluster)
+    await cluster.drive(cluster.replica(await cluster.leader()).propose(b"040", timeout_s=600))
+    await cluster.until(lambda: len(cluster.journal(away).commands) == 41)
+    await cluster.until(lambda: not cluster.replica(away).group.taking_snapshot)
+    assert len(await cluster.disks[away].list("raft/snapshots/1")) == files
+    await cluster.lose_power(away)
+    await cluster.boot(away)
+    await cluster.until(lambda: len(cluster.journal(away).commands) == 41)
+    await cluster.stop()
+
+
 async def test_apply_resumes_after_backpressure_pause() -> None:
     cluster = Cluster(seed=7)
     await cluster.start()
