@@ -301,7 +301,7 @@ wheels: setup ## download the locked packages to build/wheels, for an offline im
 
 ##@ Benchmarks
 
-bench: bench-peers ## run the benchmarks on an idle machine, in at most 50 minutes, and write docs/figures.md (ONLY=kv)
+bench: bench-peers ## run the benchmarks on an idle machine, in at most 100 minutes, and write docs/figures.md (ONLY=kv)
 	@$(BIN)/python -m bench.figures $(ONLY)
 
 bench-smoke: bench-peers ## run every benchmark briefly to check that it works, and record nothing (ONLY=kv)
@@ -343,8 +343,10 @@ bench-replica: ## measure replication throughput by command size, with a no-op s
 bench-rpc: ## compare the RPC engines; writes a table and a plot to build/bench-rpc (needs h2load)
 bench-scheduler: ## measure the throughput, delay and memory of the scheduler with 100,000 schedules
 bench-search: opensearch-peer ## compare the search service with OpenSearch (optional: CRANFIELD=DIR, a checkout of oussbenk/cranfield-trec-dataset)
+bench-small-objects: ministack-peer ## compare PutObject in the small profile with MiniStack and release 0.4
 bench-sqs: elasticmq-peer ## compare the SQS API of three brokers with ElasticMQ
 bench-storage: peers ## compare the storage engines with RocksDB and LMDB; writes to build/bench-storage (KEYS=1000000)
+bench-suites: suite-sources dynalite-peer ## time three projects' test suites on Orrery and on their usual servers (needs redis-server, etcd-server, etcd-client)
 bench-tables: iceberg-peer ## compare the catalog with Iceberg's reference REST servlet
 bench-tables-mirror: ## measure the CPU time and memory with which a mirror copies a million records
 bench-telemetry: jaeger-peer ## compare the telemetry service with Prometheus and Jaeger, and measure tracing overhead (needs prometheus)
@@ -374,10 +376,12 @@ elasticmq-peer: build/elasticmq/.stamp ## fetch ElasticMQ, for bench-sqs (needs 
 iceberg-peer: build/iceberg/.stamp ## fetch Iceberg's compatibility kit and reference REST servlet (needs Maven and Java)
 jaeger-peer: build/jaeger/bin/jaeger-all-in-one ## install Jaeger from conda-forge, for bench-telemetry (needs micromamba)
 kafka-peer: build/kafka/.stamp ## fetch Apache Kafka, for bench-broker (needs Maven and Java)
+ministack-peer: build/ministack/.stamp ## install MiniStack, for bench-small-objects
 moto-peer: build/moto/.stamp ## install moto's server, for bench-notifications
 opensearch-peer: build/opensearch/libexec/opensearch/bin/opensearch ## install OpenSearch from conda-forge, for bench-search (needs micromamba)
 peers: build/peers/.stamp ## install RocksDB and LMDB, for bench-storage
 seaweedfs-peer: build/seaweedfs/bin/weed ## install SeaweedFS from conda-forge, for bench-objects (needs micromamba)
+suite-sources: build/bench-suites/.stamp ## fetch the tests of aetcd, aiodynamo and django-redis, for bench-suites
 
 # The project's environment. It grows in stages: the default services, the extras, and the development dependencies.
 
@@ -426,26 +430,28 @@ build/dynamodb-suites/.stamp: tests/conformance/documents/suite_requirements.txt
 build/langchain/.stamp: tests/conformance/search/langchain/requirements.txt
 build/localstack/.stamp: tests/conformance/localstack/requirements.txt
 build/localstack/.stamp: CREATE_ENVIRONMENT = python3.13 -m venv
+build/ministack/.stamp: requirements/ministack.lock
 build/moto/.stamp: requirements/moto.lock
 build/peers/.stamp: requirements/peers.lock
 build/programs/.stamp: requirements/programs.lock
 build/pynamodb/.stamp: tests/conformance/documents/pynamodb_requirements.txt
 build/search-suites/.stamp: tests/conformance/search/suite_requirements.txt
 
-$(patsubst %,build/%/.stamp,clients dynamodb-suites langchain localstack moto peers programs pynamodb search-suites): build/%/.stamp: | $(STAMPS)/base
+$(patsubst %,build/%/.stamp,clients dynamodb-suites langchain localstack ministack moto peers programs pynamodb search-suites): build/%/.stamp: | $(STAMPS)/base
 	@echo "$*: installing $(firstword $^)"
 	@$(INSTALL_LOCKED)
 	@touch $@
 
-# Swift's tests are only in its source distribution.
-build/s3-suites/.stamp: CREATE_ENVIRONMENT = $(BIN)/python -m venv
-build/s3-suites/.stamp: requirements/s3-suites.lock | $(STAMPS)/base
-	@echo "s3-suites: installing $<"
+# The tests of these projects are only in their source distributions.
+build/bench-suites/.stamp: SOURCES = aetcd aiodynamo django-redis
+build/s3-suites/.stamp: SOURCES = swift
+build/bench-suites/.stamp build/s3-suites/.stamp: CREATE_ENVIRONMENT = $(BIN)/python -m venv
+build/bench-suites/.stamp build/s3-suites/.stamp: build/%/.stamp: requirements/%.lock | $(STAMPS)/base
+	@echo "$*: installing $<"
 	@$(INSTALL_LOCKED)
-	@build/s3-suites/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-binary swift \
-		--dest build/s3-suites/sources $$(sed -n 's/^\(swift==[^ ]*\) .*/\1/p' $<)
-	@cd build/s3-suites/sources && tar -xzf swift-*.tar.gz
-	@touch $@
+	@$(foreach name,$(SOURCES),$(@D)/bin/python -m pip download --quiet --disable-pip-version-check --no-deps \
+		--no-binary $(name) --dest $(@D)/sources $$(sed -n 's/^\($(name)==[^ ]*\) .*/\1/p' $<) \
+		&& tar -C $(@D)/sources -xzf $(@D)/sources/$(subst -,_,$(name))-*.tar.gz &&) touch $@
 
 build/client/.stamp: $(STAMPS)/proto $(shell find clients cluster net runtime structures proto -name '*.py' -o -name '*.proto' -o -name '*.toml' 2>/dev/null | grep -v '^cluster/pb/')
 	@echo "clients: building the client package"

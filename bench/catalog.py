@@ -80,8 +80,10 @@ BENCHMARKS = {
         "acknowledges it when all in-sync replicas have it in the page cache, or with `acks=1` when the leader has it. "
         "Both are warmed up with the same kinds of load first, Kafka three times as long for its JIT compiler. The "
         "latency test uses no linger and at most five requests in flight, the default of Kafka's Java producer. "
-        "The systems run each workload in turn. Producing with `acks=1` and both workloads with 12 partitions are "
-        "medians of three alternating rounds.",
+        "The systems run each workload in turn. Producing with `acks=1` and the workloads with 12 partitions are "
+        "medians of three alternating rounds. By default, the consumer stops fetching for a second whenever its queue "
+        "of 64 MiB is full, which limits its rate with 12 partitions. The row with 10 ms of backoff sets "
+        "`fetch.queue.backoff.ms=10`.",
         "--quick --seconds 3",
         "--quick --seconds 0.5 --warm-up-seconds 1 --rounds 1",
         (needs.KAFKA, needs.JAVA, needs.CLIENTS),
@@ -127,6 +129,17 @@ BENCHMARKS = {
         (needs.SEAWEEDFS, needs.NGINX, needs.WRK),
         timeout_s=420,
         readme_rows=1,
+    ),
+    "small-objects": Benchmark(
+        "Object store in the small profile",
+        "bench.small_objects",
+        "A round writes 200 objects of 256 KiB, with the signed SHA-256 digest and the CRC32 that boto3 sends. Values "
+        "are medians of seven alternating rounds. Orrery verifies both, writes two copies to files, and commits the "
+        "metadata to its log. The test fixture skips fsync. MiniStack keeps the objects in memory, and ignores "
+        "signatures.",
+        "",
+        "--objects 16 --rounds 1",
+        (needs.MINISTACK,),
     ),
     "gateway": Benchmark(
         "Gateway",
@@ -394,6 +407,21 @@ BENCHMARKS = {
         "--rounds 2 --report-only",
         "--rounds 1 --report-only",
         timeout_s=400,
+    ),
+    "suites": Benchmark(
+        "Test suites of other projects",
+        "bench.suites",
+        "The unchanged tests of [django-redis](https://github.com/jazzband/django-redis), "
+        "[aetcd](https://github.com/martyanov/aetcd) and [aiodynamo](https://github.com/HENNGE/aiodynamo) run with "
+        "`orrery run`, and with one process of a server that the project's own CI uses. The time includes the start "
+        "and the end of the server, and is the median of two alternating rounds. Of the servers, only etcd calls "
+        "fsync. django-redis runs with two workers, and without the cases that need Sentinel or a Unix socket. One "
+        "test of aetcd, which pauses the members of a cluster, is omitted. aiodynamo skips its tests of transactions "
+        "on dynalite, whose delays for creating and deleting tables are set to 0.",
+        "--rounds 2",
+        "--rounds 1 aiodynamo",
+        (needs.SUITES, needs.UNSHARE, needs.REDIS, needs.ETCD, needs.ETCDCTL, needs.DYNALITE, needs.NODE),
+        timeout_s=1800,
     ),
     "explore": Benchmark(
         "Exploration",

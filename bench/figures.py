@@ -27,8 +27,8 @@ from bench.prerequisites import describe_missing
 from bench.procfs import all_processes
 from bench.report import HEADLINES_VARIABLE, Headline
 
-TOTAL_S_MAX = 2990.0
-"""The time limit for all benchmarks together: 50 minutes, less ten seconds for cleanup."""
+TOTAL_S_MAX = 5990.0
+"""The time limit for all benchmarks together: 100 minutes, less ten seconds for cleanup."""
 ERROR_LINES = 15
 
 

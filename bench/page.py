@@ -34,7 +34,7 @@ A rate in `/s` is per second of elapsed time. A rate in `/CPU s` is per second o
 INSTRUCTIONS = f"""\
 ## Running the benchmarks
 
-    make bench                    # runs all benchmarks, in at most 50 minutes, and generates this page
+    make bench                    # runs all benchmarks, in at most 100 minutes, and generates this page
     make bench ONLY="kv cache"    # runs these benchmarks and keeps the other results
     make bench-page               # generates this page from bench/figures.json, without measuring
     make bench-smoke              # checks that every benchmark runs, and records nothing

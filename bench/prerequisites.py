@@ -52,6 +52,9 @@ ICEBERG = Prerequisite("Iceberg", "build/iceberg/lib/iceberg-core-*[0-9].jar", "
 JAEGER = Prerequisite("Jaeger", "build/jaeger/bin/jaeger-all-in-one", "make jaeger-peer", "version")
 JAVA = Prerequisite("Java", "java", "apt-get install default-jre-headless", "-version")
 KAFKA = Prerequisite("Kafka", "build/kafka/lib/kafka_2*.jar", "make kafka-peer", "")
+MINISTACK = Prerequisite(
+    "MiniStack", "build/ministack/lib/python*/site-packages/ministack-*.dist-info", "make ministack-peer", ""
+)
 MOTO = Prerequisite("moto", "build/moto/lib/python*/site-packages/moto-*.dist-info", "make moto-peer", "")
 NGINX = Prerequisite("nginx", "nginx", "apt-get install nginx-light", "-v")
 NODE = Prerequisite("Node.js", "node", "apt-get install nodejs", "--version")
@@ -65,7 +68,9 @@ REDIS = Prerequisite("Redis", "redis-server", "apt-get install redis-server", "-
 REDIS_TOOLS = Prerequisite("redis-benchmark", "redis-benchmark", "apt-get install redis-tools")
 SEAWEEDFS = Prerequisite("SeaweedFS", "build/seaweedfs/bin/weed", "make seaweedfs-peer", "version")
 STORAGE_PEERS = Prerequisite("the RocksDB and LMDB environment", "build/peers/bin/python", "make peers")
+SUITES = Prerequisite("the projects' test suites", "build/bench-suites/.stamp", "make suite-sources")
 TASKSET = Prerequisite("taskset", "taskset", "apt-get install util-linux")
+UNSHARE = Prerequisite("unshare", "unshare", "apt-get install util-linux")
 WRK = Prerequisite("wrk", "wrk", "apt-get install wrk")
 
 

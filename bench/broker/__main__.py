@@ -92,6 +92,9 @@ def workloads(*, quick: bool) -> Iterator[Workload]:
                 )
             headline = "broker: consume 1 KiB" if (size, partitions) == (1024, 12) else ""
             yield Workload(f"consume {shape}, MB/s", f"consume {topic}", headline=headline)
+            if headline:
+                name = f"consume {shape}, 10 ms of backoff, MB/s"
+                yield Workload(name, f"consume {topic} --backoff-ms=10", headline=f"{headline}, 10 ms of backoff")
     for rate in (2000,) if quick else (200, 2000):
         for percentile in ("p50", "p99"):
             name = f"end-to-end latency at {rate:,} messages/s, {percentile}, ms"

@@ -86,7 +86,14 @@ def produce(options: argparse.Namespace) -> dict[str, float]:
 
 def consume(options: argparse.Namespace) -> dict[str, float]:
     """Consumes from the beginning until the end of the topic or the time limit."""
-    consumer = Consumer({"bootstrap.servers": options.bootstrap, "group.id": "bench", "enable.auto.commit": False})
+    consumer = Consumer(
+        {
+            "bootstrap.servers": options.bootstrap,
+            "group.id": "bench",
+            "enable.auto.commit": False,
+            "fetch.queue.backoff.ms": options.backoff_ms,
+        }
+    )
     assigned = [TopicPartition(options.topic, number, OFFSET_BEGINNING) for number in range(options.partitions)]
     available = sum(consumer.get_watermark_offsets(each, READY_S_MAX)[1] for each in assigned)
     consumer.assign(assigned)
@@ -168,6 +175,7 @@ def main() -> None:
     parser.add_argument("--size", type=int, default=1024)
     parser.add_argument("--acks", default="all")
     parser.add_argument("--rate", type=float, default=200)
+    parser.add_argument("--backoff-ms", type=int, default=1000, help="the consumer's pause when its queue is full")
     parser.add_argument("--seconds", type=float, default=10)
     parser.add_argument("--messages", type=int, default=math.inf, help="the maximum number of messages to produce")
     options = parser.parse_args()

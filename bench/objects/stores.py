@@ -1,4 +1,4 @@
-"""The systems under test: Orrery and SeaweedFS with their default durability, and nginx serving static files."""
+"""The systems under test: Orrery, SeaweedFS and MiniStack with their default durability, and nginx serving files."""
 
 import json
 import os
@@ -12,7 +12,7 @@ from typing import Protocol
 from bench.prerequisites import SEAWEEDFS
 from net.s3.signature import Credentials
 from tests.conformance.clusters import ORRERY, accepts_connections, wait_for
-from tests.unit.free_ports import free_block
+from tests.unit.free_ports import free_block, free_port
 
 START_S_MAX = 60.0
 CREDENTIALS = Credentials("benchmark", "benchmark-secret")
@@ -109,6 +109,25 @@ class SeaweedFs(SingleProcess):
         self._process.wait()
         for socket in self._sockets:
             socket.unlink(missing_ok=True)
+
+
+class MiniStack(SingleProcess):
+    """An emulator of AWS that keeps objects in memory."""
+
+    def __init__(self, folder: Path) -> None:
+        port = free_port()
+        folder.mkdir(parents=True)
+        super().__init__(
+            folder,
+            [os.path.abspath("build/ministack/bin/ministack")],
+            port,
+            GATEWAY_PORT=str(port),
+            BIND_HOST="127.0.0.1",
+            IOT_MTLS_ENABLED="0",  # It would listen on a fixed port.
+            SFTP_ENABLED="0",
+            DOCKER_HOST=f"unix://{folder}/absent.sock",  # It would remove the containers of other instances.
+            TMPDIR=str(folder),
+        )
 
 
 class Nginx(SingleProcess):
