@@ -46,7 +46,7 @@ _WORD_LISTS = (
     "filter",
     "char_filter",
 )
-_BUILT_IN_OPTIONS = {"stopwords_path", "stopwords_case", "stem_exclusion", "stem_exclusion_path", "version"}
+_BUILT_IN_OPTIONS = ("stopwords_path", "stopwords_case", "stem_exclusion", "stem_exclusion_path", "version")
 """The options of OpenSearch's built-in analyzers, besides those that `_built_in` reads. It ignores all others."""
 NORMALIZERS = (
     "lowercase",
@@ -233,7 +233,9 @@ class Analysis:
             tokenizer, filters = _built_in(kind, options)
         references = as_list(options.get("char_filter"))
         options.choice("position_increment_gap", (str(POSITION_GAP),), str(POSITION_GAP))
-        options.finish(*(() if kind == "custom" else options.unread.keys() - _BUILT_IN_OPTIONS))
+        if kind != "custom":
+            options.unread = {key: None for key in _BUILT_IN_OPTIONS if key in options.unread}
+        options.finish()
         if len(filters) > FILTERS_MAX or (len(references) > FILTERS_MAX and not self._is_first_format):
             raise unsupported(f"an analyzer with more than {FILTERS_MAX} filters")
         components = [self._component("char_filter", each) for each in references]
