@@ -51,6 +51,8 @@ class SpaceReclaimer:
                     threshold_bytes = inf
                     continue
                 async with self._lock:
+                    if shard.replica.group.is_restoring:  # The state does not describe the engine.
+                        continue
                     size = live_bytes(shard)
                     is_worthwhile = size < threshold_bytes or is_due(shard)
                     if is_worthwhile and size * FREE_SPACE_FACTOR < await self._disk.free_bytes("."):
@@ -63,7 +65,10 @@ class SpaceReclaimer:
 async def _compact(shard: Shard[RecordStateT]) -> None:
     engine = shard.engine
     try:
+        size_bytes = engine.size_bytes
         await engine.compact()
+        sizes = {"before_bytes": size_bytes, "after_bytes": engine.size_bytes}
+        _log.info("compacted a shard to free disk space", extra={"group": shard.group, **sizes})
     except OSError as error:
         if shard.disk.staging is None and engine is shard.engine:
             raise

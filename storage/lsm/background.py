@@ -62,7 +62,6 @@ class BackgroundWork:
         """
         self._progress = asyncio.Event()
         self._closed = False
-        self._compacting = True
         self._runs_merged_before = 0
         """The value of `counters.runs_merged` when the last compaction started."""
         self._pressure = compute_backlog(version.table_metas, options)
@@ -110,7 +109,7 @@ class BackgroundWork:
         return found.result()
 
     def schedule_compaction(self) -> None:
-        if self._compacting and "compact" not in self._tasks and self._pick_compaction() is not None:
+        if "compact" not in self._tasks and self._pick_compaction() is not None:
             self._ensure_task_running("compact", self._compact_all)
 
     async def wait_for_compaction(self) -> None:
@@ -121,24 +120,27 @@ class BackgroundWork:
         self._core.raise_if_failed()
 
     async def compact_everything(self) -> None:
-        """Merges all tables into one run. Raises OSError."""
+        """Merges all tables into one run. Raises OSError, also if the engine is closed meanwhile.
+
+        The merge is a task of the engine, because a cancelled caller must not interrupt an edit of the manifest.
+        """
         await self.wait_for_compaction()
-        self._compacting = False
-        try:
-            plan = pick_full_compaction(self._version.table_metas, self._options)
-            if plan is not None:
-                await self._run_or_fail(partial(self._compact, plan))
-        finally:
-            self._compacting = True
-        self._core.raise_if_failed()
-        self.schedule_compaction()
+        if (plan := pick_full_compaction(self._version.table_metas, self._options)) is not None:
+            self._ensure_task_running("compact", partial(self._compact, plan))
+            task = self._tasks.get("compact")
+            while task is not None and self._tasks.get("compact") is task:
+                await self.wait_for_progress()
+        self._raise_if_unusable()
 
     async def wait_for_progress(self) -> None:
         """Waits for background progress. Raises OSError if background work has failed or the engine is closed."""
+        self._raise_if_unusable()
+        await self._progress.wait()
+
+    def _raise_if_unusable(self) -> None:
         self._core.raise_if_failed()
         if self._closed:
             raise OSError("the engine is closed")
-        await self._progress.wait()
 
     def set_options(self, options: LsmOptions) -> None:
         self._options = options
@@ -248,7 +250,7 @@ class BackgroundWork:
     # Compaction
 
     async def _compact_all(self) -> None:
-        while self._compacting and (plan := self._pick_compaction()) is not None:
+        while (plan := self._pick_compaction()) is not None:
             await self._compact(plan)
 
     def _pick_compaction(self) -> CompactionPlan | None:

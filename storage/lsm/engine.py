@@ -101,7 +101,7 @@ class LsmEngine(EngineCore):
         """Yields unordered keys in [low, high), each with the approximate stored bytes that it represents.
 
         The keys come from table indexes and memtables, so they need not exist and no block is read. Overwritten and
-        deleted data counts until it is compacted.
+        deleted data counts until it is compacted. `with_memtables=False` saves the traversal of the memtables.
         """
         for table in self._version.tables.values():
             separators = table.reader.separators

@@ -295,19 +295,21 @@ def test_the_space_of_a_deleted_table_is_reclaimed_without_further_writes():
     simulate(scenario)
 
 
-def test_a_moved_half_of_a_split_leaves_no_copy_of_its_items(monkeypatch):
+@pytest.mark.parametrize("has_stream", [False, True])
+def test_a_moved_half_of_a_split_leaves_no_copy_of_its_items(monkeypatch, has_stream):
     monkeypatch.setattr("services.documents.execution.space.SPLIT_GARBAGE_BYTES_MIN", 1 << 16)
 
     async def scenario(cluster):
         def shards():
             return [shard for store in cluster.stores() for shard in store.shards.shards]
 
-        await cluster.create()
+        stream = {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}
+        await cluster.create(StreamSpecification=stream if has_stream else None)
         for name in range(100):
             await cluster.things("PutItem", Item={**key(name), "v": {"S": cluster.world.random.randbytes(10**4).hex()}})
         await cluster.until(lambda: all(len(store.shards.shards) > 1 for store in cluster.stores()))
         await asyncio.sleep(120)
-        assert sum(shard.engine.size_bytes for shard in shards()) < 1.3 * 3 * 100 * 20_000
+        assert sum(shard.engine.size_bytes for shard in shards()) < 1.3 * 3 * 100 * 20_000 * (1 + has_stream)
         assert len(await cluster.scan()) == 100
 
     simulate(scenario, nodes=6)

@@ -30,7 +30,7 @@ from storage.wal import Wal
 REWRITE_BYTES_MAX = 4 << 20
 """The size in bytes of live entries above which an idle group is snapshotted, not rewritten in the WAL."""
 KEPT_FILE_BYTES_MAX = 4 << 20
-"""The size up to which the file that an on-disk state was restored from stays until the next regular snapshot."""
+"""The size in bytes up to which an on-disk state keeps a received snapshot until its next regular one."""
 REBUILD_STEP_BYTES = 64 << 10
 """The log bytes that a state machine rebuild replays before it yields to the event loop."""
 RETRY_INTERVAL_S = 0.1

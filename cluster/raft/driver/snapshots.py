@@ -190,9 +190,9 @@ class SnapshotStore:
                 size_bytes += len(chunk)
                 yield chunk
 
-        async with aclosing(self.read(path, group, meta)) as chunks, aclosing(counted(chunks)) as own:
+        async with aclosing(self.read(path, group, meta)) as chunks, aclosing(counted(chunks)) as counted_chunks:
             try:
-                await machine.restore(own, meta.index)
+                await machine.restore(counted_chunks, meta.index)
             except ValueError as error:
                 raise ReplicaCorrupted(path, 0, f"the state machine rejected the snapshot: {error}") from error
         return size_bytes

@@ -17,7 +17,7 @@ from services.documents.state.shard import ItemShard
 GARBAGE_BYTES_MIN = 1 << 20
 """The size below which a shard's garbage does not justify a forced compaction."""
 SPLIT_GARBAGE_BYTES_MIN = 4 << 20
-"""The same for the other half of a split. It exceeds the error of the samples, one block for each kind of record."""
+"""The bytes that a shard may keep after a split. They exceed the samples' error, a block per kind of record."""
 
 
 def _entry_bytes(shard: Shard[ItemShard]) -> tuple[int, int]:
@@ -53,6 +53,10 @@ def _keeps_other_half(shard: Shard[ItemShard]) -> bool:
         low, high = state.record_range(prefix)
         for bounds in (prefix, low), (high, prefix_end(prefix)):
             other += sum(size for _, size in shard.engine.sample_keys(*bounds, with_memtables=False))
+    first = records.first_position(state.descriptor.first_index)  # The parent keeps all earlier stream records.
+    for key, size in shard.engine.sample_keys(records.CHANGE, prefix_end(records.CHANGE), with_memtables=False):
+        prefix = key[: 1 + ID_BYTES]  # A sample between two streams can be this short.
+        other += size if prefix < key < records.position_key(prefix, first) else 0
     return other > max(SPLIT_GARBAGE_BYTES_MIN, shard.engine.size_bytes // 3)
 
 
@@ -67,7 +71,8 @@ class ShardSpace:
         self._expires_s = -inf
 
     def needs_compaction(self, shard: Shard[ItemShard]) -> bool:
-        """Returns whether a compaction is due. If every node has all shards, the halves of a split share its files."""
+        """Returns whether a compaction is due."""
+        # If every node has all shards, the halves of a split share their files, and a compaction would free nothing.
         return _is_mostly_garbage(shard) or (self._store.shards.is_sparse and _keeps_other_half(shard))
 
     def live_bytes(self, shard: Shard[ItemShard]) -> int:

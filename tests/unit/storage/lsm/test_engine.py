@@ -144,6 +144,33 @@ async def test_obsolete_files_are_deleted_after_last_snapshot() -> None:
     await engine.close()
 
 
+@pytest.mark.parametrize("interruption", ["cancel", "close"])
+async def test_an_interrupted_full_compaction_leaves_the_engine_intact(interruption: str) -> None:
+    for steps in range(1000):
+        disk = SimDisk(random.Random(1))
+        engine = await open_engine(disk)
+        for value in b"1", b"2":
+            engine.put(b"a", value)
+            await engine.flush()
+        compaction = asyncio.create_task(engine.compact())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        if compaction.done():
+            await engine.close()
+            break
+        if interruption == "cancel":
+            compaction.cancel()
+            await asyncio.wait([compaction])
+            await engine.compact()
+        await engine.close()
+        (result,) = await asyncio.gather(compaction, return_exceptions=True)
+        assert result is None or isinstance(result, OSError | asyncio.CancelledError)
+        engine = await open_engine(disk)
+        assert engine.get(b"a") == b"2"
+        await engine.close()
+    assert 5 < steps < 999
+
+
 async def test_writes_stall_when_flushes_lag() -> None:
     disk = SimDisk(random.Random(1))
     engine = await open_engine(disk, frozen_memtables_max=1)
