@@ -346,7 +346,7 @@ bench-search: opensearch-peer ## compare the search service with OpenSearch (opt
 bench-small-objects: ministack-peer ## compare PutObject in the small profile with MiniStack and release 0.4
 bench-sqs: elasticmq-peer ## compare the SQS API of three brokers with ElasticMQ
 bench-storage: peers ## compare the storage engines with RocksDB and LMDB; writes to build/bench-storage (KEYS=1000000)
-bench-suites: suite-sources dynalite-peer ## time three projects' test suites on Orrery and on their usual servers (needs redis-server, etcd-server, etcd-client)
+bench-suites: suite-sources dynalite-peer ## time three projects' test suites on Orrery and on their usual servers (needs redis-server, etcd-server, etcd-client, nodejs, iproute2)
 bench-tables: iceberg-peer ## compare the catalog with Iceberg's reference REST servlet
 bench-tables-mirror: ## measure the CPU time and memory with which a mirror copies a million records
 bench-telemetry: jaeger-peer ## compare the telemetry service with Prometheus and Jaeger, and measure tracing overhead (needs prometheus)

@@ -413,14 +413,15 @@ BENCHMARKS = {
         "bench.suites",
         "The unchanged tests of [django-redis](https://github.com/jazzband/django-redis), "
         "[aetcd](https://github.com/martyanov/aetcd) and [aiodynamo](https://github.com/HENNGE/aiodynamo) run with "
-        "`orrery run`, and with one process of a server that the project's own CI uses. The time includes the start "
-        "and the end of the server, and is the median of two alternating rounds. Of the servers, only etcd calls "
-        "fsync. django-redis runs with two workers, and without the cases that need Sentinel or a Unix socket. One "
-        "test of aetcd, which pauses the members of a cluster, is omitted. aiodynamo skips its tests of transactions "
-        "on dynalite, whose delays for creating and deleting tables are set to 0.",
+        "`orrery run`, and with one process of a server that the project's tests support. The time is the median of "
+        "two alternating rounds. It includes the start of each server and Orrery's shutdown; the peers are killed. "
+        "Only etcd calls fsync. django-redis runs with two workers, and without the cases that need Sentinel or a Unix "
+        "socket. One test of aetcd, which pauses the members of a cluster, is omitted; those that fail on Orrery "
+        "activate alarms or create users. aiodynamo skips transactions and some conditions on dynalite, whose delays "
+        "for changes of tables are set to 0.",
         "--rounds 2",
         "--rounds 1 aiodynamo",
-        (needs.SUITES, needs.UNSHARE, needs.REDIS, needs.ETCD, needs.ETCDCTL, needs.DYNALITE, needs.NODE),
+        (needs.SUITES, needs.UNSHARE, needs.IP, needs.REDIS, needs.ETCD, needs.ETCDCTL, needs.DYNALITE, needs.NODE),
         timeout_s=1800,
     ),
     "explore": Benchmark(

@@ -67,10 +67,10 @@ def s3_server(variables: Mapping[str, str], pids: list[int]) -> Server:
 
 
 @contextmanager
-def run_fixture(python: str) -> Iterator[Server]:
+def run_fixture(python: str, folder: Path) -> Iterator[Server]:
     """Runs the `orrery.testing.Cluster` of an environment."""
-    command = [python, "-P", "-c", _HOLD_FIXTURE]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    command, environment = [python, "-P", "-c", _HOLD_FIXTURE], os.environ | {"TMPDIR": str(folder)}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as process:
         assert process.stdout is not None
         variables = json.loads(process.stdout.readline())
         yield s3_server(variables, [*descendants(process.pid, all_processes())])
@@ -123,11 +123,12 @@ def main() -> None:
     prerequisites.require(prerequisites.MINISTACK)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=os.environ.get("BENCH_DIR"))))
-        servers = {FIXTURE: stack.enter_context(run_fixture(sys.executable))}
+        servers = {FIXTURE: stack.enter_context(run_fixture(sys.executable, folder))}
         if reason := release_skip_reason(RELEASE):
             print(f"Skipping release {RELEASE}: {reason}", file=sys.stderr)
         else:
-            servers[f"{FIXTURE} of {RELEASE}"] = stack.enter_context(run_fixture(str(make_release(RELEASE).python)))
+            python = str(make_release(RELEASE).python)
+            servers[f"{FIXTURE} of {RELEASE}"] = stack.enter_context(run_fixture(python, folder))
         servers["`orrery up`, with fsync"] = stack.enter_context(run_small_profile(folder / "orrery"))
         peer = stack.enter_context(closing(MiniStack(folder / "ministack")))
         servers[PEER] = Server(peer.urls[0].removeprefix("http://"), peer.credentials, peer.pids)

@@ -43,6 +43,10 @@ class Suite(NamedTuple):
     server: str
     """The shell command that starts the peer."""
     variables: Mapping[str, str] = {}
+    peer_variables: Mapping[str, str] = {}
+    tools: tuple[needs.Prerequisite, ...] = ()
+    unsupported: frozenset[str] = frozenset()
+    """The tests that may fail on Orrery. Any other failure ends the benchmark."""
 
 
 SUITES = {
@@ -51,7 +55,23 @@ SUITES = {
         "tests -n 2 -k not(sentinel)and(not(usock))", "redis", 6379, needs.REDIS, "redis-server --bind 127.0.0.1 ::1"
     ),
     # The omitted test pauses the processes of a cluster that only the project's own launcher starts.
-    "aetcd": Suite("tests/integration -k not(test_get_key_with_serializable)", "etcd", 2379, needs.ETCD, "etcd"),
+    "aetcd": Suite(
+        "tests/integration -k not(test_get_key_with_serializable)",
+        "etcd",
+        2379,
+        needs.ETCD,
+        "etcd",
+        tools=(needs.ETCDCTL,),
+        unsupported=frozenset(
+            {
+                "test_auth",
+                "test_create_alarm_all_members",
+                "test_create_alarm_specific_member",
+                "test_disarm_alarm",
+                "test_list_alarms",
+            }
+        ),
+    ),
     "aiodynamo": Suite(
         "tests/integration",
         "dynamodb",
@@ -59,18 +79,23 @@ SUITES = {
         needs.DYNALITE,
         f"node '{os.path.abspath(needs.DYNALITE.location)}' --host 127.0.0.1 --port 8000 "
         "--createTableMs 0 --deleteTableMs 0 --updateTableMs 0",
-        {"DYNAMODB_URL": "http://127.0.0.1:8000", "DYNAMODB_FLAVOR": "dynalite"},
+        {"DYNAMODB_URL": "http://127.0.0.1:8000"},
+        {"DYNAMODB_FLAVOR": "dynalite"},
+        tools=(needs.NODE,),
     ),
 }
 
 
 class Run(NamedTuple):
+    """The duration and the outcome of one run of a suite."""
+
     seconds: float
     passed: int
     failed: frozenset[str]
 
 
 def run_suite(name: str, *, on_orrery: bool) -> Run:
+    """Starts a server and runs a suite. Exits if a test fails unexpectedly."""
     suite = SUITES[name]
     (source,) = (each for each in (ENVIRONMENT / "sources").glob(f"{name.replace('-', '_')}-*") if each.is_dir())
     with tempfile.TemporaryDirectory(prefix="orrery-bench-", dir=os.environ.get("BENCH_DIR")) as folder:
@@ -88,7 +113,7 @@ def run_suite(name: str, *, on_orrery: bool) -> Run:
         if on_orrery:
             variables |= {"ORRERY": str(ORRERY), "SERVICES": suite.service, "PORTS": f"{suite.service}={suite.port}"}
         else:
-            variables |= {"DATA": folder, "SERVER": suite.server, "PORT": str(suite.port)}
+            variables |= {"DATA": folder, "SERVER": suite.server, "PORT": str(suite.port), **suite.peer_variables}
         command = [*_NAMESPACES, "bash", "-c", _ON_ORRERY if on_orrery else _ON_PEER, name, *pytest]
         start_s = time.perf_counter()
         process = subprocess.run(
@@ -106,9 +131,10 @@ def run_suite(name: str, *, on_orrery: bool) -> Run:
         cases = ET.parse(report).findall(".//testcase") if report.exists() else []
     outcomes = [(case.attrib["name"].partition("[")[0], {each.tag for each in case}) for case in cases]
     passed = sum(not tags & {"failure", "error", "skipped"} for _, tags in outcomes)
-    if not passed or process.returncode not in (0, 1):
-        raise SystemExit(f"{name} did not run:\n{process.stdout[-3000:]}")
-    return Run(seconds, passed, frozenset(test for test, tags in outcomes if tags & {"failure", "error"}))
+    failed = frozenset(test for test, tags in outcomes if tags & {"failure", "error"})
+    if not passed or process.returncode not in (0, 1) or failed.difference(suite.unsupported if on_orrery else ()):
+        raise SystemExit(f"{name} failed:\n{process.stdout[-3000:]}")
+    return Run(seconds, passed, failed)
 
 
 def main() -> None:
@@ -119,7 +145,12 @@ def main() -> None:
     if unknown := set(options.names) - set(SUITES):
         parser.error(f"unknown suite: {', '.join(sorted(unknown))}")
     names = options.names or [*SUITES]
-    needs.require(needs.SUITES, needs.UNSHARE, needs.ETCDCTL, *(SUITES[name].peer for name in names))
+    needs.require(
+        needs.SUITES,
+        needs.UNSHARE,
+        needs.IP,
+        *(each for name in names for each in (SUITES[name].peer, *SUITES[name].tools)),
+    )
     rows, failures = [], []
     for name in names:
         peer, runs = SUITES[name].peer.name, defaultdict[bool, list[Run]](list)
@@ -133,12 +164,11 @@ def main() -> None:
         passed = (min(run.passed for run in runs[each]) for each in (True, False))
         rows.append((name, peer, ours, theirs, format_ratio(theirs / ours), *passed))
         record_headline(Headline(f"test suite of {name}", ours, peer, theirs, " s", lower_is_better=True))
-        for system, on_orrery in (("Orrery", True), (peer, False)):
-            if failed := sorted(frozenset[str]().union(*(run.failed for run in runs[on_orrery]))):
-                failures.append(f"- {name} on {system}: {', '.join(f'`{each}`' for each in failed)}")
+        if failed := sorted(frozenset[str]().union(*(run.failed for run in runs[True]))):
+            failures.append(f"- {name}: {', '.join(f'`{each}`' for each in failed)}")
     print_table(("suite", "peer", "Orrery, s", "peer, s", "speed", "passed on Orrery", "passed on the peer"), rows, 2)
     if failures:
-        print("Tests that failed in any round:\n", *failures, sep="\n")
+        print("These tests fail on Orrery:\n", *failures, sep="\n")
 
 
 if __name__ == "__main__":
