@@ -48,7 +48,7 @@ def test_the_first_valid_vector_sets_the_dimension():
         await succeed(call, "PUT", "/a/_mapping", definition["mappings"])
         assert (await succeed(call, "GET", "/a"))["a"]["mappings"]["properties"] == {"v": field | {"dims": 2}}
         for dims in (3, None):
-            await assert_rejected(call, "[dims]", "PUT", "/a/_mapping", {"properties": {"v": field | {"dims": dims}}})
+            await assert_rejected(call, "[dims]", "PUT", "/a/_mappings", {"properties": {"v": field | {"dims": dims}}})
 
     run_client(steps)
 

@@ -144,7 +144,8 @@ class IndexApi:
         rest.add_operation("indices.close", "POST", "/{index}/_close", self.close_index, EXPANSION_PARAMETERS)
         rest.add_operation("indices.open", "POST", "/{index}/_open", self.open_index, EXPANSION_PARAMETERS)
         parameters = f"{EXPANSION_PARAMETERS} include_type_name"
-        rest.add_operation("indices.put_mapping", "PUT POST", "/{index}/_mapping", self.put_mapping, parameters)
+        paths = "/{index}/_mapping /{index}/_mappings"
+        rest.add_operation("indices.put_mapping", "PUT POST", paths, self.put_mapping, parameters)
         rest.add_operation(
             "indices.put_settings", "PUT", "/_settings /{index}/_settings", self.put_settings, EXPANSION_PARAMETERS
         )

@@ -120,7 +120,9 @@ class Field:
                     raise ValueError(f"date[{value}] is {side} and cannot be stored in nanosecond resolution")
                 return nanos
             case "boolean":
-                return ("false", "true").index(as_text(value) or "false")
+                if (text := as_text(value)) not in ("", "false", "true"):
+                    raise ValueError(f"[{text[:100]}] is neither [true] nor [false]")
+                return int(text == "true")
             case "ip":
                 return encode_address(ipaddress.ip_address(as_text(value)))
         if isinstance(value, str) and not self.coerce:
