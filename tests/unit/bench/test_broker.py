@@ -17,6 +17,6 @@ def test_systems_alternate_and_headlines_are_medians(monkeypatch):
     monkeypatch.setattr(benchmark, "process_stat", lambda _: SimpleNamespace(rss_mib=1.0))
     clusters = {name: SimpleNamespace(name=name, pids=[1]) for name in ("a", "b")}
     results = benchmark.measure(clusters, 1.0, rounds=3, quick=True)
-    assert [name for name, _ in runs] == ["a", "b"] * 12
-    assert list(results["a"].values()) == [2.0, 2.0, 9.0, 2.0, 9.0, 9.0, 18.0, 1.0]
+    assert [name for name, _ in runs] == ["a", "b"] * 15
+    assert list(results["a"].values()) == [2.0, 2.0, 2.0, 9.0, 2.0, 9.0, 9.0, 18.0, 1.0]
     assert results["a"] == results["b"]
