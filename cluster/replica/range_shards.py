@@ -320,6 +320,21 @@ class RangeShards(ShardSet[RangeStateT]):
             if group not in self.by_group:
                 await self._open_group(group, origin)
 
+    async def delete_replica(self, group: int) -> None:
+        """First opens the children whose splits the replica has missed, because only it proves that they may vote.
+
+        A child needs that vote even while it is moving away from this member. It may decline, and is then called again.
+        """
+        shard, own = self.by_group[group], self._store.host.raft.member_id
+        for child, low in list(self.low_key_by_group.items()):
+            placement = self.placement(child)
+            is_missed = child not in self.by_group and shard.state.descriptor.contains(low)
+            if is_missed and placement and own in placement.holders and not self._is_moved_away(child):
+                await self.open_moved_replica(child)
+                if child not in self.by_group:
+                    return
+        await super().delete_replica(group)
+
     # Proposing splits
 
     def try_split(self, key: bytes) -> bool:
