@@ -118,9 +118,9 @@ class PlacedCluster(SimCluster):
         voters = {shard.group: shard.voters for shard in shards}
         return Plan([move for move in self._requested if move.sources[0] in voters[move.group]])
 
-    async def start_move(self, sources, target=0):
-        self._requested = [Move(SHARD, target and self.id(target), tuple(map(self.id, sources)), "test")]
-        await self.until(lambda: sources[0] not in self.voters(), "the move to start")
+    async def start_move(self, sources, target=0, group=SHARD):
+        self._requested = [Move(group, target and self.id(target), tuple(map(self.id, sources)), "test")]
+        await self.until(lambda: sources[0] not in self.voters(group), "the move to start")
         self._requested = []
 
     async def move(self, sources, target=0):

@@ -13,6 +13,7 @@ from cluster.raft.driver.startup import MOVED_HERE
 from cluster.replica import ReplicaError, range_shards
 from cluster.replica.member_table import Placement
 from cluster.replica.shard_router import ShardRouter
+from cluster.replica.shards import ShardSet
 from cluster.service.member_reconciler import MemberReconciler
 from cluster.service.member_service import MemberTableReconciler
 from cluster.service.placed import MARKER
@@ -125,6 +126,22 @@ async def deposed_leader_reports_a_reverted_move(cluster):
     await cluster.audit(*range(1, 7))
 
 
+async def member_misses_a_split_and_leaves_both_shards(cluster):
+    cluster.isolate(SHARD, [3])
+    cluster.isolate(TABLE, [3])
+    assert await cluster.call(cluster.host(1), lambda: cluster.service(1).lists.try_split(b"g"))
+    await cluster.until(lambda: len(cluster.table().shards) == 2, "the child's placement")
+    (child,) = cluster.table().shards.keys() - {SHARD}
+    cluster.isolate(child, [6])
+    await cluster.start_move([3], 6, child)
+    await cluster.move([3], 6)
+    cluster.host(2).crash()
+    cluster.reconnect(TABLE)
+    await cluster.until(lambda: not cluster.replica(3), "the deletion")
+    await asyncio.sleep(10)
+    await cluster.write(1, b"z")  # The child's quorum needs node 3.
+
+
 async def holder_dies_before_it_replies(cluster):
     await cluster.write(4)
     machine = cluster.service(1).lists.by_group[SHARD].machine
@@ -175,6 +192,10 @@ SAFEGUARDS = {
     "confirm a completed move": (
         deposed_leader_reports_a_reverted_move,
         lambda: patch.object(LocalReplicas, "_completed_epoch", _unconfirmed_epoch),
+    ),
+    "open children before deleting": (
+        member_misses_a_split_and_leaves_both_shards,
+        lambda: patch.object(range_shards.RangeShards, "delete_replica", ShardSet.delete_replica),
     ),
     "propose once": (
         holder_dies_before_it_replies,
