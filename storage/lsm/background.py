@@ -7,6 +7,7 @@ because the state of the files is unknown after a failed sync.
 """
 
 import asyncio
+import logging
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from functools import partial
@@ -25,7 +26,7 @@ from storage.lsm.core import EngineCore
 from storage.lsm.manifest import Manifest
 from storage.lsm.memtable import Memtable
 from storage.lsm.options import LsmOptions
-from storage.lsm.run_builder import TablePlacement, write_merged_run
+from storage.lsm.run_builder import RunDoesNotFit, TablePlacement, spare_bytes, write_merged_run
 from storage.lsm.tables import TableDirectory
 from storage.lsm.version import Table, Version, iter_run_chunks
 
@@ -36,6 +37,12 @@ COMPACT_BEGIN = register("lsm.compact.begin")
 COMPACT_BUILT = register("lsm.compact.built")
 COMPACT_DONE = register("lsm.compact.done")
 BEFORE_REMOVE = register("lsm.before_remove")
+
+SPACE_POLL_INTERVAL_S = 5.0
+_SPACE_TASK = "wait for space"
+"""The task during which only a full compaction can start."""
+
+_log = logging.getLogger(__name__)
 
 Work = Callable[[], Coroutine[object, object, None]]
 
@@ -55,7 +62,7 @@ class BackgroundWork:
         self._editing = asyncio.Lock()
         self._flushing = asyncio.Lock()
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        """The running tasks by name: "flush", "compact" and "sweep"."""
+        """The running tasks by name: "flush", "compact", "sweep" and `_SPACE_TASK`."""
         self._checkpoints: defaultdict[Memtable, list[asyncio.Future[Version]]] = defaultdict(list)
         """Pending checkpoint requests by frozen memtable. Each future receives its own reference to the version that
         includes that memtable and nothing newer.
@@ -147,7 +154,9 @@ class BackgroundWork:
 
     def write_delay_ms(self) -> float:
         """Returns the delay in milliseconds that throttles writes, or infinity if writes are stalled."""
-        return compute_write_delay_ms(self.flush_backlog, self._pressure, self._options)
+        # A postponed compaction must not stop the deletions that would free the space for it.
+        pressure = CompactionBacklog(0, 0) if _SPACE_TASK in self._tasks else self._pressure
+        return compute_write_delay_ms(self.flush_backlog, pressure, self._options)
 
     @property
     def flush_backlog(self) -> int:
@@ -251,9 +260,28 @@ class BackgroundWork:
 
     async def _compact_all(self) -> None:
         while (plan := self._pick_compaction()) is not None:
-            await self._compact(plan)
+            try:
+                await self._compact(plan, is_optional=True)
+            except RunDoesNotFit:
+                _log.warning("a compaction is postponed, because the disk is full", extra={"path": self._tables.path})
+                self._ensure_task_running(_SPACE_TASK, partial(self._wait_for_space, plan))
+                return
+
+    async def _wait_for_space(self, plan: CompactionPlan) -> None:
+        """Returns when a compaction's inputs fit on the disk, are gone, or may have shrunk through new deletions."""
+
+        def count_deletions() -> int:
+            return sum(meta.deletions + meta.range_deletes for meta in self._version.table_metas)
+
+        size_bytes, deletions = sum(meta.size_bytes for meta in plan.inputs), count_deletions()
+        while count_deletions() == deletions and plan.inputs[0].number in self._version.tables:
+            await asyncio.sleep(SPACE_POLL_INTERVAL_S)
+            if await spare_bytes(self._tables.disk, self._tables.path) > size_bytes:
+                return
 
     def _pick_compaction(self) -> CompactionPlan | None:
+        if _SPACE_TASK in self._tasks:
+            return None
         runs_merged = self.counters.runs_merged - self._runs_merged_before
         return pick_compaction(
             self._version.table_metas, self._options, runs_merged=runs_merged, is_quiet=self._is_quiet
@@ -269,7 +297,7 @@ class BackgroundWork:
         if not self._closed:
             self._quiet_timer = self._loop.call_later(self._options.quiet_s, self._on_idle)
 
-    async def _compact(self, plan: CompactionPlan) -> None:
+    async def _compact(self, plan: CompactionPlan, *, is_optional: bool = False) -> None:
         failpoint(COMPACT_BEGIN)
         self._runs_merged_before = self.counters.runs_merged
         removed = tuple(meta.number for meta in plan.inputs)
@@ -283,7 +311,7 @@ class BackgroundWork:
                 self._tables,
                 runs,
                 [iter_run_chunks(run) for run in runs],
-                TablePlacement(level=plan.level, run=0, now_ms=self._core.now_ms()),
+                TablePlacement(level=plan.level, run=0, now_ms=self._core.now_ms(), is_optional=is_optional),
                 operator=self._core.operator,
                 bottom=plan.bottom,
             )

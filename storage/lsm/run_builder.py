@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 from itertools import chain
 
-from runtime import File
+from runtime import Disk, File
 from runtime.failpoints import failpoint, register
 from storage.engine import MergeOperator
 from storage.lsm.catalog import TableMeta, table_name
@@ -17,8 +17,16 @@ from storage.lsm.tables import TableDirectory
 from structures.range_set import RangeSet
 
 WRITE_BYTES = 1 << 20
+UNCHECKED_BYTES_MAX = 4 << 20
+"""The bytes that a compaction may write however full the disk is, so that one which mostly drops data can finish."""
+HEADROOM_BYTES_MAX, HEADROOM_DIVISOR = 64 << 20, 20
+"""The free bytes that a compaction leaves to flushes and logs, and the divisor of the disk's size that limits them."""
 
 BEFORE_TABLE_SYNC = register("lsm.table.before_sync")
+
+
+class RunDoesNotFit(Exception):
+    """A run would have filled the disk. Its files have been removed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,6 +36,13 @@ class TablePlacement:
     level: int
     run: int
     now_ms: int
+    is_optional: bool = False
+    """Whether to raise RunDoesNotFit instead of using the last free space."""
+
+
+async def spare_bytes(disk: Disk, path: str) -> int:
+    """Returns the free space that an optional run may use. It is negative on a nearly full disk."""
+    return await disk.free_bytes(path) - min(HEADROOM_BYTES_MAX, await disk.total_bytes(path) // HEADROOM_DIVISOR)
 
 
 async def write_merged_run(
@@ -66,6 +81,7 @@ async def build_run(
     metas: list[TableMeta] = []
     low: bytes | None = None
     pending: _PendingTable | None = None
+    finished_bytes, checked_bytes = 0, UNCHECKED_BYTES_MAX
     try:
         async for columns in merged:
             if not columns.keys:
@@ -74,16 +90,30 @@ async def build_run(
                 high = columns.keys[0]
                 metas.append(await pending.finish(range_deletes.ranges_within(low, high)))
                 pending, low = None, high
+                finished_bytes += metas[-1].size_bytes
             if pending is None:
                 pending = await _PendingTable.create(tables, place)
             for parts in pending.writer.add(columns):
                 await pending.buffer_parts(parts)
+                written_bytes = finished_bytes + pending.writer.written_bytes
+                if place.is_optional and written_bytes > checked_bytes:
+                    checked_bytes = written_bytes + WRITE_BYTES
+                    if await spare_bytes(tables.disk, tables.path) < 0:
+                        raise RunDoesNotFit
         rest = range_deletes.ranges_within(low, None)
         if pending is None and rest:
             pending = await _PendingTable.create(tables, place)
         if pending is not None:
             metas.append(await pending.finish(rest))
             pending = None
+    except RunDoesNotFit:
+        assert pending is not None
+        abandoned, pending = pending, None
+        await abandoned.file.close()
+        for number in (*(meta.number for meta in metas), abandoned.number):
+            await tables.disk.remove(f"{tables.path}/{table_name(number)}")
+        await tables.disk.sync_directory(tables.path)  # A file system can hold the blocks until then.
+        raise
     finally:
         if pending is not None:
             await pending.file.close()
@@ -98,7 +128,7 @@ class _PendingTable:
     def __init__(self, number: int, file: File, writer: TableWriter, place: TablePlacement) -> None:
         self.file = file
         self.writer = writer
-        self._number = number
+        self.number = number
         self._placement = place
         self._parts: list[bytes] = []
         self._parts_bytes = 0
@@ -131,7 +161,7 @@ class _PendingTable:
             lows.append(properties.smallest)
             highs.append(properties.largest + b"\0")
         return TableMeta(
-            number=self._number,
+            number=self.number,
             table_id=properties.table_id,
             level=self._placement.level,
             run=self._placement.run,

@@ -171,6 +171,40 @@ async def test_an_interrupted_full_compaction_leaves_the_engine_intact(interrupt
     assert 5 < steps < 999
 
 
+@pytest.mark.parametrize("relief", ["space", "deletion"])
+async def test_a_compaction_that_does_not_fit_returns_its_space_and_stops_no_write(monkeypatch, relief: str) -> None:
+    monkeypatch.setattr("storage.lsm.run_builder.UNCHECKED_BYTES_MAX", 1000)
+    monkeypatch.setattr("storage.lsm.run_builder.WRITE_BYTES", 1000)
+    monkeypatch.setattr("storage.lsm.background.SPACE_POLL_INTERVAL_S", 0.001)
+    disk, values = SimDisk(random.Random(1)), random.Random(2)
+    disk.capacity_bytes = 10_000_000
+    stops = {"level0_tables_compact": 6, "level0_tables_slow": 6, "level0_tables_stop": 7}
+    engine = await open_engine(
+        disk, memtable_bytes_max=1 << 24, level1_bytes=1 << 24, table_bytes_max=1 << 20, quiet_s=600, **stops
+    )
+    async with asyncio.timeout(30):
+        for run in range(8):
+            for number in range(100):
+                engine.put(b"%03d-%d" % (number, run), values.randbytes(10_000))
+            await engine.flush()
+            await engine.wait_until_idle()
+            await engine.throttle()
+        assert not metrics_of(engine)["compactions"]
+        assert disk.used_bytes < engine.size_bytes + 20_000
+        if relief == "space":
+            disk.capacity_bytes *= 2
+        else:
+            batch = WriteBatch()
+            batch.delete_range(b"000", b"099")
+            engine.write(batch)
+            await engine.flush()
+        await until(lambda: metrics_of(engine)["compactions"])
+    await engine.close()
+    engine = await open_engine(disk)
+    assert len(list(engine.scan())) == (800 if relief == "space" else 8)
+    await engine.close()
+
+
 async def test_writes_stall_when_flushes_lag() -> None:
     disk = SimDisk(random.Random(1))
     engine = await open_engine(disk, frozen_memtables_max=1)
