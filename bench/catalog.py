@@ -416,9 +416,9 @@ BENCHMARKS = {
         "`orrery run`, and with one process of a server that the project's tests support. The time is the median of "
         "two alternating rounds. It includes the start of each server and Orrery's shutdown; the peers are killed. "
         "Only etcd calls fsync. django-redis runs with two workers, and without the cases that need Sentinel or a Unix "
-        "socket. One test of aetcd, which pauses the members of a cluster, is omitted; those that fail on Orrery "
+        "socket. One test of aetcd, which pauses the members of a cluster, is omitted. Its tests that fail on Orrery "
         "activate alarms or create users. aiodynamo skips transactions and some conditions on dynalite, whose delays "
-        "for changes of tables are set to 0.",
+        "for creating, updating and deleting tables are set to 0.",
         "--rounds 2",
         "--rounds 1 aiodynamo",
         (needs.SUITES, needs.UNSHARE, needs.IP, needs.REDIS, needs.ETCD, needs.ETCDCTL, needs.DYNALITE, needs.NODE),

@@ -303,7 +303,7 @@ class RangeShards(ShardSet[RangeStateT]):
 
     async def open_moved_replica(self, group: int) -> None:
         low, own = self.low_key_by_group[group], self._store.host.raft.member_id
-        origin = MOVED_HERE
+        origin, was_removed = MOVED_HERE, self._is_moved_away(group)
         for shard in self.shards:
             replica, placement = shard.replica, self.placement(shard.group)
             if not shard.state.descriptor.contains(low) or replica.recovery_status or replica.group.is_restoring:
@@ -312,27 +312,33 @@ class RangeShards(ShardSet[RangeStateT]):
             is_following = replica.leadership.leader and (placement is None or own in placement.voters)
             if is_following or replica.status.applied_index < replica.status.commit_index:
                 return  # Applying the split is faster than receiving a snapshot.
-            if not self._is_moved_away(group):
+            if not was_removed:
                 # Its log is intact and older than the split, so an earlier log of the shard would still be there.
                 origin = GroupOrigin(SnapshotMeta(), is_first_log=True)
         await self._open_missing_children()
         async with self._opening:
-            if group not in self.by_group:
+            # Another task can have opened and deleted the replica meanwhile.
+            if group not in self.by_group and self._is_moved_away(group) == was_removed:
                 await self._open_group(group, origin)
 
     async def delete_replica(self, group: int) -> None:
-        """First opens the children whose splits the replica has missed, because only it proves that they may vote.
+        """Opens the children of the splits that a replica has missed, and then deletes the replica.
 
-        A child needs that vote even while it is moving away from this member. It may decline, and is then called again.
+        Only the parent's log proves that this member has never voted in a child, and the child's quorum can need that
+        vote until its move is complete. Returns without deleting if a child cannot be opened yet; the caller retries.
         """
         shard, own = self.by_group[group], self._store.host.raft.member_id
+        if shard.replica.group.is_restoring:
+            return
         for child, low in list(self.low_key_by_group.items()):
             placement = self.placement(child)
             is_missed = child not in self.by_group and shard.state.descriptor.contains(low)
             if is_missed and placement and own in placement.holders and not self._is_moved_away(child):
                 await self.open_moved_replica(child)
                 if child not in self.by_group:
+                    _log.debug("a deletion waits for a child of the shard", extra={"group": group, "child": child})
                     return
+        await self._open_missing_children()
         await super().delete_replica(group)
 
     # Proposing splits

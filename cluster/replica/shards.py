@@ -219,7 +219,9 @@ class ShardSet(Generic[RecordStateT]):
         raise NotImplementedError
 
     async def delete_replica(self, group: int) -> None:
-        """Deletes the replica of a shard that has moved to other members. Raises HostStopped, SyncFailed, OSError."""
+        """Deletes the replica of a shard that has moved to other members. It may return without deleting, and the
+        caller then retries. Raises HostStopped, SyncFailed, OSError.
+        """
         await self._store.host.delete_replica(group, self._path(group))
 
     def _path(self, group: int) -> str:

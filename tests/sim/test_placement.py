@@ -138,8 +138,11 @@ async def member_misses_a_split_and_leaves_both_shards(cluster):
     cluster.host(2).crash()
     cluster.reconnect(TABLE)
     await cluster.until(lambda: not cluster.replica(3), "the deletion")
-    await asyncio.sleep(10)
+    await asyncio.sleep(10)  # The child elects a leader.
     await cluster.write(1, b"z")  # The child's quorum needs node 3.
+    cluster.reconnect(child)
+    cluster.boot(cluster.host(2))
+    await cluster.until(lambda: not cluster.replica(3, child), "the child's deletion")
 
 
 async def holder_dies_before_it_replies(cluster):
