@@ -157,12 +157,16 @@ def can_reorder_parts(analyzer: Analyzer) -> bool:
     earlier component has changed the word's length.
     """
     changes_length = False
-    for section, kind, options in analyzer.components:
-        combines = any(str(options.get(key)).lower() == "true" for key in _COMBINING_OPTIONS)
-        if kind == "word_delimiter" and combines and changes_length:
+    for component in analyzer.components:
+        if changes_length and _sorts_parts(component):
             return True
-        changes_length |= section != "tokenizer" and kind not in ("lowercase", "stop")
+        changes_length |= component.section != "tokenizer" and component.kind not in ("lowercase", "stop")
     return False
+
+
+def _sorts_parts(component: Component) -> bool:
+    _, kind, options = component
+    return kind == "word_delimiter" and any(str(options.get(key)).lower() == "true" for key in _COMBINING_OPTIONS)
 
 
 def require_same_synonyms(old: Analyzer, current: Analyzer) -> None:
@@ -277,6 +281,10 @@ def _has_other_positions(component: Component, token_filter: TokenFilter, tokens
     return isinstance(token_filter, WordDelimiter) and not is_sequence and list(token_filter(tokens)) != tokens
 
 
+def _splits_a_word(token_filter: TokenFilter, tokens: list[Token]) -> bool:
+    return any([*islice(token_filter([token]), 1, 2)] for token in tokens)
+
+
 def reference_terms(analyzer: Analyzer, text: str, is_phrase: bool = False) -> list[tuple[str, int]]:
     """Returns OpenSearch's terms and positions for an analyzer of the current format. Raises Approximate."""
     if analyzer.is_standard and text.isascii() and "_" not in text and len(text) <= TOKEN_LENGTH_DEFAULT:
@@ -303,6 +311,8 @@ def _reference_tokens(
             raise Approximate(_label(component))
         if _has_other_positions(component, token_filter, tokens):
             raise Approximate(_label(component))
+        if _sorts_parts(component) and can_reorder_parts(analyzer) and _splits_a_word(token_filter, tokens):
+            raise Approximate(f"a word that {_label(component)} splits after a possible change of its length")
         before = tokens
         if component.kind in _ONE_TO_ONE:
             tokens = [new for token in tokens for new in [*token_filter([token])] or [token._replace(term="")]]

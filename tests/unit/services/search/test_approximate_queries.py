@@ -220,6 +220,9 @@ def test_a_phrase_is_rejected_if_opensearch_can_reorder_the_parts_of_a_word():
     keeps_word = {"type": "word_delimiter", "preserve_original": True}
     assert_rejected(analyzed("asciifolding", keeps_word), 'v:"grosse rote"')
     plan(analyzed("asciifolding", keeps_word), "v:grosse")
+    own = {"tokenizer": "whitespace", "filter": ["asciifolding", keeps_word]}
+    assert_rejected(analyzed(**own), {"match": {"v": {"query": "große-rote-tür", "operator": "and"}}})
+    assert_rejected(TEXT | {"search_analyzer": "own", "analyzer": "standard"}, 'v:"große-rote-tür"', own=own)
     plan(analyzed("lowercase", keeps_word, "asciifolding"), 'v:"grosse rote"')
 
 
