@@ -39,6 +39,8 @@ COMPACT_DONE = register("lsm.compact.done")
 BEFORE_REMOVE = register("lsm.before_remove")
 
 SPACE_POLL_INTERVAL_S = 5.0
+FULL_COMPACTION_HEADROOM_SHARE = 0.25
+"""The share of the headroom that a full compaction leaves. It can use more than others, because it frees the most."""
 _SPACE_TASK = "wait for space"
 """The task during which only a full compaction can start."""
 
@@ -127,13 +129,13 @@ class BackgroundWork:
         self._core.raise_if_failed()
 
     async def compact_everything(self) -> None:
-        """Merges all tables into one run. Raises OSError, also if the engine is closed meanwhile.
+        """Merges all tables into one run, if it fits on the disk. Raises OSError, also if the engine is closed.
 
         The merge is a task of the engine, because a cancelled caller must not interrupt an edit of the manifest.
         """
         await self.wait_for_compaction()
         if (plan := pick_full_compaction(self._version.table_metas, self._options)) is not None:
-            self._ensure_task_running("compact", partial(self._compact, plan))
+            self._ensure_task_running("compact", partial(self._compact_fully, plan))
             task = self._tasks.get("compact")
             while task is not None and self._tasks.get("compact") is task:
                 await self.wait_for_progress()
@@ -261,11 +263,17 @@ class BackgroundWork:
     async def _compact_all(self) -> None:
         while (plan := self._pick_compaction()) is not None:
             try:
-                await self._compact(plan, is_optional=True)
+                await self._compact(plan, headroom_share=1)
             except RunDoesNotFit:
                 _log.warning("a compaction is postponed, because the disk is full", extra={"path": self._tables.path})
                 self._ensure_task_running(_SPACE_TASK, partial(self._wait_for_space, plan))
                 return
+
+    async def _compact_fully(self, plan: CompactionPlan) -> None:
+        try:
+            await self._compact(plan, headroom_share=FULL_COMPACTION_HEADROOM_SHARE)
+        except RunDoesNotFit:
+            _log.warning("a full compaction is abandoned, because the disk is full", extra={"path": self._tables.path})
 
     async def _wait_for_space(self, plan: CompactionPlan) -> None:
         """Returns when a compaction's inputs fit on the disk, are gone, or may have shrunk through new deletions."""
@@ -297,7 +305,7 @@ class BackgroundWork:
         if not self._closed:
             self._quiet_timer = self._loop.call_later(self._options.quiet_s, self._on_idle)
 
-    async def _compact(self, plan: CompactionPlan, *, is_optional: bool = False) -> None:
+    async def _compact(self, plan: CompactionPlan, *, headroom_share: float) -> None:
         failpoint(COMPACT_BEGIN)
         self._runs_merged_before = self.counters.runs_merged
         removed = tuple(meta.number for meta in plan.inputs)
@@ -311,7 +319,7 @@ class BackgroundWork:
                 self._tables,
                 runs,
                 [iter_run_chunks(run) for run in runs],
-                TablePlacement(level=plan.level, run=0, now_ms=self._core.now_ms(), is_optional=is_optional),
+                TablePlacement(level=plan.level, run=0, now_ms=self._core.now_ms(), headroom_share=headroom_share),
                 operator=self._core.operator,
                 bottom=plan.bottom,
             )

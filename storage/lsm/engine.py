@@ -177,7 +177,7 @@ class LsmEngine(EngineCore):
             background.schedule_cleanup()
 
     async def compact(self) -> None:
-        """Flushes, then merges all tables into one run without obsolete entries. Raises OSError."""
+        """Flushes, then merges all tables into one run without obsolete entries, if it fits. Raises OSError."""
         await self.flush()
         await self._background.compact_everything()
 

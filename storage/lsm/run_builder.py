@@ -36,13 +36,14 @@ class TablePlacement:
     level: int
     run: int
     now_ms: int
-    is_optional: bool = False
-    """Whether to raise RunDoesNotFit instead of using the last free space."""
+    headroom_share: float = 0
+    """The share of the headroom that must stay free, or RunDoesNotFit is raised. With 0, the run can fill the disk."""
 
 
-async def spare_bytes(disk: Disk, path: str) -> int:
-    """Returns the free space that an optional run may use. It is negative on a nearly full disk."""
-    return await disk.free_bytes(path) - min(HEADROOM_BYTES_MAX, await disk.total_bytes(path) // HEADROOM_DIVISOR)
+async def spare_bytes(disk: Disk, path: str, headroom_share: float = 1) -> float:
+    """Returns the free space that a compaction may use. It is negative on a nearly full disk."""
+    headroom_bytes = min(HEADROOM_BYTES_MAX, await disk.total_bytes(path) // HEADROOM_DIVISOR)
+    return await disk.free_bytes(path) - headroom_bytes * headroom_share
 
 
 async def write_merged_run(
@@ -96,9 +97,9 @@ async def build_run(
             for parts in pending.writer.add(columns):
                 await pending.buffer_parts(parts)
                 written_bytes = finished_bytes + pending.writer.written_bytes
-                if place.is_optional and written_bytes > checked_bytes:
+                if place.headroom_share and written_bytes > checked_bytes:
                     checked_bytes = written_bytes + WRITE_BYTES
-                    if await spare_bytes(tables.disk, tables.path) < 0:
+                    if await spare_bytes(tables.disk, tables.path, place.headroom_share) < 0:
                         raise RunDoesNotFit
         rest = range_deletes.ranges_within(low, None)
         if pending is None and rest:

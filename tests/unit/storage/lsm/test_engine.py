@@ -175,6 +175,7 @@ async def test_an_interrupted_full_compaction_leaves_the_engine_intact(interrupt
 async def test_a_compaction_that_does_not_fit_returns_its_space_and_stops_no_write(monkeypatch, relief: str) -> None:
     monkeypatch.setattr("storage.lsm.run_builder.UNCHECKED_BYTES_MAX", 1000)
     monkeypatch.setattr("storage.lsm.run_builder.WRITE_BYTES", 1000)
+    monkeypatch.setattr("storage.lsm.table_writer._BLOCKS_SLICE_BYTES", 10_000)
     monkeypatch.setattr("storage.lsm.background.SPACE_POLL_INTERVAL_S", 0.001)
     disk, values = SimDisk(random.Random(1)), random.Random(2)
     disk.capacity_bytes = 10_000_000
@@ -189,6 +190,7 @@ async def test_a_compaction_that_does_not_fit_returns_its_space_and_stops_no_wri
             await engine.flush()
             await engine.wait_until_idle()
             await engine.throttle()
+        await engine.compact()
         assert not metrics_of(engine)["compactions"]
         assert disk.used_bytes < engine.size_bytes + 20_000
         if relief == "space":
