@@ -15,6 +15,7 @@ from runtime import Disk
 from runtime.timers import aligned_delay_s
 
 CHECK_INTERVAL_S = 5.0
+RETRY_PAUSE_S_MAX = 300.0
 REMAINING_SHARE_MAX = 0.9
 """The fraction of its last size to which a shard must shrink to be compacted again on a full disk."""
 FREE_SPACE_FACTOR = 1.5
@@ -40,16 +41,17 @@ class SpaceReclaimer:
         """Reclaims the space of all current and future shards of a state. Runs forever, or raises OSError.
 
         `live_bytes` estimates the size of a shard's undeleted records. `is_due` requests a compaction while the disk is
-        not full, and must return False after one.
+        not full. If it stays True, because the compaction does not fit, the attempts become less frequent.
         """
 
         async def reclaim(shard: Shard[RecordStateT]) -> None:
-            threshold_bytes = inf
+            threshold_bytes, pause_s = inf, CHECK_INTERVAL_S
             while True:
                 await asyncio.sleep(aligned_delay_s(CHECK_INTERVAL_S))
                 if not (is_full := self._is_full()) and not is_due(shard):
-                    threshold_bytes = inf
+                    threshold_bytes, pause_s = inf, CHECK_INTERVAL_S
                     continue
+                is_still_due = False
                 async with self._lock:
                     if shard.replica.group.is_restoring:  # The state does not describe the engine.
                         continue
@@ -58,6 +60,9 @@ class SpaceReclaimer:
                     if is_worthwhile and size * FREE_SPACE_FACTOR < await self._disk.free_bytes("."):
                         await _compact(shard)
                         threshold_bytes = size * REMAINING_SHARE_MAX if is_full else inf
+                        is_still_due = is_due(shard)
+                if is_still_due:
+                    await asyncio.sleep(pause_s := min(2 * pause_s, RETRY_PAUSE_S_MAX))
 
         await shards.run_on_shards(reclaim)
 
@@ -68,7 +73,7 @@ async def _compact(shard: Shard[RecordStateT]) -> None:
         size_bytes = engine.size_bytes
         await engine.compact()
         sizes = {"before_bytes": size_bytes, "after_bytes": engine.size_bytes}
-        _log.info("compacted a shard to free disk space", extra={"group": shard.group, **sizes})
+        _log.info("a forced compaction has ended", extra={"group": shard.group, **sizes})
     except OSError as error:
         if shard.disk.staging is None and engine is shard.engine:
             raise

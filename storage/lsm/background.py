@@ -2,8 +2,8 @@
 
 A flush merges sealed memtables, oldest first, into one run of new files. It syncs the files and their directory,
 commits them with one manifest edit, and then releases the memtables. A compaction does the same with tables as input. A
-crash between these steps leaves unreferenced files, which are removed on the next open. Any error fails the engine,
-because the state of the files is unknown after a failed sync.
+crash between these steps leaves unreferenced files, which are removed on the next open. Any error except
+`RunDoesNotFit` fails the engine, because the state of the files is unknown after a failed sync.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ BEFORE_REMOVE = register("lsm.before_remove")
 
 SPACE_POLL_INTERVAL_S = 5.0
 FULL_COMPACTION_HEADROOM_SHARE = 0.25
-"""The share of the headroom that a full compaction leaves. It can use more than others, because it frees the most."""
+"""The share of the headroom that a full compaction leaves. Such a compaction frees the most space."""
 _SPACE_TASK = "wait for space"
 """The task during which only a full compaction can start."""
 
@@ -262,29 +262,34 @@ class BackgroundWork:
 
     async def _compact_all(self) -> None:
         while (plan := self._pick_compaction()) is not None:
+            deletions = self._count_deletions()
             try:
                 await self._compact(plan, headroom_share=1)
             except RunDoesNotFit:
-                _log.warning("a compaction is postponed, because the disk is full", extra={"path": self._tables.path})
-                self._ensure_task_running(_SPACE_TASK, partial(self._wait_for_space, plan))
+                _log.warning(
+                    "a compaction is postponed until there is more free disk space", extra={"path": self._tables.path}
+                )
+                self._ensure_task_running(_SPACE_TASK, partial(self._wait_for_space, plan, deletions))
                 return
 
     async def _compact_fully(self, plan: CompactionPlan) -> None:
         try:
             await self._compact(plan, headroom_share=FULL_COMPACTION_HEADROOM_SHARE)
         except RunDoesNotFit:
-            _log.warning("a full compaction is abandoned, because the disk is full", extra={"path": self._tables.path})
+            _log.warning(
+                "a full compaction is abandoned; it needs more free disk space", extra={"path": self._tables.path}
+            )
 
-    async def _wait_for_space(self, plan: CompactionPlan) -> None:
+    def _count_deletions(self) -> int:
+        return sum(meta.deletions + meta.range_deletes for meta in self._version.table_metas)
+
+    async def _wait_for_space(self, plan: CompactionPlan, deletions: int) -> None:
         """Returns when a compaction's inputs fit on the disk, are gone, or may have shrunk through new deletions."""
-
-        def count_deletions() -> int:
-            return sum(meta.deletions + meta.range_deletes for meta in self._version.table_metas)
-
-        size_bytes, deletions = sum(meta.size_bytes for meta in plan.inputs), count_deletions()
-        while count_deletions() == deletions and plan.inputs[0].number in self._version.tables:
+        size_bytes = sum(meta.size_bytes for meta in plan.inputs)
+        while True:
             await asyncio.sleep(SPACE_POLL_INTERVAL_S)
-            if await spare_bytes(self._tables.disk, self._tables.path) > size_bytes:
+            has_changed = self._count_deletions() != deletions or plan.inputs[0].number not in self._version.tables
+            if has_changed or await spare_bytes(self._tables.disk, self._tables.path) > size_bytes:
                 return
 
     def _pick_compaction(self) -> CompactionPlan | None:

@@ -19,8 +19,10 @@ from structures.range_set import RangeSet
 WRITE_BYTES = 1 << 20
 UNCHECKED_BYTES_MAX = 4 << 20
 """The bytes that a compaction may write however full the disk is, so that one which mostly drops data can finish."""
-HEADROOM_BYTES_MAX, HEADROOM_DIVISOR = 64 << 20, 20
-"""The free bytes that a compaction leaves to flushes and logs, and the divisor of the disk's size that limits them."""
+HEADROOM_BYTES_MAX = 64 << 20
+"""The free bytes that a compaction leaves to flushes and logs."""
+HEADROOM_DIVISOR = 20
+"""The divisor of a small disk's size that gives its headroom."""
 
 BEFORE_TABLE_SYNC = register("lsm.table.before_sync")
 

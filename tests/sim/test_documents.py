@@ -315,6 +315,18 @@ def test_a_moved_half_of_a_split_leaves_no_copy_of_its_items(monkeypatch, has_st
     simulate(scenario, nodes=6)
 
 
+def test_a_compaction_that_frees_nothing_is_repeated_less_and_less_often(monkeypatch):
+    attempts = []
+
+    async def abandon(engine):
+        attempts.append(engine)
+
+    monkeypatch.setattr("storage.lsm.engine.LsmEngine.compact", abandon)
+    monkeypatch.setattr("services.documents.execution.space.ShardSpace.needs_compaction", lambda *_: True)
+    simulate(lambda _: asyncio.sleep(100))
+    assert 2 <= attempts.count(attempts[0]) <= 4
+
+
 def test_a_full_disk_rejects_puts_and_accepts_deletes():
     async def scenario(cluster):
         await cluster.create()
