@@ -12,7 +12,9 @@ zero. More rounds narrow the intervals.
 import argparse
 import os
 import signal
+import subprocess
 import sys
+import sysconfig
 import tempfile
 import time
 from collections import defaultdict
@@ -28,7 +30,7 @@ from bench.release.workloads import BENCHMARKS, Benchmark, Side
 from bench.report import print_table
 from bench.turns import PAUSE_S
 from tests.conformance.clusters import ORRERY
-from tests.upgrade.release import COMMITS, ROOT, make_release, release_skip_reason
+from tests.upgrade.release import COMMITS, ROOT, make_release, release_skip_reason, write_launcher
 
 THIS_CHECKOUT = "."
 BASELINE, CURRENT = 0, 1
@@ -110,6 +112,16 @@ def report(baseline_name: str, results: Mapping[str, Sequence[Pairs]]) -> int:
     return int(any(row[-1] is Verdict.SLOWER for row in rows))
 
 
+def with_interpreter(orrery: Path, python: str, folder: Path) -> Path:
+    """Returns an executable that runs the code and packages of `orrery` with another interpreter."""
+    subprocess.run((python, "-m", "venv", "--without-pip", folder), check=True)
+    borrowed, own = (sysconfig.get_path("purelib", vars={"base": str(base)}) for base in (orrery.parents[1], folder))
+    if not Path(own).is_dir():
+        raise SystemExit(f"--python must name a build of Python {sysconfig.get_python_version()}")
+    Path(own, "borrowed.pth").write_text(f"import site; site.addsitedir({borrowed!r})\n")
+    return write_launcher(folder / "bin" / "python")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m bench.release", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -126,6 +138,7 @@ def main() -> int:
     parser.add_argument(
         "--rounds", type=int, metavar="N", help=f"default: as many as fit in 12 minutes, at most {DEFAULT_ROUNDS_MAX}"
     )
+    parser.add_argument("--python", help="the interpreter of the release (default: that of this checkout)")
     options = parser.parse_args()
     names = list(dict.fromkeys(options.names or BENCHMARKS))
     if unknown := [name for name in names if name not in BENCHMARKS]:
@@ -147,7 +160,10 @@ def main() -> int:
     # The virtual environment may belong to another checkout. A release's executable ignores this variable.
     os.environ["PYTHONPATH"] = os.pathsep.join([str(ROOT), str(ROOT / "clients" / "python")])
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # Stops the detached clusters.
-    return report(baseline_name, measure(names, (baseline, ORRERY), options.rounds))
+    with tempfile.TemporaryDirectory(prefix="orrery-bench-") as folder:
+        if options.python:
+            baseline = with_interpreter(baseline, options.python, Path(folder))
+        return report(baseline_name, measure(names, (baseline, ORRERY), options.rounds))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The servers and the main workloads of seven benchmarks, as short turns for a given `orrery` executable."""
+"""The servers and the main workloads of eight benchmarks, as short turns for a given `orrery` executable."""
 
 import asyncio
 import os
@@ -19,6 +19,7 @@ from bench.documents.__main__ import stable_endpoint
 from bench.documents.load import Sample, measure_round
 from bench.kv.__main__ import KvCluster
 from bench.kv.latency import KEYS, VALUE, wait_for_leader
+from bench.lock.__main__ import ServiceSessions
 from bench.objects.__main__ import HEADLINE_CASES, Case, StoreDriver
 from bench.objects.stores import Orrery
 from bench.procfs import precise_cpu_seconds
@@ -107,6 +108,22 @@ def start_kv(folder: Path, orrery: Path) -> Iterator[Side]:
             lambda: uvloop.run(run(f"range 1 KiB, {KV_CLIENTS:,} clients", read, KV_CLIENTS)),
         ]
         side = Side([cluster.pid(node) for node in NODES], turns)
+        yield side
+
+
+@contextmanager
+def start_lock(folder: Path, orrery: Path) -> Iterator[Side]:
+    async def run() -> dict[str, Sample]:
+        async with AsyncExitStack() as stack:
+            pair = partial(await ServiceSessions(stack, cluster).open_session(), "free")
+            await pair()
+            cpu_before_s = side.cpu_s()
+            latencies_s = await repeat_until(pair, time.perf_counter() + KV_TURN_S)
+            cpu_us = (side.cpu_s() - cpu_before_s) * 1e6 / len(latencies_s)
+            return {"uncontended acquire and release": Sample(len(latencies_s) / sum(latencies_s), cpu_us)}
+
+    with closing(OrreryCluster(folder, services="lock", orrery=orrery)) as cluster:
+        side = Side([row["pid"] for row in cluster.status()], [lambda: uvloop.run(run())])
         yield side
 
 
@@ -211,6 +228,7 @@ class Benchmark(NamedTuple):
 
 BENCHMARKS = {
     "kv": Benchmark(start_kv),
+    "lock": Benchmark(start_lock),
     "cache": Benchmark(start_cache, [needs.REDIS_TOOLS]),
     "broker": Benchmark(start_broker, [needs.CLIENTS]),
     "objects": Benchmark(start_objects, [needs.WRK]),

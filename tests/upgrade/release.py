@@ -117,12 +117,19 @@ def _make_environment(release: Release) -> None:
         subprocess.run((ROOT / "tools/install", root / ".venv", root / "own.lock", "--no-deps"), check=True)
     places = (root, root / "clients" / "python", sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))
     (packages / "release.pth").write_text("".join(f"{place}\n" for place in places))
-    # A `#!` line cannot name an interpreter whose path has a space.
-    script = release.orrery.with_name("orrery-script.py")
-    script.write_text("import sys\nfrom orrery.main import main\nsys.exit(main())\n")
-    release.orrery.write_text(LAUNCHER.format(command=shlex.join(map(str, (release.python, script)))))
-    release.orrery.chmod(0o755)
+    write_launcher(release.python)
     subprocess.run((sys.executable, "tools/proto.py"), cwd=root, env=release.environment, check=True)
+
+
+def write_launcher(python: Path) -> Path:
+    """Writes an `orrery` executable next to the interpreter of a virtual environment, and returns its path."""
+    # A `#!` line cannot name an interpreter whose path has a space.
+    script = python.with_name("orrery-script.py")
+    script.write_text("import sys\nfrom orrery.main import main\nsys.exit(main())\n")
+    launcher = python.with_name("orrery")
+    launcher.write_text(LAUNCHER.format(command=shlex.join(map(str, (python, script)))))
+    launcher.chmod(0o755)
+    return launcher
 
 
 def _requirements(root: Path) -> dict[str, str]:
