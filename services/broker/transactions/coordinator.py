@@ -40,6 +40,10 @@ TIMEOUT_MS_MAX = 900_000
 """The maximum transaction timeout (`transaction.max.timeout.ms`), for which a dead producer blocks reads."""
 ID_UNUSED_MS_MAX = 7 * 86_400_000
 """Idle time after which a transactional ID is deleted (Kafka's `transactional.id.expiration.ms`)."""
+FIRST_PRODUCER_ID_MIN, FIRST_PRODUCER_ID_MAX = 1 << 32, 1 << 40
+"""The range in which a cluster's producer IDs start at random. A producer can outlive a cluster that is reset, and its
+batches must not count as duplicates of those of a new producer with the same ID.
+"""
 PRODUCER_ID_BLOCK_SIZE = 1000
 """Producer IDs reserved from the catalog at a time. A restart wastes the unused ones, out of 2^63."""
 SWEEP_INTERVAL_S = 1.0
@@ -103,7 +107,10 @@ class TransactionCoordinator:
         async with self._taking_ids:
             fresh = next(self._ids, None)
             if fresh is None:
-                first = await self._node.catalog_shard.propose(AllocateProducerIds(PRODUCER_ID_BLOCK_SIZE))
+                catalog, block = self._node.catalog_shard, AllocateProducerIds(PRODUCER_ID_BLOCK_SIZE)
+                while (first := await catalog.propose(block)) < FIRST_PRODUCER_ID_MIN:
+                    skipped = self._node.random.integer(FIRST_PRODUCER_ID_MIN, FIRST_PRODUCER_ID_MAX)
+                    await catalog.propose(AllocateProducerIds(skipped))
                 self._ids = iter(range(first, first + PRODUCER_ID_BLOCK_SIZE))
                 fresh = next(self._ids)
             return fresh

@@ -5,6 +5,7 @@ tests/conformance/postgres/test_project.py covers PostgreSQL's data.
 
 import json
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -238,6 +239,21 @@ def test_data_survives_a_kill_of_a_process_that_has_taken_over():
         cluster.reset()
         with pytest.raises(ClientError, match="404"):
             clients.aws("s3").head_bucket(Bucket="kept")
+
+
+def test_a_kafka_producer_that_outlives_a_reset_shares_no_id_with_a_new_one():
+    def new_producer_id():
+        host, _, port = cluster.env["ORRERY_KAFKA_BOOTSTRAP"].rpartition(":")
+        with socket.create_connection((host, int(port)), timeout=60) as connection:
+            connection.sendall(struct.pack(">ihhihhi", 16, 22, 0, 1, -1, -1, 0))  # InitProducerId, version 0
+            *_, error, producer_id, _ = struct.unpack(">iiihqh", connection.recv(24, socket.MSG_WAITALL))
+        assert error == 0
+        return producer_id
+
+    with Cluster("broker") as cluster:
+        earlier = new_producer_id()
+        cluster.reset()
+        assert new_producer_id() != earlier
 
 
 def test_a_service_that_cannot_start_does_not_block_the_others():
