@@ -18,7 +18,16 @@ from orrery import layout
 from orrery.owned_files import STANDBY
 from orrery.standard_ports import require_standard_ports_held
 from orrery.supervisor import POLL_S, Supervisor
-from orrery.testing.standby_process import LOG, SERVING, SERVING_ALL, START_ALL, STARTED, TAKE_OVER, StandbyProcess
+from orrery.testing.standby_process import (
+    LOG,
+    SERVING,
+    SERVING_ALL,
+    START_ALL,
+    STARTED,
+    TAKE_OVER,
+    VISIBLE_EXIT_CODE,
+    StandbyProcess,
+)
 from plugin.local.liveness import is_process_suspended
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -134,7 +143,7 @@ class Standbys:
         standby.close()
         self._supervisor.wait_for_servers(self._state, list(self._state.nodes))
         self._serving = None
-        self._is_possible = standby.process.returncode != 0  # It has exited because it would have been visible.
+        self._is_possible = standby.process.returncode != VISIBLE_EXIT_CODE
         return False
 
     def end_reset(self) -> None:

@@ -28,6 +28,8 @@ ANY_SERVICE = "*"
 LOG = "log"
 OVERDUE_POLL_S = 0.1
 CHANNEL_DESCRIPTOR = 3
+VISIBLE_EXIT_CODE = 75
+"""The exit code of a standby that would have contacted another server, or has lost its controller."""
 
 
 class StandbyProcess:
@@ -181,7 +183,7 @@ class StandbyProcess:
 
     def _exit_unless_taken_over(self) -> None:
         if not self.has_taken_over.is_set():
-            os._exit(0)
+            os._exit(VISIBLE_EXIT_CODE)
 
     def _report(self, line: str) -> None:
         with suppress(OSError):  # A cluster of `orrery run` outlives the controllers that attach to it.
