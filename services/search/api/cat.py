@@ -92,6 +92,8 @@ class CatApi:
         self._catalog = catalog
         self._reads = reads
         self._nodes = nodes
+        self._paths: list[str] = []
+        rest.add_operation("cat.help", "GET", "/_cat", self.cat_help, "")
         for name, parameter, handler, own in (
             ("aliases", "name", self.cat_aliases, ""),
             ("cluster_manager", "", self.cat_manager, ""),
@@ -107,6 +109,10 @@ class CatApi:
             paths = f"/_cat/{name} /_cat/{name}/{{{parameter}}}" if parameter else f"/_cat/{name}"
             methods = "GET POST" if name == "count" else "GET"
             rest.add_operation(f"cat.{name}", methods, paths, handler, f"h help s v {own}")
+            self._paths += paths.split()
+
+    async def cat_help(self, call: Call) -> str:
+        return "".join(f"{line}\n" for line in ("=^.^=", *self._paths))
 
     async def cat_indices(self, call: Call, index: str = "") -> Any:
         found, live, rows = await find_indexes(self._catalog, call, index), await self._nodes.live(), []
