@@ -3,6 +3,9 @@
 A write needs only a majority, whichever member receives it. Writes are therefore rejected only if a full disk is needed
 for that majority, and then by all members. A member with a full disk notifies the others periodically; while no disk is
 full, there is no traffic.
+
+Deleting an item takes space until a compaction, which may not fit. Such deletions are rejected in the same way once a
+needed disk has little of its reserve left, so that a whole index or table can still be deleted.
 """
 
 import asyncio
@@ -29,6 +32,8 @@ RESPONSE_TIMEOUT_S = 1.0
 FULL_REPORT_TTL_S = 10.0
 FREE_REPORT_TTL_S = 30.0
 """Seconds for which an unresponsive member still counts as having free space, since it may be restarting."""
+DELETION_RESERVE_SHARE = 0.75
+"""The share of the reserve that deletions of single items may use."""
 
 _log = logging.getLogger(__name__)
 
@@ -40,6 +45,10 @@ class DiskStatus(msgspec.Struct, frozen=True, array_like=True):
     is_full: bool
     is_needed: bool
     """Whether the reporting member is needed for a quorum, because the others with free space are too few."""
+    is_nearly_exhausted: bool = False
+    """Whether the reporting member has no space for deletions of single items."""
+    rejects_deletions: bool = False
+    """Whether it is nearly exhausted, and the others that have space for them are too few."""
 
 
 class _ReceivedStatus(NamedTuple):
@@ -58,11 +67,12 @@ class FullDiskTracker:
         channel: Callable[[int], grpc.aio.Channel | None],
         make_way: Callable[[], Awaitable[None]],
         reject_requests: Callable[[str], None],
+        unflushed_bytes: Callable[[], int],
     ) -> None:
         """Creates the tracker. `space` monitors the local disk, and `channel` returns a channel to a member's internal
         port. `groups` returns the voters of each local Raft group, and `make_way` transfers their leadership.
         `reject_requests` redirects all clients to other members for the given reason, or stops doing so if the reason
-        is empty.
+        is empty. `unflushed_bytes` estimates the applied writes that are on the disk only in the log.
         """
         self.members: set[int] = set()
         """The IDs of the members with full disks, possibly including this one. The set is updated in place."""
@@ -74,6 +84,7 @@ class FullDiskTracker:
         self._channel = channel
         self._transfer_leaderships = make_way
         self._reject_requests = reject_requests
+        self._unflushed_bytes = unflushed_bytes
         self._is_needed = False
         self._was_full = False
         """Whether the last poll found the local disk full. A peer's report can update `members` between polls."""
@@ -82,6 +93,33 @@ class FullDiskTracker:
         """The time until which each other member is assumed to have free disk space, by member ID."""
         self._changed = asyncio.Event()
         space.on_change = self._changed.set
+
+    def deletion_reject_reason(self) -> str:
+        """Returns the error message for rejecting deletions of single items; empty while they are accepted."""
+        if self.reject_reason and (
+            self._rejects_deletions() or any(report.word.rejects_deletions for report in self._reports.values())
+        ):
+            return f"{self.reject_reason}. The remaining space allows only the deletion of a whole index or table"
+        return ""
+
+    def _is_nearly_exhausted(self) -> bool:
+        space = self._space
+        return bool(space.reject_reason) and (
+            space.is_exhausted or not space.has_space_for(self._unflushed_bytes(), reserve_share=DELETION_RESERVE_SHARE)
+        )
+
+    def _rejects_deletions(self) -> bool:
+        if not self._is_nearly_exhausted():
+            return False
+        usable = {member for member, report in self._reports.items() if not report.word.is_nearly_exhausted}
+        return self._lacks_quorum(usable | self._members_with_space(asyncio.get_running_loop().time()))
+
+    def _members_with_space(self, now_s: float) -> set[int]:
+        return {member for member, until_s in self._free_until_s.items() if until_s > now_s}
+
+    def _lacks_quorum(self, members: set[int]) -> bool:
+        """Returns whether a local group has no majority among these other members."""
+        return any(2 * len(members.intersection(voters)) <= len(voters) for voters in self._groups())
 
     def register_rpc(self, server: grpc.aio.Server) -> None:
         handler = grpc.unary_unary_rpc_method_handler(self._on_status, Decoder(DiskStatus).decode, encode)
@@ -100,11 +138,8 @@ class FullDiskTracker:
         self._reports = {member: report for member, report in self._reports.items() if report.until_s > now_s}
         if self._space.reject_reason or self._was_full or self._identity.member.id in self.members:
             await asyncio.gather(*map(self._send_status, self._identity.others))
-            have_space = {member for member, until_s in self._free_until_s.items() if until_s > now_s}
             self._was_full = is_full = bool(self._space.reject_reason)
-            self._is_needed = is_full and any(
-                2 * len(have_space.intersection(voters)) <= len(voters) for voters in self._groups()
-            )
+            self._is_needed = is_full and self._lacks_quorum(self._members_with_space(now_s))
             self._update_write_availability()
             others_serve = is_full and not self._is_needed
             if others_serve:
@@ -131,10 +166,15 @@ class FullDiskTracker:
         if channel is None:  # It has just been removed.
             return
         send = channel.unary_unary(f"/{SERVICE}/{METHOD}", encode, Decoder(bool).decode)
+        status = DiskStatus(
+            own,
+            bool(self._space.reject_reason),
+            self._is_needed,
+            self._is_nearly_exhausted(),
+            self._rejects_deletions(),
+        )
         try:
-            is_full = await send(
-                DiskStatus(own, bool(self._space.reject_reason), self._is_needed), timeout=RESPONSE_TIMEOUT_S
-            )
+            is_full = await send(status, timeout=RESPONSE_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
                 _log.debug(

@@ -130,6 +130,7 @@ class ReplicatedService(Service[ConfigT]):
             self.channel,
             self._transfer_leaderships,
             self._reject_requests,
+            lambda: sum(replica.group.since_snapshot.size_bytes for replica in self._own_replicas.values()),
         )
         """The tracker of members with full disks. Callers must check its `reject_reason` before accepting a write."""
         self.full_disks.register_rpc(self.internal_port.server)

@@ -87,6 +87,7 @@ class DocumentsService(PlacedService[DocumentsConfig]):
             DocumentMetrics(process.metrics),
             lambda: self.full_disks.reject_reason,
             gate.is_supported,
+            self.full_disks.deletion_reject_reason,
         )
         process.metrics.register(ShardCollector(shards))
         add_DocumentsServicer_to_server(AdminApi(self.store, self.identity, self._read_range), self._admin_port.server)

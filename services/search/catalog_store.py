@@ -1,7 +1,7 @@
 """Validates changes of the catalog and commits them with compare-and-swap."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from math import inf
@@ -15,6 +15,7 @@ from cluster.pipeline import Caller
 from cluster.replica import NoLeader, ReplicaError
 from cluster.replica.state import ReplicatedState
 from cluster.service.features import FeatureGate
+from cluster.service.full_disks import FullDiskTracker
 from runtime import Runtime
 from services.search.alias_filters import FilterValidator
 from services.search.catalog import BLOCKS, Catalog, ChangeCatalog, Index, ReadCatalog, index_not_found, is_changed
@@ -208,11 +209,11 @@ class CatalogStore:
     """Reads and changes the catalog. Its methods raise SearchError or ReplicaError."""
 
     def __init__(
-        self, state: ReplicatedState[Catalog], runtime: Runtime, reject_reason: Callable[[], str], gate: FeatureGate
+        self, state: ReplicatedState[Catalog], runtime: Runtime, full_disks: FullDiskTracker, gate: FeatureGate
     ) -> None:
         self._state = state
         self._runtime = runtime
-        self._reject_reason = reject_reason
+        self._full_disks = full_disks
         self._gate = gate
         self._lock = asyncio.Lock()
         self._long_edits = LongEdits()
@@ -289,8 +290,8 @@ class CatalogStore:
             self._mappings[index.id] = index.version, mapping
         return mapping
 
-    def require_free_space(self) -> None:
-        if reason := self._reject_reason():
+    def require_free_space(self, *, is_deletion: bool = False) -> None:
+        if reason := self._full_disks.deletion_reject_reason() if is_deletion else self._full_disks.reject_reason:
             raise SearchError("cluster_block_exception", f"blocked by: [TOO_MANY_REQUESTS/12/{reason}]", 429)
 
     @asynccontextmanager

@@ -301,10 +301,11 @@ class DocumentStore:
     async def _write_index(
         self, index: Index, operations: list[Operation], refresh: bool, budget: WorkBudget, returned: ResultSize
     ) -> None:
-        try:
-            self._catalog.require_free_space()
-        except SearchError as error:
-            _fail((each for each in operations if each.action != "delete"), error)
+        for is_deletion in (False, True):
+            try:
+                self._catalog.require_free_space(is_deletion=is_deletion)
+            except SearchError as error:
+                _fail((each for each in operations if (each.action == "delete") == is_deletion), error)
         keys, needs_routing, term = index.shard_keys, requires_routing(index.mappings), index.primary_term
         for each in operations:
             write, each.primary_term = each.write, term

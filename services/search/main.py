@@ -110,7 +110,7 @@ class SearchService(PlacedService[SearchConfig]):
         self.catalog = catalog = CatalogStore(
             await self.replicate(CATALOG_GROUP, Catalog()),
             runtime,
-            lambda: self.full_disks.reject_reason,
+            self.full_disks,
             self.create_feature_gate(FEATURES),
         )
         self.groups = await self.replicate_shards(FIRST_DOCUMENT_GROUP, "documents", Records, GROUPS)

@@ -337,6 +337,11 @@ def test_a_full_disk_rejects_puts_and_accepts_deletes():
         assert await error_code(cluster.things("PutItem", Item=key("b"))) == "ServiceUnavailable"
         await cluster.things("DeleteItem", Key=key("a"))
         assert await cluster.scan() == {}
+        for count, host in enumerate(cluster.members[1:], 1):
+            host.disk.capacity_bytes = int(1.2 * host.disk.used_bytes)
+            await asyncio.sleep(15)
+            assert {bool(store.deletion_reject_reason()) for store in cluster.stores()} == {count == 2}
+        assert await error_code(cluster.things("DeleteItem", Key=key("a"))) == "ServiceUnavailable"
         await cluster.things("DeleteTable")
 
     simulate(scenario, {"disk.kept_free_share": 0.95})

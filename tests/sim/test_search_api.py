@@ -261,6 +261,33 @@ def test_the_space_of_a_deleted_index_is_reclaimed_on_a_full_disk():
     run_with_disk(steps, {"search": {"disk.kept_free_share": 0.95}})
 
 
+def test_deletions_of_documents_leave_space_for_deleting_their_index():
+    ids = [random.Random(number).randbytes(250).hex() for number in range(4000)]
+
+    async def bulk(call, start, action, *source):
+        lines = (line for each in ids[start : start + 100] for line in ({action: {"_id": each}}, *source))
+        return {item[action]["status"] for item in (await succeed(call, "POST", "/big/_bulk", *lines))["items"]}
+
+    async def steps(call, disk):
+        for start in range(0, len(ids), 100):
+            await bulk(call, start, "index", {})
+        disk.capacity_bytes = 10 * disk.used_bytes  # A full disk flushes the writes.
+        await asyncio.sleep(30)
+        disk.capacity_bytes = int(1.45 * disk.used_bytes)
+        await asyncio.sleep(15)
+        statuses = []
+        for start in range(0, len(ids), 100):
+            statuses += await bulk(call, start, "delete")
+            await asyncio.sleep(0.2)
+        assert (statuses[0], set(statuses)) == (200, {200, 429})
+        used = disk.used_bytes
+        await succeed(call, "DELETE", "/big")
+        await asyncio.sleep(60)
+        assert used - disk.used_bytes > 2 * sum(map(len, ids))
+
+    run_with_disk(steps, {"search": {"disk.kept_free_share": 0.95}})
+
+
 def test_a_short_search_waits_for_the_next_loop_iteration_instead_of_a_thread():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"year": 1})
@@ -408,6 +435,7 @@ def test_requests_of_the_java_client_for_elasticsearch():
     async def steps(call, _):
         await succeed(call, "PUT", "/a/_doc/1?refresh", {})
         assert (await succeed(call, "POST", "/_cat/count/a?format=json"))[0]["count"] == "1"
+        assert b"/_cat/count/{index}\n" in (await call("GET", "/_cat"))[1]
         (node,) = (await succeed(call, "GET", "/_search_shards"))["nodes"].values()
         assert node["external_id"] == node["name"]
 

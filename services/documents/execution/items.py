@@ -220,8 +220,7 @@ class ItemExecutor:
         """Applies one write. The images are returned only if the response or the caller needs them."""
         may_skip = skips_missing_item(operation.write)
         write = if_present(operation.write, operation.table) if may_skip else operation.write
-        if write.kind != "delete":
-            self.store.require_space()
+        self.store.require_space(is_deletion=write.kind == "delete")
         returns_images = returns_images or write.return_values != "NONE" or operation.capacity != "NONE"
         for _ in range(WRITE_ATTEMPTS_MAX):
             outcome = await self.batcher.submit(operation.table, write, returns_images=returns_images)
@@ -239,8 +238,7 @@ class ItemExecutor:
 
     async def write_many(self, operation: WriteItems, user: str) -> Response:
         """Executes a transaction or a BatchWriteItem request."""
-        if any(each.write.kind not in ("delete", "check") for each in operation.writes):
-            self.store.require_space()
+        self.store.require_space(is_deletion=all(each.write.kind in ("delete", "check") for each in operation.writes))
         if operation.atomic:
             return operation.response(await self.coordinator.execute(operation, user))
         return await self._write_batch(operation)

@@ -74,6 +74,8 @@ class LeaderTasks:
         for table in [table for table in shard.state.tables.values() if table is not None and table.ttl_attribute]:
             start = records.ITEM + table.id
             while page := await _read_page(shard, start, records.ITEM + table.id):
+                if self._store.deletion_reject_reason():
+                    return
                 now_s = self._store.retention_clock.wall_s()
                 writes = []
                 for key, stored in page:

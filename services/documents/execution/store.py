@@ -67,6 +67,7 @@ class Store:
     disk_full_reason: Callable[[], str]
     is_supported: Callable[[str], Awaitable[bool]]
     """Returns whether all members support a feature."""
+    deletion_reject_reason: Callable[[], str] = str
 
     @property
     def catalog(self) -> Catalog:
@@ -82,8 +83,8 @@ class Store:
     def new_id(self) -> bytes:
         return self.random.bytes(16)
 
-    def require_space(self) -> None:
-        if reason := self.disk_full_reason():
+    def require_space(self, *, is_deletion: bool = False) -> None:
+        if reason := self.deletion_reject_reason() if is_deletion else self.disk_full_reason():
             raise Unavailable(reason)
 
     async def query(self, key: bytes, query: Query[ItemShard, ResultT], *, fresh: bool) -> ResultT:

@@ -17,7 +17,7 @@ async def test_a_member_serves_again_if_a_report_arrives_just_after_space_is_fre
     identity = SimpleNamespace(member=SimpleNamespace(id=1), others=[], addresses={})
     space = SimpleNamespace(reject_reason="the disk is full", is_exhausted=True)
     reasons: asyncio.Queue[str] = asyncio.Queue()
-    tracker = FullDiskTracker(identity, space, list, lambda _: None, AsyncMock(), reasons.put_nowait)
+    tracker = FullDiskTracker(identity, space, list, lambda _: None, AsyncMock(), reasons.put_nowait, int)
     task = asyncio.create_task(tracker.run())
     try:
         space.on_change()
