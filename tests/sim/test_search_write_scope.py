@@ -292,7 +292,9 @@ def test_the_metadata_and_statistics_that_curator_reads():
         stats = await succeed(call, "GET", "/z*/_stats/store,docs")
         assert {name: each["total"]["docs"]["count"] for name, each in stats["indices"].items()} == {"z1": 1, "z2": 2}
         assert stats["indices"]["z1"]["primaries"]["store"]["size_in_bytes"] > 0
-        assert (await succeed(call, "GET", "/_stats/docs"))["_all"]["primaries"] == {"docs": {"count": 3, "deleted": 0}}
+        assert (await succeed(call, "GET", "/_stats/docs,%20get"))["_all"]["primaries"] == {
+            "docs": {"count": 3, "deleted": 0}
+        }
         assert [*(await succeed(call, "GET", "/z1/_stats/merge,docs"))["_all"]["total"]] == ["docs", "merges"]
         await assert_rejected(call, "[typo]", "GET", "/z1/_stats/typo")
 

@@ -47,7 +47,7 @@ _NODE_KEYS = ("name", "transport_address", "host", "ip", "roles", "attributes")
 
 
 def _select(text: str, known: frozenset[str]) -> frozenset[str]:
-    names = known if text == "_all" else frozenset(text.split(","))
+    names = known if text == "_all" else frozenset(map(str.strip, text.split(",")))
     if unknown := names - known:
         raise unsupported(f"the metric [{min(unknown)}]")
     return names
