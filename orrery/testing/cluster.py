@@ -99,13 +99,15 @@ class Cluster:
         """Starts the cluster and waits until every node is ready."""
         if self._controller is not None or self._deferred_environment is not None:
             raise ClusterError("the cluster is already running")
-        is_prepared = self._prepared is not None
         self._controller, self._prepared = self._prepared, None
-        if not is_prepared:
-            self._start_controller(None)
         try:
-            if is_prepared:
-                self._request("inherit", environment=dict(os.environ), directory=str(Path.cwd()))
+            if self._controller is not None:
+                try:
+                    self._request("inherit", environment=dict(os.environ), directory=_working_directory())
+                except ClusterError:  # A test has killed it.
+                    self.close()
+            if self._controller is None:
+                self._start_controller(None)
             if self._attached_dir:
                 self.data_dir = self._attached_dir
                 description = self._request("attach", data_dir=self.data_dir, timeout_s=self._timeout_s)
@@ -145,6 +147,7 @@ class Cluster:
         # A session of its own lets the controller outlive a signal to the test's process group, and clean up.
         self._controller = subprocess.Popen(
             [*self._command, "_controller"],
+            cwd=_working_directory(),
             env=environment,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -288,6 +291,13 @@ class Cluster:
                 raise ClusterError(error)
             return result
         raise ClusterError(f"the cluster's controller process exited with code {controller.wait()}")
+
+
+def _working_directory() -> str:
+    try:
+        return str(Path.cwd())
+    except FileNotFoundError:  # A test has deleted it.
+        return "/"
 
 
 def _setting_text(value: object) -> str:

@@ -273,6 +273,20 @@ def test_a_wiped_cluster_is_reported(run):
     assert "1 passed" in run(WIPING_TEST, *PYTEST)
 
 
+@pytest.mark.parametrize("damage", ["os.chdir(tmp_path); tmp_path.rmdir()", "prepared.kill(); prepared.wait()"])
+def test_an_earlier_test_cannot_break_the_controller_that_has_started_before_the_collection(run, damage):
+    tests = f"""
+import os
+from orrery.testing.plugin import _PREPARED
+def test_first(request, tmp_path):
+    prepared = request.config.stash[_PREPARED]._prepared
+    {damage}
+def test_second(clean_orrery):
+    assert clean_orrery.status()
+"""
+    assert "2 passed" in run(tests, *PYTEST)
+
+
 def test_the_controller_starts_before_the_collection_and_gets_the_later_variables(run, tmp_path):
     tests = """
 import os, pytest
