@@ -1,10 +1,14 @@
 """Users' regular expressions. RE2 runs them, so they cannot backtrack, and lookaround is rejected."""
 
 import re
+import sys
+from array import array
 from collections.abc import Callable, Iterator
-from functools import lru_cache
-from itertools import count
+from functools import cache, lru_cache
+from itertools import chain, count
 from typing import Any
+
+import tantivy
 
 from services.search.engine.deadline import until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -30,6 +34,8 @@ After `WIDE_MATCHES_MAX` matches in one text, the narrow window applies, which c
 """
 _WIDE_WORK_MAX = 2_000_000
 """The sum of `per_match` after which a large pattern gets the narrow window, in which its matches cost less."""
+_ALPHABETIC_END = 0x40001
+"""A bound above the last alphabetic character, which is in plane 3."""
 Span = tuple[int, int]
 _FLAGS = {"CASE_INSENSITIVE": "i", "MULTILINE": "m", "DOTALL": "s", "UNICODE_CASE": "", "": ""}
 _POSIX = ("Lower", "Upper", "ASCII", "Alpha", "Digit", "Alnum", "Punct", "Graph", "Print", "Blank", "Cntrl", "Space")
@@ -38,6 +44,15 @@ _SYNTAX = re.compile(
     re.DOTALL,
 )
 _REPLACEMENT = re.compile(r"\\(.)|\$(\d\d?)|\$\{(\w+)\}|([^\\$]+)|.", re.DOTALL)
+
+
+@cache
+def _alphabetic_ranges(escape: str) -> str:
+    """Returns the members of a class for `\\p{Alphabetic}` or `\\P{Alphabetic}`. RE2 lacks this property."""
+    runs = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(f"{escape}{{Alphabetic}}+")).build()
+    codes = chain(range(0xD800), range(0xE000, _ALPHABETIC_END), [sys.maxunicode])
+    characters = array("I", codes).tobytes().decode("utf-32")
+    return "".join(rf"\x{{{ord(run[0]):x}}}-\x{{{ord(run[-1]):x}}}" for run in runs.analyze(characters))
 
 
 def _translate(pattern: str) -> str:
@@ -53,11 +68,12 @@ def _translate(pattern: str) -> str:
             raise unsupported(f"the flag [U] in the pattern [{pattern}]")
         if text[0] in "[]":
             in_class = text[0] == "["
-        if name in _POSIX:
+        if name in _POSIX or name == "IsAlphabetic":
             posix = f"[:{'^' * (text[1] == 'P')}{name.lower()}:]"
-            return posix if in_class else f"[{posix}]"
+            members = posix if name in _POSIX else _alphabetic_ranges(text[:2])
+            return members if in_class else f"[{members}]"
         if name:
-            return f"{text[:2]}{{{name.removeprefix('Is').replace('Alphabetic', 'L')}}}"
+            return f"{text[:2]}{{{'Nd' if name == 'IsDigit' else name.removeprefix('Is')}}}"
         return rf"\x{{{match['code']}}}" if match["code"] else text
 
     return _SYNTAX.sub(convert, pattern)

@@ -183,6 +183,8 @@ def test_random_chains_produce_ordered_tokens_within_the_text():
 
 def test_the_flag_for_unicode_classes_is_rejected():
     assert Pattern(r"[(?U]").matches("U")
+    assert Pattern(r"[\p{IsAlphabetic}\p{IsDigit}]+").matches("कामปีⅣ٣")
+    assert Pattern(r"\P{IsAlphabetic}+").matches("1 \u0301\U000e0041")
     for pattern in (r"(?U)\w+", r"(?iU:a+)"):
         with pytest.raises(SearchError, match=r"flag \[U\]"):
             Pattern(pattern)
