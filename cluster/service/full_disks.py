@@ -103,10 +103,10 @@ class FullDiskTracker:
         return ""
 
     def _is_nearly_exhausted(self) -> bool:
-        space = self._space
-        return bool(space.reject_reason) and (
-            space.is_exhausted or not space.has_space_for(self._unflushed_bytes(), reserve_share=DELETION_RESERVE_SHARE)
-        )
+        if not (space := self._space).reject_reason:
+            return False
+        size = 2 * self._unflushed_bytes()  # The last check of the disk may have preceded their log entries too.
+        return space.is_exhausted or not space.has_space_for(size, reserve_share=DELETION_RESERVE_SHARE)
 
     def _rejects_deletions(self) -> bool:
         if not self._is_nearly_exhausted():

@@ -301,11 +301,7 @@ class DocumentStore:
     async def _write_index(
         self, index: Index, operations: list[Operation], refresh: bool, budget: WorkBudget, returned: ResultSize
     ) -> None:
-        for is_deletion in (False, True):
-            try:
-                self._catalog.require_free_space(is_deletion=is_deletion)
-            except SearchError as error:
-                _fail((each for each in operations if (each.action == "delete") == is_deletion), error)
+        self._admit_to_disk(operations)
         keys, needs_routing, term = index.shard_keys, requires_routing(index.mappings), index.primary_term
         for each in operations:
             write, each.primary_term = each.write, term
@@ -319,6 +315,17 @@ class DocumentStore:
             return
         with ResultSize("updated documents", NODE_BYTES_MAX).counted_in(self._memory) as merged:
             await self._write_updates(index, operations, refresh, budget, returned=returned, merged=merged)
+
+    def _admit_to_disk(self, operations: list[Operation]) -> list[Operation]:
+        """Fails the operations for which the disks are too full, and returns the others."""
+        admitted = operations
+        for is_deletion in (False, True):
+            try:
+                self._catalog.require_free_space(is_deletion=is_deletion)
+            except SearchError as error:
+                _fail((each for each in operations if (each.action == "delete") == is_deletion), error)
+                admitted = [each for each in admitted if each.error is None]
+        return admitted
 
     async def _write_updates(
         self,
@@ -458,8 +465,10 @@ class DocumentStore:
                 started_s = points.pipeline.now_s()
                 if await self._reads.read_barrier(key):
                     await points.record(key, started_s)
-        for batch in command_batches(operations):
-            await self._throttle(key, len(batch))
+        for planned in command_batches(operations):
+            await self._throttle(key, len(planned))
+            if not (batch := self._admit_to_disk(planned)):  # One request can be larger than the disk's reserve.
+                continue
             try:
                 writable_s = await self._catalog.require_writable(index, BLOCK_DELAY_S / 2)
             except FAILURES as error:

@@ -261,24 +261,22 @@ def test_the_space_of_a_deleted_index_is_reclaimed_on_a_full_disk():
     run_with_disk(steps, {"search": {"disk.kept_free_share": 0.95}})
 
 
-def test_deletions_of_documents_leave_space_for_deleting_their_index():
-    ids = [random.Random(number).randbytes(250).hex() for number in range(4000)]
+def test_deletions_of_documents_leave_space_for_deleting_their_index(monkeypatch):
+    monkeypatch.setattr("services.search.writes.COMMAND_WRITES_MAX", 100)
+    ids = [random.Random(number).randbytes(250).hex() for number in range(1900)]
 
-    async def bulk(call, start, action, *source):
-        lines = (line for each in ids[start : start + 100] for line in ({action: {"_id": each}}, *source))
-        return {item[action]["status"] for item in (await succeed(call, "POST", "/big/_bulk", *lines))["items"]}
+    async def bulk(call, action, *source):
+        lines = (line for each in ids for line in ({action: {"_id": each}}, *source))
+        response = await succeed(call, "POST", "/big/_bulk?filter_path=items.*.status", *lines)
+        return [item[action]["status"] for item in response["items"]]
 
     async def steps(call, disk):
-        for start in range(0, len(ids), 100):
-            await bulk(call, start, "index", {})
+        await bulk(call, "index", {})
         disk.capacity_bytes = 10 * disk.used_bytes  # A full disk flushes the writes.
         await asyncio.sleep(30)
         disk.capacity_bytes = int(1.45 * disk.used_bytes)
         await asyncio.sleep(15)
-        statuses = []
-        for start in range(0, len(ids), 100):
-            statuses += await bulk(call, start, "delete")
-            await asyncio.sleep(0.2)
+        statuses = await bulk(call, "delete")
         assert (statuses[0], set(statuses)) == (200, {200, 429})
         used = disk.used_bytes
         await succeed(call, "DELETE", "/big")
