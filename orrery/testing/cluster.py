@@ -103,7 +103,7 @@ class Cluster:
         try:
             if self._controller is not None:
                 try:
-                    self._request("inherit", environment=dict(os.environ), directory=_working_directory())
+                    self._request("inherit", environment=dict(os.environ), directory=_working_directory() or "/")
                 except ClusterError:  # A test has killed it.
                     self.close()
             if self._controller is None:
@@ -147,7 +147,7 @@ class Cluster:
         # A session of its own lets the controller outlive a signal to the test's process group, and clean up.
         self._controller = subprocess.Popen(
             [*self._command, "_controller"],
-            cwd=_working_directory(),
+            cwd=None if _working_directory() else "/",
             env=environment,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -294,10 +294,11 @@ class Cluster:
 
 
 def _working_directory() -> str:
+    """Returns the working directory, or an empty string if a test has deleted it."""
     try:
         return str(Path.cwd())
-    except FileNotFoundError:  # A test has deleted it.
-        return "/"
+    except FileNotFoundError:
+        return ""
 
 
 def _setting_text(value: object) -> str:
