@@ -30,6 +30,20 @@ async def count(call, index):
     return (await succeed(call, "GET", f"/{index}/_count"))["count"]
 
 
+def test_a_key_that_ends_with_a_dot_is_indexed_without_it():
+    async def steps(call):
+        mappings = {"dynamic": False, "properties": {"dept.id": {"type": "long"}}}
+        await succeed(call, "PUT", "/a", {"mappings": mappings})
+        for source in ({"dept.": {"id": 5}}, {"dept": {"id.": 5}}, {"dept.id..": 5}, {"other.": 5}):
+            await succeed(call, "POST", "/a/_doc?refresh", source)
+        query = {"bool": {"must_not": {"term": {"dept.id": 5}}}}
+        assert (await succeed(call, "POST", "/a/_delete_by_query", {"query": query}))["deleted"] == 1
+        await succeed(call, "POST", "/b/_doc?refresh", {"new.": 5})
+        assert (await succeed(call, "GET", "/b/_count?q=new:5"))["count"] == 1
+
+    run_client(steps)
+
+
 def test_a_query_that_cannot_be_evaluated_deletes_nothing():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a", "year": 1})
