@@ -117,7 +117,9 @@ class Parser(msgspec.Struct, gc=False):
         return self
 
     def _visit(self, parent: str, key: str, value: Any, node: Node, is_copy: bool = False) -> None:
-        if "." in key and "." in (key := key.rstrip(".") or key):  # OpenSearch ignores trailing dots.
+        if key.endswith(".") and not is_copy:
+            key = key.rstrip(".") or key  # OpenSearch ignores trailing dots.
+        if "." in key:
             key, _, rest = key.partition(".")
             value = {rest: value}
             outer = self._mapping.objects.get(f"{parent}.{key}" if parent else key)
