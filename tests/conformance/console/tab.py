@@ -6,6 +6,8 @@ from tests.unit.orrery.console.browser import Browser
 from tests.waiting import until
 
 WITHIN_S = 60.0
+TYPING_MS = 300
+"""The longest delay with which a page applies a filter."""
 MARKUP = "<img src=x><b>bold</b>"
 
 
@@ -54,13 +56,17 @@ class Tab:
         await until(lambda: self.session.evaluate(script), within_s=WITHIN_S)
 
     async def enter(self, name: str, value: str) -> None:
-        """Sets a field of the open dialog, or else of the page."""
+        """Sets a field of the open dialog, or else of the page, and waits until a filter has been applied.
+
+        Otherwise the filter could reload a view during a later step. A browser runs timers in order.
+        """
         script = f"""{{
             const control = document.querySelector("dialog[open] [name={name}]")
                 ?? document.querySelector("#page [name={name}]");
             if (control) control.value = {json.dumps(value)};
             for (const kind of ["input", "change"]) control?.dispatchEvent(new Event(kind));
-            control !== null;
+            const delay = control?.closest("dialog") ? 0 : {TYPING_MS};
+            control !== null && new Promise(resolve => setTimeout(resolve, delay, true));
         }}"""
         await until(lambda: self.session.evaluate(script), within_s=WITHIN_S)
 
