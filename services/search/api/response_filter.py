@@ -1,6 +1,7 @@
 """The parameter `filter_path`, which selects parts of a response."""
 
 import asyncio
+import re
 from typing import TypeAlias
 
 from msgspec import Raw
@@ -9,6 +10,7 @@ from msgspec.json import Decoder, encode
 from runtime.pacing import CooperativeYielder
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.options import glob_matches
+from services.search.result_size import ITEM_BYTES, ResultSize
 
 CHARACTERS_MAX = 4096
 _LONG_KEY_LENGTH = 1024
@@ -19,6 +21,7 @@ _Paths: TypeAlias = frozenset[tuple[str, ...]]
 """The parts of the paths that are still to be matched."""
 _decode_object = Decoder(dict[str, Raw]).decode
 _decode_array = Decoder(list[Raw]).decode
+_is_array_of_scalars = re.compile(rb"\[\s*+[^\[\]{][^\[{]*+").fullmatch
 
 
 def _split(path: str) -> tuple[str, ...]:
@@ -40,13 +43,14 @@ def _descend(paths: _Paths, key: str) -> _Paths:
 class ResponseFilter:
     """A list of paths with `*` and `**`. Those that start with `-` are removed before the others are selected."""
 
-    def __init__(self, text: str) -> None:
-        """Parses the parameter. Raises SearchError."""
+    def __init__(self, text: str, size: ResultSize | None = None) -> None:
+        """Parses the parameter. `size` counts the elements that are decoded at one time. Raises SearchError."""
         if len(text) > CHARACTERS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[filter_path] must not be longer than {CHARACTERS_MAX} characters")
         paths = [each.strip() for each in text.split(",") if each.strip()]
         self._includes = frozenset(_split(each) for each in paths if each[0] != "-")
         self._excludes = frozenset(_split(each[1:]) for each in paths if each[0] == "-")
+        self._size = size
         self._yielder = CooperativeYielder()
         self._known: dict[tuple[_Paths, str], _Paths] = {}
         self._known_size = 0
@@ -62,13 +66,30 @@ class ResponseFilter:
         """Returns the filtered value, or nothing if it is omitted."""
         if self._yielder.should_yield(2 + len(value) // _BYTES_PER_US):
             await asyncio.sleep(0)
-        if value[:1] == b"[":
-            items = [await self._select(memoryview(each), paths, includes) for each in _decode_array(value)]
-            return b"[%b]" % b",".join(filter(None, items)) if any(items) else b""
-        if value[:1] != b"{":
+        if value[:1] not in (b"[", b"{") or _is_array_of_scalars(value):
             return b"" if includes else bytes(value)
+        children = _decode_object(value) if value[:1] == b"{" else _decode_array(value)
+        if self._size is not None:
+            self._size.add(ITEM_BYTES * len(children))
+        if isinstance(children, dict):
+            selected = await self._select_members(children, paths, includes)
+        else:
+            selected = await self._select_elements(children, paths, includes)
+        if self._size is not None:
+            self._size.remove(ITEM_BYTES * len(children))
+        return selected
+
+    async def _select_elements(self, elements: list[Raw], paths: _Paths, includes: bool) -> bytes:
+        joined = bytearray()
+        for element in elements:
+            if selected := await self._select(memoryview(element), paths, includes):
+                joined += b","
+                joined += selected
+        return b"".join((b"[", memoryview(joined)[1:], b"]")) if joined else b""
+
+    async def _select_members(self, members: dict[str, Raw], paths: _Paths, includes: bool) -> bytes:
         entries = {}
-        for key, child in _decode_object(value).items():
+        for key, child in members.items():
             if self._yielder.should_yield(2 * len(paths)):
                 await asyncio.sleep(0)
             if (below := self._known.get((paths, key))) is None:

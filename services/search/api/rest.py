@@ -247,7 +247,10 @@ class RestApi(RestDispatcher):
         call.elasticsearch_version = elasticsearch_version(http, is_enabled=self._elasticsearch_clients)
         if "<" in parameters.get("index", "") and not request.operation.is_write:
             parameters = {**parameters, "index": resolve_dated_names(parameters["index"], call.wall_ms())}
-        response_filter = ResponseFilter(query["filter_path"]) if "filter_path" in query else None
+        response_filter = None
+        if "filter_path" in query:  # The response of a write must not fail for lack of memory.
+            size = None if request.operation.is_write else call.input_size
+            response_filter = ResponseFilter(query["filter_path"], size)
         if request.fault is not None or request.fault_kinds:
             call.faults = cast(SearchRequest, request).faults = CallFaults(
                 request.fault.kind if request.fault else None

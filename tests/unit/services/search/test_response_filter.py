@@ -6,6 +6,8 @@ import tracemalloc
 import pytest
 
 from services.search.api.response_filter import ResponseFilter
+from services.search.errors import SearchError
+from services.search.result_size import ITEM_BYTES, ResultSize
 
 BODY = b'{"took":1,"items":[{"a":{"id":1.10,"b":[]}},{"a":{"error":"x"}},2],"a.b":null}'
 
@@ -35,3 +37,22 @@ def test_a_value_is_not_copied_for_each_level():
         assert tracemalloc.get_traced_memory()[1] < 10 * len(body)
     finally:
         tracemalloc.stop()
+
+
+async def test_decoded_elements_count_toward_the_memory_limit():
+    def body(element, count):
+        return b'{"a":[%b]}' % b",".join([b"[%b]" % b",".join([element] * count)] * 3)
+
+    size = ResultSize("values", 1000 * ITEM_BYTES)
+    for accepted in (body(b'{"b":1}', 900), body(b"1", 5000)):
+        assert await ResponseFilter("-a.x", size).apply(accepted) == accepted
+    assert size.used_bytes == 0
+    with pytest.raises(SearchError, match="exceed"):
+        await ResponseFilter("-a.x", size).apply(body(b'{"b":1}', 1000))
+
+
+@pytest.mark.parametrize(
+    ("array", "kept"), [(b"[ ]", None), (b"[[],1]", b"[1]"), (b'["{", 2]', b'["{",2]'), (b'[1,{"x":1}]', b"[1]")]
+)
+async def test_empty_values_are_removed_from_arrays(array, kept):
+    assert await ResponseFilter("-a.x").apply(b'{"a":%b}' % array) == (b'{"a":%b}' % kept if kept else b"{}")
