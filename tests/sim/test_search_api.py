@@ -44,6 +44,18 @@ def test_a_key_that_ends_with_a_dot_is_indexed_without_it():
     run_client(steps)
 
 
+def test_options_that_opensearch_ignores_are_accepted():
+    async def steps(call):
+        analyzer = {"tokenizer": "standard", "filter": ["lowercase"], "language": "english", "stopwords": ["the"]}
+        await succeed(call, "PUT", "/a", {"settings": {"analysis": {"analyzer": {"default": analyzer}}}})
+        for text in ("The books", "a book"):
+            await succeed(call, "POST", "/a/_doc?refresh", {"text": text})
+        assert (await succeed(call, "GET", "/a/_count?q=text:the"))["count"] == 1
+        assert (await succeed(call, "POST", "/a/_delete_by_query?q=text:book&_source=other"))["deleted"] == 1
+
+    run_client(steps)
+
+
 def test_a_query_that_cannot_be_evaluated_deletes_nothing():
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"tag": "a", "year": 1})

@@ -192,8 +192,8 @@ class ByQueryApi:
         # As in OpenSearch, `size` in the body is the size of a batch.
         size = min(call.options.integer("scroll_size", body.integer("size", BATCH_DOCUMENTS, 1), 1), BATCH_DOCUMENTS)
         request = _PAGE | {"query": body.get("query"), "size": size, "_source": verb != "delete"}
-        if verb == "delete" and body.unread.get("_source") is False:  # The high-level Java client sends it.
-            del body.unread["_source"]
+        if verb == "delete":  # It has no effect. The high-level Java client sends it.
+            body.unread.pop("_source", None)
         body.finish("timeout", "max_docs")
         # The writes would check each index only after changing others, and cannot apply the denial of an alias.
         reader = WritingCaller(call.caller)

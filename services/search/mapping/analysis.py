@@ -233,8 +233,8 @@ class Analysis:
             tokenizer, filters = _built_in(kind, options)
         references = as_list(options.get("char_filter"))
         options.choice("position_increment_gap", (str(POSITION_GAP),), str(POSITION_GAP))
-        if kind != "custom":
-            options.unread = {key: None for key in _BUILT_IN_OPTIONS if key in options.unread}
+        unsupported_keys = ("offset_gap", "alias") if kind == "custom" else _BUILT_IN_OPTIONS
+        options.unread = {key: None for key in unsupported_keys if key in options.unread}  # OpenSearch ignores others.
         options.finish()
         if len(filters) > FILTERS_MAX or (len(references) > FILTERS_MAX and not self._is_first_format):
             raise unsupported(f"an analyzer with more than {FILTERS_MAX} filters")
