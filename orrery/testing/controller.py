@@ -158,6 +158,8 @@ class Controller:
             dev=options.dev,
             ports=options.ports,
         )
+        if "objects" in state.services:  # A client's version ID must not name another object after a reset.
+            state.settings.setdefault("objects", {}).setdefault("objects.random_version_ids", True)
         avoided = chosen_numbers(options.ports)
         if self._project is not None:
             reject_other_servers(self._project, self._directory, state)

@@ -249,6 +249,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             self.retention_clock,
             domains=section.domains,
             region=section.region,
+            has_random_version_ids=section.random_version_ids,
             follows_minio=section.dialect == "minio",
             scheme=self.config.http_scheme.removesuffix("://"),
             redundancy=self._redundancy,

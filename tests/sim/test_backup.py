@@ -250,6 +250,34 @@ def test_objects() -> None:
     run(1, scenario, options=SwarmOptions())
 
 
+def test_a_restored_object_store_repeats_no_version_id() -> None:
+    async def scenario(world: World) -> None:
+        cluster = SimCluster(world, {"objects": 3}, ["client"], objects.SETTINGS)
+        client, version_ids = cluster.clients[0], []
+
+        async def create(runtime: Runtime) -> None:
+            enabled = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+            await objects.request_until_success(runtime, "objects-2", "PUT", "/data")
+            await objects.request_until_success(runtime, "objects-2", "PUT", "/data?versioning", enabled)
+
+        async def put(runtime: Runtime) -> None:
+            for _ in range(10):
+                response = await objects.request_until_success(runtime, "objects-2", "PUT", "/data/key", b"x")
+                version_ids.append(dict(response.headers)["x-amz-version-id"])
+
+        async def put_after_backup() -> None:
+            client.kill()
+            await client.boot(put)
+
+        cluster.boot_all()
+        await client.boot(create)
+        await back_up_wipe_and_restore(cluster, "objects", put_after_backup)
+        await client.boot(put)
+        assert version_ids == sorted(set(version_ids))
+
+    run(1, scenario, options=SwarmOptions())
+
+
 def test_cluster_recovers_from_one_surviving_disk() -> None:
     """The surviving member serves its data immediately, and replicates it until the others form a quorum alone."""
 

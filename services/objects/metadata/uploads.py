@@ -181,7 +181,7 @@ class CompleteUpload(Command[Version], kw_only=True, tag="CompleteUpload"):
             if isinstance(part.content, Blob):
                 versions.mark_garbage(state, part.content, self.modified_ms)
         state.delete(keys.incomplete_upload_key(bucket.number, key, self.upload))
-        state.put(keys.upload(self.upload), encode(replace(place, completed=state.sequence)))
+        state.put(keys.upload(self.upload), encode(replace(place, completed=versions.new_sequence(state, bucket))))
         state.add(keys.counter(bucket.number, versions.MARKERS_AND_UPLOADS), -1)
         state.add(keys.counter(bucket.number, versions.BYTES), -place.bytes)
         version = versions.add_version(state, bucket, key, version, before)

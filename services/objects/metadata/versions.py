@@ -7,6 +7,7 @@ stored with the noncurrent versions, and a pointer record identifies it. `key` i
 from msgspec.msgpack import Decoder
 from msgspec.structs import force_setattr, replace
 
+from runtime import Randomness
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata import keys
 from services.objects.metadata.interface import ShardState, WriteCondition, encode
@@ -16,6 +17,19 @@ decode_version = Decoder(Version).decode
 _PARTS = Decoder(Parts)
 VERSIONS, BYTES, MARKERS_AND_UPLOADS = b"v", b"b", b"o"
 """Per-bucket counter names: versions, bytes, and the delete markers and uploads that block deletion."""
+SEQUENCE_OFFSET = "sequence-offset"
+"""The name of the bucket setting that is added to a log index to form the sequence number of a version."""
+_LOG_INDEX_BITS, _OFFSET_BITS = 40, 23
+
+
+def random_sequence_offset(random: Randomness) -> bytes:
+    """Returns an offset that leaves the log index unchanged, because a sequence number must be unique in its shard."""
+    return keys.encode_sortable_number(random.integer(1, 1 << _OFFSET_BITS) << _LOG_INDEX_BITS)
+
+
+def new_sequence(state: ShardState, bucket: Bucket) -> int:
+    """Returns the sequence number of the version that the current command creates."""
+    return state.sequence + int.from_bytes(bucket.settings.get(SEQUENCE_OFFSET, b""), "big")
 
 
 def get_current(state: ShardState, bucket: Bucket, key: bytes) -> Version | None:
@@ -93,7 +107,7 @@ def check_condition(condition: WriteCondition, version: Version | None) -> None:
 
 def add_version(state: ShardState, bucket: Bucket, key: bytes, version: Version, before: Version | None) -> Version:
     """Adds a version or delete marker as the object's latest. `before` is the version that it supersedes."""
-    number, versioning, sequence = bucket.number, bucket.versioning, state.sequence
+    number, versioning, sequence = bucket.number, bucket.versioning, new_sequence(state, bucket)
     version_id = sequence if versioning is Versioning.ENABLED else NULL_VERSION
     top = keys.current_version_key(number, key)
     if before is not None:

@@ -25,6 +25,7 @@ from services.objects.metadata.buckets import (
 )
 from services.objects.metadata.objects import ListVersions
 from services.objects.metadata.uploads import AbortUpload, ListUploads
+from services.objects.metadata.versions import SEQUENCE_OFFSET, random_sequence_offset
 from services.objects.records import Bucket, Versioning
 from services.objects.rules.regions import SETTING as REGION
 from services.objects.rules.regions import UNCONSTRAINED, chosen_region, region_of
@@ -126,6 +127,8 @@ async def _create_bucket(call: S3Request) -> S3Response:
     settings = await _initial_settings(call, owner)
     if tags is not None:
         settings[TAGGING] = render_tagging(tags)
+    if call.store.has_random_version_ids:
+        settings[SEQUENCE_OFFSET] = random_sequence_offset(call.store.random)
     create = CreateBucket(
         bucket=call.bucket,
         owner=owner,

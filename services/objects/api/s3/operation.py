@@ -89,6 +89,7 @@ class ObjectStore(NamedTuple):
     """The credentials other than the root key that act as root, in a cluster without users."""
     web_guard: WebGuard | None = None
     """The check of a request's origin in development mode."""
+    has_random_version_ids: bool = False
     follows_minio: bool = False
     """Whether `objects.dialect` is minio."""
     duplicate_events: DuplicateEvents = DuplicateEvents()

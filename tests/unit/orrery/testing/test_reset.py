@@ -256,6 +256,29 @@ def test_a_kafka_producer_that_outlives_a_reset_shares_no_id_with_a_new_one():
         assert new_producer_id() != earlier
 
 
+def test_a_version_id_from_before_a_reset_names_no_new_object():
+    def create_versions():
+        s3 = Clients(cluster).aws("s3")
+        s3.create_bucket(Bucket="versions", ObjectLockEnabledForBucket=True)
+        upload = s3.create_multipart_upload(**target)["UploadId"]
+        etag = s3.upload_part(**target, UploadId=upload, PartNumber=1, Body=b"first")["ETag"]
+        parts = {"UploadId": upload, "MultipartUpload": {"Parts": [{"PartNumber": 1, "ETag": etag}]}}
+        first, repeated = (s3.complete_multipart_upload(**target, **parts)["VersionId"] for _ in range(2))
+        assert first == repeated
+        return s3, [first, *(s3.put_object(**target, Body=b"later")["VersionId"] for _ in range(9))]
+
+    target = {"Bucket": "versions", "Key": "key"}
+    with Cluster("objects") as cluster:
+        _, earlier = create_versions()
+        cluster.reset()
+        s3, created = create_versions()
+        for version in earlier:
+            s3.delete_object(**target, VersionId=version)
+        pages = s3.get_paginator("list_object_versions").paginate(Bucket="versions", MaxKeys=3)
+        assert [version["VersionId"] for page in pages for version in page["Versions"]] == created[::-1]
+        assert s3.get_object(**target, VersionId=created[0])["Body"].read() == b"first"
+
+
 def test_a_service_that_cannot_start_does_not_block_the_others():
     with Cluster("cache,lock", timeout_s=3600) as cluster:
         clients = Clients(cluster)
