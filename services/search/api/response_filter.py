@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from collections.abc import Callable
 from typing import TypeAlias
 
 from msgspec import Raw
@@ -10,7 +11,7 @@ from msgspec.json import Decoder, encode
 from runtime.pacing import CooperativeYielder
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.options import glob_matches
-from services.search.result_size import ITEM_BYTES, ResultSize
+from services.search.result_size import ITEM_BYTES
 
 CHARACTERS_MAX = 4096
 _LONG_KEY_LENGTH = 1024
@@ -43,14 +44,14 @@ def _descend(paths: _Paths, key: str) -> _Paths:
 class ResponseFilter:
     """A list of paths with `*` and `**`. Those that start with `-` are removed before the others are selected."""
 
-    def __init__(self, text: str, size: ResultSize | None = None) -> None:
-        """Parses the parameter. `size` counts the elements that are decoded at one time. Raises SearchError."""
+    def __init__(self, text: str, count_bytes: Callable[[int], None] = lambda _: None) -> None:
+        """Parses the parameter. `count_bytes` receives each change of the filter's memory. Raises SearchError."""
         if len(text) > CHARACTERS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[filter_path] must not be longer than {CHARACTERS_MAX} characters")
         paths = [each.strip() for each in text.split(",") if each.strip()]
         self._includes = frozenset(_split(each) for each in paths if each[0] != "-")
         self._excludes = frozenset(_split(each[1:]) for each in paths if each[0] == "-")
-        self._size = size
+        self._count_bytes = count_bytes
         self._yielder = CooperativeYielder()
         self._known: dict[tuple[_Paths, str], _Paths] = {}
         self._known_size = 0
@@ -69,14 +70,12 @@ class ResponseFilter:
         if value[:1] not in (b"[", b"{") or _is_array_of_scalars(value):
             return b"" if includes else bytes(value)
         children = _decode_object(value) if value[:1] == b"{" else _decode_array(value)
-        if self._size is not None:
-            self._size.add(ITEM_BYTES * len(children))
+        self._count_bytes(ITEM_BYTES * len(children))
         if isinstance(children, dict):
             selected = await self._select_members(children, paths, includes)
         else:
             selected = await self._select_elements(children, paths, includes)
-        if self._size is not None:
-            self._size.remove(ITEM_BYTES * len(children))
+        self._count_bytes(-ITEM_BYTES * len(children))
         return selected
 
     async def _select_elements(self, elements: list[Raw], paths: _Paths, includes: bool) -> bytes:

@@ -127,6 +127,15 @@ class Call(msgspec.Struct):
             self.input_size.add(self.decoded_bytes)
         return decode_object(data, floats_as_text=floats_as_text)
 
+    def count_decoded(self, change_bytes: int) -> None:
+        """Counts the memory for a decoded response. Raises SearchError at a limit only if the call is repeatable."""
+        if change_bytes < 0:
+            self.input_size.remove(-change_bytes)
+        elif self.is_repeatable:
+            self.input_size.add(change_bytes)
+        else:
+            self.input_size.used_bytes += change_bytes
+
     def flag(self, name: str) -> bool:
         return name in self.options.unread and str(self.options.unread[name]) != "false"
 
@@ -247,10 +256,7 @@ class RestApi(RestDispatcher):
         call.elasticsearch_version = elasticsearch_version(http, is_enabled=self._elasticsearch_clients)
         if "<" in parameters.get("index", "") and not request.operation.is_write:
             parameters = {**parameters, "index": resolve_dated_names(parameters["index"], call.wall_ms())}
-        response_filter = None
-        if "filter_path" in query:  # The response of a write must not fail for lack of memory.
-            size = None if request.operation.is_write else call.input_size
-            response_filter = ResponseFilter(query["filter_path"], size)
+        response_filter = ResponseFilter(query["filter_path"], call.count_decoded) if "filter_path" in query else None
         if request.fault is not None or request.fault_kinds:
             call.faults = cast(SearchRequest, request).faults = CallFaults(
                 request.fault.kind if request.fault else None

@@ -5,8 +5,11 @@ import tracemalloc
 
 import pytest
 
+from cluster.pipeline import Caller
 from services.search.api.response_filter import ResponseFilter
+from services.search.api.rest import Call
 from services.search.errors import SearchError
+from services.search.options import Options
 from services.search.result_size import ITEM_BYTES, ResultSize
 
 BODY = b'{"took":1,"items":[{"a":{"id":1.10,"b":[]}},{"a":{"error":"x"}},2],"a.b":null}'
@@ -43,12 +46,16 @@ async def test_decoded_elements_count_toward_the_memory_limit():
     def body(element, count):
         return b'{"a":[%b]}' % b",".join([b"[%b]" % b",".join([element] * count)] * 3)
 
-    size = ResultSize("values", 1000 * ITEM_BYTES)
+    call = Call(Caller(), Options("", {}), b"", float, 0.0, input_size=ResultSize("values", 1000 * ITEM_BYTES))
+    response_filter, large = ResponseFilter("-a.x", call.count_decoded), body(b'{"b":1}', 1000)
     for accepted in (body(b'{"b":1}', 900), body(b"1", 5000)):
-        assert await ResponseFilter("-a.x", size).apply(accepted) == accepted
-    assert size.used_bytes == 0
+        assert await response_filter.apply(accepted) == accepted
+    call.is_repeatable = False  # A page of a scroll would be lost.
+    assert await response_filter.apply(large) == large
+    assert call.input_size.used_bytes == 0
+    call.is_repeatable = True
     with pytest.raises(SearchError, match="exceed"):
-        await ResponseFilter("-a.x", size).apply(body(b'{"b":1}', 1000))
+        await response_filter.apply(large)
 
 
 @pytest.mark.parametrize(
