@@ -127,14 +127,15 @@ async def _create_bucket(call: S3Request) -> S3Response:
     settings = await _initial_settings(call, owner)
     if tags is not None:
         settings[TAGGING] = render_tagging(tags)
+    not_compared = {REGION: region.encode()} if region else {}
     if call.store.has_random_version_ids:
-        settings[SEQUENCE_OFFSET] = random_sequence_offset(call.store.random)
+        not_compared[SEQUENCE_OFFSET] = random_sequence_offset(call.store.random)
     create = CreateBucket(
         bucket=call.bucket,
         owner=owner,
         created_ms=call.store.now_ms(),
         object_lock=object_lock,
-        settings={**settings, REGION: region.encode()} if region else settings,
+        settings=settings | not_compared,
     )
     try:
         await call.store.metadata.propose(create)

@@ -259,7 +259,9 @@ def test_a_kafka_producer_that_outlives_a_reset_shares_no_id_with_a_new_one():
 def test_a_version_id_from_before_a_reset_names_no_new_object():
     def create_versions():
         s3 = Clients(cluster).aws("s3")
-        s3.create_bucket(Bucket="versions", ObjectLockEnabledForBucket=True)
+        for _ in range(2):
+            s3.create_bucket(Bucket="versions")
+        s3.put_bucket_versioning(Bucket="versions", VersioningConfiguration={"Status": "Enabled"})
         upload = s3.create_multipart_upload(**target)["UploadId"]
         etag = s3.upload_part(**target, UploadId=upload, PartNumber=1, Body=b"first")["ETag"]
         parts = {"UploadId": upload, "MultipartUpload": {"Parts": [{"PartNumber": 1, "ETag": etag}]}}
