@@ -26,7 +26,7 @@ from orrery.backup.service import service_backup
 from orrery.backup.staging import conflicting_file_names, staged_directory
 from orrery.serve import load_service
 from plugin.backup.files import DamagedBackup
-from plugin.backup.service import RestoredMember
+from plugin.backup.service import RestoredMember, ServiceBackup
 from plugin.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost
 from plugin.errors import OperatorError
 from runtime import Net
@@ -72,8 +72,8 @@ async def restore_member(
             runtime, generation = real_runtime(str(data)), None
             members = [RestoredMember(config.node, 0, 0, runtime, data_dir=str(data), settings=_settings(config))]
             if isinstance(config, ReplicatedConfig):
-                identity, generation = config.identity(), compute_restore_generation(manifest, config, exact=exact)
-                is_late = await restored_cluster_has_leader(service, config, generation)
+                identity = config.identity()
+                generation, is_late = await _choose_generation(manifest, config, handler)
                 members = [
                     RestoredMember(
                         each.name, each.id, identity.cluster_id, runtime if each == identity.member else None, is_late
@@ -92,15 +92,29 @@ async def restore_member(
     return manifest
 
 
-def compute_restore_generation(manifest: Manifest, config: ReplicatedConfig, *, exact: bool) -> int:
+async def _choose_generation(manifest: Manifest, config: ReplicatedConfig, handler: ServiceBackup) -> tuple[int, bool]:
+    """Returns a member's restore generation, and whether the other members of that generation have a leader."""
+    generation = compute_restore_generation(manifest, config, exact=handler.is_exact)
+    if handler.skipped_log_entries and not handler.is_exact:
+        # Release 0.4 skips no entries. Its members have other logs, and may be joined only once they have a leader.
+        if await restored_cluster_has_leader(handler.service, config, generation, warns=False):
+            return generation, True
+        generation = compute_restore_generation(manifest, config, exact=False, skipped=handler.skipped_log_entries)
+    return generation, await restored_cluster_has_leader(handler.service, config, generation)
+
+
+def compute_restore_generation(manifest: Manifest, config: ReplicatedConfig, *, exact: bool, skipped: int = 0) -> int:
     """Returns the restore generation: an ID that members restored from the same data share and verify."""
     identity = config.identity()
     voters = sorted(member.name for member in identity.members)
     origin = manifest.name, manifest.cluster.token, manifest.cluster.identity, identity.cluster_id, voters, exact
-    return int.from_bytes(blake2b(msgspec.json.encode(origin), digest_size=GENERATION_BYTES).digest(), "big") or 1
+    encoded = msgspec.json.encode((*origin, skipped) if skipped else origin)
+    return int.from_bytes(blake2b(encoded, digest_size=GENERATION_BYTES).digest(), "big") or 1
 
 
-async def restored_cluster_has_leader(service: str, config: ReplicatedConfig, generation: int) -> bool:
+async def restored_cluster_has_leader(
+    service: str, config: ReplicatedConfig, generation: int, *, warns: bool = True
+) -> bool:
     """Returns whether another member of this restore generation leads a Raft group, and warns about members of other
     generations. Without cluster keys, members do not report their generation and the result is False.
     """
@@ -120,7 +134,7 @@ async def restored_cluster_has_leader(service: str, config: ReplicatedConfig, ge
         try:
             return bool((await SnapshotsStub(member.channel).Groups(GroupsRequest(), timeout=RPC_TIMEOUT_S)).leads)
         except grpc.aio.AioRpcError as error:
-            if OTHER_GENERATION in (error.details() or ""):
+            if warns and OTHER_GENERATION in (error.details() or ""):
                 print_error(
                     f"warning: {member.node} is running and was not restored from this backup, so it will reject"
                     f" {config.node}. To replace a lost disk, start {config.node} with an empty data directory instead"

@@ -53,6 +53,8 @@ class ServiceBackup:
     """The name in a member's data directory whose presence marks a restore as complete."""
     first_group_directory = ""
     """The directory of the first Raft group's state in a member's data directory, or empty if that is in memory."""
+    skipped_log_entries = 0
+    """The log indexes that a restore skips, because clients may have seen them after the backup."""
     has_foreign_users = False
     """Whether the file that `read_foreign_snapshot` has read contains users, so that the cluster needs `--users`."""
 
@@ -123,10 +125,12 @@ class ServiceBackup:
         # The old cluster may have had other members.
         voters = frozenset(member.id for member in members)
         seeds = []
+        # A late member must not be ahead of the leader, which release 0.4 may have restored without skipping.
+        skipped = 0 if self.is_exact or any(member.is_late for member in members) else self.skipped_log_entries
         for group, record in groups.items():
             meta, state = await self.read_group_snapshot(backup, group, record, scratch)
             term = meta.term if self.is_exact else meta.term + RESTORE_TERM_INCREMENT
-            seeds.append(BootstrapState(group, SnapshotMeta(meta.index, term, Configuration(voters)), state))
+            seeds.append(BootstrapState(group, SnapshotMeta(meta.index + skipped, term, Configuration(voters)), state))
         seeds = await self.transform_snapshots_for_restore(seeds, max(record.taken_ms[1] for record in groups.values()))
         await self.restore_external_data(backup, members, seeds)
         await self.bootstrap_members(members, seeds)

@@ -10,7 +10,7 @@ import pytest
 
 from plugin.local.state import ClusterDirectory
 from tests.conformance.backup.commands import orrery, orrery_json
-from tests.conformance.clusters import OrreryCluster, free_block, wait_for
+from tests.conformance.clusters import ORRERY, OrreryCluster, free_block, wait_for
 from tests.upgrade.release import make_release, release_skip_reason
 from tests.upgrade.test_backups import RELEASE
 
@@ -73,3 +73,34 @@ def test_old_members_reject_a_restored_member(tmp_path):
         shutil.rmtree(directory.data_path("kv-3"))
         orrery("start", "kv-3", "--wait", 60, "--data-dir", folder)
         wait_for("kv-3 has caught up", lambda: balance(third) == b"new", 30)
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_an_object_store_that_release_0_4_restored_accepts_only_a_late_member(tmp_path, is_late):
+    """This release skips log entries in a restore, so an early member would be ahead of the leader."""
+    if reason := release_skip_reason("0.4"):
+        pytest.skip(reason)
+    old, folder, repository = make_release("0.4").orrery, tmp_path / "cluster", tmp_path / "repository"
+    directory = ClusterDirectory(str(folder))
+
+    def restore(node, program):
+        shutil.rmtree(directory.data_path(node))
+        config = directory.config_path(node)
+        orrery("restore", repository, "--copy", name, "--member", "objects", "--config", config, program=program)
+
+    def is_rejected():
+        [row] = (row for row in orrery_json("status", "--data-dir", folder) if row["node"] == "objects-3")
+        return f"restored from backup {name}" in str(row["notices"])
+
+    with closing(OrreryCluster(folder, services="objects", orrery=old)) as cluster:
+        name = orrery_json("backup", repository, "--data-dir", folder, program=old)[0]["copy"]
+        cluster.command("stop", "objects-1", "objects-2", "objects-3")
+        restore("objects-1", old)
+        restore("objects-2", old)
+        if not is_late:
+            restore("objects-3", ORRERY)
+        orrery("start", "objects-1", "objects-2", "--wait", 60, "--data-dir", folder)
+        if is_late:
+            restore("objects-3", ORRERY)
+        orrery("start", "objects-3", "--wait", 60 * is_late, "--data-dir", folder)
+        wait_for("the state of objects-3", lambda: is_rejected() != is_late, 60, 0.5)

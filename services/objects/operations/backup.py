@@ -34,8 +34,6 @@ from services.objects.records import Blob, BlobIndexEntry, Drive, DriveState
 
 ATTEMPTS_MAX = 5
 DATA_BYTES_MAX = 128 << 20
-LOG_ENTRIES_AHEAD = 1 << 32
-"""The log indexes that a restore skips. The old cluster may have issued them as version IDs after the backup."""
 _known, _drive = Decoder(BlobIndexEntry), Decoder(Drive)
 
 
@@ -43,6 +41,7 @@ class ObjectsBackup(ServiceBackup):
     """Backs up and restores the object store."""
 
     first_group_directory = "metadata/0"
+    skipped_log_entries = 1 << 32  # A version ID is a log index.
 
     def required_settings(self, groups: Mapping[int, GroupRecord]) -> dict[str, int]:
         return {"objects.shards": len(groups)}
@@ -99,14 +98,6 @@ class ObjectsBackup(ServiceBackup):
                 return None
             raise OperatorError(f"the object store does not respond: {error}") from error
         return None if found.version is None else found.version.etag
-
-    async def bootstrap_members(self, members: Sequence[RestoredMember], seeds: Sequence[BootstrapState]) -> None:
-        # A late member must not be ahead of the leader, which release 0.4 may have restored without skipping.
-        if not self.is_exact and not any(member.is_late for member in members):
-            seeds = [
-                each._replace(meta=each.meta._replace(index=each.meta.index + LOG_ENTRIES_AHEAD)) for each in seeds
-            ]
-        await super().bootstrap_members(members, seeds)
 
     async def restore_external_data(
         self, backup: BackupReader, members: Sequence[RestoredMember], seeds: Sequence[BootstrapState]
