@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from functools import lru_cache, partial
 from typing import Any, NoReturn, cast
 from urllib.parse import parse_qsl
@@ -184,6 +185,7 @@ class RestApi(RestDispatcher):
         super().__init__(pipeline.protocol("opensearch"), ANY_CLIENT)
         self.protocol.fault_support = OpenSearchFaultSupport()
         self.memory = memory
+        self._large_filter = asyncio.Lock()
         self._now_s = pipeline.now_s
         self._wall_s = wall_s
         self._elasticsearch_clients = elasticsearch_clients
@@ -282,7 +284,10 @@ class RestApi(RestDispatcher):
                 call.size.used_bytes = _BODY_COPIES * len(result)
                 if call.is_repeatable and len(result) > NODE_CHECK_BYTES:
                     self.memory.require_room(NODE_CHECK_BYTES)
-                result = msgspec.Raw(await response_filter.apply(result))
+                # Responses that must not be discarded take turns instead.
+                is_exclusive = not call.is_repeatable and len(result) > NODE_CHECK_BYTES
+                async with self._large_filter if is_exclusive else nullcontext():
+                    result = msgspec.Raw(await response_filter.apply(result))
         response = self._respond(http, call.status, result, query)
         if call.is_repeatable:
             self.memory.require_room(len(cast(bytes, response.body)))
