@@ -355,10 +355,12 @@ def _is_verified_in_source(field: Field, leaf: Leaf) -> bool:
 
 
 def _is_in_source(mapping: Mapping, field: Field) -> bool:
-    """Returns whether the root document's `_source` has all values of a field under the field's own name."""
-    is_multi_field = field.name.rpartition(".")[0] in mapping.fields
+    """Returns whether OpenSearch finds all values of a field in the root document's `_source`.
+
+    For a name with a dot, it misses values in a document that has both objects and dotted keys.
+    """
     is_copied = field.name in mapping.copy_targets
-    return not (field.scope or mapping.filters_source or is_multi_field or is_copied or field.null_value is not None)
+    return not ("." in field.name or mapping.filters_source or is_copied or field.null_value is not None)
 
 
 def check_leaves(mapping: Mapping, query: q.Query) -> None:
@@ -371,7 +373,7 @@ def check_leaves(mapping: Mapping, query: q.Query) -> None:
             if field.constant is not None and mapping.has_nested:  # In OpenSearch, all levels have the value.
                 raise approximate(f"the [constant_keyword] field [{field.name}] in an index with nested objects")
             if _is_verified_in_source(field, leaf) and not _is_in_source(mapping, field):
-                raise approximate(f"the [{field.declared_type}] field [{field.name}] with values outside its [_source]")
+                raise approximate(f"the [{field.declared_type}] field [{field.name}], which [_source] may not verify,")
             if (parent := mapping.fields.get(field.name.rpartition(".")[0])) and parent.type == "geo_point":
                 raise approximate(f"the multi-field [{field.name}] of a [geo_point]")
             if is_approximate_format(field.format):
