@@ -94,13 +94,22 @@ async def restore_member(
 
 async def _choose_generation(manifest: Manifest, config: ReplicatedConfig, handler: ServiceBackup) -> tuple[int, bool]:
     """Returns a member's restore generation, and whether the other members of that generation have a leader."""
-    generation = compute_restore_generation(manifest, config, exact=handler.is_exact)
-    if handler.skipped_log_entries and not handler.is_exact:
+    skipped = 0 if handler.is_exact else handler.skipped_log_entries
+    generation = compute_restore_generation(manifest, config, exact=handler.is_exact, skipped=skipped)
+    has_leader, rejecting = await _probe_members(handler.service, config, generation)
+    if skipped and rejecting and not has_leader:
         # Release 0.4 skips no entries. Its members have other logs, and may be joined only once they have a leader.
-        if await restored_cluster_has_leader(handler.service, config, generation, warns=False):
-            return generation, True
-        generation = compute_restore_generation(manifest, config, exact=False, skipped=handler.skipped_log_entries)
-    return generation, await restored_cluster_has_leader(handler.service, config, generation)
+        unskipped = compute_restore_generation(manifest, config, exact=False)
+        has_leader, others = await _probe_members(handler.service, config, unskipped)
+        if has_leader:
+            generation, rejecting = unskipped, others
+    for node in rejecting:
+        print_error(
+            f"warning: {node} is running and was not restored from this backup{' by this release' * bool(skipped)}, so"
+            f" it will reject {config.node}. To replace a lost disk, start {config.node} with an empty data directory"
+            " instead"
+        )
+    return generation, has_leader
 
 
 def compute_restore_generation(manifest: Manifest, config: ReplicatedConfig, *, exact: bool, skipped: int = 0) -> int:
@@ -112,14 +121,13 @@ def compute_restore_generation(manifest: Manifest, config: ReplicatedConfig, *, 
     return int.from_bytes(blake2b(encoded, digest_size=GENERATION_BYTES).digest(), "big") or 1
 
 
-async def restored_cluster_has_leader(
-    service: str, config: ReplicatedConfig, generation: int, *, warns: bool = True
-) -> bool:
-    """Returns whether another member of this restore generation leads a Raft group, and warns about members of other
-    generations. Without cluster keys, members do not report their generation and the result is False.
+async def _probe_members(service: str, config: ReplicatedConfig, generation: int) -> tuple[bool, list[str]]:
+    """Returns whether another member of this restore generation leads a Raft group, and the running members of other
+    generations. Without cluster keys, members do not report their generation, so neither is found.
     """
     if not config.membership.keys or not config.membership.seal_outgoing:
-        return False
+        return False, []
+    rejecting: list[str] = []
     own, random = RestoreGeneration(), SystemRandomness()
     own.bind(generation)
     net: Net = EventLoopNet()
@@ -134,15 +142,12 @@ async def restored_cluster_has_leader(
         try:
             return bool((await SnapshotsStub(member.channel).Groups(GroupsRequest(), timeout=RPC_TIMEOUT_S)).leads)
         except grpc.aio.AioRpcError as error:
-            if warns and OTHER_GENERATION in (error.details() or ""):
-                print_error(
-                    f"warning: {member.node} is running and was not restored from this backup, so it will reject"
-                    f" {config.node}. To replace a lost disk, start {config.node} with an empty data directory instead"
-                )
+            if OTHER_GENERATION in (error.details() or ""):
+                rejecting.append(member.node)
             return False
 
     try:
-        return any(await asyncio.gather(*map(is_leader, source.members)))
+        return any(await asyncio.gather(*map(is_leader, source.members))), sorted(rejecting)
     finally:
         await source.close()
 

@@ -88,9 +88,8 @@ def test_an_object_store_that_release_0_4_restored_accepts_only_a_late_member(tm
         config = directory.config_path(node)
         orrery("restore", repository, "--copy", name, "--member", "objects", "--config", config, program=program)
 
-    def is_rejected():
-        [row] = (row for row in orrery_json("status", "--data-dir", folder) if row["node"] == "objects-3")
-        return f"restored from backup {name}" in str(row["notices"])
+    def generation(node):
+        return json.loads((directory.data_path(node) / "generation.json").read_text())["generation"]
 
     with closing(OrreryCluster(folder, services="objects", orrery=old)) as cluster:
         name = orrery_json("backup", repository, "--data-dir", folder, program=old)[0]["copy"]
@@ -102,5 +101,5 @@ def test_an_object_store_that_release_0_4_restored_accepts_only_a_late_member(tm
         orrery("start", "objects-1", "objects-2", "--wait", 60, "--data-dir", folder)
         if is_late:
             restore("objects-3", ORRERY)
-        orrery("start", "objects-3", "--wait", 60 * is_late, "--data-dir", folder)
-        wait_for("the state of objects-3", lambda: is_rejected() != is_late, 60, 0.5)
+            orrery("start", "objects-3", "--wait", 60, "--data-dir", folder)
+        assert (generation("objects-3") == generation("objects-1")) is is_late
