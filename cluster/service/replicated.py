@@ -350,8 +350,8 @@ class ReplicatedService(Service[ConfigT]):
         notices = [*self.retention_clock.notices(), *filter(None, [self.free_space.reject_reason])]
         if self._generation.backup and not any(replica.leadership.leader for replica in self._own_replicas.values()):
             notices.append(
-                f"restored from backup {self._generation.backup}, it joins only members restored from the same backup"
-                " by the same release; to rejoin members that were not, start it with an empty data directory"
+                f"restored from backup {self._generation.backup}, it joins only members restored from the same backup;"
+                " to rejoin members that were not, start it with an empty data directory"
             )
         return notices
 

@@ -76,7 +76,7 @@ def test_old_members_reject_a_restored_member(tmp_path):
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_an_object_store_that_release_0_4_restored_accepts_only_a_late_member(tmp_path, is_late):
+def test_only_a_late_member_takes_the_generation_of_an_object_store_that_0_4_restored(tmp_path, is_late):
     """This release skips log entries in a restore, so an early member would be ahead of the leader."""
     if reason := release_skip_reason("0.4"):
         pytest.skip(reason)
