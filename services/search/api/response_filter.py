@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-from collections.abc import Callable
 from typing import TypeAlias
 
 from msgspec import Raw
@@ -11,18 +10,23 @@ from msgspec.json import Decoder, encode
 from runtime.pacing import CooperativeYielder
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.options import glob_matches
-from services.search.result_size import ITEM_BYTES
 
 CHARACTERS_MAX = 4096
 _LONG_KEY_LENGTH = 1024
 _KNOWN_SIZE_MAX = 100_000
 """The size of a request's cached results, in units of about 50 bytes."""
 _BYTES_PER_US = 200
+SHARED_ELEMENTS_MAX = 20_000
+"""The elements that a request may have decoded without the node's lock. Each takes about 100 bytes."""
 _Paths: TypeAlias = frozenset[tuple[str, ...]]
 """The parts of the paths that are still to be matched."""
 _decode_object = Decoder(dict[str, Raw]).decode
 _decode_array = Decoder(list[Raw]).decode
 _is_array_of_scalars = re.compile(rb"\[\s*+[^\[\]{][^\[{]*+").fullmatch
+
+
+def _decode_children(value: bytes | memoryview) -> dict[str, Raw] | list[Raw]:
+    return _decode_object(value) if value[:1] == b"{" else _decode_array(value)
 
 
 def _split(path: str) -> tuple[str, ...]:
@@ -44,23 +48,30 @@ def _descend(paths: _Paths, key: str) -> _Paths:
 class ResponseFilter:
     """A list of paths with `*` and `**`. Those that start with `-` are removed before the others are selected."""
 
-    def __init__(self, text: str, count_bytes: Callable[[int], None] = lambda _: None) -> None:
-        """Parses the parameter. `count_bytes` receives each change of the filter's memory. Raises SearchError."""
+    def __init__(self, text: str, lock: asyncio.Lock | None = None) -> None:
+        """Parses the parameter. Responses with huge arrays or objects take turns through `lock`. Raises SearchError."""
         if len(text) > CHARACTERS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[filter_path] must not be longer than {CHARACTERS_MAX} characters")
         paths = [each.strip() for each in text.split(",") if each.strip()]
         self._includes = frozenset(_split(each) for each in paths if each[0] != "-")
         self._excludes = frozenset(_split(each[1:]) for each in paths if each[0] == "-")
-        self._count_bytes = count_bytes
+        self._lock = lock or asyncio.Lock()
+        self._has_lock = False
+        self._decoded_elements = 0
         self._yielder = CooperativeYielder()
         self._known: dict[tuple[_Paths, str], _Paths] = {}
         self._known_size = 0
 
     async def apply(self, body: bytes) -> bytes:
         """Filters a JSON value. Values that are selected whole are not decoded, so they keep their notation."""
-        for paths, includes in ((self._excludes, False), (self._includes, True)):
-            if paths:
-                body = await self._select(body, paths, includes) or (b"[]" if body[:1] == b"[" else b"{}")
+        try:
+            for paths, includes in ((self._excludes, False), (self._includes, True)):
+                if paths:
+                    body = await self._select(body, paths, includes) or (b"[]" if body[:1] == b"[" else b"{}")
+        finally:
+            if self._has_lock:
+                self._has_lock = False
+                self._lock.release()
         return body
 
     async def _select(self, value: bytes | memoryview, paths: _Paths, includes: bool) -> bytes:
@@ -69,13 +80,17 @@ class ResponseFilter:
             await asyncio.sleep(0)
         if value[:1] not in (b"[", b"{") or _is_array_of_scalars(value):
             return b"" if includes else bytes(value)
-        children = _decode_object(value) if value[:1] == b"{" else _decode_array(value)
-        self._count_bytes(ITEM_BYTES * len(children))
+        children = _decode_children(value)
+        if self._decoded_elements + len(children) > SHARED_ELEMENTS_MAX and not self._has_lock:
+            del children
+            self._has_lock = await self._lock.acquire()
+            children = _decode_children(value)
+        self._decoded_elements += len(children)
         if isinstance(children, dict):
             selected = await self._select_members(children, paths, includes)
         else:
             selected = await self._select_elements(children, paths, includes)
-        self._count_bytes(-ITEM_BYTES * len(children))
+        self._decoded_elements -= len(children)
         return selected
 
     async def _select_elements(self, elements: list[Raw], paths: _Paths, includes: bool) -> bytes:

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
 from functools import lru_cache, partial
 from typing import Any, NoReturn, cast
 from urllib.parse import parse_qsl
@@ -128,15 +127,6 @@ class Call(msgspec.Struct):
             self.input_size.add(self.decoded_bytes)
         return decode_object(data, floats_as_text=floats_as_text)
 
-    def count_decoded(self, change_bytes: int) -> None:
-        """Counts the memory for a decoded response. Raises SearchError at a limit only if the call is repeatable."""
-        if change_bytes < 0:
-            self.input_size.remove(-change_bytes)
-        elif self.is_repeatable:
-            self.input_size.add(change_bytes)
-        else:
-            self.input_size.used_bytes += change_bytes
-
     def flag(self, name: str) -> bool:
         return name in self.options.unread and str(self.options.unread[name]) != "false"
 
@@ -185,7 +175,7 @@ class RestApi(RestDispatcher):
         super().__init__(pipeline.protocol("opensearch"), ANY_CLIENT)
         self.protocol.fault_support = OpenSearchFaultSupport()
         self.memory = memory
-        self._large_filter = asyncio.Lock()
+        self._filter_lock = asyncio.Lock()
         self._now_s = pipeline.now_s
         self._wall_s = wall_s
         self._elasticsearch_clients = elasticsearch_clients
@@ -258,7 +248,7 @@ class RestApi(RestDispatcher):
         call.elasticsearch_version = elasticsearch_version(http, is_enabled=self._elasticsearch_clients)
         if "<" in parameters.get("index", "") and not request.operation.is_write:
             parameters = {**parameters, "index": resolve_dated_names(parameters["index"], call.wall_ms())}
-        response_filter = ResponseFilter(query["filter_path"], call.count_decoded) if "filter_path" in query else None
+        response_filter = ResponseFilter(query["filter_path"], self._filter_lock) if "filter_path" in query else None
         if request.fault is not None or request.fault_kinds:
             call.faults = cast(SearchRequest, request).faults = CallFaults(
                 request.fault.kind if request.fault else None
@@ -284,10 +274,7 @@ class RestApi(RestDispatcher):
                 call.size.used_bytes = _BODY_COPIES * len(result)
                 if call.is_repeatable and len(result) > NODE_CHECK_BYTES:
                     self.memory.require_room(NODE_CHECK_BYTES)
-                # Responses that must not be discarded take turns instead.
-                is_exclusive = not call.is_repeatable and len(result) > NODE_CHECK_BYTES
-                async with self._large_filter if is_exclusive else nullcontext():
-                    result = msgspec.Raw(await response_filter.apply(result))
+                result = msgspec.Raw(await response_filter.apply(result))
         response = self._respond(http, call.status, result, query)
         if call.is_repeatable:
             self.memory.require_room(len(cast(bytes, response.body)))

@@ -5,12 +5,8 @@ import tracemalloc
 
 import pytest
 
-from cluster.pipeline import Caller
+from services.search.api import response_filter
 from services.search.api.response_filter import ResponseFilter
-from services.search.api.rest import Call
-from services.search.errors import SearchError
-from services.search.options import Options
-from services.search.result_size import ITEM_BYTES, ResultSize
 
 BODY = b'{"took":1,"items":[{"a":{"id":1.10,"b":[]}},{"a":{"error":"x"}},2],"a.b":null}'
 
@@ -42,20 +38,20 @@ def test_a_value_is_not_copied_for_each_level():
         tracemalloc.stop()
 
 
-async def test_decoded_elements_count_toward_the_memory_limit():
+async def test_only_a_response_with_many_decoded_elements_waits_for_the_lock(monkeypatch):
     def body(element, count):
         return b'{"a":[%b]}' % b",".join([b"[%b]" % b",".join([element] * count)] * 3)
 
-    call = Call(Caller(), Options("", {}), b"", float, 0.0, input_size=ResultSize("values", 1000 * ITEM_BYTES))
-    response_filter, large = ResponseFilter("-a.x", call.count_decoded), body(b'{"b":1}', 1000)
-    for accepted in (body(b'{"b":1}', 900), body(b"1", 5000)):
-        assert await response_filter.apply(accepted) == accepted
-    call.is_repeatable = False  # A page of a scroll would be lost.
-    assert await response_filter.apply(large) == large
-    assert call.input_size.used_bytes == 0
-    call.is_repeatable = True
-    with pytest.raises(SearchError, match="exceed"):
-        await response_filter.apply(large)
+    monkeypatch.setattr(response_filter, "SHARED_ELEMENTS_MAX", 1000)
+    large = body(b'{"b":1}', 1000)
+    async with (lock := asyncio.Lock()):
+        waiting = asyncio.create_task(ResponseFilter("-a.x", lock).apply(large))
+        for small in (body(b"1", 5000), *[body(b'{"b":1}', 900)] * 5):
+            assert await ResponseFilter("-a.x", lock).apply(small) == small
+            await asyncio.sleep(0)
+        assert not waiting.done()
+    assert await waiting == large
+    assert not lock.locked()
 
 
 @pytest.mark.parametrize(
