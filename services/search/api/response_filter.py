@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from contextlib import nullcontext
 from typing import TypeAlias
 
 from msgspec import Raw
@@ -16,17 +17,13 @@ _LONG_KEY_LENGTH = 1024
 _KNOWN_SIZE_MAX = 100_000
 """The size of a request's cached results, in units of about 50 bytes."""
 _BYTES_PER_US = 200
-SHARED_ELEMENTS_MAX = 20_000
-"""The elements that a request may have decoded without the node's lock. Each takes about 100 bytes."""
+CONCURRENT_VALUES_MAX = 50_000
+"""The values of a response that is filtered without the node's lock. A decoded value takes about 100 bytes."""
 _Paths: TypeAlias = frozenset[tuple[str, ...]]
 """The parts of the paths that are still to be matched."""
 _decode_object = Decoder(dict[str, Raw]).decode
 _decode_array = Decoder(list[Raw]).decode
 _is_array_of_scalars = re.compile(rb"\[\s*+[^\[\]{][^\[{]*+").fullmatch
-
-
-def _decode_children(value: bytes | memoryview) -> dict[str, Raw] | list[Raw]:
-    return _decode_object(value) if value[:1] == b"{" else _decode_array(value)
 
 
 def _split(path: str) -> tuple[str, ...]:
@@ -49,29 +46,23 @@ class ResponseFilter:
     """A list of paths with `*` and `**`. Those that start with `-` are removed before the others are selected."""
 
     def __init__(self, text: str, lock: asyncio.Lock | None = None) -> None:
-        """Parses the parameter. Responses with huge arrays or objects take turns through `lock`. Raises SearchError."""
+        """Parses the parameter. Responses with many values take turns through `lock`. Raises SearchError."""
         if len(text) > CHARACTERS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[filter_path] must not be longer than {CHARACTERS_MAX} characters")
         paths = [each.strip() for each in text.split(",") if each.strip()]
         self._includes = frozenset(_split(each) for each in paths if each[0] != "-")
         self._excludes = frozenset(_split(each[1:]) for each in paths if each[0] == "-")
         self._lock = lock or asyncio.Lock()
-        self._has_lock = False
-        self._decoded_elements = 0
         self._yielder = CooperativeYielder()
         self._known: dict[tuple[_Paths, str], _Paths] = {}
         self._known_size = 0
 
     async def apply(self, body: bytes) -> bytes:
         """Filters a JSON value. Values that are selected whole are not decoded, so they keep their notation."""
-        try:
+        async with self._lock if body.count(b",") > CONCURRENT_VALUES_MAX else nullcontext():
             for paths, includes in ((self._excludes, False), (self._includes, True)):
                 if paths:
                     body = await self._select(body, paths, includes) or (b"[]" if body[:1] == b"[" else b"{}")
-        finally:
-            if self._has_lock:
-                self._has_lock = False
-                self._lock.release()
         return body
 
     async def _select(self, value: bytes | memoryview, paths: _Paths, includes: bool) -> bytes:
@@ -80,18 +71,9 @@ class ResponseFilter:
             await asyncio.sleep(0)
         if value[:1] not in (b"[", b"{") or _is_array_of_scalars(value):
             return b"" if includes else bytes(value)
-        children = _decode_children(value)
-        if self._decoded_elements + len(children) > SHARED_ELEMENTS_MAX and not self._has_lock:
-            del children
-            self._has_lock = await self._lock.acquire()
-            children = _decode_children(value)
-        self._decoded_elements += len(children)
-        if isinstance(children, dict):
-            selected = await self._select_members(children, paths, includes)
-        else:
-            selected = await self._select_elements(children, paths, includes)
-        self._decoded_elements -= len(children)
-        return selected
+        if value[:1] == b"{":
+            return await self._select_members(_decode_object(value), paths, includes)
+        return await self._select_elements(_decode_array(value), paths, includes)
 
     async def _select_elements(self, elements: list[Raw], paths: _Paths, includes: bool) -> bytes:
         joined = bytearray()

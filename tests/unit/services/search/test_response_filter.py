@@ -38,15 +38,15 @@ def test_a_value_is_not_copied_for_each_level():
         tracemalloc.stop()
 
 
-async def test_only_a_response_with_many_decoded_elements_waits_for_the_lock(monkeypatch):
+async def test_only_a_response_with_many_values_waits_for_the_lock(monkeypatch):
     def body(element, count):
         return b'{"a":[%b]}' % b",".join([b"[%b]" % b",".join([element] * count)] * 3)
 
-    monkeypatch.setattr(response_filter, "SHARED_ELEMENTS_MAX", 1000)
+    monkeypatch.setattr(response_filter, "CONCURRENT_VALUES_MAX", 2900)
     large = body(b'{"b":1}', 1000)
     async with (lock := asyncio.Lock()):
         waiting = asyncio.create_task(ResponseFilter("-a.x", lock).apply(large))
-        for small in (body(b"1", 5000), *[body(b'{"b":1}', 900)] * 5):
+        for small in [body(b"1", 900), body(b'{"b":1}', 900)] * 5:
             assert await ResponseFilter("-a.x", lock).apply(small) == small
             await asyncio.sleep(0)
         assert not waiting.done()
