@@ -18,7 +18,7 @@ _KNOWN_SIZE_MAX = 100_000
 """The size of a request's cached results, in units of about 50 bytes."""
 _BYTES_PER_US = 200
 CONCURRENT_VALUES_MAX = 50_000
-"""The values of a response that is filtered without the node's lock. A decoded value takes about 100 bytes."""
+"""The most values, estimated from the commas, that are filtered without the lock. Each takes about 100 bytes."""
 _Paths: TypeAlias = frozenset[tuple[str, ...]]
 """The parts of the paths that are still to be matched."""
 _decode_object = Decoder(dict[str, Raw]).decode
