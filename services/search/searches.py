@@ -75,10 +75,6 @@ def _has_many_hits(search: Scroll) -> bool:
     )
 
 
-def _has_only_hits(plan: Plan) -> bool:
-    return not (plan.aggregations or plan.suggesters or plan.page.collapse or plan.page.sort)
-
-
 def _is_costly_to_merge(search: Scroll) -> bool:
     plan = search.plan
     # The size of another member's result is unknown.
@@ -227,8 +223,6 @@ class Searches:
                 has_timed_out = faults is not None and _drop_shard_result(search.cursors, faults, partial_results)
                 if _is_costly_to_merge(search):
                     page = await self._indexes.run(partial(run_within, self._now_s, self.timeout_s, merge))
-                elif _has_only_hits(search.plan):
-                    page = merge()
                 else:
                     page = run_interruptibly(merge, INLINE_MERGE_S_MAX, timed_out)
             continues = is_scroll

@@ -15,7 +15,7 @@ from services.search.execution.ranking import BY_SCORE, Ranked, rank, rank_colla
 from services.search.execution.rescoring import rank_rescored
 from services.search.execution.returned_fields import returned_fields
 from services.search.execution.source_filter import SourceFilter
-from services.search.mapping.documents import Document, Stored, decode_stored
+from services.search.mapping.documents import Stored, decode_stored
 from services.search.mapping.fields import IGNORED, NODE
 from services.search.mapping.mapping import Mapping
 from services.search.plan import Hit, Hits, Page
@@ -50,18 +50,6 @@ class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
     inner_hits: dict[str, Any] | None = None
 
 
-class _PlainValues(msgspec.Struct, gc=False):
-    ignored: list[str] | None = msgspec.field(name=IGNORED, default=None)
-
-
-class _PlainStored(msgspec.Struct, array_like=True, gc=False):
-    """`Stored` without the values that a hit without options does not show."""
-
-    document: Document
-    values: _PlainValues
-
-
-_decode_plain = msgspec.msgpack.Decoder(_PlainStored).decode
 _encode = msgspec.json.Encoder().encode
 _address, _json = attrgetter("address"), attrgetter("json")
 
@@ -174,11 +162,8 @@ def fetch_hits(
     """Reads and encodes the documents of the matches. It stops after the one that reaches `source_bytes_max`."""
     if not matches:
         return Hits(total, None, [])
-    max_score = max([match.score for match in matches if match.score is not None], default=None)
-    has_options, uncounted_bytes = page != Page(page.start, page.size) or mapping.filters_source, 0
-    if not has_options and source_bytes_max == inf and not mapping.has_nested:
-        return Hits(total, max_score, _fetch_plain_hits(snapshot, index, matches, size))
     hits: list[Hit] = []
+    has_options, uncounted_bytes = page != Page(page.start, page.size) or mapping.filters_source, 0
     selection = SourceFilter(page.includes, page.excludes) if page.includes or page.excludes else None
     nodes = snapshot.numbers(NODE, [*map(_address, matches)]) if page.named or page.inner_hits else []
     matched = _matched_queries(snapshot, page, nodes) if nodes else {}
@@ -208,21 +193,7 @@ def fetch_hits(
         if (source_bytes_max := source_bytes_max - len(document.source)) <= 0:
             break
     size.add(uncounted_bytes)
-    return Hits(total, max_score, hits)
-
-
-def _fetch_plain_hits(snapshot: Snapshot, index: str, matches: list[Ranked], size: ResultSize) -> list[Hit]:
-    hits, uncounted_bytes = [], 0
-    for match, stored in zip(matches, map(_decode_plain, snapshot.stored(map(_address, matches))), strict=True):
-        document = stored.document
-        hit = _HitJson(index, document.id, match.score, document.routing, msgspec.Raw(document.source))
-        hit._ignored = stored.values.ignored
-        hits.append(Hit(match.values, encoded := _encode(hit)))
-        if (uncounted_bytes := uncounted_bytes + len(encoded)) > UNCOUNTED_BYTES_MAX:
-            size.add(uncounted_bytes)
-            uncounted_bytes = 0
-    size.add(uncounted_bytes)
-    return hits
+    return Hits(total, max([match.score for match in matches if match.score is not None], default=None), hits)
 
 
 def merged_order(page: Page, shards: list[Hits]) -> list[tuple[int, Hit]]:

@@ -108,10 +108,6 @@ def _by_varying_score(snapshot: Snapshot, query: q.Query, limit: int, count_max:
     if len({score for score, _ in hits[: limit + 1]}) == min(len(hits), limit + 1):  # No scores are tied.
         return total, [Ranked([score], score, address) for score, address in hits[:limit]]
     lowest = hits[:limit][-1][0]
-    if len(hits) < fetch or hits[-1][0] < lowest:  # The usual case: all tied matches are known.
-        scores, addresses = zip(*[(-score, address) for score, address in hits if score >= lowest], strict=True)
-        ordered = sorted(zip(scores, snapshot.numbers(NODE, [*addresses]), addresses, strict=True))
-        return total, [Ranked([-score], -score, address) for score, _, address in ordered[:limit]]
     by_node: dict[int, tuple[float, Address]] = {}
     while True:
         own = [hit for hit in hits if hit[0] >= lowest]
