@@ -43,6 +43,8 @@ class Matches(NamedTuple):
 class Column:
     """The values of one field in a sequence of rows. The row at position `n` has `values[offsets[n]:offsets[n + 1]]`.
 
+    Every value belongs to a row, so `offsets` starts at 0 and ends at `len(values)`.
+
     The values of a row ascend. They are int64 for `i:` fields and float64 for `f:` fields, and can repeat. For `k:` and
     `t:` fields they are distinct positions in the sorted `terms`, which can include terms that none of the rows has.
     """

@@ -104,11 +104,11 @@ def _nested_column(snapshot: Snapshot, field: str, children: q.Query, link: str,
     column, nodes = snapshot.column(field, found), snapshot.column(NODE, rows).values
     parents = snapshot.column(link, found).reduce()[0][column.owners]
     order = np.lexsort((column.values, parents))
-    # Even positions are the values of a row, and odd positions those between two rows.
+    # Odd positions are the values of a row, and even positions those before, between and after the rows.
     by_node = np.argsort(nodes)
     edges = np.searchsorted(parents[order], np.ravel([nodes[by_node], nodes[by_node] + 1], "F"))
-    grouped = Column(np.append(edges, len(order)), column.values[order], column.terms)
-    return grouped.take(2 * np.argsort(by_node))
+    grouped = Column(np.concatenate([[0], edges, [len(order)]]), column.values[order], column.terms)
+    return grouped.take(2 * np.argsort(by_node) + 1)
 
 
 def _following(snapshot: Snapshot, matches: Matches, keys: list[SortKey], after: list[Any]) -> Matches:

@@ -1,6 +1,7 @@
 """The search option `knn`, hidden source fields, the work of suggesters, and the marker of new plan options."""
 
-from itertools import count, product
+from contextlib import closing
+from itertools import chain, combinations, count, product
 
 import pytest
 
@@ -60,6 +61,19 @@ async def test_inner_hits_omit_hidden_fields_and_negated_queries(index):
     assert [*hit["inner_hits"]] == ["n"]
     (child,) = hit["inner_hits"]["n"]["hits"]["hits"]
     assert (child["_source"], child["fields"], child.get("highlight")) == ({"shown": 1}, {"n.shown": [1]}, None)
+
+
+@pytest.mark.parametrize("order", ["asc", "desc"])
+async def test_a_nested_sort_returns_the_value_of_each_document_for_any_subset(tmp_path, order):
+    values = {"0": 10, "1": 20, "2": 30, "3": 5}
+    sort = [{"n.value": {"order": order, "nested": {"path": "n"}}}]
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = LocalIndex(indexes, "a", {"mappings": {"properties": PROPERTIES}})
+        await index.load([{"n": [{"value": value}]} for value in values.values()])
+        for ids in chain.from_iterable(combinations(values, size) for size in range(1, 5)):
+            hits = (await index.search({"query": {"ids": {"values": [*ids]}}, "sort": sort}))["hits"]["hits"]
+            expected = sorted((([values[each]], each) for each in ids), reverse=order == "desc")
+            assert [(hit["sort"], hit["_id"]) for hit in hits] == expected
 
 
 async def test_the_boost_of_an_index_does_not_add_matches(index):
