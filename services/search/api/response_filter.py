@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-from contextlib import nullcontext
 from typing import TypeAlias
 
 from msgspec import Raw
@@ -17,8 +16,9 @@ _LONG_KEY_LENGTH = 1024
 _KNOWN_SIZE_MAX = 100_000
 """The size of a request's cached results, in units of about 50 bytes."""
 _BYTES_PER_US = 200
-CONCURRENT_VALUES_MAX = 50_000
-"""The most values, estimated from the commas, that are filtered without the lock. Each takes about 100 bytes."""
+SMALL_VALUES_MAX = 50_000
+"""The most values of a small response, estimated from the commas. Each takes about 100 bytes while it is filtered."""
+CONCURRENT_SMALL_RESPONSES = 8
 _Paths: TypeAlias = frozenset[tuple[str, ...]]
 """The parts of the paths that are still to be matched."""
 _decode_object = Decoder(dict[str, Raw]).decode
@@ -42,24 +42,35 @@ def _descend(paths: _Paths, key: str) -> _Paths:
     return frozenset(below)
 
 
+class FilterSlots:
+    """Limits the responses that a node filters at once. Small responses do not wait for large ones."""
+
+    def __init__(self) -> None:
+        self._small = asyncio.Semaphore(CONCURRENT_SMALL_RESPONSES)
+        self._large = asyncio.Semaphore(1)
+
+    def for_body(self, body: bytes) -> asyncio.Semaphore:
+        return self._large if body.count(b",") > SMALL_VALUES_MAX else self._small
+
+
 class ResponseFilter:
     """A list of paths with `*` and `**`. Those that start with `-` are removed before the others are selected."""
 
-    def __init__(self, text: str, lock: asyncio.Lock | None = None) -> None:
-        """Parses the parameter. Responses with many values take turns through `lock`. Raises SearchError."""
+    def __init__(self, text: str, slots: FilterSlots | None = None) -> None:
+        """Parses the parameter. Raises SearchError."""
         if len(text) > CHARACTERS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[filter_path] must not be longer than {CHARACTERS_MAX} characters")
         paths = [each.strip() for each in text.split(",") if each.strip()]
         self._includes = frozenset(_split(each) for each in paths if each[0] != "-")
         self._excludes = frozenset(_split(each[1:]) for each in paths if each[0] == "-")
-        self._lock = lock or asyncio.Lock()
+        self._slots = slots or FilterSlots()
         self._yielder = CooperativeYielder()
         self._known: dict[tuple[_Paths, str], _Paths] = {}
         self._known_size = 0
 
     async def apply(self, body: bytes) -> bytes:
         """Filters a JSON value. Values that are selected whole are not decoded, so they keep their notation."""
-        async with self._lock if body.count(b",") > CONCURRENT_VALUES_MAX else nullcontext():
+        async with self._slots.for_body(body):
             for paths, includes in ((self._excludes, False), (self._includes, True)):
                 if paths:
                     body = await self._select(body, paths, includes) or (b"[]" if body[:1] == b"[" else b"{}")

@@ -20,7 +20,7 @@ from services.search.api.dated_names import resolve_dated_names
 from services.search.api.elasticsearch import elasticsearch_version, with_product_headers
 from services.search.api.faults import OpenSearchFaultSupport, SearchRequest
 from services.search.api.index_names import name_finder
-from services.search.api.response_filter import ResponseFilter
+from services.search.api.response_filter import FilterSlots, ResponseFilter
 from services.search.catalog import Expansion
 from services.search.documents import FAILURES, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -175,7 +175,7 @@ class RestApi(RestDispatcher):
         super().__init__(pipeline.protocol("opensearch"), ANY_CLIENT)
         self.protocol.fault_support = OpenSearchFaultSupport()
         self.memory = memory
-        self._filter_lock = asyncio.Lock()
+        self._filter_slots = FilterSlots()
         self._now_s = pipeline.now_s
         self._wall_s = wall_s
         self._elasticsearch_clients = elasticsearch_clients
@@ -248,7 +248,7 @@ class RestApi(RestDispatcher):
         call.elasticsearch_version = elasticsearch_version(http, is_enabled=self._elasticsearch_clients)
         if "<" in parameters.get("index", "") and not request.operation.is_write:
             parameters = {**parameters, "index": resolve_dated_names(parameters["index"], call.wall_ms())}
-        response_filter = ResponseFilter(query["filter_path"], self._filter_lock) if "filter_path" in query else None
+        response_filter = ResponseFilter(query["filter_path"], self._filter_slots) if "filter_path" in query else None
         if request.fault is not None or request.fault_kinds:
             call.faults = cast(SearchRequest, request).faults = CallFaults(
                 request.fault.kind if request.fault else None

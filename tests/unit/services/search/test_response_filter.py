@@ -1,12 +1,13 @@
 """The parameter `filter_path`. The expected results are OpenSearch 3.5's."""
 
 import asyncio
+import json
 import tracemalloc
 
 import pytest
 
 from services.search.api import response_filter
-from services.search.api.response_filter import ResponseFilter
+from services.search.api.response_filter import FilterSlots, ResponseFilter
 
 BODY = b'{"took":1,"items":[{"a":{"id":1.10,"b":[]}},{"a":{"error":"x"}},2],"a.b":null}'
 
@@ -42,16 +43,34 @@ async def test_only_a_response_with_many_values_waits_for_the_lock(monkeypatch):
     def body(element, count):
         return b'{"a":[%b]}' % b",".join([b"[%b]" % b",".join([element] * count)] * 3)
 
-    monkeypatch.setattr(response_filter, "CONCURRENT_VALUES_MAX", 2900)
+    monkeypatch.setattr(response_filter, "SMALL_VALUES_MAX", 2900)
     large = body(b'{"b":1}', 1000)
-    async with (lock := asyncio.Lock()):
-        waiting = asyncio.create_task(ResponseFilter("-a.x", lock).apply(large))
+    slots = FilterSlots()
+    async with slots.for_body(large):
+        waiting = asyncio.create_task(ResponseFilter("-a.x", slots).apply(large))
         for small in [body(b"1", 900), body(b'{"b":1}', 900)] * 5:
-            assert await ResponseFilter("-a.x", lock).apply(small) == small
+            assert await ResponseFilter("-a.x", slots).apply(small) == small
             await asyncio.sleep(0)
         assert not waiting.done()
     assert await waiting == large
-    assert not lock.locked()
+    assert not slots.for_body(large).locked()
+
+
+async def test_few_small_responses_are_decoded_at_once(monkeypatch):
+    body = json.dumps({f"k{number}": 1 for number in range(5000)}, separators=(",", ":")).encode()
+    select_members, running, counts = ResponseFilter._select_members, set(), []
+
+    async def counted(self, *arguments):
+        running.add(self)
+        counts.append(len(running))
+        result = await select_members(self, *arguments)
+        running.remove(self)
+        return result
+
+    monkeypatch.setattr(ResponseFilter, "_select_members", counted)
+    slots = FilterSlots()
+    assert await asyncio.gather(*(ResponseFilter("-**.x", slots).apply(body) for _ in range(20))) == [body] * 20
+    assert max(counts) == response_filter.CONCURRENT_SMALL_RESPONSES
 
 
 @pytest.mark.parametrize(
