@@ -2,7 +2,7 @@
 
     python -m bench.idle [--clusters default all] [--settle-seconds 34] [--seconds 30]
 
-The goals are 5% of a core and 600 MB for the default cluster, and 12% of a core, 1,300 MB and a start within 12 s for
+The goals are 5% of a core and 500 MB for the default cluster, and 12% of a core, 1,300 MB and a start within 12 s for
 `--services all`. Periodic work comes in bursts every 5, 10 and 15 s, so the measurement lasts a multiple of all three.
 It starts after the console's first sample at 30 s, which imports modules and builds the templates of the metrics pages.
 """

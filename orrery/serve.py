@@ -5,6 +5,7 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, config_class, find_spec, require_installed, service_class
@@ -14,7 +15,7 @@ from cluster.service.colocation import StartupCoordinator
 from cluster.spec import CERTIFICATE_VARIABLES, FAULT_VARIABLES
 from orrery.log_file import LogFile
 from plugin.value_files import resolve_value_files
-from runtime.config import iter_values, load
+from runtime.config import PREFIX, iter_values, load
 from runtime.logs import LOG_IDENTITY, configure_logs
 from runtime.loopback import is_loopback
 from runtime.process import StopSignal, run_process
@@ -24,6 +25,7 @@ STOP_S_MAX = 10.0
 """The shutdown timeout of a service in seconds. It is shorter than `supervisor.STOP_S_MAX`."""
 DIRECTORY_POLL_S = 1.0
 EXIT_USAGE = 2
+CACHED_CONFIGS_MAX = 64
 RESERVED = {
     "ORRERY_COMMAND",
     "ORRERY_CONFIG",
@@ -141,13 +143,27 @@ def load_service(
     """
     spec = find_spec(service)
     require_installed(spec, is_alone=True)
-    text = decode_text(Path(file).read_bytes(), file) if file is not None else None
-    config = resolve_value_files(load(config_class(spec), text, environment, file=file or "no file", reserved=RESERVED))
+    config = resolve_value_files(read_config(service, file, environment))
     if spec.runs_external_server:
         require_installed(spec, is_alone=len(getattr(config, spec.name).members) <= 1)
     if not insecure and config.tls.client_certificates != "required":
         _require_loopback(config)
     return service_class(spec), config
+
+
+def read_config(service: str, file: str | None, environment: Mapping[str, str]) -> ServiceConfig:
+    """Returns a validated configuration. Raises OSError, ValueError.
+
+    The result is cached by its input, so that a forked process can use its parent's.
+    """
+    text = decode_text(Path(file).read_bytes(), file) if file is not None else None
+    variables = frozenset((name, environment[name]) for name in environment if name.startswith(PREFIX))
+    return _parse_config(service, text, file or "no file", variables)
+
+
+@lru_cache(CACHED_CONFIGS_MAX)
+def _parse_config(service: str, text: str | None, file: str, variables: frozenset[tuple[str, str]]) -> ServiceConfig:
+    return load(config_class(find_spec(service)), text, dict(variables), file=file, reserved=RESERVED)
 
 
 def _require_loopback(config: ServiceConfig) -> None:

@@ -28,7 +28,7 @@ from orrery.keys import create_key_file
 from orrery.logs import format_log_line, last_lines, node_of_line
 from orrery.owned_files import reject_foreign_data
 from orrery.ports import port_unavailable_reason
-from orrery.preload import preload_services
+from orrery.preload import preload_config, preload_services
 from orrery.shared_settings import AWS, DEV, merge_shared_settings
 from orrery.stable_addresses import find_shared_port_conflicts
 from orrery.standard_ports import (
@@ -237,9 +237,11 @@ class Supervisor:
             names = list(state.nodes)
         preload_services([resolve_node(state, name) for name in names])
         try:
+            # A page that this process changes between two forks is not shared by their children.
+            self._prepare_nodes(state, names)
             for name in names:
                 if not self.is_running(state.nodes[name]):
-                    self.spawn(state, name)
+                    self._spawn(state, name)
                 report(name, "starting", "")
             self.wait_ready(state, list(state.nodes), report)
             require_standard_ports_held(self.directory, state)
@@ -251,11 +253,9 @@ class Supervisor:
             raise
         return names
 
-    def spawn(self, state: ClusterState, name: str) -> None:
-        """Starts a node's process and records it in the state."""
+    def _spawn(self, state: ClusterState, name: str) -> None:
+        """Starts a node's process, whose files have been written, and records it in the state."""
         nodes = [resolve_node(state, other) for other in state.colocated_nodes(name)]
-        for node in nodes:
-            self._write_node_files(state, node)
         log = self.directory.log_path(nodes[0].name)
         insecure = state.ports_are_public or not is_loopback(state.host)
         child = self.fork(partial(serve_nodes, self.directory, nodes, log, insecure=insecure), log)
@@ -275,6 +275,13 @@ class Supervisor:
             known.desired, known.pid, known.start, known.started_wall_s = "running", child.pid, start, time.time()
         self.directory.save(state)
         self.directory.claim_processes(state)
+
+    def _prepare_nodes(self, state: ClusterState, names: Sequence[str]) -> None:
+        """Writes the files of nodes, and parses their configurations for the processes that will be forked."""
+        environment = environment_for_nodes(os.environ)
+        for name in names:
+            self._write_node_files(state, node := resolve_node(state, name))
+            preload_config(node, self.directory.config_path(name), environment)
 
     def _write_node_files(self, state: ClusterState, node: Node) -> None:
         self.directory.data_path(node.name).mkdir(parents=True, exist_ok=True)
@@ -310,7 +317,8 @@ class Supervisor:
         nodes = [resolve_node(state, other) for other in state.colocated_nodes(name)]
         self.require_free_ports(state, nodes)
         preload_services(nodes)
-        self.spawn(state, name)
+        self._prepare_nodes(state, state.colocated_nodes(name))
+        self._spawn(state, name)
         report(name, "starting", "")
         return state
 

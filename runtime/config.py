@@ -85,6 +85,14 @@ def section_fields(config: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldI
     return msgspec.structs.fields(config)
 
 
+def prepare(config: type[msgspec.Struct]) -> None:
+    """Evaluates and caches the annotations of a configuration and its sections, as the first `load` would."""
+    msgspec.msgpack.Decoder(config)  # msgspec keeps its own result in the class.
+    section_fields(config)
+    for section in filter(None, map(_as_section, _type_hints(config).values())):
+        prepare(section)
+
+
 def iter_values(config: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, Any, Any]]:
     """Yields the dotted key (such as `kv.listen`), type and value of every setting."""
     for field in section_fields(type(config)):

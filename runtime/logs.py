@@ -75,4 +75,5 @@ def configure_logs(service: str, node: str, *, level: str = "INFO", stream: Text
     handler.setFormatter(TerminalFormatter(service, node) if target.isatty() else JsonFormatter(service, node))
     root = logging.getLogger()
     root.handlers[:] = [handler]
-    root.setLevel(level.upper())
+    if logging.getLevelName(root.level) != level.upper():  # It writes to every logger, which copies shared pages.
+        root.setLevel(level.upper())

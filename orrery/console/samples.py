@@ -7,8 +7,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from cluster.pipeline import FAILED
-from cluster.pipeline.core import HEALTH
 from plugin.admin_client import Unreachable, admin_request
 
 if TYPE_CHECKING:
@@ -19,6 +17,8 @@ _SENT, _RECEIVED = "orrery_peer_sent_bytes_total", "orrery_peer_received_bytes_t
 _GROUPS, _CPU, _MEMORY = "orrery_raft_groups{", "process_cpu_seconds_total ", "process_resident_memory_bytes "
 _DISK = "orrery_disk_"
 _WANTED = (_REQUESTS, _LATENCY, _SENT, _RECEIVED, _GROUPS, _CPU, _MEMORY, _DISK)
+FAILED, HEALTH = "failed", "health"
+"""Labels of the request pipeline, whose import would add 4 MB to the idle console."""
 ANSWER_S_MAX = 1.0
 TAIL_QUANTILE = 0.95
 _LABEL = re.compile(r'(?<!\w)(\w+)="((?:[^"\\]|\\.)*)"')

@@ -5,8 +5,6 @@ import subprocess
 from functools import cache
 from pathlib import Path
 
-from runtime.platform import boot_id
-
 _PROC = Path("/proc")
 _IS_LINUX: bool = (_PROC / "self/stat").exists()
 
@@ -14,9 +12,12 @@ _IS_LINUX: bool = (_PROC / "self/stat").exists()
 @cache
 def _boot_id_prefix() -> str:
     """Returns a prefix of the boot id. Start times in /proc are relative to the boot, so they are unique
-    only with it.
+    only with it. It does not use `runtime.platform`, because the idle console must not import asyncio.
     """
-    return boot_id()[:8]
+    try:
+        return (_PROC / "sys/kernel/random/boot_id").read_text().strip()[:8]
+    except OSError:
+        return ""
 
 
 def process_start_time(pid: int) -> str | None:

@@ -34,13 +34,15 @@ class Database:
 
     __slots__ = ("count", "deadlines", "field_deadlines", "keyspace", "number", "slots", "used_ms")
 
+    slots: list[dict[bytes, Value]]
+    """The dict of keys and values for each hash slot. Neighboring slots may share one dict."""
+    used_ms: list[int]
+    """The last access time of each hash slot, in milliseconds."""
+
     def __init__(self, keyspace: "Keyspace", number: int) -> None:
+        object.__setattr__(self, "__class__", _UnusedDatabase)
         self.keyspace = keyspace
         self.number = number
-        self.slots: list[dict[bytes, Value]] = buckets.new_bucket_directory(dict)
-        """The dict of keys and values for each hash slot. Neighboring slots may share one dict."""
-        self.used_ms = [0] * SLOTS
-        """The last access time of each hash slot, in milliseconds."""
         self.count = 0
         self.deadlines = self._new_expiry_index()
         self.field_deadlines = self._new_expiry_index()
@@ -254,6 +256,27 @@ class Database:
         keyspace.changes += 1
         if keyspace.watchers or keyspace.blocked_keys or keyspace.listener is not None:
             keyspace.notify_observers(self, key, kind, event)
+
+
+class _UnusedDatabase(Database):
+    """A database without its lists for the hash slots, which take 300 KB. It becomes a `Database` when one is read.
+
+    `Database` itself has no `__getattr__`, because that would slow down the access to all of its attributes.
+    """
+
+    __slots__ = ()
+
+    def __getattr__(self, name: str) -> object:
+        self.slots, self.used_ms = buckets.new_bucket_directory(dict), [0] * SLOTS
+        object.__setattr__(self, "__class__", Database)
+        return getattr(self, name)
+
+    def clear(self) -> None:
+        """Does nothing, because no key has been stored."""
+
+    def swap(self, other: Database) -> None:
+        if type(other) is not _UnusedDatabase:
+            super().swap(other)
 
 
 class Watcher(Protocol):

@@ -54,6 +54,7 @@ class Cluster:
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slow_fixture: None) -> Iterator[Cluster]:
     monkeypatch.setattr(supervisor_module, "serve_nodes", serve_fake)
     monkeypatch.setattr(supervisor_module, "preload_services", lambda _: None)
+    monkeypatch.setattr(supervisor_module, "preload_config", lambda *_: None)
     # The fakes never register, so skip the wait for registration.
     monkeypatch.setattr(up_module, "REGISTERED_S_MAX", 0.0)
     made = Cluster(tmp_path / "cluster")

@@ -30,6 +30,6 @@ def serve_fake(directory: ClusterDirectory, nodes: Sequence[Node], log: Path, *,
 
 if __name__ == "__main__":
     supervisor.serve_nodes = serve_fake
-    supervisor.preload_services = lambda nodes: None
+    supervisor.preload_services = supervisor.preload_config = lambda *_: None
     up.REGISTERED_S_MAX = 0.0
     sys.exit(main())

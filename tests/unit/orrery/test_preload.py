@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from orrery.serve import read_config
+
 _PROGRAM = """
 import json, sys, types
 import orrery.up
@@ -58,3 +60,13 @@ def test_modules_that_nodes_import_on_first_use_are_preloaded(loaded: dict[str, 
 
 def test_nothing_is_preloaded_if_no_node_starts(loaded: dict[str, set[str]]) -> None:
     assert "orrery.serve" not in loaded["none"]
+
+
+def test_a_configuration_is_parsed_again_if_its_file_or_variables_change(tmp_path) -> None:
+    file = tmp_path / "gateway.toml"
+    file.write_text('node = "a"')
+    first = read_config("gateway", str(file), {})
+    assert read_config("gateway", str(file), {"HOME": "/"}) is first
+    assert read_config("gateway", str(file), {"ORRERY_NODE": "b"}).node == "b"
+    file.write_text('node = "c"')
+    assert read_config("gateway", str(file), {}).node == "c"

@@ -1,11 +1,16 @@
 """The console records history while no browser is connected, and a new page starts from that history."""
 
 import json
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from cluster.pipeline import FAILED
+from cluster.pipeline.core import HEALTH
 from orrery.console import history as module
+from orrery.console import samples
 from orrery.console.clusters import LocalCluster
 from orrery.console.history import HistoryWriter
 from orrery.console.observer import ClusterObserver
@@ -24,6 +29,13 @@ def test_each_history_file_starts_with_full_state(tmp_path: Path, monkeypatch: p
     older, newer = ([json.loads(line) for line in file.read_text().splitlines()] for file in HistoryWriter(path).files)
     assert [line["moment"]["at_s"] for line in older + newer] == [3, 4, 5, 6, 7]
     assert ["cuts" in line for line in older + newer] == [True, True, False, True, False]
+
+
+def test_the_idle_sampler_uses_the_labels_of_the_pipeline_without_importing_it() -> None:
+    assert (samples.FAILED, samples.HEALTH) == (FAILED, HEALTH)
+    program = "import sys, orrery.console.sampler; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert not {"asyncio", "ssl", "cluster.pipeline"}.intersection(modules)
 
 
 def test_history_records_kills_without_viewers(cluster: Cluster) -> None:
