@@ -18,6 +18,8 @@ _KNOWN_SIZE_MAX = 100_000
 _BYTES_PER_US = 200
 SMALL_VALUES_MAX = 50_000
 """The most values of a small response, estimated from the commas. Each takes about 100 bytes while it is filtered."""
+SMALL_WORK_MAX = 500_000
+"""The most work for a small response: the number of paths times its values, and one more value per 64 bytes."""
 CONCURRENT_SMALL_RESPONSES = 8
 _Paths: TypeAlias = frozenset[tuple[str, ...]]
 """The parts of the paths that are still to be matched."""
@@ -49,8 +51,10 @@ class FilterSlots:
         self._small = asyncio.Semaphore(CONCURRENT_SMALL_RESPONSES)
         self._large = asyncio.Semaphore(1)
 
-    def for_body(self, body: bytes) -> asyncio.Semaphore:
-        return self._large if body.count(b",") > SMALL_VALUES_MAX else self._small
+    def for_body(self, body: bytes, paths: int) -> asyncio.Semaphore:
+        values = body.count(b",")
+        is_small = values <= SMALL_VALUES_MAX and paths * (values + len(body) // 64) <= SMALL_WORK_MAX
+        return self._small if is_small else self._large
 
 
 class ResponseFilter:
@@ -70,7 +74,7 @@ class ResponseFilter:
 
     async def apply(self, body: bytes) -> bytes:
         """Filters a JSON value. Values that are selected whole are not decoded, so they keep their notation."""
-        async with self._slots.for_body(body):
+        async with self._slots.for_body(body, len(self._includes) + len(self._excludes)):
             for paths, includes in ((self._excludes, False), (self._includes, True)):
                 if paths:
                     body = await self._select(body, paths, includes) or (b"[]" if body[:1] == b"[" else b"{}")

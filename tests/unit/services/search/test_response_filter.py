@@ -39,21 +39,22 @@ def test_a_value_is_not_copied_for_each_level():
         tracemalloc.stop()
 
 
-async def test_only_a_response_with_many_values_waits_for_the_lock(monkeypatch):
+async def test_small_responses_do_not_wait_for_a_large_one(monkeypatch):
     def body(element, count):
         return b'{"a":[%b]}' % b",".join([b"[%b]" % b",".join([element] * count)] * 3)
 
     monkeypatch.setattr(response_filter, "SMALL_VALUES_MAX", 2900)
     large = body(b'{"b":1}', 1000)
     slots = FilterSlots()
-    async with slots.for_body(large):
+    async with slots.for_body(large, 1):
         waiting = asyncio.create_task(ResponseFilter("-a.x", slots).apply(large))
         for small in [body(b"1", 900), body(b'{"b":1}', 900)] * 5:
             assert await ResponseFilter("-a.x", slots).apply(small) == small
             await asyncio.sleep(0)
         assert not waiting.done()
     assert await waiting == large
-    assert not slots.for_body(large).locked()
+    assert not slots.for_body(large, 1).locked()
+    assert slots.for_body(body(b"1", 900), 1000) is slots.for_body(large, 1)
 
 
 async def test_few_small_responses_are_decoded_at_once(monkeypatch):
