@@ -240,7 +240,8 @@ BENCHMARKS = {
         "workloads on 60,000 documents and 84,000 queries, and the JIT compiler's CPU time is not counted. Query "
         "rates are medians of five alternating rounds. The indexing rate is the median of three alternating loads, "
         "and excludes the compaction that Orrery starts after an idle minute. Orrery does not compute BM25 scores for "
-        "inexact fuzzy matches. Memory is the resident size, before the first load and after the queries.",
+        "inexact fuzzy matches. Memory is the resident size, before the first load and after the queries. "
+        "Unlike in the summary, its ratios here divide Orrery's size by OpenSearch's.",
         "",
         "--documents 2000 --queries 200 --rounds 1 --loads 1 --warm-up-rounds 0 --idle-seconds 0",
         (needs.OPENSEARCH,),
@@ -314,7 +315,8 @@ BENCHMARKS = {
         "ways: through `DATABASE_URL`, through PgBouncer in session mode, and directly. Both proxies connect to the "
         "server's Unix socket. The cluster has the small profile and skips fsync, so that the disk does not hide the "
         "cost of a proxy. Each workload has six rounds of 2 seconds per route, one for each order of the routes. "
-        "Rates are medians, and exclude the time to connect. A ratio is the median of the rounds' ratios. Parentheses "
+        "Rates are medians, and exclude the time to connect. A ratio is the median of the rounds' ratios here, and the "
+        "ratio of the medians in the summary. Parentheses "
         "give the lowest and the highest round. The request log is off, except in the last row.",
         "",
         "--seconds 1 --rounds 1 --scale 1",
