@@ -39,7 +39,7 @@ PIPELINED_FACTOR = 6
 KEYS = 100_000
 SET_MEMBERS = 10_000_000
 """SADD draws from a larger range, because adding an existing member is not a write."""
-ROUNDS_S_MAX = 150.0
+ROUNDS_S_MAX = 380.0
 """No further round starts if it would end later than this."""
 CONNECTIONS = 50
 HEADLINES = {"GET": "Redis", "SET": "Redis, asynchronous replicas", "SET, pipelined": "Redis, asynchronous replicas"}
