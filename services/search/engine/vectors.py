@@ -16,15 +16,20 @@ from services.search.engine.score_functions import Similarity
 from services.search.mapping.fields import NODE
 
 _FLOAT32 = np.finfo(np.float32)
-_NORMS: dict[str, Callable[..., Array]] = {"l1": np.sum, "linf": np.max}
+_DISTANCES: dict[str, Callable[[Array], Array]] = {
+    "l1": lambda differences: np.abs(differences).sum(axis=1),
+    "l2": lambda differences: np.einsum("ij,ij->i", differences, differences),
+    "linf": lambda differences: np.abs(differences).max(axis=1),
+}
+"""Distances are computed from differences, because inner products lose the distance between long vectors."""
 
 
 def similarities(snapshot: Snapshot, function: Similarity, rows: Array) -> Array:
     """Returns the score of each of the ascending rows, or 0 if it has no vector."""
     target, scores = np.frombuffer(function.vector, "<f4").astype(np.float64), np.zeros(len(rows))
     for block, own, positions in _blocks(snapshot, function, rows):
-        if norm := _NORMS.get(function.space):
-            scores[positions] = 1 / (1 + norm(np.abs(block.matrix[own] - target), axis=1))
+        if distance := _DISTANCES.get(function.space):
+            scores[positions] = 1 / (1 + distance(block.matrix[own] - target))
         else:
             products = np.einsum("ij,j->i", block.matrix[own], target)
             scores[positions] = _score(function.space, products, block.squares[own], target)
@@ -57,7 +62,7 @@ def _score(space: str, products: Array, squares: Array, target: Array) -> Array:
 def _candidates(snapshot: Snapshot, query: q.Nearest, rows: Array) -> Array:
     """Returns the rows whose scores can be high enough."""
     function = query.function
-    if function.space in _NORMS or query.parent:
+    if function.space in ("l1", "linf") or query.parent:
         return rows
     target = np.frombuffer(function.vector, "<f4")
     exact = target.astype(np.float64)

@@ -178,6 +178,13 @@ async def test_neighbors_equal_those_of_a_brute_force_search(indexes):
         assert found == pytest.approx(expected, abs=1e-12, rel=1e-6)
 
 
+async def test_distances_between_long_vectors_are_exact(indexes):
+    documents = [{"v": [1_700_000_000, distance]} for distance in (9, 5, 0)]
+    index = await LocalIndex(indexes, "a", {"mappings": {"properties": {"v": VECTOR}}}).load(documents)
+    found = await scores(index, {"knn": {"v": {"vector": [1_700_000_000, 0], "k": 2}}})
+    assert found == pytest.approx({2: 1, 1: 1 / 26})
+
+
 async def test_damaged_queries_raise_only_search_errors(index):
     r, junk = (
         random.Random(1),
