@@ -17,7 +17,7 @@ _KNOWN_SIZE_MAX = 100_000
 """The size of a request's cached results, in units of about 50 bytes."""
 _BYTES_PER_US = 200
 SMALL_VALUES_MAX = 50_000
-"""The most values of a small response, estimated from the commas. Each takes about 100 bytes while it is filtered."""
+"""The most values of a small response, estimated from its punctuation. Each takes about 100 bytes to filter."""
 SMALL_WORK_MAX = 500_000
 """The most work for a small response: the number of paths times its values, and one more value per 64 bytes."""
 CONCURRENT_SMALL_RESPONSES = 8
@@ -52,7 +52,7 @@ class FilterSlots:
         self._large = asyncio.Semaphore(1)
 
     def for_body(self, body: bytes, paths: int) -> asyncio.Semaphore:
-        values = body.count(b",")
+        values = sum(map(body.count, (b",", b"[", b"{")))
         is_small = values <= SMALL_VALUES_MAX and paths * (values + len(body) // 64) <= SMALL_WORK_MAX
         return self._small if is_small else self._large
 

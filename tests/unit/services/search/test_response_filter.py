@@ -48,13 +48,15 @@ async def test_small_responses_do_not_wait_for_a_large_one(monkeypatch):
     slots = FilterSlots()
     async with slots.for_body(large, 1):
         waiting = asyncio.create_task(ResponseFilter("-a.x", slots).apply(large))
-        for small in [body(b"1", 900), body(b'{"b":1}', 900)] * 5:
+        for small in [body(b"1", 900), body(b'{"b":1}', 450)] * 5:
             assert await ResponseFilter("-a.x", slots).apply(small) == small
             await asyncio.sleep(0)
         assert not waiting.done()
     assert await waiting == large
     assert not slots.for_body(large, 1).locked()
     assert slots.for_body(body(b"1", 900), 1000) is slots.for_body(large, 1)
+    for nested in (b"[" * 50 + b"]" * 50, b'{"b":' * 50 + b"1" + b"}" * 50):
+        assert slots.for_body(body(nested, 20), 1) is slots.for_body(large, 1)
 
 
 async def test_few_small_responses_are_decoded_at_once(monkeypatch):
