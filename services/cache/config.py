@@ -49,7 +49,9 @@ class CacheSection(ReplicationSection, frozen=True, forbid_unknown_fields=True, 
     password_file: str = ""
     """A file that contains the password, as an alternative to `password`."""
     databases: Annotated[int, Meta(ge=1, le=1024)] = 16
-    """The number of databases available to SELECT; must match on all members."""
+    """The number of databases available to SELECT; must match on all members. Lowering it keeps the keys of the other
+    databases: INFO lists them, and clients can select them again after it is raised.
+    """
     members: tuple[str, ...] = ("cache-1=127.0.0.1:6380",)
 
     def __post_init__(self) -> None:

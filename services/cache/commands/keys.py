@@ -8,7 +8,7 @@ from services.cache.commands.scans import ScanOptions, parse_cursor
 from services.cache.commands.table import Argv, command
 from services.cache.glob import matcher
 from services.cache.keyspace.buckets import slots_sharing_bucket
-from services.cache.keyspace.database import Database
+from services.cache.keyspace.database import DATABASES_MAX, Database
 from services.cache.keyspace.slots import SLOTS
 from services.cache.reply import NO_SUCH_KEY, NOT_AN_INTEGER, SYNTAX, CommandError, Reply
 from services.cache.session import Session
@@ -199,10 +199,10 @@ def parse_database_index(argument: bytes, error: str = "") -> int:
 def resolve_database(session: Session, argument: bytes) -> Database:
     """Returns the database that an argument names. Raises CommandError."""
     number = parse_database_index(argument)
-    databases = session.keyspace.databases
-    if not 0 <= number < len(databases):
+    # A replicated write was accepted by its own node, whose setting can have been higher.
+    if not 0 <= number < (session.keyspace.selectable_count if session.id else DATABASES_MAX):
         raise CommandError("ERR DB index is out of range")
-    return databases[number]
+    return session.keyspace.ensure_database(number)
 
 
 @command("OBJECT ENCODING", 3, "readonly", "generic", keys=(2, 2, 1))

@@ -99,7 +99,7 @@ def merge_entries(
     kept, keyspace.effects = keyspace.effects, []
     for entry in entries:
         for number, argv in entry.effects:
-            session.database = keyspace.databases[number]
+            session.database = keyspace.ensure_database(number)
             for unit in split_into_changes(argv):
                 for each in _ConflictResolver(changes, session.database, member, entry).resolve(unit):
                     command = lookup_command(each)

@@ -25,6 +25,7 @@ KeyspaceListener: TypeAlias = Callable[["Database", bytes, str, str], None]
 """A keyspace event callback. It takes the database, the key, the event class and the event name."""
 DbKey: TypeAlias = tuple[int, bytes]
 """A database's number and a key."""
+DATABASES_MAX = 1024
 INCREMENTAL_FREE_KEYS_MIN = 100_000
 """The key count above which a database is freed incrementally, one bucket at a time."""
 
@@ -318,7 +319,10 @@ class Keyspace:
         self._clock = clock
         self.on_first_deadline: Callable[[], None] = lambda: None
         """Called when a database gets its first expiration time, or is replaced by one that has expiration times."""
+        self.selectable_count = databases
+        """The number of databases that clients can use."""
         self.databases = [Database(self, number) for number in range(databases)]
+        """It has more than `selectable_count` items if replicated data was written with a higher `cache.databases`."""
         self.now_ms = 0
         """The cached current time, which is constant during a command, transaction or script."""
         self.update_time()
@@ -357,6 +361,14 @@ class Keyspace:
         """Flags for the shards that this node may write: one per shard of database 0, then one for all other databases.
         None means all shards. Unflagged shards change only through replication.
         """
+
+    def ensure_database(self, number: int) -> Database:
+        """Returns a database that replicated data names, even if clients cannot select it. Raises ValueError."""
+        if not 0 <= number < DATABASES_MAX:
+            raise ValueError(f"database {number} is out of range")
+        while number >= len(self.databases):
+            self.databases.append(Database(self, len(self.databases)))
+        return self.databases[number]
 
     def replace_databases(self, databases: Sequence[Database]) -> None:
         """Swaps the contents of each database with its counterpart in `databases`."""

@@ -120,11 +120,13 @@ class KeyspaceSnapshot:
 
 async def load_databases(keyspace: Keyspace, chunks: AsyncIterator[bytes]) -> list[Database]:
     """Returns the databases of a snapshot. Raises DECODE_ERRORS, ValueError."""
-    databases = [Database(keyspace, database.number) for database in keyspace.databases]
+    databases: dict[int, Database] = {}
     async for chunk in chunks:
         for entry in _decode(chunk):
-            database = databases[entry.database]
+            if (database := databases.get(entry.database)) is None:
+                keyspace.ensure_database(entry.database)
+                database = databases[entry.database] = Database(keyspace, entry.database)
             database.put(entry.key, decode_value(entry.value))
             if entry.deadline_ms is not None:
                 database.deadlines.set(entry.key, entry.deadline_ms)
-    return databases
+    return [databases.get(number) or Database(keyspace, number) for number in range(len(keyspace.databases))]

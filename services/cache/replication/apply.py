@@ -134,10 +134,11 @@ class EffectApplier:
         try:
             databases, direct = keyspace.databases, 0
             for number, argv in effects:
-                if _apply_directly(databases[number], argv):
+                database = databases[number] if number < len(databases) else keyspace.ensure_database(number)
+                if _apply_directly(database, argv):
                     direct += 1
                 else:
-                    self._run_handler(databases[number], argv)
+                    self._run_handler(database, argv)
             keyspace.changes += direct
             keyspace.statistics.writes += direct
         finally:
