@@ -86,7 +86,7 @@ def _with_numeric_type(key: SortKey, field: Field, wanted: str) -> SortKey:
     return replace(key, type=wanted, scale=scales.get((field.type, wanted), 1))
 
 
-def _nested(compiler: QueryCompiler, options: Options, scope: str) -> tuple[q.Query, str] | None:
+def _nested(compiler: QueryCompiler, options: Options, scope: str, may_be_unmapped: bool) -> tuple[q.Query, str] | None:
     """Reads the nested documents that supply the values of a key."""
     legacy = {key: options.get(f"nested_{key}") for key in ("path", "filter")}
     if (body := options.get("nested", legacy if legacy["path"] else None)) is None:
@@ -94,6 +94,8 @@ def _nested(compiler: QueryCompiler, options: Options, scope: str) -> tuple[q.Qu
     own = Options("nested", body)
     path, condition = own.text("path"), own.get("filter", {"match_all": {}})
     own.finish()
+    if compiler.mapping.field(path) is None and path not in compiler.mapping.objects and may_be_unmapped:
+        return None
     if path not in compiler.mapping.objects or not compiler.mapping.objects[path].is_nested:
         raise SearchError(QUERY_SHARD, f"[nested] failed to find nested object under path [{path}]")
     if path == scope:
@@ -101,13 +103,12 @@ def _nested(compiler: QueryCompiler, options: Options, scope: str) -> tuple[q.Qu
     return q.filtered(compiler.compile(condition, path), in_scope(path)), compiler.link(path, scope)
 
 
-def _distance_key(mapping: Mapping, options: Options, key: SortKey) -> SortKey:
+def _distance_key(mapping: Mapping, options: Options, key: SortKey, unmapped_type: str) -> SortKey:
     unit_m = UNIT_METERS.get(unit := options.text("unit", "m"), 0.0)
     if not unit_m:
         raise options.error(f"has the unknown distance unit [{unit}]")
     is_plane = options.choice("distance_type", ("arc", "plane"), "arc") == "plane"
     is_strict = options.choice("validation_method", ("strict", "coerce", "ignore_malformed"), "strict") == "strict"
-    unmapped_type = "geo_point" if options.flag("ignore_unmapped") else ""
     name, points = options.only_entry()
     if (field := _sorted_field(mapping, name, unmapped_type)).type != "geo_point":
         raise SearchError(ILLEGAL_ARGUMENT, f"unable to sort the field [{name}] of type [{field.type}] by distance")
@@ -132,10 +133,13 @@ def _sort_key(compiler: QueryCompiler, name: str, body: Any, scope: str) -> Sort
     options = Options("sort", body if isinstance(body, dict) else {"order": body})
     descending = options.choice("order", ("asc", "desc"), "desc" if name == SCORE else "asc") == "desc"
     key = SortKey("", "", descending, options.choice("mode", _MODES, "max" if descending else "min"))
-    key = replace(key, nested=_nested(compiler, options, scope))
     if name == "_geo_distance":
-        return _distance_key(compiler.mapping, options, key)
+        unmapped_type = "geo_point" if options.flag("ignore_unmapped") else ""
+        key = replace(key, nested=_nested(compiler, options, scope, bool(unmapped_type)))
+        return _distance_key(compiler.mapping, options, key, unmapped_type)
     missing, unmapped_type = options.get("missing", "_last"), options.text("unmapped_type", "")
+    is_unmapped = bool(unmapped_type) and compiler.mapping.field(name) is None
+    key = replace(key, nested=_nested(compiler, options, scope, is_unmapped))
     numeric_type = options.choice("numeric_type", ("", "long", "double", *_DATES), "")
     pattern = options.text("format", "")
     options.finish()
@@ -189,13 +193,18 @@ def compile_sort(compiler: QueryCompiler, body: Any, scope: str) -> list[SortKey
     return keys
 
 
+def _is_missing(key: SortKey, value: Any) -> bool:
+    """JavaScript clients send the value as a string, because their numbers cannot represent it."""
+    return value is None or ((missing := missing_sort_value(key)) is not None and value in (missing, str(missing)))
+
+
 def compile_after(mapping: Mapping, sort: list[SortKey], values: list[Any]) -> list[Any]:
     """Returns the values of `search_after` in their indexed form. None is a missing value."""
     if len(values) != len(sort) or not sort:
         raise SearchError(ILLEGAL_ARGUMENT, f"search_after has {len(values)} value(s) but sort has {len(sort)}.")
     return [
         None
-        if key.key not in (SCORE, NODE) and value in (None, missing_sort_value(key))
+        if key.key not in (SCORE, NODE) and _is_missing(key, value)
         else field_value(_value_field(mapping, key), value)
         for key, value in zip(sort, values, strict=True)
     ]

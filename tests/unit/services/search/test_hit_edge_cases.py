@@ -76,6 +76,32 @@ async def test_a_nested_sort_returns_the_value_of_each_document_for_any_subset(t
             assert [(hit["sort"], hit["_id"]) for hit in hits] == expected
 
 
+@pytest.mark.parametrize(
+    ("name", "options", "lenient", "shown"),
+    [
+        ("absent.x", {}, {"unmapped_type": "long"}, 2**63 - 1),
+        ("_geo_distance", {"absent.x": [0, 0]}, {"ignore_unmapped": True}, "Infinity"),
+    ],
+)
+async def test_an_unmapped_sort_needs_no_nested_path(index, name, options, lenient, shown):
+    options = options | {"nested": {"path": "absent"}}
+    hits = (await index.search({"sort": [{name: options | lenient}]}))["hits"]["hits"]
+    assert hits
+    assert all(hit["sort"] == [shown] for hit in hits)
+    with pytest.raises(SearchError, match="failed to find nested object"):
+        await index.search({"sort": [{name: options}]})
+
+
+@pytest.mark.parametrize(("order", "missing"), [("asc", 2**63 - 1), ("desc", -(2**63))])
+async def test_search_after_accepts_the_missing_date_as_a_string(tmp_path, order, missing):
+    mappings = {"properties": {"day": {"type": "date"}, "id": {"type": "long"}}}
+    with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
+        index = LocalIndex(indexes, "a", {"mappings": mappings})
+        await index.load([{"day": "2024-01-01", "id": 0}, {"id": 1}, {"id": 2}])
+        response = await index.search({"sort": [{"day": order}, "id"], "search_after": [str(missing), 1]})
+    assert [hit["_id"] for hit in response["hits"]["hits"]] == ["2"]
+
+
 async def test_the_boost_of_an_index_does_not_add_matches(index):
     for body, expected in (({"knn": KNN}, [2, 1]), ({"suggest": {"s": {"text": "a", "term": {"field": "t"}}}}, [])):
         plan = compile_search("a", index.mapping, body, 0, boost=2)
