@@ -13,6 +13,7 @@ All internal traffic uses `internal_port`, which accepts only processes that hav
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
+from operator import attrgetter
 from typing import Any, TypeVar
 
 import grpc.aio
@@ -65,6 +66,8 @@ class ReplicatedService(Service[ConfigT]):
 
     data_format = 1
     """The format version of the data directory. A directory with another version is rejected at startup."""
+    fixed_settings: tuple[str, ...] = ()
+    """The `fixed_settings` of the service's spec. The data directory records them, and rejects other values."""
     leader_reads_alone = False
     """Whether leaders serve lease reads without contacting a quorum; see `RaftConfig` for the cost."""
     log_bytes_max = HostOptions().log_bytes_max
@@ -140,7 +143,9 @@ class ReplicatedService(Service[ConfigT]):
         settings, runtime = self.config.replication, self.process.runtime
         election_ticks = max(5, settings.election_ms // settings.tick_ms)
         await self.free_space.check()
-        await claim_data_directory(runtime.disk, self.identity, self.data_format)
+        values = {key: attrgetter(key)(self.config) for key in self.fixed_settings}
+        fixed = {key: sorted(value) if isinstance(value, tuple) else value for key, value in values.items()}
+        await claim_data_directory(runtime.disk, self.identity, self.data_format, fixed)
         self.host = await ReplicaHost.open(
             runtime,
             "raft",

@@ -79,6 +79,7 @@ from services.broker.shard.repair import SegmentRepairer
 from services.broker.shard.segment_reconciler import LocalShardStorage, SegmentReconciler
 from services.broker.shard.segment_transfer import CopyRateLimiter, SegmentFetcher, SegmentServer
 from services.broker.shard.shard import DataShard, Shard, ShardState
+from services.broker.spec import SPEC
 from services.broker.topics.creation import min_isr_error
 from services.broker.topics.placement import REPLICAS_MIN
 from services.broker.transactions.coordinator import TransactionCoordinator
@@ -98,6 +99,7 @@ class BrokerService(ReplicatedService[BrokerConfig]):
 
     name = "broker"
     permissions = PERMISSIONS
+    fixed_settings = SPEC.fixed_settings
     _node: BrokerNode | None = None
     _records: SegmentReconciler
     _stalls: StallDetector | None = None

@@ -27,7 +27,7 @@ class ObjectsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, 
     """host:port of the gRPC API. Clients reach it at the host of `advertise`."""
     shards: Annotated[int, Meta(ge=1, le=64)] = 3
     """Number of Raft groups that the bucket metadata is sharded over. Use twice the number of processes that the
-    cluster will grow to. Must be the same on every process and must never change, or existing buckets are not found.
+    cluster will grow to. Must be the same on every process and cannot be changed.
     """
     root_access_key: Annotated[str, Meta(min_length=1)] = ROOT_ACCESS_KEY
     """Access key ID of the root user, which has full access to every bucket."""
@@ -55,7 +55,8 @@ class ObjectsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, 
     """
     data_shards: Annotated[int, Meta(ge=1, le=64)] = 4
     """Number of data fragments per stripe, each on a different drive. 1 selects replication instead of
-    erasure coding.
+    erasure coding. Existing objects are re-encoded in the background if they gain fragments and lose no parity.
+    Objects that are rewritten for another reason, such as the removal of a drive, get the current code.
     """
     parity_shards: Annotated[int, Meta(ge=0, le=64)] = 2
     """Number of parity fragments, which is how many drives can fail without data loss. With 0, any drive failure loses

@@ -57,13 +57,16 @@ from services.objects.protection.repair_scanner import RepairScanner
 from services.objects.protection.repairs import RepairQueue
 from services.objects.protection.reports import DamageReporter
 from services.objects.protection.scrubber import Scrubber
+from services.objects.protection.shard_count import ShardCountCheck
 from services.objects.records import Blob, DriveState, User
+from services.objects.spec import SPEC
 from storage.lsm.options import LsmOptions
 
 _log = logging.getLogger(__name__)
 
 ENGINE_OPTIONS = LsmOptions(memtable_bytes_max=96 << 20, row_cache_bytes=48 << 20)
 """The engine options. The memory limits apply to all shards of a process together."""
+SHARDS_DIRECTORY = "metadata"
 DATA_BYTES_MAX = 128 << 20
 """The memory limit in bytes for object data in flight between clients and drives."""
 UNUSED = {DriveState.DRAINING: "is draining", DriveState.GONE: "is marked gone: remove it, or set it active again"}
@@ -75,6 +78,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
     name = "objects"
     data_format = 2
     """The on-disk format version. Format 1 has no blob ID index, so its blobs would be garbage-collected."""
+    fixed_settings = SPEC.fixed_settings
     _metadata: Metadata | None = None
     replicas: PlacedMetadata | None = None
     """The metadata with its local replicas, or None if `objects.metadata_nodes` excludes this process."""
@@ -99,7 +103,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             self.drives, process.runtime.random, budget, self._on_fragments_missing, self._refresh_drives
         )
         self.data.readers.register_rpc_handler(self.internal_port.server)
-        self._duplicate_events = DuplicateEvents(lambda: [self.channel(member.id) for member in self.identity.others])
+        self._duplicate_events = DuplicateEvents(self._other_channels)
         self._duplicate_events.register_rpc(self.internal_port.server)
         FEATURES.register_rpc(self.internal_port.server)
         self._features = self.create_feature_gate(FEATURES)
@@ -118,6 +122,13 @@ class ObjectsService(PlacedService[ObjectsConfig]):
 
     async def open(self) -> None:
         await super().open()
+        disk = self.process.runtime.disk
+        self._shard_count = ShardCountCheck(
+            self.config.objects.shards,
+            await disk.list(SHARDS_DIRECTORY) if await disk.exists(SHARDS_DIRECTORY) else (),
+            self._other_channels,
+        )
+        self._shard_count.register_rpc(self.internal_port.server)
         members = self._metadata_members()
         if self.identity.member in members:
             self._metadata = self.replicas = await self._open_replicas()
@@ -215,6 +226,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
                 clock,
                 self.retention_clock,
                 section.check_interval_s,
+                self._shard_count.has_all_shards,
             )
             for number in range(replicas.shard_count)
         ]
@@ -225,6 +237,9 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             spawn_job(scope, "repair scan", scanner.run)
         RepairMetrics(self.process.metrics, repairs, self._scanners, scrubbers)
 
+    def _other_channels(self) -> list[grpc.aio.Channel | None]:
+        return [self.channel(member.id) for member in self.identity.others]
+
     def _metadata_members(self) -> list[Member]:
         names = self.config.objects.metadata_nodes
         return [member for member in self.identity.members if not names or member.name in names]
@@ -232,7 +247,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
     async def _open_replicas(self) -> PlacedMetadata:
         section = self.config.objects
         shards = await self.replicate_shards(
-            FIRST_GROUP, "metadata", ShardState, section.shards, nodes=section.metadata_nodes
+            FIRST_GROUP, SHARDS_DIRECTORY, ShardState, section.shards, nodes=section.metadata_nodes
         )
         ShardMetrics(self.process.metrics, shards.by_group)
         metadata = PlacedMetadata(shards)

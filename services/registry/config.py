@@ -39,7 +39,8 @@ class RegistrySection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     shared_node: str = "orrery"
     """The name of the node for instances that are registered without one. This node never fails. The name must be the
-    same in all processes, or a client that registers at one cannot send heartbeats to another.
+    same in all processes, or a client that registers at one cannot send heartbeats to another. After a change,
+    existing instances keep the old name, so their clients must register again.
     """
     shared_address: str = ""
     """The address of instances that are registered without a node or an address. Empty: the host of `advertise`. The

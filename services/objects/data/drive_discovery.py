@@ -61,10 +61,11 @@ class DriveDiscovery:
         is skipped; its data is recoverable from the others.
         """
         # A cluster restored from a backup may have received the drives of nodes that it does not have.
-        while await self._runtime.disk.exists(f"drives/{count}/{LABEL}"):
-            count += 1
-        for number in range(count):
-            await self._try_open(f"drives/{number}")
+        disk = self._runtime.disk
+        names = await disk.list("drives") if await disk.exists("drives") else []
+        for number in sorted({*range(count), *(int(name) for name in names if name.isdecimal())}):
+            if number < count or await disk.exists(f"drives/{number}/{LABEL}"):
+                await self._try_open(f"drives/{number}")
 
     async def retry_failed_opens(self, on_opened: Callable[[LocalDrive], None]) -> None:
         """Retries the drives that `open` skipped because of an I/O error, until none is left.

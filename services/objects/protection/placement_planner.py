@@ -34,22 +34,24 @@ class PlacementPlanner:
         self.is_all_writable = all(map(drives.accepts_writes, self._active))
         # Full drives do not prevent rebalancing: they are a reason for it.
         self.rebalances = rebalances and drives.are_reachable(self._active)
-        self._widths: dict[Redundancy, int] = {}
-        """The number of fragments per stripe that the active drives allow, for each redundancy setting."""
+        self._codes: dict[Redundancy, tuple[int, int]] = {}
+        """The numbers of data and parity fragments that the active drives allow, for each redundancy setting."""
 
     def plan(self, blob: Blob) -> RepairPlan:
         if not blob.size:
             return IN_PLACE
-        if self.is_all_writable and len(blob.drives) < self._stripe_width(redundancy_for_size(blob.size, self._usual)):
+        if self.is_all_writable and self._can_widen(blob):
             return RepairPlan(recodes=True)
         if not self._active.issuperset(blob.drives):
             return self._plan_evacuation(blob)
         return self._plan_rebalance(blob) if self.rebalances else IN_PLACE
 
-    def _stripe_width(self, redundancy: Redundancy) -> int:
-        if redundancy not in self._widths:
-            self._widths[redundancy] = sum(fit_redundancy_to_drives(redundancy, len(self._active)))
-        return self._widths[redundancy]
+    def _can_widen(self, blob: Blob) -> bool:
+        """Returns whether re-encoding gives a blob more fragments per stripe, and no fewer parity fragments."""
+        if (redundancy := redundancy_for_size(blob.size, self._usual)) not in self._codes:
+            self._codes[redundancy] = fit_redundancy_to_drives(redundancy, len(self._active))
+        data, parity = self._codes[redundancy]
+        return data + parity > len(blob.drives) and parity >= len(blob.drives) - blob.data_shards
 
     def _plan_evacuation(self, blob: Blob) -> RepairPlan:
         """Returns the plan for a blob that uses lost or draining drives."""

@@ -7,7 +7,7 @@ queued in `RepairQueue`. Progress is stored in the metadata, so that a new leade
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 from msgspec.structs import replace
 
@@ -15,7 +15,7 @@ from runtime import Clock
 from runtime.timers import aligned_delay_s
 from services.objects.data.drive_set import DriveSet
 from services.objects.data.interface import Redundancy
-from services.objects.drives.interface import DriveUnavailable
+from services.objects.drives.interface import DriveUnavailable, FragmentName
 from services.objects.errors import S3Error
 from services.objects.metadata.blob_index import FindBlobs
 from services.objects.metadata.interface import ShardedMetadata
@@ -61,6 +61,7 @@ class RepairScanner:
         clock: Clock,
         agreed_clock: Clock,
         interval_s: float,
+        has_all_shards: Callable[[], Awaitable[bool]],
     ) -> None:
         """Creates the scanner. `agreed_clock` determines when orphaned fragments are old enough to delete."""
         self._number = number
@@ -71,6 +72,7 @@ class RepairScanner:
         self._clock = clock
         self._agreed_clock = agreed_clock
         self._interval_s = interval_s
+        self._has_all_shards = has_all_shards
         self._firsts = blob_prefixes_to_repair(number, metadata.shard_count)
         self._span = INITIAL_GROUPS_PER_COMPARISON
         self._scan: ScanProgress | None = None
@@ -249,7 +251,11 @@ class RepairScanner:
                 if missing := unreachable.intersection(blob.drives):
                     self._unreachable_by_drive.update(missing - inactive)
                     self._spare_so_far[max(len(blob.drives) - len(missing) - blob.data_shards, -1)] += 1
-        for number, names in found.orphans.items():
+        if found.orphans and await self._has_all_shards():
+            await self._delete_orphans(found.orphans)
+
+    async def _delete_orphans(self, orphans: Mapping[int, list[FragmentName]]) -> None:
+        for number, names in orphans.items():
             _log.info("deleting orphaned fragments", extra={"drive": number, "shards": len(names)})
             try:
                 await self._drives.get_drive(number).delete(names)

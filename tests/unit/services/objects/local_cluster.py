@@ -5,6 +5,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from cluster.membership.config import MembershipSection
 from cluster.service import Process, run
 from cluster.telemetry.config import AdminSection
@@ -46,6 +48,11 @@ class Cluster:
 
         stop = StopSignal()
         self._running[name] = stop, asyncio.create_task(run(Known, self._configs[name], stop))
+
+    def configure(self, name: str, **settings: object) -> None:
+        """Changes a node's `objects` settings for its next start."""
+        config = self._configs[name]
+        self._configs[name] = replace(config, objects=replace(config.objects, **settings))
 
     async def stop(self, name: str) -> None:
         stop, task = self._running.pop(name)

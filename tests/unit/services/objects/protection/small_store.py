@@ -49,13 +49,25 @@ class SmallStore:
         self.data = BlobStore(
             self.set, SystemRandomness(), ResponseBudget(1 << 24), lambda blob, _: self.reported.add(blob.id)
         )
+        self.has_all_shards = True
         self.repairs = RepairQueue(self.metadata, self.data, self.set, DEFAULT_REDUNDANCY, self.clock, 1e12)
         self.scanners = [
             RepairScanner(
-                number, self.metadata, self.set, self.repairs, DEFAULT_REDUNDANCY, self.clock, self.clock, 3600
+                number,
+                self.metadata,
+                self.set,
+                self.repairs,
+                DEFAULT_REDUNDANCY,
+                self.clock,
+                self.clock,
+                3600,
+                self._check_shards,
             )
             for number in range(2)
         ]
+
+    async def _check_shards(self) -> bool:
+        return self.has_all_shards
 
     def add_drive(self) -> int:
         number = len(self.drives) + 1

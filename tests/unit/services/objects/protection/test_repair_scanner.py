@@ -83,6 +83,11 @@ async def test_only_old_unreferenced_fragments_are_deleted(store: SmallStore) ->
     await store.run_repairs()
     assert {number: len(drive.shards) for number, drive in store.drives.items()} == before
     store.clock.now_s += ORPHAN_AGE_MS / 1000
+    store.has_all_shards = False
+    await store.run_repairs()
+    assert {number: len(drive.shards) for number, drive in store.drives.items()} == before
+    store.clock.now_s += 3601
+    store.has_all_shards = True
     await store.run_repairs()
     assert not any(name.blob == written.id for drive in store.drives.values() for name in drive.shards)
     assert not await store.missing_fragments(*KEYS)
