@@ -10,6 +10,7 @@ import msgspec
 from cluster.service.members import ClusterIdentity
 from runtime import Disk
 from runtime.decode_errors import DECODE_ERRORS
+from runtime.process import FatalError
 from storage.atomic_file import replace_file
 
 FILE = "identity.json"
@@ -17,7 +18,7 @@ LOCK = "lock"
 
 
 class WrongDataDirectory(Exception):
-    """The directory belongs to another member or cluster, or has another format or layout. Nothing was changed."""
+    """The directory belongs to another member or cluster, or is of a newer format. Nothing was changed."""
 
 
 class _DirectoryOwner(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -34,7 +35,7 @@ async def claim_data_directory(
 ) -> None:
     """Locks the data directory, and verifies that it belongs to this member and has this format and these settings.
 
-    Raises DirectoryInUse, WrongDataDirectory, OSError.
+    Raises DirectoryInUse, WrongDataDirectory, OSError, and FatalError for a changed setting.
     """
     await disk.lock(LOCK)
     mine = _DirectoryOwner(
@@ -60,9 +61,10 @@ async def claim_data_directory(
         )
     for key, value in mine.settings.items():
         if (recorded := found.settings.get(key, value)) != value:
-            raise WrongDataDirectory(
+            raise FatalError(
                 f"{key} determines where data is stored and cannot be changed:"
-                f" it is {value}, but {FILE} in the data directory records {recorded}"
+                f" it is {value}, but {FILE} in the data directory records {recorded}. Restore that value,"
+                f" or correct {FILE} if the first start had a wrong one"
             )
     if mine.settings.keys() - found.settings.keys():
         await replace_file(disk, FILE, msgspec.json.encode(mine))

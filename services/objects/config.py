@@ -56,7 +56,7 @@ class ObjectsSection(PlacementSection, frozen=True, forbid_unknown_fields=True, 
     data_shards: Annotated[int, Meta(ge=1, le=64)] = 4
     """Number of data fragments per stripe, each on a different drive. 1 selects replication instead of
     erasure coding. Existing objects are re-encoded in the background if they gain fragments and lose no parity.
-    Objects that are rewritten for another reason, such as the removal of a drive, get the current code.
+    Objects that must be re-encoded because too few drives remain get the current code.
     """
     parity_shards: Annotated[int, Meta(ge=0, le=64)] = 2
     """Number of parity fragments, which is how many drives can fail without data loss. With 0, any drive failure loses

@@ -103,7 +103,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             self.drives, process.runtime.random, budget, self._on_fragments_missing, self._refresh_drives
         )
         self.data.readers.register_rpc_handler(self.internal_port.server)
-        self._duplicate_events = DuplicateEvents(self._other_channels)
+        self._duplicate_events = DuplicateEvents(lambda: [self.channel(member.id) for member in self.identity.others])
         self._duplicate_events.register_rpc(self.internal_port.server)
         FEATURES.register_rpc(self.internal_port.server)
         self._features = self.create_feature_gate(FEATURES)
@@ -126,7 +126,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         self._shard_count = ShardCountCheck(
             self.config.objects.shards,
             await disk.list(SHARDS_DIRECTORY) if await disk.exists(SHARDS_DIRECTORY) else (),
-            self._other_channels,
+            lambda: {member.name: self.channel(member.id) for member in self.identity.others},
         )
         self._shard_count.register_rpc(self.internal_port.server)
         members = self._metadata_members()
@@ -236,9 +236,6 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         for scanner in self._scanners:
             spawn_job(scope, "repair scan", scanner.run)
         RepairMetrics(self.process.metrics, repairs, self._scanners, scrubbers)
-
-    def _other_channels(self) -> list[grpc.aio.Channel | None]:
-        return [self.channel(member.id) for member in self.identity.others]
 
     def _metadata_members(self) -> list[Member]:
         names = self.config.objects.metadata_nodes

@@ -62,7 +62,10 @@ class DriveDiscovery:
         """
         # A cluster restored from a backup may have received the drives of nodes that it does not have.
         disk = self._runtime.disk
-        names = await disk.list("drives") if await disk.exists("drives") else []
+        try:
+            names = await disk.list("drives")
+        except OSError:  # It does not exist yet, or the error is reported for each drive.
+            names = []
         for number in sorted({*range(count), *(int(name) for name in names if name.isdecimal())}):
             if number < count or await disk.exists(f"drives/{number}/{LABEL}"):
                 await self._try_open(f"drives/{number}")

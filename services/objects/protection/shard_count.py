@@ -1,8 +1,8 @@
-"""Detects a process whose `objects.shards` is too low. It would take the data of the other shards for orphans."""
+"""Detects a process whose `objects.shards` is too low. It would treat the data of the other shards as orphaned."""
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 import grpc.aio
 
@@ -12,27 +12,37 @@ _log = logging.getLogger(__name__)
 
 
 class ShardCountCheck:
-    """Compares the configured number of shards with the shard directories and settings of all reachable members."""
+    """Compares the configured number of shards with the shard directories and settings of all members."""
 
     def __init__(
-        self, configured: int, directories: Iterable[str], channels: Callable[[], Iterable[grpc.aio.Channel | None]]
+        self, configured: int, directories: Iterable[str], channels: Callable[[], Mapping[str, grpc.aio.Channel | None]]
     ) -> None:
-        """Creates the check. `directories` has the names of this process's shard directories, which are numbers."""
+        """Creates the check. `directories` has the names of this process's shard directories, which are numbers.
+        `channels` returns the channels to the other members, by name.
+        """
         self._configured = configured
         self._local = max([configured, *(int(name) + 1 for name in directories if name.isdecimal())])
         self._counts = Features("orrery.objects.v1.ShardCount", "Get", [str(self._local)])
         self._channels = channels
+        self._reported: dict[str, int] = {}
+        """The last reply of each member. It is 0 for a member of release 0.4."""
 
     def register_rpc(self, server: grpc.aio.Server) -> None:
         self._counts.register_rpc(server)
 
     async def has_all_shards(self) -> bool:
-        """Returns whether no member knows of a shard beyond this process's setting, and logs an error otherwise."""
-        replies = await asyncio.gather(*(self._counts.query(each) for each in self._channels() if each is not None))
-        found = max([self._local, *(int(count) for reply in replies for count in reply or ())])
-        if found > self._configured:
+        """Returns false if a member knows of a shard beyond this process's setting, or if none has ever replied."""
+        channels = {name: each for name, each in self._channels().items() if each is not None}
+        for name, reply in zip(
+            channels, await asyncio.gather(*map(self._counts.query, channels.values())), strict=True
+        ):
+            if reply is not None:
+                self._reported[name] = max(map(int, reply), default=0)
+        counts = {name: count for name, count in self._reported.items() if name in channels}
+        counts["this node"] = self._local
+        if higher := {name: count for name, count in counts.items() if count > self._configured}:
             _log.error(
-                "objects.shards is lower than the cluster's number of shards, so orphaned fragments are not deleted",
-                extra={"configured": self._configured, "found": found},
+                "orphaned fragments are not deleted: a node's setting or metadata directory exceeds objects.shards",
+                extra={"configured": self._configured, "nodes": higher},
             )
-        return found == self._configured
+        return not higher and (len(counts) > 1 or not channels)

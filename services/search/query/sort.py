@@ -86,15 +86,19 @@ def _with_numeric_type(key: SortKey, field: Field, wanted: str) -> SortKey:
     return replace(key, type=wanted, scale=scales.get((field.type, wanted), 1))
 
 
-def _nested(compiler: QueryCompiler, options: Options, scope: str, may_be_unmapped: bool) -> tuple[q.Query, str] | None:
-    """Reads the nested documents that supply the values of a key."""
+def _nested_option(options: Options) -> Any:
     legacy = {key: options.get(f"nested_{key}") for key in ("path", "filter")}
-    if (body := options.get("nested", legacy if legacy["path"] else None)) is None:
+    return options.get("nested", legacy if legacy["path"] else None)
+
+
+def _nested(compiler: QueryCompiler, body: Any, scope: str, *, is_unmapped: bool) -> tuple[q.Query, str] | None:
+    """Reads the nested documents that supply the values of a key. The path of an unmapped field need not exist."""
+    if body is None:
         return None
     own = Options("nested", body)
     path, condition = own.text("path"), own.get("filter", {"match_all": {}})
     own.finish()
-    if compiler.mapping.field(path) is None and path not in compiler.mapping.objects and may_be_unmapped:
+    if compiler.mapping.field(path) is None and path not in compiler.mapping.objects and is_unmapped:
         return None
     if path not in compiler.mapping.objects or not compiler.mapping.objects[path].is_nested:
         raise SearchError(QUERY_SHARD, f"[nested] failed to find nested object under path [{path}]")
@@ -103,14 +107,17 @@ def _nested(compiler: QueryCompiler, options: Options, scope: str, may_be_unmapp
     return q.filtered(compiler.compile(condition, path), in_scope(path)), compiler.link(path, scope)
 
 
-def _distance_key(mapping: Mapping, options: Options, key: SortKey, unmapped_type: str) -> SortKey:
+def _distance_key(compiler: QueryCompiler, options: Options, key: SortKey, scope: str) -> SortKey:
     unit_m = UNIT_METERS.get(unit := options.text("unit", "m"), 0.0)
     if not unit_m:
         raise options.error(f"has the unknown distance unit [{unit}]")
     is_plane = options.choice("distance_type", ("arc", "plane"), "arc") == "plane"
     is_strict = options.choice("validation_method", ("strict", "coerce", "ignore_malformed"), "strict") == "strict"
+    unmapped_type, nested = "geo_point" if options.flag("ignore_unmapped") else "", _nested_option(options)
     name, points = options.only_entry()
-    if (field := _sorted_field(mapping, name, unmapped_type)).type != "geo_point":
+    is_unmapped = bool(unmapped_type) and compiler.mapping.field(name) is None
+    key = replace(key, nested=_nested(compiler, nested, scope, is_unmapped=is_unmapped))
+    if (field := _sorted_field(compiler.mapping, name, unmapped_type)).type != "geo_point":
         raise SearchError(ILLEGAL_ARGUMENT, f"unable to sort the field [{name}] of type [{field.type}] by distance")
     if not isinstance(points, list) or not points or type(points[0]) in (int, float):
         points = [points]
@@ -134,12 +141,10 @@ def _sort_key(compiler: QueryCompiler, name: str, body: Any, scope: str) -> Sort
     descending = options.choice("order", ("asc", "desc"), "desc" if name == SCORE else "asc") == "desc"
     key = SortKey("", "", descending, options.choice("mode", _MODES, "max" if descending else "min"))
     if name == "_geo_distance":
-        unmapped_type = "geo_point" if options.flag("ignore_unmapped") else ""
-        key = replace(key, nested=_nested(compiler, options, scope, bool(unmapped_type)))
-        return _distance_key(compiler.mapping, options, key, unmapped_type)
+        return _distance_key(compiler, options, key, scope)
     missing, unmapped_type = options.get("missing", "_last"), options.text("unmapped_type", "")
     is_unmapped = bool(unmapped_type) and compiler.mapping.field(name) is None
-    key = replace(key, nested=_nested(compiler, options, scope, is_unmapped))
+    key = replace(key, nested=_nested(compiler, _nested_option(options), scope, is_unmapped=is_unmapped))
     numeric_type = options.choice("numeric_type", ("", "long", "double", *_DATES), "")
     pattern = options.text("format", "")
     options.finish()

@@ -6,6 +6,7 @@ import pytest
 from cluster.service.data_directory import FILE, WrongDataDirectory, claim_data_directory
 from cluster.service.members import build_identity
 from runtime import DirectoryInUse
+from runtime.process import FatalError
 from runtime.real import RealDisk
 
 MEMBERS = ["a=h:1", "b=h:2"]
@@ -39,7 +40,7 @@ async def test_fixed_settings_are_recorded_and_cannot_change(tmp_path, is_from_r
     with closing(RealDisk(str(tmp_path))) as disk:
         await claim_data_directory(disk, owner, 1, settings)
     for key, value in (("x.shards", 3), ("x.nodes", [])):
-        with closing(RealDisk(str(tmp_path))) as disk, pytest.raises(WrongDataDirectory, match=f"{key} determines"):
+        with closing(RealDisk(str(tmp_path))) as disk, pytest.raises(FatalError, match=f"{key} determines"):
             await claim_data_directory(disk, owner, 1, settings | {key: value})
     with closing(RealDisk(str(tmp_path))) as disk:
         await claim_data_directory(disk, owner, 1, settings)

@@ -35,9 +35,11 @@ async def test_a_node_with_too_few_shards_deletes_no_orphans(tmp_path):
         running.start(third)
         assert not await may_delete(third), "the other members have more shards"
         assert await may_delete(first)
-
-        for name in (first, second, third):
+        for name in (first, second):
             await running.stop(name)
+        assert not await may_delete(third), "their replies are remembered"
+
+        await running.stop(third)
         identity = json.loads((file := tmp_path / first / "identity.json").read_text())
         assert identity.pop("settings") == {"objects.shards": 3, "objects.metadata_nodes": []}
         file.write_text(json.dumps(identity))  # As release 0.4 writes it.

@@ -90,6 +90,9 @@ async def test_an_unmapped_sort_needs_no_nested_path(index, name, options, lenie
     assert all(hit["sort"] == [shown] for hit in hits)
     with pytest.raises(SearchError, match="failed to find nested object"):
         await index.search({"sort": [{name: options}]})
+    mapped = {"_geo_distance": {"u": [0, 0]} | lenient} if name == "_geo_distance" else {"u": lenient}
+    with pytest.raises(SearchError, match="failed to find nested object"):
+        await index.search({"sort": [{key: value | {"nested": {"path": "absent"}} for key, value in mapped.items()}]})
 
 
 @pytest.mark.parametrize(("order", "missing"), [("asc", 2**63 - 1), ("desc", -(2**63))])
