@@ -44,3 +44,4 @@ async def write_to_deleted_series(cluster: TelemetryCluster, workload: Telemetry
         await poll_until(is_deleted)
         asyncio.get_running_loop().call_later(REQUEST_QUEUED_S, world.net.heal)
         await workload.write_without_retry(client, "client", address, Record("sample", "reused", now_ms, 2))
+        world.net.heal()  # After an early rejection, this process ends before its timer fires.
