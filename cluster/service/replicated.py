@@ -38,6 +38,7 @@ from cluster.service.cluster_clocks import RetentionClock
 from cluster.service.config import ReplicatedConfig
 from cluster.service.data_directory import claim_data_directory
 from cluster.service.features import FeatureGate, Features
+from cluster.service.fixed_settings import FixedSettings
 from cluster.service.framework import Service
 from cluster.service.free_space import FreeSpaceMonitor
 from cluster.service.full_disks import FullDiskTracker
@@ -137,15 +138,25 @@ class ReplicatedService(Service[ConfigT]):
         )
         """The tracker of members with full disks. Callers must check its `reject_reason` before accepting a write."""
         self.full_disks.register_rpc(self.internal_port.server)
+        self._fixed_settings = FixedSettings(
+            {key: attrgetter(key)(config) for key in self.fixed_settings},
+            process.runtime.disk,
+            lambda: [member.peer_address for member in self.identity.others],
+            self._new_channel,
+        )
 
     async def open(self) -> None:
-        """Claims the data directory and reads the log. Raises DirectoryInUse, WrongDataDirectory, SyncFailed."""
+        """Claims the data directory and reads the log.
+
+        Raises DirectoryInUse, WrongDataDirectory, SyncFailed, and FatalError for a wrong fixed setting.
+        """
         settings, runtime = self.config.replication, self.process.runtime
         election_ticks = max(5, settings.election_ms // settings.tick_ms)
         await self.free_space.check()
-        values = {key: attrgetter(key)(self.config) for key in self.fixed_settings}
-        fixed = {key: sorted(value) if isinstance(value, tuple) else value for key, value in values.items()}
-        await claim_data_directory(runtime.disk, self.identity, self.data_format, fixed)
+        await claim_data_directory(runtime.disk, self.identity, self.data_format)
+        if self.fixed_settings:
+            self._fixed_settings.register_rpc(self.internal_port.server)
+            await self._fixed_settings.open()
         self.host = await ReplicaHost.open(
             runtime,
             "raft",
@@ -241,6 +252,8 @@ class ReplicatedService(Service[ConfigT]):
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self.host.run(), name="replicas")
         scope.spawn(self._report_replay_progress(), name="replay")
+        if self.fixed_settings:
+            scope.spawn(self._fixed_settings.run(), name="fixed settings")
         if self.process.generation.current() is None:
             scope.spawn(self._generation.run(self.host.raft), name="generation")
         spawn_job(scope, "clock comparison", self.retention_clock.run)
@@ -414,10 +427,11 @@ class ReplicatedService(Service[ConfigT]):
     def internal_channel(self, address: str) -> grpc.aio.Channel:
         channel = self._channels.get(address)
         if channel is None:
-            channel = self._channels[address] = create_channel(
-                address, net=self.process.inner_net, random=self.process.runtime.random
-            )
+            channel = self._channels[address] = self._new_channel(address)
         return channel
+
+    def _new_channel(self, address: str) -> grpc.aio.Channel:
+        return create_channel(address, net=self.process.inner_net, random=self.process.runtime.random)
 
     async def drain(self) -> None:
         """Transfers Raft leadership before shutdown, so that clients need not wait for an election."""

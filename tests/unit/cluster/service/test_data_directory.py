@@ -1,12 +1,8 @@
-import json
-from contextlib import closing
-
 import pytest
 
 from cluster.service.data_directory import FILE, WrongDataDirectory, claim_data_directory
 from cluster.service.members import build_identity
 from runtime import DirectoryInUse
-from runtime.process import FatalError
 from runtime.real import RealDisk
 
 MEMBERS = ["a=h:1", "b=h:2"]
@@ -28,22 +24,6 @@ async def test_directory_is_bound_to_first_member(tmp_path: object) -> None:
         with pytest.raises(WrongDataDirectory, match="belongs to member a"):
             await claim_data_directory(stranger, other, 1)
         stranger.close()
-
-
-@pytest.mark.parametrize("is_from_release", [False, True])
-async def test_fixed_settings_are_recorded_and_cannot_change(tmp_path, is_from_release) -> None:
-    owner = build_identity("t", "a", MEMBERS)
-    if is_from_release:
-        ids = {"cluster_id": f"{owner.cluster_id:016x}", "member_id": f"{owner.member.id:016x}"}
-        (tmp_path / FILE).write_text(json.dumps({"format": 1, **ids, "node": "a"}))
-    settings = {"x.shards": 12, "x.nodes": ["a", "b"]}
-    with closing(RealDisk(str(tmp_path))) as disk:
-        await claim_data_directory(disk, owner, 1, settings)
-    for key, value in (("x.shards", 3), ("x.nodes", [])):
-        with closing(RealDisk(str(tmp_path))) as disk, pytest.raises(FatalError, match=f"{key} determines"):
-            await claim_data_directory(disk, owner, 1, settings | {key: value})
-    with closing(RealDisk(str(tmp_path))) as disk:
-        await claim_data_directory(disk, owner, 1, settings)
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b'{"format": 2, "cluster_id": "", "member_id": "", "node": ""}'])

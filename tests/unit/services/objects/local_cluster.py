@@ -60,6 +60,12 @@ class Cluster:
         await task
         del self.services[name]
 
+    async def wait_for_exit(self, name: str) -> None:
+        """Waits until a node exits by itself, and raises its error."""
+        await until(self._running[name][1].done)
+        self.services.pop(name, None)
+        await self._running.pop(name)[1]
+
     async def wait_for_drives(self, drives: int) -> None:
         """Waits until every node sees `drives` usable drives."""
 

@@ -1,15 +1,18 @@
 """A changed setting neither deletes stored data nor reduces its redundancy."""
 
-import json
 import shutil
 
 import pytest
 
+from cluster.service.fixed_settings import FILE
+from runtime.process import FatalError
 from services.objects.data.interface import Redundancy
 from services.objects.protection.placement_planner import PlacementPlanner
 from tests.unit.services.objects.local_cluster import running_cluster
 from tests.unit.services.objects.protection.small_store import SmallStore
 from tests.waiting import until
+
+NAMES = ("objects-0", "objects-1", "objects-2")
 
 
 @pytest.mark.parametrize(("data", "parity", "recodes"), [(6, 2, True), (4, 3, True), (7, 1, False), (8, 0, False)])
@@ -19,34 +22,60 @@ async def test_a_wider_code_applies_only_if_it_keeps_the_parity(data, parity, re
     assert PlacementPlanner(store.set, Redundancy(data, parity)).plan(await store.put("k")).recodes is recodes
 
 
+async def expect_exit(running, name, message):
+    with pytest.raises((FatalError, ExceptionGroup)) as caught:
+        await running.wait_for_exit(name)
+    assert message in repr(caught.value)
+
+
 @pytest.mark.slow
-async def test_a_node_with_too_few_shards_deletes_no_orphans(tmp_path):
+@pytest.mark.parametrize("changed", [{"shards": 1}, {"shards": 5}, {"metadata_nodes": NAMES}], ids=str)
+async def test_a_node_with_another_fixed_setting_exits(tmp_path, changed):
     async with running_cluster(tmp_path) as running:
-        first, second, third = running.services
+        *others, name = NAMES
+        await until(lambda: all((tmp_path / each / FILE).exists() for each in NAMES))
+        await running.stop(name)
+        running.configure(name, **changed)
+        running.start(name)
+        await expect_exit(running, name, "cannot be changed")
 
-        async def may_delete(name):
-            await until(lambda: name in running.services and running.services[name]._scanners)
-            return await running.services[name]._scanners[0]._has_all_shards()
+        shutil.rmtree(tmp_path / name)
+        running.start(name)
+        await expect_exit(running, name, "must be the same on every member")
+        assert not (tmp_path / name / "metadata").exists()
 
-        assert await may_delete(third)
-        await running.stop(third)
-        shutil.rmtree(tmp_path / third)
-        running.configure(third, shards=1)
-        running.start(third)
-        assert not await may_delete(third), "the other members have more shards"
-        assert await may_delete(first)
-        for name in (first, second):
+        for each in others:
+            await running.stop(each)
+        running.start(name)
+        await until(lambda: name in running.services and running.services[name]._scanners)
+        for each in others:
+            running.start(each)
+        await expect_exit(running, name, "must be the same on every member")
+
+        running.configure(name, shards=3, metadata_nodes=())
+        running.start(name)
+        await until((tmp_path / name / FILE).exists)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shards", [1, 3])
+async def test_directories_of_release_0_4_with_too_few_shards_lose_no_data(tmp_path, shards):
+    async with running_cluster(tmp_path) as running:
+        for name in NAMES:
             await running.stop(name)
-        assert not await may_delete(third), "their replies are remembered"
-
-        await running.stop(third)
-        identity = json.loads((file := tmp_path / first / "identity.json").read_text())
-        assert identity.pop("settings") == {"objects.shards": 3, "objects.metadata_nodes": []}
-        file.write_text(json.dumps(identity))  # As release 0.4 writes it.
-        running.configure(first, shards=1)
-        running.start(first)
-        await until(lambda: hasattr(running.services.get(first), "_shard_count"))
-        assert not await running.services[first]._shard_count.has_all_shards(), "its directory has more shards"
+            (tmp_path / name / FILE).unlink(missing_ok=True)
+            running.configure(name, shards=shards)
+        shutil.rmtree(tmp_path / NAMES[0])
+        for name in NAMES:
+            running.start(name)
+        await until(lambda: all(name in running.services and running.services[name]._scanners for name in NAMES))
+        await until(lambda: all((tmp_path / name / FILE).exists() for name in NAMES))
+        may_delete = [running.services[name]._scanners[0]._has_all_shards for name in NAMES]
+        for check in may_delete:
+            assert await check() is (shards == 3)
+        for name in NAMES[1:]:
+            await running.stop(name)
+        assert await may_delete[0]() is (shards == 3), "the replies of the other members are remembered"
 
 
 @pytest.mark.slow
