@@ -5,6 +5,7 @@ rejected at every start, and never recorded.
 """
 
 import asyncio
+import json
 from collections.abc import Callable, Iterable, Mapping
 
 import grpc.aio
@@ -18,7 +19,13 @@ from storage.atomic_file import replace_file
 
 FILE = "fixed-settings.json"
 POLL_S = 0.2
+UNCONFIRMED_POLL_S = 2.0
+"""The interval while members reply without confirming the values, as those of release 0.4 do."""
 _RECORDED = "recorded"
+
+
+def _as_word(value: object) -> str:
+    return json.dumps(value, separators=(",", ":")).replace(" ", r"\u0020")
 
 
 class FixedSettings:
@@ -36,7 +43,7 @@ class FixedSettings:
         self._disk = disk
         self._addresses = addresses
         self._connect = connect
-        self._words = [f"{key}={msgspec.json.encode(value).decode()}" for key, value in self._values.items()]
+        self._words = [f"{key}={_as_word(value)}" for key, value in self._values.items()]
         self._rpc = Features("orrery.service.v1.FixedSettings", "List", self._words)
 
     def register_rpc(self, server: grpc.aio.Server) -> None:
@@ -61,27 +68,31 @@ class FixedSettings:
 
     async def run(self) -> None:
         """Returns once the values are recorded. Raises FatalError, OSError."""
+        has_replies = False
         while _RECORDED not in self._words:
-            await asyncio.sleep(POLL_S)
-            await self._try_confirm()
+            await asyncio.sleep(UNCONFIRMED_POLL_S if has_replies else POLL_S)
+            has_replies = await self._try_confirm()
 
-    async def _try_confirm(self) -> None:
+    async def _try_confirm(self) -> bool:
+        """Records the values if another member has the same. Returns whether any member replied."""
         addresses = list(self._addresses())
         is_confirmed = not addresses
-        for address, reply in zip(addresses, await asyncio.gather(*map(self._query, addresses)), strict=True):
+        replies = await asyncio.gather(*map(self._query, addresses))
+        for address, reply in zip(addresses, replies, strict=True):
             if reply is None:
                 continue
-            theirs = dict(word.split("=", 1) for word in reply if "=" in word)  # Release 0.4 reports none.
+            theirs = dict(word.split("=", 1) for word in reply if "=" in word)
             differing = [key for key in self._values if key in theirs and f"{key}={theirs[key]}" not in self._words]
             if differing and _RECORDED in reply:
                 key = differing[0]
                 raise FatalError(
                     f"{key} must be the same on every member: it is {self._values[key]}, but {theirs[key]} at {address}"
                 )
-            is_confirmed |= not differing
+            is_confirmed |= not differing and self._values.keys() <= theirs.keys()
         if is_confirmed:
             await replace_file(self._disk, FILE, msgspec.json.encode(self._values))
             self._words.append(_RECORDED)
+        return any(reply is not None for reply in replies)
 
     async def _query(self, address: str) -> frozenset[str] | None:
         """Uses a new channel, because a shared one would delay its next attempt after a failed connection."""

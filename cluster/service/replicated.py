@@ -141,7 +141,7 @@ class ReplicatedService(Service[ConfigT]):
         self._fixed_settings = FixedSettings(
             {key: attrgetter(key)(config) for key in self.fixed_settings},
             process.runtime.disk,
-            lambda: [member.peer_address for member in self.identity.others],
+            self._other_addresses,
             self._new_channel,
         )
 
@@ -154,9 +154,6 @@ class ReplicatedService(Service[ConfigT]):
         election_ticks = max(5, settings.election_ms // settings.tick_ms)
         await self.free_space.check()
         await claim_data_directory(runtime.disk, self.identity, self.data_format)
-        if self.fixed_settings:
-            self._fixed_settings.register_rpc(self.internal_port.server)
-            await self._fixed_settings.open()
         self.host = await ReplicaHost.open(
             runtime,
             "raft",
@@ -180,6 +177,9 @@ class ReplicatedService(Service[ConfigT]):
             progress=self.process.progress.callback_for_step("reading the log: byte"),
         )
         await self._generation.open(self.host.raft)
+        if self.fixed_settings:
+            self._fixed_settings.register_rpc(self.internal_port.server)
+            await self._fixed_settings.open()
         snapshots = self.snapshot_service = SnapshotService(self.host, runtime.disk, self.process.metrics)
         await snapshots.load_last_backup_time()
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
@@ -429,6 +429,12 @@ class ReplicatedService(Service[ConfigT]):
         if channel is None:
             channel = self._channels[address] = self._new_channel(address)
         return channel
+
+    def _other_addresses(self) -> list[str]:
+        """Includes `added_members`, of which a founder with an empty log knows only from the configuration."""
+        entries = (entry.partition("=") for entry in self.config.replication.added_members)
+        added = {value.partition("@")[2] for name, _, value in entries if name != self.config.node}
+        return sorted(added.union(member.peer_address for member in self.identity.others))
 
     def _new_channel(self, address: str) -> grpc.aio.Channel:
         return create_channel(address, net=self.process.inner_net, random=self.process.runtime.random)

@@ -64,8 +64,10 @@ class DriveDiscovery:
         disk = self._runtime.disk
         try:
             names = await disk.list("drives")
-        except OSError:  # It does not exist yet, or the error is reported for each drive.
+        except OSError as error:
             names = []
+            if not isinstance(error, FileNotFoundError):
+                _log.error("drives beyond objects.drives cannot be listed", extra={"reason": str(error)})
         for number in sorted({*range(count), *(int(name) for name in names if name.isdecimal())}):
             if number < count or await disk.exists(f"drives/{number}/{LABEL}"):
                 await self._try_open(f"drives/{number}")

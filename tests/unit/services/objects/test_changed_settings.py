@@ -1,5 +1,6 @@
 """A changed setting neither deletes stored data nor reduces its redundancy."""
 
+import asyncio
 import shutil
 
 import pytest
@@ -71,6 +72,12 @@ async def test_directories_of_release_0_4_with_too_few_shards_lose_no_data(tmp_p
         await until(lambda: all(name in running.services and running.services[name]._scanners for name in NAMES))
         await until(lambda: all((tmp_path / name / FILE).exists() for name in NAMES))
         may_delete = [running.services[name]._scanners[0]._has_all_shards for name in NAMES]
+
+        async def have_all_replies():
+            await asyncio.gather(*(check() for check in may_delete))
+            return all(len(running.services[name]._shard_count._reported) == 2 for name in NAMES)
+
+        await until(have_all_replies)
         for check in may_delete:
             assert await check() is (shards == 3)
         for name in NAMES[1:]:

@@ -1,0 +1,45 @@
+"""A member records its fixed settings only after another member has confirmed them."""
+
+from contextlib import closing
+
+import pytest
+
+from cluster.service.fixed_settings import FILE, FixedSettings
+from net.rpc.factories import create_channel, create_server, listen
+from runtime.process import FatalError
+from runtime.real import EventLoopNet, RealDisk, SystemRandomness
+from tests.unit.free_ports import free_port
+
+VALUES = {"x.shards": 3, "x.nodes": ("node 1", "node\u00a02")}
+
+
+def connect(address):
+    return create_channel(address, net=EventLoopNet(), random=SystemRandomness())
+
+
+@pytest.mark.parametrize(
+    ("peer", "is_recorded"), [(VALUES, True), (None, False), ({"y.shards": 3}, False)], ids=["same", "0.4", "foreign"]
+)
+async def test_only_the_same_values_confirm(tmp_path, peer, is_recorded):
+    server = create_server(net=EventLoopNet())
+    for name in ("own", "peer"):
+        (tmp_path / name).mkdir()
+    with closing(RealDisk(str(tmp_path / "own"))) as own, closing(RealDisk(str(tmp_path / "peer"))) as theirs:
+        if peer is not None:
+            other = FixedSettings(peer, theirs, list, connect)
+            other.register_rpc(server)
+            await other.open()
+        port = await listen(server, f"127.0.0.1:{free_port()}")
+        try:
+            await FixedSettings(VALUES, own, lambda: [f"127.0.0.1:{port}"], connect).open()
+        finally:
+            await server.stop(0)
+        assert await own.exists(FILE) is is_recorded
+
+
+@pytest.mark.parametrize("content", [b"", b"[]", b'{"x.shards": 4}'])
+async def test_a_damaged_or_different_record_is_not_overwritten(tmp_path, content):
+    (tmp_path / FILE).write_bytes(content)
+    with closing(RealDisk(str(tmp_path))) as disk, pytest.raises(FatalError, match=FILE):
+        await FixedSettings(VALUES, disk, list, connect).open()
+    assert (tmp_path / FILE).read_bytes() == content
