@@ -7,6 +7,7 @@ from typing import Any
 
 import grpc.aio
 
+from cluster.raft.core.types import RecoveryStage
 from cluster.replica.host import ReplicaHost
 from cluster.replica.interface import NoLeader, ReplicaError
 from cluster.replica.member_table import MemberTable, ReadTable
@@ -56,8 +57,10 @@ class TableView:
         """Whether only other members can supply the current table. A replica may not know that it was removed."""
         if not self.is_movable:
             return False
-        replica = self.replica
-        return replica is None or not replica.leadership.leader or replica.member_id not in replica.configuration.voters
+        # A recovering replica keeps its last leader even after that leader has removed it.
+        if (replica := self.replica) is None or replica.recovery_stage is not RecoveryStage.SETTLED:
+            return True
+        return not replica.leadership.leader or replica.member_id not in replica.configuration.voters
 
     async def refresh(self) -> None:
         """Waits until `table` has all changes that were committed before the call. Raises ReplicaError."""
