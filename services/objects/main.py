@@ -230,7 +230,14 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             )
             for number in range(replicas.shard_count)
         ]
-        lost = DriveMonitor(replicas, self.drives, clock, section.drive_lost_s, partial(replicas.leads, 0))
+        lost = DriveMonitor(
+            replicas,
+            self.drives,
+            clock,
+            section.drive_lost_s,
+            partial(replicas.leads, 0),
+            self._shard_count.has_all_shards,
+        )
         scope.spawn(repairs.run(), name="repairs")
         spawn_job(scope, "drive monitor", lost.run)
         for scanner in self._scanners:

@@ -6,7 +6,7 @@ node may return with all its data, so its drives are left to the operator.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import pairwise
 
 from runtime import Clock
@@ -31,7 +31,13 @@ class DriveMonitor:
     """Monitors all drives and updates their states."""
 
     def __init__(
-        self, metadata: Metadata, drives: DriveSet, clock: Clock, lost_after_s: float, leads: Callable[[], bool]
+        self,
+        metadata: Metadata,
+        drives: DriveSet,
+        clock: Clock,
+        lost_after_s: float,
+        leads: Callable[[], bool],
+        has_all_shards: Callable[[], Awaitable[bool]],
     ) -> None:
         """Creates the monitor. `leads` returns whether this process is the leader that must monitor the drives."""
         self._metadata = metadata
@@ -39,6 +45,7 @@ class DriveMonitor:
         self._clock = clock
         self._lost_after_s = lost_after_s
         self._leads = leads
+        self._has_all_shards = has_all_shards
         self._absent_since_s: dict[int, float] = {}
 
     async def run(self) -> None:
@@ -66,7 +73,7 @@ class DriveMonitor:
         if not all(walk.is_finished for walk in walks):
             return
         moved = [number for number in draining if not any(walk.lacking.get(number) for walk in walks)]
-        if not moved:
+        if not moved or not await self._has_all_shards():
             return
         # A scan misses blobs that were written while it ran.
         if await self._has_blobs(moved):

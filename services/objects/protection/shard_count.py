@@ -42,7 +42,7 @@ class ShardCountCheck:
         counts["this node"] = self._local
         if higher := {name: count for name, count in counts.items() if count > self._configured}:
             _log.error(
-                "orphaned fragments are not deleted: a node's setting or metadata directory exceeds objects.shards",
+                "orphan deletion and drains wait: a node's setting or metadata directory exceeds objects.shards",
                 extra={"configured": self._configured, "nodes": higher},
             )
         return not higher and (len(counts) > 1 or not channels)

@@ -61,12 +61,12 @@ class SmallStore:
                 self.clock,
                 self.clock,
                 3600,
-                self._check_shards,
+                self.check_shards,
             )
             for number in range(2)
         ]
 
-    async def _check_shards(self) -> bool:
+    async def check_shards(self) -> bool:
         return self.has_all_shards
 
     def add_drive(self) -> int:

@@ -16,7 +16,7 @@ async def test_node_is_drained_only_if_enough_drives_remain() -> None:
     await store.put("a")
     for record in store.set.drive_records:
         await store.metadata.propose(RegisterDrive(drive=record))
-    lost = DriveMonitor(store.metadata, store.set, store.clock, 600, lambda: True)
+    lost = DriveMonitor(store.metadata, store.set, store.clock, 600, lambda: True, store.check_shards)
     while told := await drain_node("1", store.metadata, store.set, DEFAULT_REDUNDANCY):
         assert "are draining" in told
         for record in await store.metadata.query(ListDrives()):

@@ -29,7 +29,7 @@ async def test_absent_drive_of_running_node_is_declared_lost() -> None:
         store.set_state(number, DriveState.ACTIVE)
     for record in store.set.drive_records:
         await store.metadata.propose(RegisterDrive(drive=record))
-    lost = DriveMonitor(store.metadata, store.set, store.clock, 600, lambda: True)
+    lost = DriveMonitor(store.metadata, store.set, store.clock, 600, lambda: True, store.check_shards)
     await lost.check_drives()
     store.clock.now_s += 599
     await lost.check_drives()
@@ -48,7 +48,7 @@ async def test_drained_drive_is_removed_once_unreferenced() -> None:
     await store.run_repairs()
     store.set_state(4, DriveState.DRAINING)
     store.drives[4].is_dead = True
-    lost = DriveMonitor(store.metadata, store.set, store.clock, 600, lambda: True)
+    lost = DriveMonitor(store.metadata, store.set, store.clock, 600, lambda: True, store.check_shards)
     await lost.check_drives()
     assert await gone_drives(store.metadata) == []
     await store.run_repairs()
@@ -62,6 +62,10 @@ async def test_drained_drive_is_removed_once_unreferenced() -> None:
     assert await gone_drives(store.metadata) == []
     await store.run_repairs()
     assert 4 not in (await store.blob("b")).drives
+    store.has_all_shards = False
+    await lost.check_drives()
+    assert await gone_drives(store.metadata) == [], "other shards may refer to it"
+    store.has_all_shards = True
     await lost.check_drives()
     assert await gone_drives(store.metadata) == [4]
     assert await store.read("a") == await store.read("b") == CONTENT
