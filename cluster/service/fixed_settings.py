@@ -1,7 +1,7 @@
 """Keeps a member from running with other values of the settings that determine where its service stores data.
 
 A data directory records the values once another member has confirmed them. A wrong value on a new disk is therefore
-rejected at every start, and never recorded.
+not recorded, unless a second member has the same one or there is no other member.
 """
 
 import asyncio
