@@ -40,6 +40,8 @@ BROKER_ENDPOINT_TYPE = 1
 """The broker endpoint type of DescribeCluster. There are no separate controller processes."""
 
 _TopicMetadata = MetadataResponse.Topic
+_MISSING_SHARD = _TopicMetadata.Partition(error_code=ErrorCode.LEADER_NOT_AVAILABLE, leader_id=-1)
+"""The metadata of a partition that was created while `broker.shards` was higher."""
 
 
 class MetadataApi:
@@ -182,21 +184,19 @@ class MetadataApi:
             found.append(catalog.topics.get(name) or _TopicMetadata(error_code=error, name=name))
         return found
 
-    def _shard_metadata(self) -> list[_TopicMetadata.Partition]:
-        described, gone = [], self._node.offline_brokers()
+    def _shard_metadata(self) -> dict[int, _TopicMetadata.Partition]:
+        described, gone = {}, self._node.offline_brokers()
         for shard in self._node.shards:
             leader = self._node.shard_leader(shard)
             replicas = self._node.shard_replica_ids(shard)
             in_sync = [broker for broker in self._node.in_sync_replicas(shard) if broker not in gone]
-            described.append(
-                _TopicMetadata.Partition(
-                    error_code=ErrorCode.LEADER_NOT_AVAILABLE if leader is None else ErrorCode.NONE,
-                    leader_id=-1 if leader is None else leader.id,
-                    leader_epoch=shard.leadership.term,
-                    replica_nodes=replicas,
-                    isr_nodes=in_sync,
-                    offline_replicas=[replica for replica in replicas if replica not in in_sync],
-                )
+            described[shard.number] = _TopicMetadata.Partition(
+                error_code=ErrorCode.LEADER_NOT_AVAILABLE if leader is None else ErrorCode.NONE,
+                leader_id=-1 if leader is None else leader.id,
+                leader_epoch=shard.leadership.term,
+                replica_nodes=replicas,
+                isr_nodes=in_sync,
+                offline_replicas=[replica for replica in replicas if replica not in in_sync],
             )
         return described
 
@@ -214,10 +214,10 @@ class MetadataApi:
         return -1 if leader is None else leader.id
 
     async def _partition_metadata(
-        self, topic: Topic, numbers: range, leaders: list[_TopicMetadata.Partition], pacer: RequestPacer
+        self, topic: Topic, numbers: range, leaders: dict[int, _TopicMetadata.Partition], pacer: RequestPacer
     ) -> list[_TopicMetadata.Partition]:
         partitions = [
-            msgspec.structs.replace(leaders[topic.shards[number]], partition_index=number)
+            msgspec.structs.replace(leaders.get(topic.shards[number], _MISSING_SHARD), partition_index=number)
             async for number in pacer.each(numbers)
         ]
         if topic.replication_factor or topic.assignments or len(self._node.numbers()) > REPLICAS_MIN:
