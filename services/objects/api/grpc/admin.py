@@ -13,6 +13,7 @@ from cluster.pb.orrery.objects.v1 import objects_pb2 as pb
 from cluster.pb.orrery.objects.v1.objects_pb2_grpc import AdminServicer
 from cluster.service.members import ClusterIdentity
 from runtime import Clock
+from services.objects.data import layout
 from services.objects.data.drive_set import DriveSet
 from services.objects.drives.interface import DriveUsage
 from services.objects.errors import ErrorCode, S3Error
@@ -67,7 +68,7 @@ class ObjectsAdmin(AdminServicer):
                 for drive in sorted(set(found.unreachable) - unreachable):
                     yield pb.VerifyResponse(finding=pb.Finding(kind=pb.Finding.UNREACHABLE, drive=drive))
                 unreachable.update(found.unreachable)
-                for finding in _findings_to_proto(found):
+                for finding in _findings_to_proto(found, self._drives):
                     yield pb.VerifyResponse(finding=finding)
                 yield pb.VerifyResponse(progress=1 - len(rest) / FIRST_BYTES)
 
@@ -137,9 +138,11 @@ class ObjectsAdmin(AdminServicer):
         return int(self._clock.wall_s() * 1000)
 
 
-def _findings_to_proto(found: ComparisonResult) -> Iterator[pb.Finding]:
+def _findings_to_proto(found: ComparisonResult, drives: DriveSet) -> Iterator[pb.Finding]:
+    gone = {drive.number for drive in drives.drive_records if drive.state is DriveState.GONE}
     for known in found.blobs:
-        for drive, shards in found.lacking.get(known.blob.id, {}).items():
+        on_gone_drives = {drive: layout.stripe_count(known.blob) for drive in known.blob.drives if drive in gone}
+        for drive, shards in (found.lacking.get(known.blob.id, {}) | on_gone_drives).items():
             yield pb.Finding(
                 kind=pb.Finding.MISSING,
                 drive=drive,

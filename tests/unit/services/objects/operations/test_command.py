@@ -15,6 +15,7 @@ from runtime.real import EventLoopNet
 from services.objects.api.grpc import admin
 from services.objects.api.grpc.admin import ObjectsAdmin
 from services.objects.metadata.cluster import RegisterDrive
+from services.objects.records import DriveState
 from tests.unit.free_ports import free_port
 from tests.unit.services.objects.protection.small_store import SmallStore
 
@@ -87,6 +88,16 @@ async def test_verify_reports_and_repair_restores_missing_fragments(
     assert repaired == "1 blobs repaired."
     assert json.loads(rebalanced) == {"repaired": 0, "lacking": 0}
     assert not await store.missing_fragments("2030.jpg")
+
+
+async def test_verify_reports_fragments_on_a_drive_that_is_gone(served, capsys):
+    await served.store.put("2030.jpg")
+    served.store.set_state(2, DriveState.GONE)
+    assert await served.run("verify") == 1
+    assert capsys.readouterr().out.splitlines() == ["drive 2 lacks 1 shards of b/2030.jpg", "1 findings."]
+    served.store.add_drive()
+    await served.store.run_repairs()
+    assert await served.run("verify") == 0
 
 
 async def _run_repairs(store: SmallStore) -> None:
