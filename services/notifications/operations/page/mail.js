@@ -53,7 +53,7 @@ async function showMessage(page, id, element, report) {
     if (this.ariaPressed === "true") content.replaceChildren(node ?? "");
   } }, name));
   const fields = [["From", message.From], ["To", message.To], ["Cc", message.Cc], ["Bcc", message.Bcc], ["Reply-To", message.ReplyTo]]
-    .map(([name, list]) => [name, people(list)]).concat([["Date", new Date(message.Date).toLocaleString("en-GB")]]);
+    .map(([name, list]) => [name, people(list)]).concat([["Date", new Date(message.Date).toLocaleString("sv-SE")]]);
   element.replaceChildren(
     make("h2", { dir: "auto" }, message.Subject || "(no subject)"),
     make("dl", {}, ...fields.filter(([, value]) => value).flatMap(([name, value]) => [make("dt", {}, name), make("dd", {}, make("bdi", {}, value))])),
@@ -87,7 +87,7 @@ export default function show(page) {
       if (listed !== (listed = JSON.stringify(found))) list.replaceChildren(
         make("p", { className: "quiet" }, `${count(found.messages_count)} ${found.messages_count === 1 ? "message" : "messages"}`),
         ...found.messages.map(each => link({ id: each.ID }, { className: each.Read ? "row" : "row unread", ariaCurrent: each.ID === id },
-          make("strong", { dir: "auto" }, each.Subject || "(no subject)"), make("time", {}, new Date(each.Created).toLocaleString("en-GB")),
+          make("strong", { dir: "auto" }, each.Subject || "(no subject)"), make("time", {}, new Date(each.Created).toLocaleString("sv-SE")),
           make("span", {}, `To ${people(each.To) || people(each.Bcc)}`), make("span", { dir: "auto" }, each.Snippet))),
         make("p", { className: "paging" }, start ? link({ start: Math.max(start - PAGE_MESSAGES, 0) || "" }, {}, "Newer") : "",
           start + PAGE_MESSAGES < found.messages_count ? link({ start: start + PAGE_MESSAGES }, {}, "Older") : ""));
