@@ -1,7 +1,8 @@
 """Keeps a member from running with other values of the settings that determine where its service stores data.
 
 A data directory records the values once another member has confirmed them. A wrong value on a new disk is therefore
-not recorded, unless a second member has the same one or there is no other member.
+not recorded, unless a second member has the same one or there is no other member. A restore records the values that
+its backup requires.
 """
 
 import asyncio
@@ -28,6 +29,11 @@ def _as_word(value: object) -> str:
     return json.dumps(value, separators=(",", ":")).replace(" ", r"\u0020")
 
 
+async def record_fixed_settings(disk: Disk, values: Mapping[str, object]) -> None:
+    """Records some or all of the values in a data directory. Raises OSError."""
+    await replace_file(disk, FILE, msgspec.json.encode(values))
+
+
 class FixedSettings:
     """Compares the configured values with the recorded ones, or with those of the other members."""
 
@@ -50,12 +56,10 @@ class FixedSettings:
         self._rpc.register_rpc(server)
 
     async def open(self) -> None:
-        """Verifies the recorded values, or tries once to confirm new ones. Raises FatalError, OSError."""
-        if not await self._disk.exists(FILE):
-            await self._try_confirm()
-            return
+        """Verifies the recorded values, and tries once to confirm any others. Raises FatalError, OSError."""
+        content = await self._disk.read(FILE) if await self._disk.exists(FILE) else b"{}"
         try:
-            recorded = msgspec.json.decode(await self._disk.read(FILE), type=dict[str, object])
+            recorded = msgspec.json.decode(content, type=dict[str, object])
         except DECODE_ERRORS as error:
             raise FatalError(f"{FILE} in the data directory cannot be read: {error}") from error
         for key, value in self._values.items():
@@ -64,7 +68,10 @@ class FixedSettings:
                     f"{key} determines where data is stored and cannot be changed: it is {value},"
                     f" but {FILE} in the data directory records {recorded[key]}"
                 )
-        self._words.append(_RECORDED)
+        if self._values.keys() <= recorded.keys():
+            self._words.append(_RECORDED)
+        else:
+            await self._try_confirm()
 
     async def run(self) -> None:
         """Returns once the values are recorded. Raises FatalError, OSError."""
@@ -90,7 +97,7 @@ class FixedSettings:
                 )
             is_confirmed |= not differing and self._values.keys() <= theirs.keys()
         if is_confirmed:
-            await replace_file(self._disk, FILE, msgspec.json.encode(self._values))
+            await record_fixed_settings(self._disk, self._values)
             self._words.append(_RECORDED)
         return any(reply is not None for reply in replies)
 

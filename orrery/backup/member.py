@@ -16,6 +16,7 @@ from cluster.pb.orrery.replica.v1.snapshots_pb2 import GroupsRequest
 from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import SnapshotsStub
 from cluster.raft.driver import ReplicaCorrupted
 from cluster.service.config import ReplicatedConfig, ServiceConfig
+from cluster.service.fixed_settings import record_fixed_settings
 from cluster.service.restore_generation import write_restore_generation
 from net.security.generation import GENERATION_BYTES, RestoreGeneration
 from net.security.handshake import OTHER_GENERATION
@@ -85,6 +86,9 @@ async def restore_member(
                     await handler.restore(backup, manifest.services[service].groups, members, RealDisk(str(scratch)))
             if generation is not None:
                 await write_restore_generation(runtime.disk, generation, manifest.name)
+            required = handler.required_settings(manifest.services[service].groups)
+            if fixed := {key: required[key] for key in SERVICES[service].fixed_settings if key in required}:
+                await record_fixed_settings(runtime.disk, fixed)
     except (DamagedBackup, ReplicaCorrupted) as damage:
         raise OperatorError(f"{damage}; nothing was restored") from damage
     finally:

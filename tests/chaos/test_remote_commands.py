@@ -115,3 +115,4 @@ def test_commands_through_the_registry(tmp_path):
     config.write_text("objects.shards = 5")
     orrery(*restore, "--data-dir", member)
     assert {"raft", "generation.json"} <= {path.name for path in member.iterdir()}
+    assert json.loads((member / "fixed-settings.json").read_text()) == {"objects.shards": 5}

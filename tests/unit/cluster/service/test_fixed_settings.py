@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from cluster.service.fixed_settings import FILE, FixedSettings
+from cluster.service.fixed_settings import FILE, FixedSettings, record_fixed_settings
 from net.rpc.factories import create_channel, create_server, listen
 from runtime.process import FatalError
 from runtime.real import EventLoopNet, RealDisk, SystemRandomness
@@ -43,3 +43,21 @@ async def test_a_damaged_or_different_record_is_not_overwritten(tmp_path, conten
     with closing(RealDisk(str(tmp_path))) as disk, pytest.raises(FatalError, match=FILE):
         await FixedSettings(VALUES, disk, list, connect).open()
     assert (tmp_path / FILE).read_bytes() == content
+
+
+async def test_a_partial_record_is_enforced_and_then_completed(tmp_path):
+    with closing(RealDisk(str(tmp_path))) as disk:
+        await record_fixed_settings(disk, {"x.shards": 3})
+        with pytest.raises(FatalError, match="records 3"):
+            await FixedSettings(VALUES | {"x.shards": 4}, disk, list, connect).open()
+        await FixedSettings(VALUES, disk, list, connect).open()
+        with pytest.raises(FatalError, match=r"x\.nodes"):
+            await FixedSettings(VALUES | {"x.nodes": ()}, disk, list, connect).open()
+
+
+async def test_a_record_that_a_crash_interrupted_is_written_again(tmp_path):
+    (tmp_path / f"{FILE}.new").write_bytes(b'{"x.shards": 4, "x.no')
+    with closing(RealDisk(str(tmp_path))) as disk:
+        for _ in range(2):
+            await FixedSettings(VALUES, disk, list, connect).open()
+    assert [path.name for path in tmp_path.iterdir()] == [FILE]
