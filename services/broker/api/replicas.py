@@ -58,7 +58,7 @@ class ReplicasApi:
             async for each in call.pacer.each(requested)
             if (topic := topics.get(each.name)) is not None
             async for index in call.pacer.each(each.partitions)
-            if 0 <= index < len(topic.shards)
+            if 0 <= index < len(topic.shards) and topic.shards[index] < len(self._node.shards)
         }
         timeout_s = min(max(request.timeout_ms / 1000, 0), ELECTION_S_MAX)
         numbers = sorted(set(shards.values()))
@@ -109,7 +109,7 @@ class ReplicasApi:
             described: list[DescribeLogDirsResponse.Result.Partition] = []
             result.topics.append(ByTopic(topic.name, described))
             async for index, number in call.pacer.each(enumerate(topic.shards)):
-                if wanted is None or index in wanted[topic.name]:
+                if (wanted is None or index in wanted[topic.name]) and number < len(self._node.shards):
                     size = self._node.shards[number].partitions.size_bytes(topic.id, index)
                     described.append(result.Partition(partition_index=index, partition_size=size))
         return DescribeLogDirsResponse(results=[result])

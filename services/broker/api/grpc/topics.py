@@ -176,6 +176,9 @@ class TopicServicer(TopicsServicer):
     def _topic_to_proto(self, topic: Topic, visibility: Visibility) -> pb.Topic:
         response = pb.Topic(name=topic.name, configs={} if visibility.hides_configs(topic.name) else topic.configs)
         for number, shard in enumerate(topic.shards):
+            if shard >= len(self._node.shards):  # The topic was created while `broker.shards` was higher.
+                response.partitions.append(pb.Partition(number=number))
+                continue
             leader = self._node.shard_leader(self._node.shards[shard])
             partition = self._node.shards[shard].partitions.get(topic.id, number)
             response.partitions.append(
