@@ -22,7 +22,8 @@ FILE = "fixed-settings.json"
 POLL_S = 0.2
 UNCONFIRMED_POLL_S = 2.0
 """The interval while members reply without confirming the values, as those of release 0.4 do."""
-_RECORDED = "recorded"
+_RECORDED = "recorded:{}"
+"""The word with which a member states that it has recorded a setting."""
 
 
 def _as_word(value: object) -> str:
@@ -68,17 +69,19 @@ class FixedSettings:
                     f"{key} determines where data is stored and cannot be changed: it is {value},"
                     f" but {FILE} in the data directory records {recorded[key]}"
                 )
-        if self._values.keys() <= recorded.keys():
-            self._words.append(_RECORDED)
-        else:
+        self._words.extend(map(_RECORDED.format, self._values.keys() & recorded.keys()))
+        if not self._is_recorded():
             await self._try_confirm()
 
     async def run(self) -> None:
         """Returns once the values are recorded. Raises FatalError, OSError."""
         has_replies = False
-        while _RECORDED not in self._words:
+        while not self._is_recorded():
             await asyncio.sleep(UNCONFIRMED_POLL_S if has_replies else POLL_S)
             has_replies = await self._try_confirm()
+
+    def _is_recorded(self) -> bool:
+        return all(_RECORDED.format(key) in self._words for key in self._values)
 
     async def _try_confirm(self) -> bool:
         """Records the values if another member has the same. Returns whether any member replied."""
@@ -90,15 +93,14 @@ class FixedSettings:
                 continue
             theirs = dict(word.split("=", 1) for word in reply if "=" in word)
             differing = [key for key in self._values if key in theirs and f"{key}={theirs[key]}" not in self._words]
-            if differing and _RECORDED in reply:
-                key = differing[0]
+            if key := next((each for each in differing if _RECORDED.format(each) in reply), None):
                 raise FatalError(
                     f"{key} must be the same on every member: it is {self._values[key]}, but {theirs[key]} at {address}"
                 )
             is_confirmed |= not differing and self._values.keys() <= theirs.keys()
         if is_confirmed:
             await record_fixed_settings(self._disk, self._values)
-            self._words.append(_RECORDED)
+            self._words.extend(map(_RECORDED.format, self._values))
         return any(reply is not None for reply in replies)
 
     async def _query(self, address: str) -> frozenset[str] | None:

@@ -61,3 +61,20 @@ async def test_a_record_that_a_crash_interrupted_is_written_again(tmp_path):
         for _ in range(2):
             await FixedSettings(VALUES, disk, list, connect).open()
     assert [path.name for path in tmp_path.iterdir()] == [FILE]
+
+
+async def test_a_partial_record_is_enforced_on_other_members(tmp_path):
+    server = create_server(net=EventLoopNet())
+    for name in ("own", "peer"):
+        (tmp_path / name).mkdir()
+    with closing(RealDisk(str(tmp_path / "own"))) as own, closing(RealDisk(str(tmp_path / "peer"))) as theirs:
+        await record_fixed_settings(theirs, {"x.shards": 3})
+        restored = FixedSettings(VALUES, theirs, lambda: [f"127.0.0.1:{free_port()}"], connect)
+        restored.register_rpc(server)
+        await restored.open()
+        port = await listen(server, f"127.0.0.1:{free_port()}")
+        try:
+            with pytest.raises(FatalError, match="must be the same"):
+                await FixedSettings(VALUES | {"x.shards": 4}, own, lambda: [f"127.0.0.1:{port}"], connect).open()
+        finally:
+            await server.stop(0)
