@@ -141,8 +141,10 @@ class ObjectsAdmin(AdminServicer):
 def _findings_to_proto(found: ComparisonResult, drives: DriveSet) -> Iterator[pb.Finding]:
     gone = {drive.number for drive in drives.drive_records if drive.state is DriveState.GONE}
     for known in found.blobs:
-        on_gone_drives = {drive: layout.stripe_count(known.blob) for drive in known.blob.drives if drive in gone}
-        for drive, shards in (found.lacking.get(known.blob.id, {}) | on_gone_drives).items():
+        blob, lacking = known.blob, found.lacking.get(known.blob.id, {})
+        lost = lacking | {drive: layout.stripe_count(blob) for drive in blob.drives if drive in gone}
+        # A blob that can be read without the drives that are gone only waits for their replacement.
+        for drive, shards in (lost if len(blob.drives) - len(lost) < blob.data_shards else lacking).items():
             yield pb.Finding(
                 kind=pb.Finding.MISSING,
                 drive=drive,

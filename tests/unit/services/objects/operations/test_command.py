@@ -15,9 +15,11 @@ from runtime.real import EventLoopNet
 from services.objects.api.grpc import admin
 from services.objects.api.grpc.admin import ObjectsAdmin
 from services.objects.metadata.cluster import RegisterDrive
+from services.objects.metadata.repair_state import GetScanProgress
 from services.objects.records import DriveState
 from tests.unit.free_ports import free_port
 from tests.unit.services.objects.protection.small_store import SmallStore
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -80,8 +82,16 @@ async def test_verify_reports_and_repair_restores_missing_fragments(
         "key": "2030.jpg",
         "shards": 1,
     } in findings
+    store.clock.now_s += 5
+    repairing = asyncio.create_task(served.run("repair"))
+
+    async def has_begun_scans():
+        walks = await store.metadata.query(GetScanProgress())
+        return all(walk.begun_ms == int(store.clock.now_s * 1000) for walk in walks)
+
+    await until(has_begun_scans)  # The command does not count what an earlier scan repairs.
     looking = asyncio.create_task(_run_repairs(store))
-    assert await served.run("repair") == 0
+    assert await repairing == 0
     assert await served.run("rebalance", "--json") == 0
     looking.cancel()
     repaired, rebalanced = capsys.readouterr().out.splitlines()
@@ -90,14 +100,15 @@ async def test_verify_reports_and_repair_restores_missing_fragments(
     assert not await store.missing_fragments("2030.jpg")
 
 
-async def test_verify_reports_fragments_on_a_drive_that_is_gone(served, capsys):
+async def test_verify_reports_an_object_that_needs_drives_that_are_gone(served, capsys):
     await served.store.put("2030.jpg")
-    served.store.set_state(2, DriveState.GONE)
-    assert await served.run("verify") == 1
-    assert capsys.readouterr().out.splitlines() == ["drive 2 lacks 1 shards of b/2030.jpg", "1 findings."]
-    served.store.add_drive()
-    await served.store.run_repairs()
+    for number in (1, 2):
+        served.store.set_state(number, DriveState.GONE)
     assert await served.run("verify") == 0
+    served.store.set_state(3, DriveState.GONE)
+    assert await served.run("verify") == 1
+    expected = {f"drive {number} lacks 1 shards of b/2030.jpg" for number in (1, 2, 3)}
+    assert set(capsys.readouterr().out.splitlines()[1:]) == {*expected, "3 findings."}
 
 
 async def _run_repairs(store: SmallStore) -> None:
