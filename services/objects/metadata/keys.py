@@ -84,6 +84,11 @@ def object_key_of(place: bytes) -> str:
     return split_noncurrent_key(place)[0].decode() if place.startswith(b"v") else ""
 
 
+def upload_id_of(place: bytes) -> bytes:
+    """Extracts the upload ID from the metadata key `place` of a part. Returns b"" for an object version."""
+    return place[1:-2] if place.startswith(b"p") else b""
+
+
 def latest_delete_marker_key(number: int, key: bytes) -> bytes:
     """Returns the key that points to an object's current delete marker."""
     return b"m" + number.to_bytes(8, "big") + key

@@ -271,6 +271,16 @@ class GetUpload(Query[Upload], kw_only=True, tag="GetUpload"):
         return _get_upload(state, state.get_bucket(self.bucket), self.upload)
 
 
+class GetCompletedUploadKey(Query[str], kw_only=True, tag="GetCompletedUploadKey"):
+    """Returns the key of the object that an upload has created, or an empty string if there is none."""
+
+    upload: bytes
+
+    def answer(self, state: ShardState) -> str:
+        data = state.get(keys.upload(self.upload))
+        return entry.key if data is not None and (entry := _decode_index_entry(data)).completed else ""
+
+
 class PartsPage(msgspec.Struct, frozen=True):
     """A page of an upload's parts, in order of their numbers."""
 

@@ -2,8 +2,8 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import TypeAlias
 
 from google.protobuf.message import Message
@@ -28,13 +28,14 @@ from services.objects.metadata.repair_state import (
     count_degraded_blobs,
     start_repair_scans,
 )
+from services.objects.metadata.uploads import GetCompletedUploadKey
 from services.objects.protection.comparison import (
     INITIAL_GROUPS_PER_COMPARISON,
     ComparisonResult,
     compare_metadata_with_drives,
     next_prefix_batch_size,
 )
-from services.objects.records import Drive, DriveState
+from services.objects.records import BlobIndexEntry, Drive, DriveState
 
 Context: TypeAlias = "aio.ServicerContext[Message, Message]"
 POLL_INTERVAL_S = 1.0
@@ -68,7 +69,7 @@ class ObjectsAdmin(AdminServicer):
                 for drive in sorted(set(found.unreachable) - unreachable):
                     yield pb.VerifyResponse(finding=pb.Finding(kind=pb.Finding.UNREACHABLE, drive=drive))
                 unreachable.update(found.unreachable)
-                for finding in _findings_to_proto(found, self._drives):
+                async for finding in _findings_to_proto(found, self._drives, self._metadata):
                     yield pb.VerifyResponse(finding=finding)
                 yield pb.VerifyResponse(progress=1 - len(rest) / FIRST_BYTES)
 
@@ -138,19 +139,31 @@ class ObjectsAdmin(AdminServicer):
         return int(self._clock.wall_s() * 1000)
 
 
-def _findings_to_proto(found: ComparisonResult, drives: DriveSet) -> Iterator[pb.Finding]:
+async def _object_key(metadata: Metadata, known: BlobIndexEntry) -> str:
+    """Returns the key of the object that refers to a blob, or an empty string for an incomplete upload."""
+    if upload := keys.upload_id_of(known.place):
+        with suppress(S3Error):  # A member of release 0.4 rejects the query.
+            return await metadata.query(GetCompletedUploadKey(bucket=known.bucket, upload=upload))
+    return keys.object_key_of(known.place)
+
+
+async def _findings_to_proto(
+    found: ComparisonResult, drives: DriveSet, metadata: Metadata
+) -> AsyncIterator[pb.Finding]:
     gone = {drive.number for drive in drives.drive_records if drive.state is DriveState.GONE}
     for known in found.blobs:
         blob, lacking = known.blob, found.lacking.get(known.blob.id, {})
         lost = lacking | {drive: layout.stripe_count(blob) for drive in blob.drives if drive in gone}
         # A blob that can be read without the drives that are gone only waits for their replacement.
-        for drive, shards in (lost if len(blob.drives) - len(lost) < blob.data_shards else lacking).items():
+        reported = lost if len(blob.drives) - len(lost) < blob.data_shards else lacking
+        key = await _object_key(metadata, known) if reported else ""
+        for drive, shards in reported.items():
             yield pb.Finding(
                 kind=pb.Finding.MISSING,
                 drive=drive,
                 blob=known.blob.id.hex(),
                 bucket=known.bucket,
-                key=keys.object_key_of(known.place),
+                key=key,
                 shards=shards,
             )
     for drive, names in (*found.orphans.items(), *found.abandoned.items()):

@@ -16,9 +16,10 @@ from services.objects.api.grpc import admin
 from services.objects.api.grpc.admin import ObjectsAdmin
 from services.objects.metadata.cluster import RegisterDrive
 from services.objects.metadata.repair_state import GetScanProgress
-from services.objects.records import DriveState
+from services.objects.metadata.uploads import BeginUpload, CompletedPart, CompleteUpload, PutPart
+from services.objects.records import DriveState, Part, Upload, Version, make_upload_id
 from tests.unit.free_ports import free_port
-from tests.unit.services.objects.protection.small_store import SmallStore
+from tests.unit.services.objects.protection.small_store import DEFAULT_REDUNDANCY, SmallStore
 from tests.waiting import until
 
 
@@ -109,6 +110,28 @@ async def test_verify_reports_an_object_that_needs_drives_that_are_gone(served, 
     assert await served.run("verify") == 1
     expected = {f"drive {number} lacks 1 shards of b/2030.jpg" for number in (1, 2, 3)}
     assert set(capsys.readouterr().out.splitlines()[1:]) == {*expected, "3 findings."}
+
+
+async def test_verify_names_the_object_of_a_completed_upload(served, capsys):
+    store = served.store
+
+    async def fill(buffer):
+        return len(buffer)
+
+    upload = Upload(
+        id=make_upload_id(1, bytes(10)), key="film", started_ms=1, template=Version(modified_ms=0, owner="ann")
+    )
+    blob = await store.data.write(fill, 100_000, DEFAULT_REDUNDANCY)
+    part = Part(number=1, modified_ms=1, size=blob.size, etag="0" * 32, content=blob)
+    await store.metadata.propose(BeginUpload(bucket="b", upload=upload))
+    await store.metadata.propose(PutPart(bucket="b", upload=upload.id, part=part))
+    store.drives[2].shards.clear()
+    await served.run("verify")
+    assert "drive 2 lacks 1 shards of a multipart upload to b" in capsys.readouterr().out
+    parts = [CompletedPart(1, part.etag)]
+    await store.metadata.propose(CompleteUpload(bucket="b", key="film", upload=upload.id, parts=parts, modified_ms=2))
+    await served.run("verify")
+    assert "drive 2 lacks 1 shards of b/film" in capsys.readouterr().out
 
 
 async def _run_repairs(store: SmallStore) -> None:
