@@ -2,7 +2,7 @@
 
 A data directory records the values once another member has confirmed them. A wrong value on a new disk is therefore
 not recorded, unless a second member has the same one or there is no other member. A restore records the values that
-its backup requires.
+its backup requires, and a directory of release 0.4 records those that its Raft groups imply.
 """
 
 import asyncio
@@ -56,22 +56,26 @@ class FixedSettings:
     def register_rpc(self, server: grpc.aio.Server) -> None:
         self._rpc.register_rpc(server)
 
-    async def open(self) -> None:
-        """Verifies the recorded values, and tries once to confirm any others. Raises FatalError, OSError."""
-        content = await self._disk.read(FILE) if await self._disk.exists(FILE) else b"{}"
-        try:
-            recorded = msgspec.json.decode(content, type=dict[str, object])
-        except DECODE_ERRORS as error:
-            raise FatalError(f"{FILE} in the data directory cannot be read: {error}") from error
+    async def open(self, implied: Mapping[str, object]) -> None:
+        """Verifies the recorded values, and tries once to confirm any others. Raises FatalError, OSError.
+
+        `implied` has the values that the stored Raft groups imply. They apply only to a directory without a record,
+        because this release can move groups away, or open them with an unconfirmed value.
+        """
+        has_file = await self._disk.exists(FILE)
+        recorded = await self._read() if has_file else implied
         for key, value in self._values.items():
             if recorded.get(key, value) != value:
+                source = f"{FILE} in the data directory records" if has_file else "the data directory was used with"
                 raise FatalError(
                     f"{key} determines where data is stored and cannot be changed: it is {value},"
-                    f" but {FILE} in the data directory records {recorded[key]}"
+                    f" but {source} {recorded[key]}"
                 )
         self._words.extend(map(_RECORDED.format, self._values.keys() & recorded.keys()))
         if not self._is_recorded():
             await self._try_confirm()
+        if not await self._disk.exists(FILE):
+            await record_fixed_settings(self._disk, implied)
 
     async def run(self) -> None:
         """Returns once the values are recorded. Raises FatalError, OSError."""
@@ -79,6 +83,12 @@ class FixedSettings:
         while not self._is_recorded():
             await asyncio.sleep(UNCONFIRMED_POLL_S if has_replies else POLL_S)
             has_replies = await self._try_confirm()
+
+    async def _read(self) -> Mapping[str, object]:
+        try:
+            return msgspec.json.decode(await self._disk.read(FILE), type=dict[str, object])
+        except DECODE_ERRORS as error:
+            raise FatalError(f"{FILE} in the data directory cannot be read: {error}") from error
 
     def _is_recorded(self) -> bool:
         return all(_RECORDED.format(key) in self._words for key in self._values)

@@ -179,7 +179,8 @@ class ReplicatedService(Service[ConfigT]):
         await self._generation.open(self.host.raft)
         if self.fixed_settings:
             self._fixed_settings.register_rpc(self.internal_port.server)
-            await self._fixed_settings.open()
+            stored = self.host.raft.recovered_groups
+            await self._fixed_settings.open(self.settings_implied_by(stored) if stored else {})
         snapshots = self.snapshot_service = SnapshotService(self.host, runtime.disk, self.process.metrics)
         await snapshots.load_last_backup_time()
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
@@ -205,6 +206,10 @@ class ReplicatedService(Service[ConfigT]):
         )
         for role in Role:
             groups.labels(role.name.lower()).set_function(partial(self._count_groups_with_role, role))
+
+    def settings_implied_by(self, groups: Collection[int]) -> Mapping[str, object]:
+        """Returns the fixed settings of a member that stores all Raft groups of its service, which are `groups`."""
+        return {}
 
     def has_unopened_groups(self) -> bool:
         """Returns whether this process is about to open another Raft group."""

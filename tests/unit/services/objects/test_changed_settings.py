@@ -23,6 +23,10 @@ async def test_a_wider_code_applies_only_if_it_keeps_the_parity(data, parity, re
     assert PlacementPlanner(store.set, Redundancy(data, parity)).plan(await store.put("k")).recodes is recodes
 
 
+def is_recorded(directory):
+    return (directory / FILE).exists() and "metadata_nodes" in (directory / FILE).read_text()
+
+
 async def expect_exit(running, name, message):
     with pytest.raises((FatalError, ExceptionGroup)) as caught:
         await running.wait_for_exit(name)
@@ -34,7 +38,7 @@ async def expect_exit(running, name, message):
 async def test_a_node_with_another_fixed_setting_exits(tmp_path, changed):
     async with running_cluster(tmp_path) as running:
         *others, name = NAMES
-        await until(lambda: all((tmp_path / each / FILE).exists() for each in NAMES))
+        await until(lambda: all(is_recorded(tmp_path / each) for each in NAMES))
         await running.stop(name)
         running.configure(name, **changed)
         running.start(name)
@@ -55,22 +59,22 @@ async def test_a_node_with_another_fixed_setting_exits(tmp_path, changed):
 
         running.configure(name, shards=3, metadata_nodes=())
         running.start(name)
-        await until((tmp_path / name / FILE).exists)
+        await until(lambda: is_recorded(tmp_path / name))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 3])
-async def test_directories_of_release_0_4_with_too_few_shards_lose_no_data(tmp_path, shards):
+async def test_surplus_shard_directories_prevent_deletions(tmp_path, shards):
     async with running_cluster(tmp_path) as running:
         for name in NAMES:
             await running.stop(name)
-            (tmp_path / name / FILE).unlink(missing_ok=True)
+            (tmp_path / name / FILE).write_text(f'{{"objects.shards": {shards}}}')
             running.configure(name, shards=shards)
         shutil.rmtree(tmp_path / NAMES[0])
         for name in NAMES:
             running.start(name)
         await until(lambda: all(name in running.services and running.services[name]._scanners for name in NAMES))
-        await until(lambda: all((tmp_path / name / FILE).exists() for name in NAMES))
+        await until(lambda: all(is_recorded(tmp_path / name) for name in NAMES))
         may_delete = [running.services[name]._scanners[0]._has_all_shards for name in NAMES]
 
         async def have_all_replies():

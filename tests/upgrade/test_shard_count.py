@@ -1,0 +1,38 @@
+"""A node rejects a shard count other than the one with which release 0.4 wrote its data directory."""
+
+import os
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from plugin.local.state import ClusterDirectory
+from tests.conformance.backup.commands import orrery
+from tests.conformance.clusters import ORRERY, OrreryCluster
+from tests.upgrade.release import make_release, release_skip_reason
+
+RELEASE = "0.4"
+
+pytestmark = pytest.mark.timeout(600)  # The test may have to build the release.
+
+
+def test_a_node_exits_with_another_shard_count(tmp_path):
+    if reason := release_skip_reason(RELEASE):
+        pytest.skip(reason)
+    directory, options = ClusterDirectory(str(tmp_path)), ("--set", "objects.shards=5", "--set", "broker.shards=5")
+    with closing(
+        OrreryCluster(tmp_path, services="objects,broker", options=options, orrery=make_release(RELEASE).orrery)
+    ):
+        pass
+    for service in ("objects", "broker"):
+        for count in (3, 6):
+            command = (ORRERY, "serve", service, "--config", directory.config_path(f"{service}-1"))
+            environment = os.environ | {f"ORRERY_{service.upper()}__SHARDS": str(count)}
+            done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
+            assert done.returncode != 0
+            assert f"it is {count}, but the data directory was used with 5" in done.stdout + done.stderr
+    try:
+        orrery("up", "--detach", "--data-dir", tmp_path)
+    finally:
+        orrery("down", "--data-dir", tmp_path)
+    assert (directory.data_path("broker-1") / "fixed-settings.json").read_text() == '{"broker.shards":5}'
