@@ -139,24 +139,30 @@ class ObjectsAdmin(AdminServicer):
         return int(self._clock.wall_s() * 1000)
 
 
-async def _object_key(metadata: Metadata, known: BlobIndexEntry) -> str:
-    """Returns the key of the object that refers to a blob, or an empty string for an incomplete upload."""
-    if upload := keys.upload_id_of(known.place):
+async def _object_key(metadata: Metadata, known: BlobIndexEntry, upload_keys: dict[bytes, str]) -> str:
+    """Returns the key of the object that refers to a blob, or an empty string for an incomplete upload. `upload_keys`
+    caches the results by upload ID.
+    """
+    if not (upload := keys.upload_id_of(known.place)):
+        return keys.object_key_of(known.place)
+    if upload not in upload_keys:
+        upload_keys[upload] = ""
         with suppress(S3Error):  # A member of release 0.4 rejects the query.
-            return await metadata.query(GetCompletedUploadKey(bucket=known.bucket, upload=upload))
-    return keys.object_key_of(known.place)
+            upload_keys[upload] = await metadata.query(GetCompletedUploadKey(bucket=known.bucket, upload=upload))
+    return upload_keys[upload]
 
 
 async def _findings_to_proto(
     found: ComparisonResult, drives: DriveSet, metadata: Metadata
 ) -> AsyncIterator[pb.Finding]:
     gone = {drive.number for drive in drives.drive_records if drive.state is DriveState.GONE}
+    upload_keys: dict[bytes, str] = {}
     for known in found.blobs:
         blob, lacking = known.blob, found.lacking.get(known.blob.id, {})
         lost = lacking | {drive: layout.stripe_count(blob) for drive in blob.drives if drive in gone}
         # A blob that can be read without the drives that are gone only waits for their replacement.
         reported = lost if len(blob.drives) - len(lost) < blob.data_shards else lacking
-        key = await _object_key(metadata, known) if reported else ""
+        key = await _object_key(metadata, known, upload_keys) if reported else ""
         for drive, shards in reported.items():
             yield pb.Finding(
                 kind=pb.Finding.MISSING,

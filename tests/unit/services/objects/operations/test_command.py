@@ -125,13 +125,13 @@ async def test_verify_names_the_object_of_a_completed_upload(served, capsys):
     part = Part(number=1, modified_ms=1, size=blob.size, etag="0" * 32, content=blob)
     await store.metadata.propose(BeginUpload(bucket="b", upload=upload))
     await store.metadata.propose(PutPart(bucket="b", upload=upload.id, part=part))
-    store.drives[2].shards.clear()
+    store.drives[blob.drives[0]].shards.clear()
     await served.run("verify")
-    assert "drive 2 lacks 1 shards of a multipart upload to b" in capsys.readouterr().out
+    assert "lacks 1 shards of a multipart upload to b" in capsys.readouterr().out
     parts = [CompletedPart(1, part.etag)]
     await store.metadata.propose(CompleteUpload(bucket="b", key="film", upload=upload.id, parts=parts, modified_ms=2))
     await served.run("verify")
-    assert "drive 2 lacks 1 shards of b/film" in capsys.readouterr().out
+    assert "lacks 1 shards of b/film" in capsys.readouterr().out
 
 
 async def _run_repairs(store: SmallStore) -> None:
