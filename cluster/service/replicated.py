@@ -179,8 +179,7 @@ class ReplicatedService(Service[ConfigT]):
         await self._generation.open(self.host.raft)
         if self.fixed_settings:
             self._fixed_settings.register_rpc(self.internal_port.server)
-            stored = self.host.raft.recovered_groups
-            await self._fixed_settings.open(self.settings_implied_by(stored) if stored else {})
+            await self._fixed_settings.open([*map(self.settings_for_last_group, self._possible_last_groups())])
         snapshots = self.snapshot_service = SnapshotService(self.host, runtime.disk, self.process.metrics)
         await snapshots.load_last_backup_time()
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
@@ -207,9 +206,18 @@ class ReplicatedService(Service[ConfigT]):
         for role in Role:
             groups.labels(role.name.lower()).set_function(partial(self._count_groups_with_role, role))
 
-    def settings_implied_by(self, groups: Collection[int]) -> Mapping[str, object]:
-        """Returns the fixed settings of a member that stores all Raft groups of its service, which are `groups`."""
+    def settings_for_last_group(self, group: int) -> Mapping[str, object]:
+        """Returns the fixed settings with which `group` is the service's last Raft group."""
         return {}
+
+    def _possible_last_groups(self) -> range:
+        """Returns the IDs that the last Raft group can have according to the log, or none if the log does not show it.
+        Groups that never had an election may have been opened with a wrong setting.
+        """
+        raft = self.host.raft
+        if raft.tombstones.groups or not (used := raft.used_recovered_groups):
+            return range(0)
+        return range(used[-1], raft.recovered_groups[-1] + 1)
 
     def has_unopened_groups(self) -> bool:
         """Returns whether this process is about to open another Raft group."""

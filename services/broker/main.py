@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 
 from cluster.jobs import Work, spawn_job
@@ -112,8 +112,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         self._jobs: dict[str, Work] = {}
         self._copy_limiter = CopyRateLimiter(config.broker.copy_bytes_per_s)
 
-    def settings_implied_by(self, groups: Collection[int]) -> Mapping[str, object]:
-        return {"broker.shards": max(groups) - CATALOG_GROUP}
+    def settings_for_last_group(self, group: int) -> Mapping[str, object]:
+        return {"broker.shards": group - CATALOG_GROUP}
 
     async def open(self) -> None:
         await super().open()

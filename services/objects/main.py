@@ -5,7 +5,7 @@
 
 import asyncio
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_network
@@ -120,8 +120,8 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             is_colocated=process.colocation is not None,
         )
 
-    def settings_implied_by(self, groups: Collection[int]) -> Mapping[str, object]:
-        return {"objects.shards": max(groups) - FIRST_GROUP + 1}
+    def settings_for_last_group(self, group: int) -> Mapping[str, object]:
+        return {"objects.shards": group - FIRST_GROUP + 1}
 
     async def open(self) -> None:
         await super().open()

@@ -8,7 +8,7 @@ import pytest
 
 from plugin.local.state import ClusterDirectory
 from tests.conformance.backup.commands import orrery
-from tests.conformance.clusters import ORRERY, OrreryCluster
+from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
 from tests.upgrade.release import make_release, release_skip_reason
 
 RELEASE = "0.4"
@@ -31,6 +31,14 @@ def test_a_node_exits_with_another_shard_count(tmp_path):
             done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
             assert done.returncode != 0
             assert f"it is {count}, but the data directory was used with 5" in done.stdout + done.stderr
+    # The surplus groups of a member that was started alone with a higher count have never had a leader.
+    command = (make_release(RELEASE).orrery, "serve", "broker", "--config", directory.config_path("broker-2"))
+    with subprocess.Popen(command, env=os.environ | {"ORRERY_BROKER__SHARDS": "7"}) as alone:
+        try:
+            # A shard's directory is created before its group.
+            wait_for("group 7 is stored", (directory.data_path("broker-2") / "shards/8").exists, 60)
+        finally:
+            alone.kill()
     try:
         orrery("up", "--detach", "--data-dir", tmp_path)
     finally:

@@ -158,6 +158,11 @@ class RaftHost(HostLoop):
         """The IDs of the groups that the log contains, and that are not open yet."""
         return sorted(self._opener.recovered)
 
+    @property
+    def used_recovered_groups(self) -> list[int]:
+        """The IDs of the recovered groups that have had an election or were restored."""
+        return sorted(group for group, state in self._opener.recovered.items() if state.hard_state.term)
+
     def has_recovered_group(self, group_id: int) -> bool:
         """Returns whether the log contains this unopened group. If not, data stored elsewhere for it is obsolete."""
         return group_id in self._opener.recovered
