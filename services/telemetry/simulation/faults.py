@@ -56,6 +56,7 @@ async def force_snapshot_installs(cluster: TelemetryCluster) -> None:
     """
     random = cluster.world.random
     paused, stopped = random.sample(cluster.members, 2)
+    await _wait_for_first_start(cluster)
     paused.pause()
     await _wait_for_compaction(cluster, paused)
     paused.resume()
@@ -113,6 +114,20 @@ def _applied_indexes(cluster: TelemetryCluster, host: SimHost) -> dict[int, int]
     service = cluster.services.get(host.name)
     groups = {} if service is None else service.host.raft.groups
     return {number: group.core.applied_index for number, group in groups.items() if number != RULES_GROUP}
+
+
+async def _wait_for_first_start(cluster: TelemetryCluster) -> None:
+    """Waits until every member votes in every group. A new group needs all three members to reach that state."""
+
+    async def has_started() -> bool:
+        services = [cluster.services.get(host.name) for host in cluster.members]
+        return all(
+            service is not None and not any(group.core.recovery_status for group in service.host.raft.groups.values())
+            for service in services
+        )
+
+    async with liveness_deadline(cluster.world, STEP_S_MAX, "the members do not start"):
+        await poll_until(has_started)
 
 
 async def _wait_for_compaction(cluster: TelemetryCluster, lagging: SimHost) -> None:
