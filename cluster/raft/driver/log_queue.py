@@ -12,6 +12,8 @@ from typing import NamedTuple
 from cluster.raft.core.types import LogEntry, Ready, RecoveryStage, RecoveryState
 from cluster.raft.driver.group import RaftGroup
 from cluster.raft.driver.records import (
+    ENTRIES_COUNT_MAX,
+    RECORD_BYTES_MAX,
     CheckpointRecord,
     encode_checkpoint,
     encode_entries,
@@ -20,6 +22,9 @@ from cluster.raft.driver.records import (
 )
 from cluster.raft.driver.recovery import LiveWalRecords
 from storage.wal import Payload, Wal
+
+REWRITE_BYTES_MAX = 4 << 20
+"""The size in bytes of live entries above which an idle group is snapshotted, not rewritten in the WAL."""
 
 
 class WriteCompletion(NamedTuple):
@@ -96,13 +101,20 @@ class WalWriteQueue:
             self._completions.append(WriteCompletion(group, None, then))
         self._wake()
 
-    def rewrite_group(self, group: RaftGroup) -> None:
-        """Rewrites an idle group's live records at the end of the log, so that old segments can be dropped."""
+    def rewrite_group(self, group: RaftGroup) -> bool:
+        """Rewrites an idle group's live records at the end of the log, so that old segments can be dropped.
+
+        Returns False, and queues nothing, if its entries do not fit in one record. A replayed record replaces all
+        entries from its first one on, so a crash between two records would lose those of the second.
+        """
         log = group.log
         first = log.first_index()
+        entries = log.entries(first, log.last_index() + 1, REWRITE_BYTES_MAX)
+        if len(entries) != log.last_index() + 1 - first or len(entries) > ENTRIES_COUNT_MAX:
+            return False
         self.add_checkpoint(group, first - 1, log.term(first - 1), reset=False)
-        if log.last_index() >= first:
-            self._add_entries(group, log.entries(first, log.last_index() + 1, 1 << 62))
+        self._add_entries(group, entries, REWRITE_BYTES_MAX)
+        return True
 
     async def persist_new_group(self, mark: CheckpointRecord, standing: RecoveryState, spans: LiveWalRecords) -> None:
         """Persists a new group's first checkpoint record and its log ID. Raises SyncFailed."""
@@ -119,9 +131,9 @@ class WalWriteQueue:
         self._records += (encode_checkpoint(mark), encode_recovery_state(mark.group, standing))
         self._must_sync = True
 
-    def _add_entries(self, group: RaftGroup, entries: list[LogEntry]) -> None:
+    def _add_entries(self, group: RaftGroup, entries: list[LogEntry], record_bytes_max: int = RECORD_BYTES_MAX) -> None:
         lsn = self._next_lsn
-        for first, last, record in encode_entries(group.group_id, entries):
+        for first, last, record in encode_entries(group.group_id, entries, record_bytes_max):
             self._records.append(record)
             group.spans.on_entries_written(first, last, lsn)
             lsn += 1

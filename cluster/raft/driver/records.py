@@ -109,7 +109,9 @@ def encode_hard_state(group: int, hard_state: HardState) -> bytes:
     return _HEAD.pack(RecordKind.HARD_STATE, group) + _HARD.pack(*hard_state)
 
 
-def encode_entries(group: int, entries: Sequence[LogEntry]) -> Iterator[tuple[int, int, Payload]]:
+def encode_entries(
+    group: int, entries: Sequence[LogEntry], record_bytes_max: int = RECORD_BYTES_MAX
+) -> Iterator[tuple[int, int, Payload]]:
     """Yields (first index, last index, record) for the ENTRIES records of a run of consecutive entries.
 
     Large data is referenced, not copied.
@@ -120,7 +122,7 @@ def encode_entries(group: int, entries: Sequence[LogEntry]) -> Iterator[tuple[in
         size = 0
         while end < len(entries) and end - start < ENTRIES_COUNT_MAX:
             size += len(entries[end].data)
-            if size > RECORD_BYTES_MAX and end > start:
+            if size > record_bytes_max and end > start:
                 break
             end += 1
         run = entries[start:end] if start or end < len(entries) else entries

@@ -27,8 +27,6 @@ from cluster.raft.driver.transport import GroupMessage, PeerTransport
 from runtime import Runtime
 from storage.wal import Wal
 
-REWRITE_BYTES_MAX = 4 << 20
-"""The size in bytes of live entries above which an idle group is snapshotted, not rewritten in the WAL."""
 KEPT_FILE_BYTES_MAX = 4 << 20
 """The size in bytes up to which an on-disk state keeps a received snapshot until its next regular one."""
 REBUILD_STEP_BYTES = 64 << 10
@@ -207,11 +205,9 @@ class SnapshotLifecycle:
         slowest = min(host.groups.values(), key=lambda group: group.spans.min_lsn)
         if slowest is busy or slowest.is_restoring or slowest.writes_in_flight:
             return
-        log = slowest.log
-        entries = log.entries(log.first_index(), log.last_index() + 1, REWRITE_BYTES_MAX)
-        if len(entries) == log.last_index() + 1 - log.first_index():
-            host.log.rewrite_group(slowest)
-        elif slowest.core.applied_index > slowest.snapshot.index:
+        if host.log.rewrite_group(slowest):
+            return
+        if slowest.core.applied_index > slowest.snapshot.index:
             self.take_snapshot(slowest)
         else:
             # Drop the trailing entries. Lagging members will receive the snapshot instead.

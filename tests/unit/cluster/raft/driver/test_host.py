@@ -17,7 +17,7 @@ from unittest.mock import patch
 import pytest
 
 from cluster.raft.core.types import MessageKind
-from cluster.raft.driver import HostOptions, ReplicaCorrupted, snapshot_lifecycle
+from cluster.raft.driver import HostOptions, ReplicaCorrupted, log_queue
 from cluster.raft.driver.busy_peers import GRACE_TICKS
 from cluster.raft.driver.delayed_appends import EAGER_TICKS
 from cluster.raft.driver.transport import GroupMessage
@@ -233,7 +233,7 @@ async def test_trailing_entries_of_idle_group_do_not_pin_wal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # The entries are too large to rewrite, and there are no new entries to snapshot.
-    monkeypatch.setattr(snapshot_lifecycle, "REWRITE_BYTES_MAX", 100)
+    monkeypatch.setattr(log_queue, "REWRITE_BYTES_MAX", 100)
     cluster = Cluster(seed=6, groups=(1, 2), options=replace(SMALL, trailing_entries=20))
     await cluster.start()
     await cluster.leader(2)
