@@ -292,6 +292,12 @@ class RaftHost(HostLoop):
     async def drop_unused_segments(self) -> None:
         """Removes the log segments that no group needs, including groups that are not open yet."""
         needed = [group.spans for group in self.groups.values()]
+        if self.wal.bytes_total >= self.options.pin_bytes_max:
+            # A group that was created with a wrong shard count is never opened.
+            floor = min((spans.min_lsn for spans in needed), default=0)
+            for recovered in self._opener.recovered.values():
+                if recovered.spans.min_lsn < floor:
+                    self.log.rewrite_unopened_group(recovered)
         needed += [recovered.spans for recovered in self._opener.recovered.values()]
         needed += self._opener.opening.values()
         await self.log.drop_unused_segments(needed)

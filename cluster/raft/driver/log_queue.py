@@ -9,22 +9,34 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from cluster.raft.core import MemoryLog
 from cluster.raft.core.types import LogEntry, Ready, RecoveryStage, RecoveryState
 from cluster.raft.driver.group import RaftGroup
 from cluster.raft.driver.records import (
     ENTRIES_COUNT_MAX,
     RECORD_BYTES_MAX,
     CheckpointRecord,
+    InvalidWalRecord,
     encode_checkpoint,
     encode_entries,
     encode_hard_state,
     encode_recovery_state,
 )
-from cluster.raft.driver.recovery import LiveWalRecords
+from cluster.raft.driver.recovery import LiveWalRecords, RecoveredGroup
 from storage.wal import Payload, Wal
 
 REWRITE_BYTES_MAX = 4 << 20
 """The size in bytes of live entries above which an idle group is snapshotted, not rewritten in the WAL."""
+
+
+def _entries_of_one_record(log: MemoryLog) -> list[LogEntry] | None:
+    """Returns all entries of a log, or None if they do not fit in one record of a rewrite.
+
+    A replayed record replaces all entries from its first one on, so a crash between two would lose those of the second.
+    """
+    first, end = log.first_index(), log.last_index() + 1
+    entries = log.entries(first, end, REWRITE_BYTES_MAX)
+    return entries if len(entries) == end - first <= ENTRIES_COUNT_MAX else None
 
 
 class WriteCompletion(NamedTuple):
@@ -69,7 +81,7 @@ class WalWriteQueue:
             group.snapshot = meta
             self.add_checkpoint(group, meta.index, meta.term, reset=True)
         if ready.entries:
-            self._add_entries(group, ready.entries)
+            self._add_entries(group.group_id, group.spans, ready.entries, RECORD_BYTES_MAX)
         if group.hard_state_unsaved and ready.must_sync:
             self._records.append(encode_hard_state(group.group_id, group.hard_state))
             group.hard_state_unsaved = False
@@ -104,17 +116,28 @@ class WalWriteQueue:
     def rewrite_group(self, group: RaftGroup) -> bool:
         """Rewrites an idle group's live records at the end of the log, so that old segments can be dropped.
 
-        Returns False, and queues nothing, if its entries do not fit in one record. A replayed record replaces all
-        entries from its first one on, so a crash between two records would lose those of the second.
+        Returns False, and queues nothing, if its entries are too large.
         """
         log = group.log
-        first = log.first_index()
-        entries = log.entries(first, log.last_index() + 1, REWRITE_BYTES_MAX)
-        if len(entries) != log.last_index() + 1 - first or len(entries) > ENTRIES_COUNT_MAX:
+        if (entries := _entries_of_one_record(log)) is None:
             return False
-        self.add_checkpoint(group, first - 1, log.term(first - 1), reset=False)
-        self._add_entries(group, entries, REWRITE_BYTES_MAX)
+        base_index = log.first_index() - 1
+        self.add_checkpoint(group, base_index, log.term(base_index), reset=False)
+        self._add_entries(group.group_id, group.spans, entries, REWRITE_BYTES_MAX)
         return True
+
+    def rewrite_unopened_group(self, group: RecoveredGroup) -> None:
+        """Does the same for a group that is not open, unless its entries are too large or its records are invalid."""
+        try:
+            log = group.build_log()
+        except InvalidWalRecord:
+            return
+        if (entries := _entries_of_one_record(log)) is None:
+            return
+        base = log.first_index() - 1
+        mark = CheckpointRecord(group.group, group.hard_state, base, log.term(base), group.snapshot, reset=False)
+        self._add_checkpoint_records(mark, group.recovery_state, group.spans)
+        self._add_entries(group.group, group.spans, entries, REWRITE_BYTES_MAX)
 
     async def persist_new_group(self, mark: CheckpointRecord, standing: RecoveryState, spans: LiveWalRecords) -> None:
         """Persists a new group's first checkpoint record and its log ID. Raises SyncFailed."""
@@ -131,11 +154,11 @@ class WalWriteQueue:
         self._records += (encode_checkpoint(mark), encode_recovery_state(mark.group, standing))
         self._must_sync = True
 
-    def _add_entries(self, group: RaftGroup, entries: list[LogEntry], record_bytes_max: int = RECORD_BYTES_MAX) -> None:
+    def _add_entries(self, group: int, spans: LiveWalRecords, entries: list[LogEntry], record_bytes_max: int) -> None:
         lsn = self._next_lsn
-        for first, last, record in encode_entries(group.group_id, entries, record_bytes_max):
+        for first, last, record in encode_entries(group, entries, record_bytes_max):
             self._records.append(record)
-            group.spans.on_entries_written(first, last, lsn)
+            spans.on_entries_written(first, last, lsn)
             lsn += 1
 
     @property
