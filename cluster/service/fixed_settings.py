@@ -7,7 +7,7 @@ its backup requires, and a directory of release 0.4 records those that its Raft 
 
 import asyncio
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 
 import grpc.aio
 import msgspec
@@ -56,14 +56,12 @@ class FixedSettings:
     def register_rpc(self, server: grpc.aio.Server) -> None:
         self._rpc.register_rpc(server)
 
-    async def open(self, possible: Sequence[Mapping[str, object]]) -> None:
+    async def open(self, implied: Mapping[str, object]) -> None:
         """Verifies the recorded values, and tries once to confirm any others. Raises FatalError, OSError.
 
-        `possible` has the values that fit the stored Raft groups, the most likely first. They apply only to a directory
-        without a record, because this release can move groups away, or open them with an unconfirmed value.
+        `implied` has the values that the stored Raft groups imply. They apply only to a directory without a record,
+        because this release can move groups away, or open them with an unconfirmed value.
         """
-        is_ambiguous = len(possible) > 1 and any(each.items() <= self._values.items() for each in possible)
-        implied = possible[0] if possible and not is_ambiguous else {}
         has_file = await self._disk.exists(FILE)
         recorded = await self._read() if has_file else implied
         for key, value in self._values.items():

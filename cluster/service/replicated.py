@@ -179,7 +179,7 @@ class ReplicatedService(Service[ConfigT]):
         await self._generation.open(self.host.raft)
         if self.fixed_settings:
             self._fixed_settings.register_rpc(self.internal_port.server)
-            await self._fixed_settings.open([*map(self.settings_for_last_group, self._possible_last_groups())])
+            await self._fixed_settings.open(self._implied_settings())
         snapshots = self.snapshot_service = SnapshotService(self.host, runtime.disk, self.process.metrics)
         await snapshots.load_last_backup_time()
         add_SnapshotsServicer_to_server(snapshots, self.internal_port.server)
@@ -210,14 +210,14 @@ class ReplicatedService(Service[ConfigT]):
         """Returns the fixed settings with which `group` is the service's last Raft group."""
         return {}
 
-    def _possible_last_groups(self) -> range:
-        """Returns the IDs that the last Raft group can have according to the log, or none if the log does not show it.
-        Groups that never had an election may have been opened with a wrong setting.
+    def _implied_settings(self) -> Mapping[str, object]:
+        """Returns the fixed settings that the log shows. Groups that never had an election do not count, because they
+        may have been opened with a wrong setting.
         """
         raft = self.host.raft
         if raft.tombstones.groups or not (used := raft.used_recovered_groups):
-            return range(0)
-        return range(used[-1], raft.recovered_groups[-1] + 1)
+            return {}
+        return self.settings_for_last_group(used[-1])
 
     def has_unopened_groups(self) -> bool:
         """Returns whether this process is about to open another Raft group."""

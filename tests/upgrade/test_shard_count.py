@@ -16,6 +16,14 @@ RELEASE = "0.4"
 pytestmark = pytest.mark.timeout(600)  # The test may have to build the release.
 
 
+def assert_rejected(directory, service, number, count):
+    command = (ORRERY, "serve", service, "--config", directory.config_path(f"{service}-{number}"))
+    environment = os.environ | {f"ORRERY_{service.upper()}__SHARDS": str(count)}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode != 0
+    assert f"it is {count}, but the data directory was used with 5" in done.stdout + done.stderr
+
+
 def test_a_node_exits_with_another_shard_count(tmp_path):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
@@ -26,11 +34,7 @@ def test_a_node_exits_with_another_shard_count(tmp_path):
         pass
     for service in ("objects", "broker"):
         for count in (3, 6):
-            command = (ORRERY, "serve", service, "--config", directory.config_path(f"{service}-1"))
-            environment = os.environ | {f"ORRERY_{service.upper()}__SHARDS": str(count)}
-            done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
-            assert done.returncode != 0
-            assert f"it is {count}, but the data directory was used with 5" in done.stdout + done.stderr
+            assert_rejected(directory, service, 1, count)
     # The surplus groups of a member that was started alone with a higher count have never had a leader.
     command = (make_release(RELEASE).orrery, "serve", "broker", "--config", directory.config_path("broker-2"))
     with subprocess.Popen(command, env=os.environ | {"ORRERY_BROKER__SHARDS": "7"}) as alone:
@@ -39,6 +43,8 @@ def test_a_node_exits_with_another_shard_count(tmp_path):
             wait_for("group 7 is stored", (directory.data_path("broker-2") / "shards/8").exists, 60)
         finally:
             alone.kill()
+    for count in (6, 7):
+        assert_rejected(directory, "broker", 2, count)
     try:
         orrery("up", "--detach", "--data-dir", tmp_path)
     finally:

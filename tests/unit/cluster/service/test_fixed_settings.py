@@ -28,10 +28,10 @@ async def test_only_the_same_values_confirm(tmp_path, peer, is_recorded):
         if peer is not None:
             other = FixedSettings(peer, theirs, list, connect)
             other.register_rpc(server)
-            await other.open([])
+            await other.open({})
         port = await listen(server, f"127.0.0.1:{free_port()}")
         try:
-            await FixedSettings(VALUES, own, lambda: [f"127.0.0.1:{port}"], connect).open([])
+            await FixedSettings(VALUES, own, lambda: [f"127.0.0.1:{port}"], connect).open({})
         finally:
             await server.stop(0)
         assert (await own.read(FILE) != b"{}") is is_recorded
@@ -41,7 +41,7 @@ async def test_only_the_same_values_confirm(tmp_path, peer, is_recorded):
 async def test_a_damaged_or_different_record_is_not_overwritten(tmp_path, content):
     (tmp_path / FILE).write_bytes(content)
     with closing(RealDisk(str(tmp_path))) as disk, pytest.raises(FatalError, match=FILE):
-        await FixedSettings(VALUES, disk, list, connect).open([])
+        await FixedSettings(VALUES, disk, list, connect).open({})
     assert (tmp_path / FILE).read_bytes() == content
 
 
@@ -49,17 +49,17 @@ async def test_a_partial_record_is_enforced_and_then_completed(tmp_path):
     with closing(RealDisk(str(tmp_path))) as disk:
         await record_fixed_settings(disk, {"x.shards": 3})
         with pytest.raises(FatalError, match="records 3"):
-            await FixedSettings(VALUES | {"x.shards": 4}, disk, list, connect).open([])
-        await FixedSettings(VALUES, disk, list, connect).open([])
+            await FixedSettings(VALUES | {"x.shards": 4}, disk, list, connect).open({})
+        await FixedSettings(VALUES, disk, list, connect).open({})
         with pytest.raises(FatalError, match=r"x\.nodes"):
-            await FixedSettings(VALUES | {"x.nodes": ()}, disk, list, connect).open([])
+            await FixedSettings(VALUES | {"x.nodes": ()}, disk, list, connect).open({})
 
 
 async def test_a_record_that_a_crash_interrupted_is_written_again(tmp_path):
     (tmp_path / f"{FILE}.new").write_bytes(b'{"x.shards": 4, "x.no')
     with closing(RealDisk(str(tmp_path))) as disk:
         for _ in range(2):
-            await FixedSettings(VALUES, disk, list, connect).open([])
+            await FixedSettings(VALUES, disk, list, connect).open({})
     assert [path.name for path in tmp_path.iterdir()] == [FILE]
 
 
@@ -71,11 +71,11 @@ async def test_a_partial_record_is_enforced_on_other_members(tmp_path):
         await record_fixed_settings(theirs, {"x.shards": 3})
         restored = FixedSettings(VALUES, theirs, lambda: [f"127.0.0.1:{free_port()}"], connect)
         restored.register_rpc(server)
-        await restored.open([])
+        await restored.open({})
         port = await listen(server, f"127.0.0.1:{free_port()}")
         try:
             with pytest.raises(FatalError, match="must be the same"):
-                await FixedSettings(VALUES | {"x.shards": 4}, own, lambda: [f"127.0.0.1:{port}"], connect).open([])
+                await FixedSettings(VALUES | {"x.shards": 4}, own, lambda: [f"127.0.0.1:{port}"], connect).open({})
         finally:
             await server.stop(0)
 
@@ -87,19 +87,8 @@ async def test_stored_groups_determine_the_values_only_without_a_record(tmp_path
     with closing(RealDisk(str(tmp_path))) as disk:
         for stored in (2, 4):
             with pytest.raises(FatalError, match=f"it is 3, but the data directory was used with {stored}"):
-                await FixedSettings(VALUES, disk, unreachable, connect).open([{"x.shards": stored}])
+                await FixedSettings(VALUES, disk, unreachable, connect).open({"x.shards": stored})
         assert not await disk.exists(FILE)
-        await FixedSettings(VALUES, disk, unreachable, connect).open([{"x.shards": 3}])
+        await FixedSettings(VALUES, disk, unreachable, connect).open({"x.shards": 3})
         assert await disk.read(FILE) == b'{"x.shards":3}'
-        await FixedSettings(VALUES, disk, unreachable, connect).open([{"x.shards": 2}])
-
-
-async def test_groups_that_were_never_used_do_not_determine_the_values(tmp_path):
-    def unreachable():
-        return [f"127.0.0.1:{free_port()}"]
-
-    with closing(RealDisk(str(tmp_path))) as disk:
-        with pytest.raises(FatalError, match="used with 4"):
-            await FixedSettings(VALUES, disk, unreachable, connect).open([{"x.shards": 4}, {"x.shards": 5}])
-        await FixedSettings(VALUES, disk, unreachable, connect).open([{"x.shards": 3}, {"x.shards": 4}])
-        assert await disk.read(FILE) == b"{}"
+        await FixedSettings(VALUES, disk, unreachable, connect).open({"x.shards": 2})
