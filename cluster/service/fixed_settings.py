@@ -30,6 +30,10 @@ def _as_word(value: object) -> str:
     return json.dumps(value, separators=(",", ":")).replace(" ", r"\u0020")
 
 
+def _with_sorted_lists(values: Mapping[str, object]) -> dict[str, object]:
+    return {key: sorted(value, key=str) if isinstance(value, tuple | list) else value for key, value in values.items()}
+
+
 async def record_fixed_settings(disk: Disk, values: Mapping[str, object]) -> None:
     """Records some or all of the values in a data directory. Raises OSError."""
     await replace_file(disk, FILE, msgspec.json.encode(values))
@@ -46,7 +50,7 @@ class FixedSettings:
         connect: Callable[[str], grpc.aio.Channel],
     ) -> None:
         """Creates the check. `addresses` are those of the other members, and `connect` returns a new channel."""
-        self._values = {key: sorted(value) if isinstance(value, tuple) else value for key, value in values.items()}
+        self._values = _with_sorted_lists(values)
         self._disk = disk
         self._addresses = addresses
         self._connect = connect
@@ -69,7 +73,7 @@ class FixedSettings:
                 source = f"{FILE} in the data directory records" if has_file else "the data directory was used with"
                 raise FatalError(
                     f"{key} determines where data is stored and cannot be changed: it is {value},"
-                    f" but {source} {recorded[key]}; see docs/operating.md#fixed-settings"
+                    f" but {source} {recorded[key]!r}; see docs/operating.md#fixed-settings"
                 )
         self._words.extend(map(_RECORDED.format, self._values.keys() & recorded.keys()))
         if not self._is_recorded():
@@ -86,9 +90,13 @@ class FixedSettings:
 
     async def _read(self) -> Mapping[str, object]:
         try:
-            return msgspec.json.decode(await self._disk.read(FILE), type=dict[str, object])
+            recorded = msgspec.json.decode(await self._disk.read(FILE), type=dict[str, object])
         except DECODE_ERRORS as error:
             raise FatalError(f"{FILE} in the data directory cannot be read: {error}") from error
+        # A later release may record more settings.
+        if recorded and recorded.keys().isdisjoint(self._values):
+            raise FatalError(f"{FILE} in the data directory has none of the keys {', '.join(self._values)}")
+        return _with_sorted_lists(recorded)
 
     def _is_recorded(self) -> bool:
         return all(_RECORDED.format(key) in self._words for key in self._values)

@@ -37,12 +37,20 @@ async def test_only_the_same_values_confirm(tmp_path, peer, is_recorded):
         assert (await own.read(FILE) != b"{}") is is_recorded
 
 
-@pytest.mark.parametrize("content", [b"", b"[]", b'{"x.shards": 4}'])
+@pytest.mark.parametrize("content", [b"", b"[]", b'{"x.shards": 4}', b'{"shards": 3}', b'{"x.nodes": [1, "a"]}'])
 async def test_a_damaged_or_different_record_is_not_overwritten(tmp_path, content):
     (tmp_path / FILE).write_bytes(content)
     with closing(RealDisk(str(tmp_path))) as disk, pytest.raises(FatalError, match=FILE):
         await FixedSettings(VALUES, disk, list, connect).open({})
     assert (tmp_path / FILE).read_bytes() == content
+
+
+async def test_the_order_of_a_recorded_list_does_not_matter(tmp_path):
+    with closing(RealDisk(str(tmp_path))) as disk:
+        await record_fixed_settings(disk, {"x.nodes": ["b", "a"]})
+        await FixedSettings({"x.nodes": ("a", "b")}, disk, list, connect).open({})
+        with pytest.raises(FatalError, match=r"x\.nodes"):
+            await FixedSettings({"x.nodes": ("a", "c")}, disk, list, connect).open({})
 
 
 async def test_a_partial_record_is_enforced_and_then_completed(tmp_path):
