@@ -146,8 +146,10 @@ class CacheService(ReplicatedService[CacheConfig]):
     def checks(self) -> list[Check]:
         if not self._is_open:
             return []
-        has_primary = self.topology.has_primary()
-        return [*super().checks(), Check("owner known", has_primary, "" if has_primary else "there is no primary")]
+        problem = "" if self.topology.has_primary() else "there is no primary"
+        if not problem and not self.replication.knows_addresses():
+            problem = "the address of this node or of the primary is not announced yet"
+        return [*super().checks(), Check("owner known", not problem, problem)]
 
     def quorum_detector(self) -> QuorumDetector | None:
         return None if self.config.cache.isolated == "merge" else super().quorum_detector()

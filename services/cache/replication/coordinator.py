@@ -9,7 +9,7 @@ from cluster.jobs import spawn_job
 from cluster.replica import Command, Replica, ReplicaError
 from cluster.replica.commands import encode
 from runtime import Runtime
-from runtime.tasks import TaskScope
+from runtime.tasks import TaskScope, wait_for_event
 from runtime.timers import aligned_delay_s
 from services.cache.config import CacheSection
 from services.cache.isolation.isolation import NetworkPartitionMode
@@ -107,6 +107,8 @@ class Coordinator:
         state.node.replica_acks = ReplicaAcks(replica, journal.call_when_replicated)
         state.notify = self._on_applied
         replica.on_leadership(lambda _: dispatch(Event.LEADERSHIP_CHANGED))
+        self._leadership_changed = asyncio.Event()
+        replica.on_leadership(lambda _: self._leadership_changed.set())
 
     def _has_old_release_members(self) -> bool:
         """Returns whether any current member last reported a release that lacks hash field expiration."""
@@ -218,8 +220,17 @@ class Coordinator:
 
     async def _announce_loop(self) -> None:
         while True:
+            self._leadership_changed.clear()
             await self._announce_addresses(ANNOUNCE_S_MAX)
-            await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S if self._unannounced() else ANNOUNCED_POLL_INTERVAL_S))
+            if self._unannounced():
+                await wait_for_event(self._leadership_changed, aligned_delay_s(POLL_INTERVAL_S))
+            else:
+                await asyncio.sleep(aligned_delay_s(ANNOUNCED_POLL_INTERVAL_S))
+
+    def knows_addresses(self) -> bool:
+        """Returns whether the addresses of this node and the primary are known. Sentinel and Cluster need them."""
+        known, own = self._state.addresses, self._replica.member_id
+        return self._state.primary in known and known.get(own, {}).get("redis") == self._addresses["redis"]
 
     def _unannounced(self) -> AnnounceAddresses | None:
         """Returns the command that publishes this node's addresses and status, unless the replicated state has them."""

@@ -49,8 +49,8 @@ class Clients:
         with urllib.request.urlopen(request, timeout=60) as response:
             return response.read().decode()
 
-    def redis(self, command):
-        host, _, port = self.env["REDIS_URL"].removeprefix("redis://").rpartition(":")
+    def redis(self, command, address=None):
+        host, _, port = (address or self.env["REDIS_URL"].removeprefix("redis://")).rpartition(":")
         with socket.create_connection((host, int(port)), timeout=60) as connection:
             connection.sendall(f"{command}\r\nQUIT\r\n".encode())
             return connection.makefile().read()
@@ -279,6 +279,18 @@ def test_a_version_id_from_before_a_reset_names_no_new_object():
         pages = s3.get_paginator("list_object_versions").paginate(Bucket="versions", MaxKeys=3)
         assert [version["VersionId"] for page in pages for version in page["Versions"]] == created[::-1]
         assert s3.get_object(**target, VersionId=created[0])["Body"].read() == b"first"
+
+
+@pytest.mark.parametrize("profile", ["small", "standard"])
+def test_cluster_and_sentinel_clients_find_the_cache_at_once(profile):
+    with Cluster(["redis"], profile=profile) as cluster:
+        clients = Clients(cluster)
+        for _ in range(4):
+            for address in cluster.env["REDIS_SENTINELS"].split(","):
+                assert "127.0.0.1" in clients.redis("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", address)
+            for address in cluster.env["REDIS_CLUSTER_NODES"].split(","):
+                assert "127.0.0.1" in clients.redis("CLUSTER SLOTS", address)
+            cluster.reset()
 
 
 def test_a_service_that_cannot_start_does_not_block_the_others():
