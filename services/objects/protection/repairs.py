@@ -106,6 +106,10 @@ class RepairQueue:
         """Returns the number of blobs whose last repair failed and whose ID's first byte is in `first_bytes`."""
         return sum(blob_id[0] in first_bytes for blob_id in self._failed)
 
+    def is_unreadable(self, blob_id: bytes) -> bool:
+        """Returns whether a blob's last repair failed with too few fragments."""
+        return blob_id in self._failed and self._failed[blob_id].spare < 0
+
     def clear_failures(self, first_bytes: range) -> None:
         """Forgets the failed repairs in a range of blob IDs, so that a scan can find those blobs again."""
         self._failed = {blob_id: each for blob_id, each in self._failed.items() if blob_id[0] not in first_bytes}

@@ -11,6 +11,7 @@ from services.objects.metadata.repair_state import (
     repair_shard_for_blob,
 )
 from services.objects.protection.comparison import ORPHAN_AGE_MS
+from services.objects.protection.repair_scanner import RETRY_DELAY_S
 from services.objects.records import Blob, DriveState
 from tests.unit.services.objects.protection.small_store import CONTENT, SmallStore
 
@@ -55,6 +56,22 @@ async def test_report_is_kept_until_drive_returns(store: SmallStore) -> None:
     await store.run_repairs()
     assert not await store.missing_fragments(*KEYS)
     assert not await store.metadata.query(ListDamageReports(number=repair_shard_for_blob(blob.id, 2)))
+
+
+async def test_reported_blob_with_too_few_fragments_is_retried_only_by_a_scan(store: SmallStore) -> None:
+    blob = await store.blob("7")
+    name = FragmentName(blob.id, 0)
+    removed = {number: store.drives[number].shards.pop(name) for number in blob.drives[1:]}
+    store.reported.add(blob.id)
+    await store.record_reports()
+    for _ in range(3):
+        await store.run_repairs()
+    assert store.repairs.failed == 1
+    for number in blob.drives[1 : blob.data_shards]:
+        store.drives[number].shards[name] = removed[number]
+    store.clock.now_s += RETRY_DELAY_S + 1
+    await store.run_repairs()
+    assert not await store.missing_fragments(*KEYS)
 
 
 async def test_periodic_scan_finds_unreported_losses(store: SmallStore) -> None:
