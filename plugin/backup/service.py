@@ -4,7 +4,7 @@ A service that stores more than these, or whose state must change on restore, de
 `operations/backup.py`.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -13,10 +13,11 @@ from typing import NamedTuple
 from cluster.pb.orrery.replica.v1 import snapshots_pb2 as pb
 from cluster.pb.orrery.replica.v1.snapshots_pb2_grpc import SnapshotsStub
 from cluster.raft.core.types import Configuration, SnapshotMeta
-from cluster.raft.driver.quorum_loss import force_single_voter
+from cluster.raft.driver.quorum_loss import force_single_voter, read_logs
 from cluster.raft.driver.snapshots import SnapshotStore
 from cluster.replica.bootstrap import DIRECTORY, BootstrapState, write_bootstrap_log
 from cluster.replica.sessions import ENVELOPE, ENVELOPE_VERSION
+from cluster.service import fixed_settings
 from plugin.backup.files import BackupReader, BackupWriter, GroupRecord
 from plugin.backup.source import PeerClient, PeerReplicaHost
 from plugin.errors import OperatorError
@@ -141,6 +142,11 @@ class ServiceBackup:
 
     async def recover_member(self, runtime: Runtime, member: int) -> None:
         """Makes a stopped member the only voter. Raises ReplicaCorrupted, InvalidWalRecord, OSError."""
+        if not await runtime.disk.exists(fixed_settings.FILE):
+            # Afterwards, the log no longer shows which groups were never used.
+            used, removed = await read_logs(runtime, DIRECTORY)
+            if used and not removed and (implied := self.required_settings(range(min(used), max(used) + 1))):
+                await fixed_settings.record_fixed_settings(runtime.disk, implied)
         await force_single_voter(runtime, DIRECTORY, member, self.recovery_entries)
 
     def recovery_entries(self, group: int, term: int) -> list[bytes]:
@@ -149,7 +155,7 @@ class ServiceBackup:
         commands = enumerate(self.recovery_commands(group), 1)
         return [ENVELOPE.pack(ENVELOPE_VERSION, 0, term, number, 1) + command for number, command in commands]
 
-    def required_settings(self, groups: Mapping[int, GroupRecord]) -> dict[str, int]:
+    def required_settings(self, groups: Collection[int]) -> dict[str, int]:
         """Returns the settings, such as the shard count, that a cluster needs to read these Raft group snapshots."""
         return {}
 

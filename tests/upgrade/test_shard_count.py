@@ -1,6 +1,7 @@
 """A node rejects a shard count other than the one with which release 0.4 wrote its data directory."""
 
 import os
+import shutil
 import subprocess
 from contextlib import closing
 
@@ -24,7 +25,8 @@ def assert_rejected(directory, service, number, count):
     assert f"it is {count}, but the data directory was used with 5" in done.stdout + done.stderr
 
 
-def test_a_node_exits_with_another_shard_count(tmp_path):
+@pytest.mark.parametrize("is_recovered", [False, True])
+def test_a_node_exits_with_another_shard_count(tmp_path, is_recovered):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
     directory, options = ClusterDirectory(str(tmp_path)), ("--set", "objects.shards=5", "--set", "broker.shards=5")
@@ -46,7 +48,12 @@ def test_a_node_exits_with_another_shard_count(tmp_path):
     for count in (6, 7):
         assert_rejected(directory, "broker", 2, count)
     try:
-        orrery("up", "--detach", "--data-dir", tmp_path)
+        if is_recovered:
+            for lost in ("broker-1", "broker-3"):
+                shutil.rmtree(directory.data_path(lost))
+            orrery("recover", "broker-2", "--yes", "--data-dir", tmp_path)
+        else:
+            orrery("up", "--detach", "--data-dir", tmp_path)
     finally:
         orrery("down", "--data-dir", tmp_path)
     assert (directory.data_path("broker-1") / "fixed-settings.json").read_text() == '{"broker.shards":5}'

@@ -6,7 +6,7 @@ transaction has ended in all shards or in none, and each message is in a queue. 
 the topics of all records.
 """
 
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from functools import partial
 
 import grpc
@@ -40,7 +40,7 @@ CHUNK_BYTES = 1 << 20
 class BrokerBackup(ServiceBackup):
     """Backs up and restores the broker."""
 
-    def required_settings(self, groups: Mapping[int, GroupRecord]) -> dict[str, int]:
+    def required_settings(self, groups: Collection[int]) -> dict[str, int]:
         return {"broker.shards": len(groups) - 1}  # One group is the catalog.
 
     async def back_up(self, source: PeerClient, backup: BackupWriter, scratch: Disk) -> dict[int, GroupRecord]:

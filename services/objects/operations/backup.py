@@ -5,7 +5,7 @@ the metadata is read again, until every blob that it refers to is in the backup.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 
 from msgspec.msgpack import Decoder
 
@@ -43,7 +43,7 @@ class ObjectsBackup(ServiceBackup):
     first_group_directory = "metadata/0"
     skipped_log_entries = 1 << 32  # A version ID is a log index.
 
-    def required_settings(self, groups: Mapping[int, GroupRecord]) -> dict[str, int]:
+    def required_settings(self, groups: Collection[int]) -> dict[str, int]:
         return {"objects.shards": len(groups)}
 
     async def back_up(self, source: PeerClient, backup: BackupWriter, scratch: Disk) -> dict[int, GroupRecord]:
