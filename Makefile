@@ -395,6 +395,8 @@ $(BIN)/python:
 # Large directories of the dependencies that Orrery does not import. Compiling them would double the time of the setup.
 NOT_COMPILED := /(hive_metastore|mypyc?|narwhals|plotly|setuptools|tests|virtualenv)/
 COMPILE_PACKAGES = $(BIN)/python -m compileall -qq -j 0 -x '$(NOT_COMPILED)' $(VENV)/lib || true
+# Otherwise each process of the first cluster compiles its modules, and keeps some of the compiler's memory.
+COMPILE_SOURCE = $(BIN)/python -m compileall -qq -j 0 cluster net orrery plugin runtime services storage structures || true
 
 $(STAMPS)/base: requirements/base.lock pyproject.toml | $(BIN)/python
 	@echo "setup: installing the dependencies of the default services"
@@ -418,6 +420,7 @@ $(STAMPS)/dependencies: requirements/dev.lock $(STAMPS)/base
 $(STAMPS)/proto: $(STAMPS)/base $(PROTOS) tools/proto.py
 	@echo "setup: generating gRPC stubs"
 	@$(BIN)/python tools/proto.py
+	@$(COMPILE_SOURCE)
 	@touch $@
 
 # Other Python environments. INSTALL_LOCKED creates one in the target's directory from the first prerequisite.
