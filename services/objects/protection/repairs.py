@@ -31,6 +31,8 @@ from services.objects.records import Blob, BlobIndexEntry
 WORKERS = 4
 QUEUED_REPAIRS_MAX = 10_000
 """Maximum number of queued blob repairs. `RepairQueue.add` blocks while the queue is full."""
+FAILURES_MAX = 5
+"""The number of failed repairs after which a reported blob waits for the next scan."""
 
 _log = logging.getLogger(__name__)
 
@@ -44,6 +46,7 @@ class _Repair:
     """Whether all of the blob's fragments exist, so that the repair only moves them to other drives."""
     rebalances: bool
     renews_id: bool
+    failures: int = 0
 
 
 class RepairQueue:
@@ -106,9 +109,8 @@ class RepairQueue:
         """Returns the number of blobs whose last repair failed and whose ID's first byte is in `first_bytes`."""
         return sum(blob_id[0] in first_bytes for blob_id in self._failed)
 
-    def is_unreadable(self, blob_id: bytes) -> bool:
-        """Returns whether a blob's last repair failed with too few fragments."""
-        return blob_id in self._failed and self._failed[blob_id].spare < 0
+    def has_failed_repeatedly(self, blob_id: bytes) -> bool:
+        return blob_id in self._failed and self._failed[blob_id].failures >= FAILURES_MAX
 
     def clear_failures(self, first_bytes: range) -> None:
         """Forgets the failed repairs in a range of blob IDs, so that a scan can find those blobs again."""
@@ -157,12 +159,13 @@ class RepairQueue:
                 if blob_id not in self._repairs_by_blob_id or blob_id in self._working:
                     continue
                 self._working.add(blob_id)
+            repair = self._repairs_by_blob_id[blob_id]
             try:
-                repair = self._repairs_by_blob_id[blob_id]
                 await self._repair_blob(blob_id, rebalances=repair.rebalances, renews_id=repair.renews_id)
             except (S3Error, OSError) as error:
                 self.failed += 1
-                self._failed[blob_id] = self._repairs_by_blob_id[blob_id]
+                repair.failures = self._failed.get(blob_id, repair).failures + 1
+                self._failed[blob_id] = repair
                 _log.warning("blob repair failed", extra={"blob": blob_id.hex(), "reason": str(error)})
             finally:
                 async with self._changed:

@@ -12,6 +12,7 @@ from services.objects.metadata.repair_state import (
 )
 from services.objects.protection.comparison import ORPHAN_AGE_MS
 from services.objects.protection.repair_scanner import RETRY_DELAY_S
+from services.objects.protection.repairs import FAILURES_MAX
 from services.objects.records import Blob, DriveState
 from tests.unit.services.objects.protection.small_store import CONTENT, SmallStore
 
@@ -58,7 +59,7 @@ async def test_report_is_kept_until_drive_returns(store: SmallStore) -> None:
     assert not await store.metadata.query(ListDamageReports(number=repair_shard_for_blob(blob.id, 2)))
 
 
-async def test_reported_blob_with_too_few_fragments_is_retried_only_by_a_scan(store: SmallStore) -> None:
+async def test_reported_blob_whose_repair_keeps_failing_waits_for_a_scan(store: SmallStore) -> None:
     blob = await store.blob("7")
     name = FragmentName(blob.id, 0)
     removed = {number: store.drives[number].shards.pop(name) for number in blob.drives[1:]}
@@ -66,7 +67,7 @@ async def test_reported_blob_with_too_few_fragments_is_retried_only_by_a_scan(st
     await store.record_reports()
     for _ in range(3):
         await store.run_repairs()
-    assert store.repairs.failed == 1
+    assert store.repairs.failed == FAILURES_MAX
     for number in blob.drives[1 : blob.data_shards]:
         store.drives[number].shards[name] = removed[number]
     store.clock.now_s += RETRY_DELAY_S + 1
