@@ -165,7 +165,8 @@ class MemberReconciler:
         while True:
             is_led = all(map(self._is_voter_with_leader, self._replicas))
             if members := self.unresponsive_members() if is_led else self._identity.others:
-                await asyncio.gather(*map(self._exchange_member_lists, members))
+                lists = await asyncio.gather(*map(self._exchange_member_lists, members))
+                await self._transfer_leadership_if_unlisted(max(lists, key=lambda known: known.index))
             await asyncio.sleep(aligned_delay_s(RESPONSE_TIMEOUT_S))
 
     @staticmethod
@@ -182,15 +183,28 @@ class MemberReconciler:
         following = first.current_and_pending_members - first.lagging_members
         return [member for member in self.members() if member.id not in following]
 
-    async def _exchange_member_lists(self, member: Member) -> None:
+    async def _exchange_member_lists(self, member: Member) -> KnownMembers:
+        """Returns the member's list, or an empty one if it does not respond."""
         exchange = self._channel(member.peer_address).unary_unary(f"/{SERVICE}/{METHOD}", encode, _decode)
         try:
-            self._merge_member_list(await exchange(self._newest_member_list(), timeout=RESPONSE_TIMEOUT_S))
+            told: KnownMembers = await exchange(self._newest_member_list(), timeout=RESPONSE_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             _log.debug(
                 "failed to exchange member lists with a member",
                 extra={"member": member.name, "reason": error.details()},
             )
+            return KnownMembers()
+        self._merge_member_list(told)
+        return told
+
+    async def _transfer_leadership_if_unlisted(self, told: KnownMembers) -> None:
+        """Gives up all leadership if a newer list lacks this member. A member that was removed from the first group
+        while it was down never applies its removal, and only a successor can remove it from a group that it leads.
+        """
+        ids = frozenset(member.id for member in told.members)
+        if told.index > self._newest_member_list().index and self._identity.member.id not in ids:
+            led = [replica for replica in self._replicas if replica.leadership.is_self]
+            await asyncio.gather(*(self._transfer_leadership_if_leaving(replica, ids) for replica in led))
 
     async def _serve_member_list_exchange(self, told: KnownMembers, _: object) -> KnownMembers:
         self._merge_member_list(told)
@@ -205,7 +219,7 @@ class MemberReconciler:
             self.request_reconcile()
 
     async def _reconcile_led_groups(self, led: Sequence[Replica[Any]]) -> None:
-        await asyncio.gather(*map(self._transfer_leadership_if_leaving, led))
+        await asyncio.gather(*(self._transfer_leadership_if_leaving(each, self.desired_voters(each)) for each in led))
         if self._identity.member.id not in {member.id for member in self.members()}:
             return  # The first group may not serve it; others finish.
         try:
@@ -214,8 +228,8 @@ class MemberReconciler:
             return
         await asyncio.gather(*map(self._propose_next_change, led))
 
-    async def _transfer_leadership_if_leaving(self, replica: Replica[Any]) -> None:
-        staying = self.desired_voters(replica) & replica.configuration.voters
+    async def _transfer_leadership_if_leaving(self, replica: Replica[Any], wanted: frozenset[int]) -> None:
+        staying = wanted & replica.configuration.voters
         if (
             staying
             and replica.member_id not in staying
