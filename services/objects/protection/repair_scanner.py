@@ -277,8 +277,8 @@ class RepairScanner:
                 # The writer may not have committed the blob yet.
                 if each is not None or reported_ms < self._now_ms() - UNKNOWN_BLOB_REPORT_TTL_MS:
                     settled.append(blob_id)
-            elif self._repairs.has_failed_repeatedly(blob_id):
-                continue  # The next scan retries it.
+            elif self._repairs.is_backing_off(blob_id):
+                continue
             elif blob_id not in self._repairs and blob_id not in self._awaiting_drives:
                 lacking, all_asked = await count_missing_fragments(self._drives, each.blob)
                 if lacking or planner.plan(each.blob) != IN_PLACE:

@@ -31,8 +31,8 @@ from services.objects.records import Blob, BlobIndexEntry
 WORKERS = 4
 QUEUED_REPAIRS_MAX = 10_000
 """Maximum number of queued blob repairs. `RepairQueue.add` blocks while the queue is full."""
-FAILURES_MAX = 5
-"""The number of failed repairs after which a reported blob waits for the next scan."""
+BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 60.0
+"""The range of the delay before a reported blob is repaired again. It doubles with each failure."""
 
 _log = logging.getLogger(__name__)
 
@@ -46,7 +46,8 @@ class _Repair:
     """Whether all of the blob's fragments exist, so that the repair only moves them to other drives."""
     rebalances: bool
     renews_id: bool
-    failures: int = 0
+    failed_s: float = 0.0
+    backoff_s: float = 0.0
 
 
 class RepairQueue:
@@ -109,8 +110,10 @@ class RepairQueue:
         """Returns the number of blobs whose last repair failed and whose ID's first byte is in `first_bytes`."""
         return sum(blob_id[0] in first_bytes for blob_id in self._failed)
 
-    def has_failed_repeatedly(self, blob_id: bytes) -> bool:
-        return blob_id in self._failed and self._failed[blob_id].failures >= FAILURES_MAX
+    def is_backing_off(self, blob_id: bytes) -> bool:
+        """Returns whether a blob's last repair failed too recently for a damage report to queue it again."""
+        failed = self._failed.get(blob_id)
+        return failed is not None and self._clock.monotonic_s() < failed.failed_s + failed.backoff_s
 
     def clear_failures(self, first_bytes: range) -> None:
         """Forgets the failed repairs in a range of blob IDs, so that a scan can find those blobs again."""
@@ -162,9 +165,12 @@ class RepairQueue:
             repair = self._repairs_by_blob_id[blob_id]
             try:
                 await self._repair_blob(blob_id, rebalances=repair.rebalances, renews_id=repair.renews_id)
+                self._failed.pop(blob_id, None)
             except (S3Error, OSError) as error:
                 self.failed += 1
-                repair.failures = self._failed.get(blob_id, repair).failures + 1
+                doubled_s = 2 * self._failed.get(blob_id, repair).backoff_s
+                repair.backoff_s = min(max(doubled_s, BACKOFF_S_MIN), BACKOFF_S_MAX)
+                repair.failed_s = self._clock.monotonic_s()
                 self._failed[blob_id] = repair
                 _log.warning("blob repair failed", extra={"blob": blob_id.hex(), "reason": str(error)})
             finally:

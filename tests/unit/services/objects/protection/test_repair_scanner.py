@@ -11,8 +11,6 @@ from services.objects.metadata.repair_state import (
     repair_shard_for_blob,
 )
 from services.objects.protection.comparison import ORPHAN_AGE_MS
-from services.objects.protection.repair_scanner import RETRY_DELAY_S
-from services.objects.protection.repairs import FAILURES_MAX
 from services.objects.records import Blob, DriveState
 from tests.unit.services.objects.protection.small_store import CONTENT, SmallStore
 
@@ -59,20 +57,22 @@ async def test_report_is_kept_until_drive_returns(store: SmallStore) -> None:
     assert not await store.metadata.query(ListDamageReports(number=repair_shard_for_blob(blob.id, 2)))
 
 
-async def test_reported_blob_whose_repair_keeps_failing_waits_for_a_scan(store: SmallStore) -> None:
+async def test_reported_blob_whose_repair_fails_is_retried_with_backoff(store: SmallStore) -> None:
     blob = await store.blob("7")
     name = FragmentName(blob.id, 0)
     removed = {number: store.drives[number].shards.pop(name) for number in blob.drives[1:]}
     store.reported.add(blob.id)
     await store.record_reports()
-    for _ in range(3):
+    for _ in range(30):
         await store.run_repairs()
-    assert store.repairs.failed == FAILURES_MAX
+        store.clock.now_s += 1
+    assert store.repairs.failed == 6, "after 0, 1, 2, 4, 8 and 16 s"
     for number in blob.drives[1 : blob.data_shards]:
         store.drives[number].shards[name] = removed[number]
-    store.clock.now_s += RETRY_DELAY_S + 1
+    store.clock.now_s += 2
     await store.run_repairs()
     assert not await store.missing_fragments(*KEYS)
+    assert not any(scanner.failed_count for scanner in store.scanners)
 
 
 async def test_periodic_scan_finds_unreported_losses(store: SmallStore) -> None:
