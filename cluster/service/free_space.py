@@ -33,7 +33,8 @@ class DiskSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     kept_free_bytes: Annotated[int, Meta(ge=0)] = 1 << 30
     """Free space to reserve on the disk of the data directory. Below it the disk counts as full, and writes succeed
-    only if a majority of the members has free space. With too small a reserve, deleted data cannot be reclaimed.
+    only if a majority of the members has free space, except in the cache and PostgreSQL. With too small a reserve,
+    deleted data cannot be reclaimed.
     """
     kept_free_share: Annotated[float, Meta(ge=0, lt=1)] = 0.1
     """Free space to reserve, as a fraction of the disk size. `kept_free_bytes` applies if it is smaller."""
