@@ -96,6 +96,8 @@ class RepairQueue:
                 return
             there = sum(self._drives.is_reachable(drive) and drive not in lacking for drive in blob.drives)
             spare, is_whole = there - blob.data_shards, there == len(blob.drives)
+            if failed := self._failed.get(blob.id):  # A success clears the failure, so it must complete that work.
+                rebalances, renews_id = rebalances or failed.rebalances, renews_id or failed.renews_id
             self._repairs_by_blob_id[blob.id] = _Repair(spare, {*lacking, *leaving}, is_whole, rebalances, renews_id)
             heappush(self._priority_heap, (spare, room, blob.id))
             self._changed.notify_all()
@@ -109,6 +111,9 @@ class RepairQueue:
     def failure_count(self, first_bytes: range) -> int:
         """Returns the number of blobs whose last repair failed and whose ID's first byte is in `first_bytes`."""
         return sum(blob_id[0] in first_bytes for blob_id in self._failed)
+
+    def has_failed(self, blob_id: bytes) -> bool:
+        return blob_id in self._failed
 
     def is_backing_off(self, blob_id: bytes) -> bool:
         """Returns whether a blob's last repair failed too recently for a damage report to queue it again."""

@@ -1,5 +1,7 @@
 """Tests that full redundancy is restored automatically after any drive failure."""
 
+import asyncio
+
 import pytest
 
 from services.objects.drives.interface import DriveFull, FragmentName
@@ -11,8 +13,10 @@ from services.objects.metadata.repair_state import (
     repair_shard_for_blob,
 )
 from services.objects.protection.comparison import ORPHAN_AGE_MS
+from services.objects.protection.repairs import BACKOFF_S_MAX
 from services.objects.records import Blob, DriveState
 from tests.unit.services.objects.protection.small_store import CONTENT, SmallStore
+from tests.waiting import until
 
 KEYS = [str(number) for number in range(8)]
 
@@ -73,6 +77,25 @@ async def test_reported_blob_whose_repair_fails_is_retried_with_backoff(store: S
     await store.run_repairs()
     assert not await store.missing_fragments(*KEYS)
     assert not any(scanner.failed_count for scanner in store.scanners)
+
+
+async def test_retries_of_a_reported_blob_do_not_keep_a_scan_from_ending(store: SmallStore) -> None:
+    blob = await store.blob("7")
+    for number in blob.drives[1:]:
+        del store.drives[number].shards[FragmentName(blob.id, 0)]
+    store.reported.add(blob.id)
+    await store.record_reports()
+    store.clock.now_s += 3601
+    number = repair_shard_for_blob(blob.id, 2)
+    for _ in range(2):  # A retry is due in each step.
+        await store.scanners[number].step()
+        (scan,) = await store.metadata.query(GetScanProgress(number=number))
+        running = asyncio.create_task(store.repairs.run())
+        await until(lambda: not len(store.repairs))
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+        store.clock.now_s += BACKOFF_S_MAX
+    assert scan.is_finished
 
 
 async def test_periodic_scan_finds_unreported_losses(store: SmallStore) -> None:
