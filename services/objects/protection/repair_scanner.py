@@ -184,7 +184,7 @@ class RepairScanner:
         if self._spare is None:
             self._saved_s = -SAVE_S
         self._spare, self._away = self._spare_so_far, self._unreachable_by_drive
-        if not self._repairs.pending_id_prefixes().isdisjoint(self._firsts):
+        if self._repairs.has_first_attempts(self._firsts):  # Retries can continue indefinitely.
             return walk
         self._saved_s, self._unrepairable_by_drive = -SAVE_S, self._stuck_so_far
         is_spread = walk.spread is None or (self._is_fully_rebalanced and not self._repairs.failure_count(self._firsts))
@@ -271,15 +271,13 @@ class RepairScanner:
         found = await self._metadata.query(FindBlobs(ids=[blob_id for blob_id, _ in reports]))
         known = {each.blob.id: each for each in found}
         settled: list[bytes] = []
-        # A scan ends when the queue is empty, which retries could prevent indefinitely.
-        is_ending = self._scan is not None and not self._scan.is_finished and self._scan.position >= self._firsts.stop
         for blob_id, reported_ms in reports:
             each = known.get(blob_id)
             if each is None or not each.place:
                 # The writer may not have committed the blob yet.
                 if each is not None or reported_ms < self._now_ms() - UNKNOWN_BLOB_REPORT_TTL_MS:
                     settled.append(blob_id)
-            elif self._repairs.is_backing_off(blob_id) or (is_ending and self._repairs.has_failed(blob_id)):
+            elif self._repairs.is_backing_off(blob_id):
                 continue
             elif blob_id not in self._repairs and blob_id not in self._awaiting_drives:
                 lacking, all_asked = await count_missing_fragments(self._drives, each.blob)

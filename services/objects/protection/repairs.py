@@ -96,8 +96,6 @@ class RepairQueue:
                 return
             there = sum(self._drives.is_reachable(drive) and drive not in lacking for drive in blob.drives)
             spare, is_whole = there - blob.data_shards, there == len(blob.drives)
-            if failed := self._failed.get(blob.id):  # A success clears the failure, so it must complete that work.
-                rebalances, renews_id = rebalances or failed.rebalances, renews_id or failed.renews_id
             self._repairs_by_blob_id[blob.id] = _Repair(spare, {*lacking, *leaving}, is_whole, rebalances, renews_id)
             heappush(self._priority_heap, (spare, room, blob.id))
             self._changed.notify_all()
@@ -111,9 +109,6 @@ class RepairQueue:
     def failure_count(self, first_bytes: range) -> int:
         """Returns the number of blobs whose last repair failed and whose ID's first byte is in `first_bytes`."""
         return sum(blob_id[0] in first_bytes for blob_id in self._failed)
-
-    def has_failed(self, blob_id: bytes) -> bool:
-        return blob_id in self._failed
 
     def is_backing_off(self, blob_id: bytes) -> bool:
         """Returns whether a blob's last repair failed too recently for a damage report to queue it again."""
@@ -139,6 +134,10 @@ class RepairQueue:
     def pending_id_prefixes(self) -> set[int]:
         """Returns the first byte of the blob ID of each queued or running repair."""
         return {blob_id[0] for blob_id in self._repairs_by_blob_id}
+
+    def has_first_attempts(self, first_bytes: range) -> bool:
+        """Returns whether a range of blob IDs has a queued or running repair that is not the retry of a failed one."""
+        return any(blob_id[0] in first_bytes and blob_id not in self._failed for blob_id in self._repairs_by_blob_id)
 
     def pending_by_drive(self, first_bytes: range) -> Counter[int]:
         """Returns the number of unrepaired blobs whose first ID byte is in `first_bytes`, by affected drive."""
@@ -170,7 +169,6 @@ class RepairQueue:
             repair = self._repairs_by_blob_id[blob_id]
             try:
                 await self._repair_blob(blob_id, rebalances=repair.rebalances, renews_id=repair.renews_id)
-                self._failed.pop(blob_id, None)
             except (S3Error, OSError) as error:
                 self.failed += 1
                 doubled_s = 2 * self._failed.get(blob_id, repair).backoff_s

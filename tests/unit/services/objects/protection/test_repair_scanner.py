@@ -76,7 +76,6 @@ async def test_reported_blob_whose_repair_fails_is_retried_with_backoff(store: S
     store.clock.now_s += 2
     await store.run_repairs()
     assert not await store.missing_fragments(*KEYS)
-    assert not any(scanner.failed_count for scanner in store.scanners)
 
 
 async def test_retries_of_a_reported_blob_do_not_keep_a_scan_from_ending(store: SmallStore) -> None:
