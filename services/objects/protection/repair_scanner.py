@@ -223,11 +223,14 @@ class RepairScanner:
     def _drive_states(self) -> list[tuple[Drive, bool]]:
         return [(record, self._drives.is_reachable(record.number)) for record in self._drives.drive_records]
 
+    def _inactive_drives(self) -> set[int]:
+        return {record.number for record in self._drives.drive_records if record.state is not DriveState.ACTIVE}
+
     async def _scan_range(self, firsts: range, *, rebalances: bool) -> None:
         agreed_ms = int(self._agreed_clock.wall_s() * 1000)
         found = await compare_metadata_with_drives(self._metadata, self._drives, firsts, agreed_ms)
         self._span = next_prefix_batch_size(self._span, found)
-        inactive = {record.number for record in self._drives.drive_records if record.state is not DriveState.ACTIVE}
+        inactive = self._inactive_drives()
         unreachable = {
             record.number for record in self._drives.drive_records if not self._drives.is_reachable(record.number)
         }
@@ -282,7 +285,7 @@ class RepairScanner:
             elif blob_id not in self._repairs and blob_id not in self._awaiting_drives:
                 lacking, all_asked = await count_missing_fragments(self._drives, each.blob)
                 if lacking or planner.plan(each.blob) != IN_PLACE:
-                    await self._repairs.add(each.blob, lacking)
+                    await self._repairs.add(each.blob, lacking, self._inactive_drives().intersection(each.blob.drives))
                 elif all_asked:
                     settled.append(blob_id)
                 else:

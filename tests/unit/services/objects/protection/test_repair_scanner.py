@@ -97,6 +97,20 @@ async def test_retries_of_a_reported_blob_do_not_keep_a_scan_from_ending(store: 
     assert scan.is_finished
 
 
+async def test_a_retry_still_counts_a_blob_for_its_draining_drive(store: SmallStore) -> None:
+    blob = await store.blob("7")
+    for number in blob.drives[1:]:
+        del store.drives[number].shards[FragmentName(blob.id, 0)]
+    store.add_drive()
+    store.set_state(blob.drives[0], DriveState.DRAINING)
+    store.reported.add(blob.id)
+    await store.record_reports()
+    for _ in range(3):
+        await store.run_repairs()
+        assert store.scanners[repair_shard_for_blob(blob.id, 2)].pending_by_drive[blob.drives[0]] == 1
+        store.clock.now_s += 2
+
+
 async def test_periodic_scan_finds_unreported_losses(store: SmallStore) -> None:
     store.drives[3].shards.clear()
     await store.run_repairs()
