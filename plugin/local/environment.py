@@ -62,6 +62,9 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
         variables["AWS_ACCESS_KEY_ID"] = key_ids.pop()
     if url := aws_endpoint(directory, state):
         variables["AWS_ENDPOINT_URL"] = str(url)
+        if "objects" in state.services and str(url).startswith("http://"):
+            # Without it, Rust's object_store, which Polars and delta-rs use, rejects the address.
+            variables["AWS_ALLOW_HTTP"] = "true"
         if "objects" in state.services and str(url).startswith("http://127.0.0.1:"):
             # SDKs prefix this host with the account ID. The result is no valid host if it is an IP address.
             variables["AWS_ENDPOINT_URL_S3_CONTROL"] = str(url).replace("127.0.0.1", "localhost")

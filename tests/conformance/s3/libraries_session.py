@@ -21,7 +21,7 @@ s3 = boto3.client("s3")
 
 def check_obstore():
     """Tests multipart uploads, listing, and the two conditional writes that databases on S3 rely on."""
-    store = obstore.store.S3Store(new_bucket(s3), client_options={"allow_http": True})
+    store = obstore.store.S3Store(new_bucket(s3))
     body = random.Random(1).randbytes(17 << 20)
     obstore.put(store, "dir/large", body, use_multipart=True, chunk_size=5 << 20, max_concurrency=4)
     assert obstore.get(store, "dir/large").bytes() == body
@@ -52,7 +52,6 @@ def check_obstore():
 
 def check_slatedb():
     """A new writer sees the previous writer's data, and the previous writer is fenced."""
-    os.environ["AWS_ALLOW_HTTP"] = "true"
     url = f"s3://{new_bucket(s3)}"
 
     async def run():

@@ -110,6 +110,14 @@ def test_secure_cluster_without_broker_exports_client_certificate(tmp_path: Path
     assert variables["ORRERY_KEY_FILE"] == variables["ETCDCTL_KEY"]
 
 
+def test_rust_s3_clients_may_use_http_only_without_tls(tmp_path: Path) -> None:
+    directory = ClusterDirectory(str(tmp_path))
+    state = ClusterState("127.0.0.1", 20000, "standard", "token", {"objects-1": NodeState("objects")})
+    assert client_environment(directory, state)["AWS_ALLOW_HTTP"] == "true"
+    state.certificates = str(tmp_path)
+    assert "AWS_ALLOW_HTTP" not in client_environment(directory, state)
+
+
 def test_variables_of_a_secure_cluster_that_has_not_started(tmp_path: Path) -> None:
     state = ClusterState("127.0.0.1", 20000, "standard", "token", {"tables-1": NodeState("tables")})
     state.certificates = str(tmp_path / "certificates")
