@@ -32,8 +32,8 @@ class SearchSection(PlacementSection, frozen=True, forbid_unknown_fields=True, k
     `--services elasticsearch` turns it on.
     """
     exact_deletions: bool = True
-    """Whether `_delete_by_query` rejects a query that can match different documents than it does in OpenSearch. If
-    false, it accepts the query of any search, as release 0.4 does.
+    """Whether `_delete_by_query` rejects a query of which a search ignores a restriction, such as `max_expansions`. If
+    false, it accepts the query of any search.
     """
 
     def __post_init__(self) -> None:

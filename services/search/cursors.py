@@ -144,7 +144,7 @@ class SearchScope(Struct):
     is_write: bool = False
     """Set if the hits will be deleted, rewritten or copied. An error in any index then fails the request."""
     is_exact: bool = False
-    """Set if the query must have the same matches as in OpenSearch, because they will be deleted."""
+    """Set for a deletion, which rejects a query that the search would widen by ignoring a part."""
     input_size: ResultSize | None = None
     """Counts the memory of the plans."""
     decoded_bytes: int = 0

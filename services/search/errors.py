@@ -52,10 +52,10 @@ class IndexBehind(SearchError):
         super().__init__(NO_SHARD, self.REASON, 503)
 
 
-def approximate(cause: str) -> SearchError:
-    """Returns the error for a query that would change other documents than in OpenSearch."""
-    reason = f"a deletion by {cause} can select other documents than in OpenSearch"
-    return SearchError(ILLEGAL_ARGUMENT, f"{reason}; search with the query, and select its hits with an [ids] query")
+def unsafe_deletion(cause: str) -> SearchError:
+    """Returns the error for a query that can match more documents than it states."""
+    reason = f"a deletion by {cause} can remove more documents than the query selects"
+    return SearchError(ILLEGAL_ARGUMENT, f"{reason}; search with the query, and delete its hits with an [ids] query")
 
 
 def unsupported(feature: str, error_type: str = ILLEGAL_ARGUMENT) -> SearchError:

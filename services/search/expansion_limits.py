@@ -5,7 +5,7 @@ from itertools import chain
 
 from services.search.engine import query as q
 from services.search.engine.interface import Snapshot
-from services.search.errors import approximate
+from services.search.errors import unsafe_deletion
 
 _Limited = q.Fuzzy | q.Phrase | q.Completions
 
@@ -46,4 +46,4 @@ def check_expansions(query: q.Query, snapshots: list[Snapshot], remote: Sequence
             terms.update(own)
             if len(terms) > limit:
                 kind = "fuzzy term" if isinstance(leaf, q.Fuzzy) else "phrase prefix"
-                raise approximate(f"a {kind} that matches more than {limit} terms of [{leaf.field[2:]}]")
+                raise unsafe_deletion(f"a {kind} that matches more than {limit} terms of [{leaf.field[2:]}]")

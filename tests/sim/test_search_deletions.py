@@ -1,7 +1,8 @@
-"""A deletion by query stays within the expansions and the routing values that OpenSearch 3.5 uses."""
+"""A deletion by query removes what the same search finds, within the limits of its expansions and routing values."""
 
 from tests.sim.test_search_api import succeed
 from tests.sim.test_search_requests import run_client, run_with_disk
+from tests.unit.services.search.generator import Generator
 
 
 async def load(call, index, definition, values):
@@ -12,6 +13,41 @@ async def load(call, index, definition, values):
 
 async def remaining(call, index):
     return sorted(hit["_id"] for hit in (await succeed(call, "GET", f"/{index}/_search?size=100"))["hits"]["hits"])
+
+
+def test_a_deletion_and_an_update_change_exactly_what_the_search_finds():
+    generator = Generator(1, nested=True)
+    documents = {str(number): generator.document(number) for number in range(30)}
+    queries = [generator.query() for _ in range(60)]
+    queries += [
+        {"match_phrase": {"body": {"query": generator.text(3), "slop": 6}}},
+        {"range": {"at": {"lt": 1_705_314_615_000, "time_zone": "+01:00"}}},
+        {"function_score": {"query": generator.query()}},
+        {"terms": {"_id": {"index": "chosen", "id": "0", "path": "v"}}},
+    ]
+    sizes = set()
+
+    async def restore(call, ids):
+        lines = [line for key in ids for line in ({"index": {"_id": key}}, documents[key])]
+        await succeed(call, "POST", "/a/_bulk?refresh", *lines)
+
+    async def steps(call):
+        await load(call, "chosen", {}, [["3", "4"]])
+        await succeed(call, "PUT", "/a", generator.index())
+        await restore(call, documents)
+        for query in queries:
+            body = {"query": query}
+            page = await succeed(call, "POST", "/a/_search?size=100", body)
+            found = sorted(hit["_id"] for hit in page["hits"]["hits"])
+            sizes.add(len(found))
+            assert (await succeed(call, "POST", "/a/_update_by_query?refresh", body))["updated"] == len(found), query
+            await succeed(call, "POST", "/a/_delete_by_query?refresh", body)
+            assert await remaining(call, "a") == sorted(documents.keys() - found), query
+            if found:
+                await restore(call, found)
+
+    run_client(steps)
+    assert len(sizes) > 10
 
 
 def test_a_term_with_more_expansions_than_opensearch_searches_is_rejected():
@@ -56,7 +92,6 @@ def test_an_update_and_a_copy_accept_what_a_search_accepts():
             {"span_term": {"v": "fox"}},
             {"match": {"v": "fox 😀"}},
         ):
-            assert (await call("POST", "/a/_delete_by_query", {"query": query}))[0] == 400
             assert (await succeed(call, "POST", "/a/_update_by_query?refresh", {"query": query}))["updated"] == 1
             copy = {"source": {"index": "a", "query": query}, "dest": {"index": "b"}}
             assert (await succeed(call, "POST", "/_reindex", copy))["total"] == 1
@@ -96,10 +131,11 @@ def test_the_requests_of_a_clients_copy_helper():
 def test_the_url_parameters_of_a_deletion():
     async def steps(call):
         await load(call, "a", {"mappings": {"properties": {"n": {"type": "long"}}}}, ["fox", "dog"])
-        for parameters in ("q=n:x", "q=*&lenient=x", "q=*&analyzer=x", "q=*&wait_for_completion=x", "lenient=true"):
+        for parameters in ("q=n:x", "q=*&lenient=x", "q=*&analyzer=x", "q=*&wait_for_completion=x", "df=v"):
             assert (await call("POST", f"/a/_delete_by_query?{parameters}", {"query": {"match_all": {}}}))[0] == 400
         for parameters, count in (
             ("q=n:x&lenient=true", 0),
+            ("q=v:cat&preference=_replica&realtime=true&max_concurrent_searches=2", 0),
             ("q=v:FOX&analyzer=whitespace", 0),
             ("q=v:FOX&analyzer=simple&refresh=wait_for", 1),  # Release 0.4 accepted every value of `refresh`.
         ):

@@ -103,7 +103,7 @@ async def check_reindex(call):
     await assert_rejected(call, "[max_docs]", "POST", "/_reindex", body | {"max_docs": 0})
     query = {"bool": {"must_not": {"terms": {"n": {"index": "notes", "id": "", "path": "best.n"}}}}}
     await assert_rejected(call, "[id]", "POST", "/books/_update_by_query", {"query": query})
-    await assert_rejected(call, "a lookup", "POST", "/books/_delete_by_query", {"query": query})
+    await assert_rejected(call, "[id]", "POST", "/books/_delete_by_query", {"query": query})
     await succeed(call, "POST", "/_reindex", {"source": {"index": "hidden"}, "dest": {"index": "whole"}})
     assert await succeed(call, "GET", "/whole/_source/1") == {"secret": 7, "open": 2}
     await assert_rejected(call, "reading from", "POST", "/_reindex", body | {"dest": {"index": "books"}})

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cluster.pipeline import AccessDenied, Caller
 from services.search.api.documents import CREATE_WITH_VERSION
-from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
+from services.search.api.rest import EXPANSION_PARAMETERS, HINTS, Call, RestApi
 from services.search.api.search_options import search_body
 from services.search.api.search_runner import SearchRunner
 from services.search.api.source_option import INVALID
@@ -41,11 +41,6 @@ _SELECTION_PARAMETERS = (
     "size _source _source_excludes _source_includes"
 )
 """Listed apart from the parameters of a search, so that a deletion does not inherit a new one."""
-_SEARCH_HINTS = (
-    "batched_reduce_size cancel_after_time_interval ccs_minimize_roundtrips max_concurrent_shard_requests "
-    "pre_filter_shard_size request_cache search_timeout search_type stats"
-)
-"""The URL parameters that only tune a deletion or an update by query. They have no effect."""
 _UNTHROTTLED = {
     "noops": 0,
     "retries": {"bulk": 0, "search": 0},
@@ -126,11 +121,14 @@ def _in_place(action: str, index_ids: dict[str, int], match: _Match) -> Operatio
 
 
 def _check_query_parameters(parameters: dict[str, Any]) -> None:
-    """Rejects the URL parameters of a deletion that a search would ignore."""
-    if parameters.get("df") == "":  # A search would use all fields instead.
-        raise SearchError(ILLEGAL_ARGUMENT, "the parameter [df] must not be empty")
-    for key in ("df", "default_operator", "analyzer", "lenient"):
-        if key in parameters and "q" not in parameters and (key, parameters[key]) != ("lenient", "false"):
+    """Rejects the URL parameters that would restrict a deletion, but that a search ignores."""
+    if "q" in parameters:
+        if parameters.get("df") == "":  # A search would use all fields instead.
+            raise SearchError(ILLEGAL_ARGUMENT, "the parameter [df] must not be empty")
+        return
+    for key in ("df", "default_operator", "analyzer"):
+        value = parameters.get(key, "")
+        if value and (key, value.lower()) != ("default_operator", "or"):
             raise SearchError(ILLEGAL_ARGUMENT, f"the parameter [{key}] requires the parameter [q]")
 
 
@@ -168,8 +166,7 @@ class ByQueryApi:
         self._runner = runner
         self._running_count = 0
         self._memory = rest.memory
-        change = f"{_SELECTION_PARAMETERS} {EXPANSION_PARAMETERS} {_COMMON_PARAMETERS} {_SEARCH_HINTS}"
-        change += " conflicts scroll_size"
+        change = f"{_SELECTION_PARAMETERS} {EXPANSION_PARAMETERS} {_COMMON_PARAMETERS} {' '.join(HINTS)} conflicts"
         rest.add_operation("delete_by_query", "POST", "/{index}/_delete_by_query", self.delete_by_query, change)
         rest.add_operation("update_by_query", "POST", "/{index}/_update_by_query", self.update_by_query, change)
         rest.add_operation("reindex", "POST", "/_reindex", self.reindex, f"{_COMMON_PARAMETERS} require_alias")

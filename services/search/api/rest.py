@@ -62,7 +62,7 @@ HINTS = frozenset((
     "source_content_type", "stats", "wait_for_active_shards", "wait_for_events", "wait_for_no_initializing_shards",
     "wait_for_no_relocating_shards", "wait_for_nodes", "wait_for_status",
 ))  # fmt: skip
-"""The URL parameters that every read accepts. Most have no effect."""
+"""The URL parameters of every read, and of deletions and updates by query. Most have no effect."""
 _DEFAULTS = {"pipeline": "_none", "s": "index"} | dict.fromkeys(
     ("flat_settings", "include_defaults", "include_type_name", "lenient", "require_alias", "rest_total_hits_as_int"),
     "false",

@@ -18,7 +18,9 @@ SCOPE_OPTIONS = frozenset(("indices_boost", "pit", "slice", "terminate_after"))
 BOOSTS_MAX = 100
 _TEXT_PARAMETERS = ("size", "from", "timeout", "terminate_after", "min_score")
 _FLAG_PARAMETERS = ("version", "seq_no_primary_term", "explain", "track_scores", "include_named_queries_score")
-_NODE_PREFERENCES = ("_local", "_only_local", "_prefer_nodes", "_primary", "_primary_first", "_replica_first")
+_NODE_PREFERENCES = (
+    "_local", "_only_local", "_prefer_nodes", "_primary", "_primary_first", "_replica", "_replica_first",
+)  # fmt: skip
 
 
 def search_body(call: Call) -> dict[str, Any]:

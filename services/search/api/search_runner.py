@@ -154,7 +154,7 @@ class SearchRunner:
     ) -> Scroll:
         """Fetches the documents that the body refers to, and compiles a search of the indexes."""
         scope.allows_expensive = cluster_setting(catalog, "search.allow_expensive_queries") == "true"
-        if may_have_lookups(call.body) and not scope.is_exact:
+        if may_have_lookups(call.body):
             default_index = targets[0].entry.name if len(targets) == 1 else ""
             call.fetched_bytes += await self._lookups.fetch(catalog, call, body, default_index)
         scope.input_size, scope.decoded_bytes = call.input_size, call.decoded_bytes

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from math import inf, prod
-from typing import Any, NamedTuple
+from typing import Any
 
 from services.search.engine.real.words import separate_words
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -25,7 +25,6 @@ from services.search.mapping.tokenizers import (
 )
 from services.search.mapping.word_delimiter import WordDelimiter
 from services.search.options import Options, as_list, trim
-from services.search.work_budget import require_thread
 
 FILTERS_MAX = 32
 PATHS_MAX = 128
@@ -92,14 +91,6 @@ def limited_tokens(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]
     charge_analysis(size)
 
 
-class Component(NamedTuple):
-    """The definition of a character filter, a tokenizer or a token filter."""
-
-    section: str
-    kind: str
-    options: dict[str, Any]
-
-
 @dataclass(frozen=True)
 class Analyzer:
     """A tokenizer and its filters. The index applies the standard analyzer itself, which is much faster."""
@@ -111,19 +102,8 @@ class Analyzer:
     char_normalizers: tuple[CharFilter, ...] = ()
     growth: float = CHARACTER_SIZE
     """A high estimate of the size of the terms for each character of a text."""
-    definition: Any = None
-    components: tuple[Component, ...] = ()
-    """The definitions of `char_filters`, the tokenizer and `filters`, in that order."""
-    char_filters: tuple[CharFilter, ...] = ()
-    plain_tokenizer: Tokenizer | None = None
-    """The tokenizer without `char_filters`."""
     work: float = 1
     """A high estimate of the work of all components, as a multiple of `growth`."""
-
-    @property
-    def filter_count(self) -> int:
-        """The number of `filters` that the definition has. A subfield of `search_as_you_type` adds further ones."""
-        return len(self.components) - len(self.char_filters) - 1
 
     def normalize(self, text: str) -> str:
         """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""
@@ -171,10 +151,7 @@ class Analysis:
 
     def __init__(self, section: Any, settings: dict[str, Any] | None = None, *, is_new: bool = False) -> None:
         """`is_new` applies the limits on memory, from which the stored analyzers of release 0.4 are exempt."""
-        self._section = section
         self._settings = settings or {}
-        self._current: dict[str, Analyzer] = {}
-        self._current_analysis: Analysis | None = None
         self._is_first_format = settings is None or is_first_format(settings)
         options = Options("analysis", section, ILLEGAL_ARGUMENT)
         sections = ("analyzer", "normalizer", "tokenizer", "filter", "char_filter")
@@ -204,21 +181,6 @@ class Analysis:
             return self.analyzer("default_search")
         return self.analyzer(index_analyzer or "default")
 
-    def defines(self, name: str) -> bool:
-        """Returns whether the index defines an analyzer."""
-        return name in self._defined["analyzer"]
-
-    def in_current_format(self, analyzer: Analyzer) -> Analyzer:
-        """Returns the analyzer that a new index has for the same definition. Raises SearchError if it has none."""
-        if not self._is_first_format or analyzer.is_standard or len(analyzer.filters) > analyzer.filter_count:
-            return analyzer
-        if (key := repr(analyzer.definition)) not in self._current:
-            require_thread()
-            if self._current_analysis is None:
-                self._current_analysis = Analysis(self._section, {FORMAT_SETTING: FORMAT})
-            self._current[key] = self._current_analysis.build(analyzer.definition)
-        return self._current[key]
-
     def normalizer(self, name: str) -> Analyzer:
         if name not in self._normalizers:
             raise SearchError(ILLEGAL_ARGUMENT, f"normalizer [{name}] is not defined")
@@ -239,7 +201,7 @@ class Analysis:
         if len(filters) > FILTERS_MAX or (len(references) > FILTERS_MAX and not self._is_first_format):
             raise unsupported(f"an analyzer with more than {FILTERS_MAX} filters")
         components = [self._component("char_filter", each) for each in references]
-        definitions = [Component("char_filter", kind, dict(own.unread)) for kind, own in components]
+        definitions = [(kind, dict(own.unread)) for kind, own in components]
         # The first format applies `html_strip` once, without options, and not to synonym rules.
         is_first_html = self._is_first_format and {kind for kind, _ in components} == {"html_strip"}
         char_filters: list[tuple[str, CharFilter]] = []
@@ -247,7 +209,7 @@ class Analysis:
             char_filters.append((kind, build_char_filter(kind, own)))
             own.finish()
         kind, own = self._component("tokenizer", tokenizer)
-        definitions.append(Component("tokenizer", kind, dict(own.unread)))
+        definitions.append((kind, dict(own.unread)))
         split = plain = build_tokenizer(kind, own, self._is_first_format)
         own.finish()
         if char_filters:
@@ -255,7 +217,7 @@ class Analysis:
         kinds, chain = [], list[TokenFilter]()
         for each in filters:
             kind, own = self._component("filter", each)
-            definitions.append(Component("filter", kind, dict(own.unread)))
+            definitions.append((kind, dict(own.unread)))
             if kind in ("synonym", "synonym_graph"):
                 rules = partial(synonyms, is_first_format=self._is_first_format, is_limited=self._is_limited)
                 chain.append(rules(own, plain if is_first_html else split, chain[:], is_graph=kind != "synonym"))
@@ -270,12 +232,8 @@ class Analysis:
             split is standard_words and kinds == ["lowercase"],
             tuple(each for kind, each in zip(kinds, chain, strict=True) if kind in NORMALIZERS),
             tuple(each for kind, each in char_filters if kind != "html_strip"),
-            prod((component_growth(*each[1:]) for each in definitions), start=float(CHARACTER_SIZE * synonyms_growth)),
-            definition,
-            tuple(definitions),
-            tuple(each for _, each in char_filters),
-            plain,
-            sum(component_work(each.options) for each in definitions),
+            prod((component_growth(*each) for each in definitions), start=float(CHARACTER_SIZE * synonyms_growth)),
+            sum(component_work(own) for _, own in definitions),
         )
 
     def _options(self, section: str, definition: Any) -> Options:

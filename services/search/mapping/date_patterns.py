@@ -113,13 +113,6 @@ def date_pattern(name: str) -> re.Pattern[str]:
     raise unsupported(f"the date format [{name}]")
 
 
-def date_letters(name: str) -> set[str]:
-    """Returns the letters of the fields in one format."""
-    if name.removeprefix("strict_") in _ISO_NAMES:
-        return set("yMdHmsS")
-    return {piece[0] for piece in _pieces(name) if piece[0].isalpha()}
-
-
 def match_first_format(name: str, text: str) -> re.Match[str] | None:
     """Matches a date as the first index format does: with padded numbers, and with a zone's name only for `z`."""
     pattern = date_pattern(f"strict_{name}" if name in _NAMED or name in _ISO_NAMES else name)

@@ -72,7 +72,6 @@ def build_field(
     if (kind := _EQUIVALENT_TYPES.get(declared, declared)) not in _KINDS:
         raise unsupported(f"the type [{kind}] of field [{name}]", MAPPER_PARSING)
     analyzer = search_analyzer = None
-    search = ""
     if kind in ("text", "completion"):
         own = options.text("analyzer", "simple" if kind == "completion" else "")
         search = options.text("search_analyzer", own if kind == "completion" else "")
@@ -94,13 +93,6 @@ def build_field(
     is_indexed = options.flag("index", True) and (kind != "binary" or is_stored)
     key = f"{_KINDS[kind]}:{name}"
     can_be_malformed = kind == "ip" or (key[0] in "if" and kind != "boolean")
-    hints = {
-        "index": not is_indexed,
-        "doc_values": not has_doc_values and kind != "text",
-        "index_options": options.unread.get("index_options") in ("docs", "freqs"),
-        "index_phrases": str(options.unread.get("index_phrases")).lower() == "true",
-        "index_prefixes": options.unread.get("index_prefixes") is not None,
-    }
     field = Field(
         name,
         kind,
@@ -121,8 +113,6 @@ def build_field(
         is_stored,
         declared_type=declared,
         is_first_format=is_first_format(settings),
-        hints=frozenset(name for name, is_set in hints.items() if is_set),
-        names_search_analyzer=bool(search),
     )
     field = _with_type_parameters(field, options, analysis, settings)
     if isinstance(similarity := options.unread.get("similarity"), str) and defines_similarity(settings, similarity):

@@ -94,9 +94,6 @@ class Field:
     positive_score_impact: bool = True
     """If false, a `rank_feature` is indexed as its reciprocal."""
     is_first_format: bool = False
-    hints: frozenset[str] = frozenset()
-    """The parameters that have no effect here, but with which OpenSearch can search the field in fewer ways."""
-    names_search_analyzer: bool = False
 
     def convert(self, value: Any) -> Value:
         """Returns the indexed form of a JSON value. Raises ValueError if the value does not fit the type."""

@@ -218,11 +218,6 @@ class Mapping:
             raise SearchError(ILLEGAL_ARGUMENT, f"the paths of all fields have more than {PATHS_LENGTH_MAX} characters")
 
     @cached_property
-    def copy_targets(self) -> frozenset[str]:
-        """The names of the fields that receive values through `copy_to`."""
-        return frozenset(target for each in self.fields.values() for target in each.copy_to)
-
-    @cached_property
     def copied_nested_max(self) -> int:
         """The most nested documents that `copy_to` can create for one value."""
 

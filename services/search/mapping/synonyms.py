@@ -27,10 +27,8 @@ _Replacement: TypeAlias = tuple[Token, Token, list[tuple[str, ...]]]
 class Synonyms:
     """A filter that replaces words with their synonyms. The words of a replacement take consecutive positions."""
 
-    def __init__(self, rules: dict[tuple[str, ...], list[tuple[str, ...]]], is_exact: bool | None) -> None:
+    def __init__(self, rules: dict[tuple[str, ...], list[tuple[str, ...]]]) -> None:
         self._rules = rules
-        self.is_exact = is_exact
-        """Whether OpenSearch has the same rules, or None until the first deletion has determined it."""
         self._longest = max(map(len, rules), default=1)
         sizes = (sum(CHARACTER_SIZE + len(term) for target in each for term in target) for each in rules.values())
         self.growth = max(sizes, default=0) / CHARACTER_SIZE + 1
@@ -46,18 +44,6 @@ class Synonyms:
             for first, last, targets in self._find(list(stream))
         )
         return map(self._replace, product(*choices))
-
-    def has_phrase(self, tokens: list[Token]) -> bool:
-        """Returns whether a matching rule has several words on either side."""
-        return any(first is not last or max(map(len, own)) > 1 for first, last, own in self._find(tokens))
-
-    def effective_rules(self) -> dict[tuple[str, ...], set[tuple[str, ...]]]:
-        """Returns the replacements of each phrase, without the words that are only replaced by themselves."""
-        return {key: own for key, each in self._rules.items() if (own := {*each}) - {key} or len(key) > 1}
-
-    def has_match(self, tokens: list[Token]) -> bool:
-        """Returns whether a rule replaces one of the tokens or adds to it."""
-        return any(own != [(first.term,)] for first, _, own in self._find(tokens))
 
     def _find(self, tokens: list[Token]) -> Iterator[_Replacement]:
         at, rules = 0, self._rules
@@ -132,13 +118,12 @@ def synonyms(
 ) -> TokenFilter:
     """Returns a filter for rules in Solr's format. `is_limited` bounds the length of their analyzed terms."""
     texts = options.texts("synonyms")
-    is_exact: bool | None = None
     if not is_first_format:
         preceding = [each for each in preceding if not isinstance(each, Synonyms)]
     remaining = ANALYZED_CHARACTERS_MIN + ANALYZED_GROWTH_MAX * sum(map(len, texts)) if is_limited else inf
 
     def phrases(side: list[str]) -> list[tuple[str, ...]]:
-        nonlocal remaining, is_exact
+        nonlocal remaining
         found = []
         for phrase in side:
             tokens = tokenizer(phrase) if phrase or is_first_format else ()
@@ -148,15 +133,12 @@ def synonyms(
             if not is_first_format and (len(own) == WORDS_MAX or any(t.position != at for at, t in enumerate(own))):
                 # Of the terms at one position, the first remains. As with `lenient`, a phrase with a gap is dropped.
                 words = [next(group) for _, group in groupby(own, attrgetter("position"))]
-                is_exact = False if len(words) < len(own) or len(own) == WORDS_MAX else is_exact
                 own = words if all(token.position == at for at, token in enumerate(words)) else []
             found.append(tuple(token.term for token in own))
             if (remaining := remaining - sum(map(len, found[-1]))) < 0:
                 raise unsupported(
                     f"a synonym filter whose analyzed terms are over {ANALYZED_GROWTH_MAX} times as long as its rules"
                 )
-        if not (is_first_format or expand or all(found)):  # OpenSearch does not promote the second phrase of a rule.
-            is_exact = False
         return [phrase for phrase in found if phrase]
 
     expand, size = options.flag("expand", True), 0
@@ -176,4 +158,4 @@ def synonyms(
             # A following shingle filter depends on the order: the original is last in a graph, and otherwise first.
             own = targets if right else sorted(targets, key=source.__eq__, reverse=not is_graph)
             rules.setdefault(source, []).extend(own)
-    return Synonyms(rules, is_exact)
+    return Synonyms(rules)

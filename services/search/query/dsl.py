@@ -1,7 +1,7 @@
 """Compiles the query DSL to the query tree of `services.search.engine.query`."""
 
 from base64 import b64decode
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 from msgspec import Struct
@@ -14,7 +14,6 @@ from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, decode_json, reject_duplicate_keys
 from services.search.query import leaves as build
-from services.search.query.exactness import check_numbers, check_values
 from services.search.query.geo import GEO_QUERIES, compile_geo
 from services.search.query.intervals import SPAN_QUERIES, compile_intervals, compile_span
 from services.search.query.metadata import replace_metadata
@@ -57,13 +56,6 @@ def _range_bounds(options: Options) -> dict[str, Any]:
                 value, is_inclusive = options.get(key), key != operator
         bounds[f"{operator}e" if is_inclusive else operator] = value
     return bounds
-
-
-def _unmapped(name: str) -> Field:
-    """Returns a substitute with which a query on an unmapped field is validated. Its negation matches everything."""
-    if not name:
-        raise SearchError(PARSING, "the name of a field must not be empty")
-    return Field(name, "keyword", f"k:{name}")
 
 
 def _unwrap(encoded: str) -> tuple[Any, int]:
@@ -114,11 +106,6 @@ class QueryCompiler:
         self.primary_term = 1
         self._nested_depth = 0
 
-    @cached_property
-    def _validator(self) -> "QueryCompiler":
-        """A compiler for a deletion's queries on unmapped fields. They match nothing, so they need only be valid."""
-        return QueryCompiler(self.mapping, self.leaves.now_ms)
-
     def compile(self, body: Any, scope: str = "", depth: int = 0) -> q.Query:
         if depth > build.DEPTH_MAX:
             raise SearchError(PARSING, f"the query is nested more than {build.DEPTH_MAX} levels deep")
@@ -131,7 +118,7 @@ class QueryCompiler:
             options = Options(kind, value if isinstance(value, dict) or kind == "range" else {key: value})
         label = options.text("_name", "")
         if self.leaves.is_strict:
-            check_options(kind, options)
+            check_options(kind, options.unread)
         if name is None:
             self.leaves.count_clauses(kind != "bool" or not arguments)
             query = self._compound(kind, options, scope, depth + 1)
@@ -139,15 +126,11 @@ class QueryCompiler:
             query = compile_intervals(self.leaves, name, options)
         elif (field := self.leaves.field(name)) is not None:
             query = self._on_field(kind, field, options)
-        elif self.leaves.is_strict:
-            self._validator._on_field(kind, _unmapped(name), options)
-            self.leaves.count_clauses()
-            query = q.NOTHING
         else:
             self.leaves.count_clauses()
             return q.NOTHING
         if self.leaves.uses_metadata:
-            query = replace_metadata(query, (self.leaves.index, *self.leaves.aliases), self.leaves.is_strict)
+            query = replace_metadata(query, (self.leaves.index, *self.leaves.aliases))
             self.leaves.uses_metadata = False
         query = build.boosted(query, options.number("boost", 1, 0, build.BOOST_MAX))
         options.finish("rewrite")
@@ -157,8 +140,6 @@ class QueryCompiler:
 
     def _on_field(self, kind: str, field: Field, options: Options) -> q.Query:
         leaves = self.leaves
-        if leaves.is_strict:
-            check_numbers(field, map(options.unread.get, ("query", "value", "wildcard")))
         if kind in _MATCH_KINDS:
             match = leaves.match_options(options)
             query = leaves.match(field, options.text("query"), match, _MATCH_KINDS[kind])
@@ -182,10 +163,8 @@ class QueryCompiler:
         if kind == "term" and not ignore_case:
             return leaves.term(field, options.required("value"))
         text = options.text("wildcard" if "wildcard" in options.unread else "value")
-        if leaves.is_strict:
-            check_values(self.mapping, field, [text])
         if field.type == "keyword" and kind == "wildcard" and field.analyzer is not None:
-            text = normalize_wildcard(text, lambda each: str(field.convert(each)), is_strict=leaves.is_strict)
+            text = normalize_wildcard(text, lambda each: str(field.convert(each)))
         elif field.type == "keyword":
             text = str(field.convert(text))
         literal: list[list[str | None]] = [list(text), []] if kind == "prefix" else [list(text)]
@@ -204,7 +183,8 @@ class QueryCompiler:
             case "bool":
                 must, filters, should = clauses("must"), clauses("filter"), clauses("should")
                 requests = len(self.inner_hits)
-                must_not = clauses("must_not", "mustNot")
+                with self.leaves.negation():
+                    must_not = clauses("must_not", "mustNot")
                 del self.inner_hits[requests:]
                 minimum = build.minimum_should_match(options.text("minimum_should_match", "0"), len(should))
                 adjusts_negation = options.flag("adjust_pure_negative", True)
@@ -221,9 +201,7 @@ class QueryCompiler:
             case "ids":
                 return self.leaves.terms(self.mapping.matching("_id")[0], options.texts("values"))
             case "exists":
-                if not (name := options.text("field")) and self.leaves.is_strict:
-                    raise options.error("requires [field]")
-                return self.leaves.exists(name)
+                return self.leaves.exists(options.text("field"))
             case "terms":
                 name = next((key for key in options.unread if key != "boost"), "field")
                 if not isinstance(values := options.required(name), list):
@@ -236,8 +214,6 @@ class QueryCompiler:
                 ):
                     # Each value is a range.
                     return q.Boost(q.any_of([self.leaves.term(field, each) for each in values]), 1, True)
-                if field is None and self.leaves.is_strict:
-                    self._validator.leaves.terms(_unmapped(name), values)
                 return self.leaves.terms(field, values) if field else q.NOTHING
             case "multi_match":
                 return self._multi_match(options)
@@ -270,12 +246,9 @@ class QueryCompiler:
         if kind == "bool_prefix" and options.unread.get("cutoff_frequency") is not None:
             raise SearchError(PARSING, "[cutoff_frequency] not allowed for type [bool_prefix]")
         fields, all_fields = leaves.weighted_fields(options.texts("fields"))
-        is_lenient = all_fields and not leaves.forbids_leniency(options)
         match = leaves.match_options(options)
-        match = replace(match, lenient=match.lenient or is_lenient)
+        match = replace(match, lenient=match.lenient or all_fields)
         queries: list[q.Query] = []
-        if match.empty_matches_all and all_fields:  # A skipped field's analyzer can also remove all terms.
-            leaves.reject_skipped_field()
         if match.empty_matches_all and any(leaves.has_no_terms(field, text, match) for field, _ in fields):
             queries.append(q.All())
         if kind == "cross_fields":
@@ -300,9 +273,7 @@ class QueryCompiler:
         mode: Any = options.choice("score_mode", ("avg", "sum", "min", "max", "none"), "avg")
         inner_hits = options.get("inner_hits")
         if path not in self.mapping.objects or not self.mapping.objects[path].is_nested:
-            if ignore_unmapped and not (self.leaves.is_strict and path in self.mapping.objects):
-                if self.leaves.is_strict:
-                    self._validate_unmapped(body, scope, depth)
+            if ignore_unmapped:
                 return q.NOTHING
             raise SearchError(QUERY_SHARD, f"[nested] failed to find nested object under path [{path}]")
         self.leaves.check_expensive("[joining] queries")
@@ -320,14 +291,6 @@ class QueryCompiler:
             self._nested_depth -= 1
             self.named, self.inner_hits = outer_named | self.named, outer_requests
         return q.Join(children, link, NODE, mode)
-
-    def _validate_unmapped(self, body: Any, scope: str, depth: int) -> None:
-        """Checks the syntax of the query of a missing nested path. The paths within it are missing too."""
-        try:
-            self.compile(body, scope, depth)
-        except SearchError as error:
-            if error.error_type != QUERY_SHARD:
-                raise
 
     def link(self, path: str, scope: str) -> str:
         """Returns the field of the nested documents at `path` that identifies their ancestor in `scope`."""

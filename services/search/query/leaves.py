@@ -3,9 +3,9 @@
 import ipaddress
 import re
 from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import replace as replace_field
 from functools import partial
-from itertools import islice
 from typing import Any
 
 from msgspec import Struct
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from services.search.engine import query as q
 from services.search.engine.deadline import check_deadline
-from services.search.errors import ILLEGAL_ARGUMENT, PARSING, QUERY_SHARD, SearchError, approximate, unsupported
+from services.search.errors import ILLEGAL_ARGUMENT, PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.fields import (
     INTEGER_BITS,
@@ -27,11 +27,12 @@ from services.search.mapping.fields import (
 from services.search.mapping.mapping import PATH_BYTES_MAX, Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list, as_text, split_list
-from services.search.query import exactness, shingles
+from services.search.query import shingles
 from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, regexp_bytes, wildcard_bytes
 from services.search.query.metadata import METADATA
 from services.search.query.ranges import date_bound, or_zero, range_relation, value_range
 from services.search.query.regexp import FLAGS, compile_regexp
+from services.search.query.strict import check_negated_existence, check_negated_field
 from services.search.query.wildcards import PATTERN_LENGTH_MAX
 from services.search.work_budget import charge_inline
 
@@ -47,7 +48,6 @@ ANALYZED_CHARACTERS_MAX = 20_000_000
 """The total length of a query's texts, each counted once for each field. A text without terms adds no clause."""
 BOOST_MAX = 1e6
 LONG_MAX = 2**63 - 1
-_STRICT_COST_FACTOR = 8
 _NOT_TEXTUAL = ("geo_point", "completion", "knn_vector")
 """The types that a pattern of field names skips."""
 _REGEXP_OPERATORS = frozenset('.?+*|{[()"\\#@&<~')
@@ -67,8 +67,6 @@ class MatchOptions(Struct, frozen=True):
     empty_matches_all: bool = False
     synonym_phrases: bool = True
     expansions: int = q.DEFAULT_EXPANSIONS
-    has_fuzziness: bool = False
-    """Whether the query sets `fuzziness`, even to 0."""
 
 
 def minimum_should_match(specification: str, clauses: int) -> int:
@@ -109,14 +107,9 @@ class Leaves:
     def __init__(self, mapping: Mapping, now_ms: int, *, is_strict: bool = False) -> None:
         self.mapping = mapping
         self.is_strict = is_strict
-        self._text_check = exactness.TextCheck(mapping) if is_strict else None
-        self._parsed_terms = 0
-        self._skipped_field: Field | None = None
-        """An unindexed field that a deletion on all fields has skipped, as OpenSearch does only if it is lenient."""
-        self._has_forbidden_leniency = False
-        self._selections: dict[tuple[str, bool, frozenset[str]], list[Field]] = {}
-        self.partial_fields: dict[str, str] = {}
-        """The keys of the fields in which OpenSearch can have more matches, with the cause. It concerns deletions."""
+        """Whether the matches will be deleted. `services.search.query.strict` has the rules."""
+        self._negations = 0
+        self._selections: dict[str, list[Field]] = {}
         self.now_ms = now_ms
         self.index = ""
         self.aliases: Collection[str] = ()
@@ -131,49 +124,40 @@ class Leaves:
         if name in METADATA and name not in self.mapping.fields:
             self.uses_metadata = True
             return METADATA[name]
-        if self.is_strict and "#" in name and name not in self.mapping.fields:
-            join = self.mapping.fields.get(name.partition("#")[0])
-            if join is not None and join.type == "join":  # Its negation would match everything.
-                raise unsupported(f"a deletion by the parent ID [{name}]")
-        if self.is_strict and "," in name and self.mapping.field(name) is None:
-            raise SearchError(ILLEGAL_ARGUMENT, f"[{name}] is not a field; list several fields in an array")
-        if self.is_strict and (name == "_doc_count" or name.endswith(exactness.HIDDEN_SUFFIXES)):
-            raise unsupported(f"a deletion by the internal field [{name}]")
         if name == "_source":
             raise SearchError(QUERY_SHARD, "The _source field is not searchable")
-        if self.is_strict and (field := self.mapping.field(name)) is not None:
-            shingles.check_selection(self.mapping, [field])
-            exactness.check_named_field(field)
+        if self._is_negated_deletion:
+            check_negated_field(self.mapping, name)
         return self.mapping.field(name)
+
+    @contextmanager
+    def negation(self, is_negated: bool = True) -> Iterator[None]:
+        """Marks the leaves that are built in the block as negated."""
+        self._negations += is_negated
+        try:
+            yield
+        finally:
+            self._negations -= is_negated
+
+    @property
+    def _is_negated_deletion(self) -> bool:
+        return self.is_strict and self._negations > 0
 
     def _charge(self, steps: int) -> None:
         """Counts work that the limit on clauses does not cover."""
         check_deadline()
-        charge_inline(steps * (_STRICT_COST_FACTOR if self.is_strict else 1))
+        charge_inline(steps)
 
-    def _matching(self, pattern: str, *, is_used: bool = True, accepted: frozenset[str] = frozenset()) -> list[Field]:
+    def _matching(self, pattern: str) -> list[Field]:
         if "*" not in pattern:
             return as_list(self.field(pattern))
-        if (key := (pattern, is_used, accepted)) in self._selections:
-            return self._selections[key]
-        fields = self._selections[key] = self.mapping.matching(pattern)
-        if self.is_strict and is_used:
-            self._charge(len(self.mapping.fields))
-            shingles.check_selection(self.mapping, fields)
-            exactness.check_field_pattern(self.mapping, pattern, accepted)
-            for field in fields:
-                if field.declared_type == "wildcard" or (field.searchable and field.type not in _NOT_TEXTUAL):
-                    exactness.check_indexed(field)
-                if hints := field.hints & accepted:
-                    self.partial_fields[field.key] = f"the pattern [{pattern}], which selects its [{min(hints)}],"
-        return fields
+        if pattern not in self._selections:
+            self._selections[pattern] = self.mapping.matching(pattern)
+        return self._selections[pattern]
 
     def normalized(self, field: Field, text: str, own: Analyzer | None = None) -> str:
         """Returns a pattern or a bound with the case and the accents of the terms. `own` is the query's analyzer."""
         self._charge(len(text))
-        if self.is_strict:
-            exactness.check_normalization(self.mapping, field, text, own)
-            exactness.check_keyword_text(field, text)
         analyzer = own or field.search_analyzer or field.analyzer
         return analyzer.normalize(text) if analyzer else text
 
@@ -196,11 +180,6 @@ class Leaves:
         if self._clauses > CLAUSES_MAX:
             raise SearchError("too_many_clauses", f"maxClauseCount is set to {CLAUSES_MAX}")
 
-    def check_minimum(self, minimum: str) -> None:
-        """Checks `minimum_should_match` of a deletion's query string, whose clauses hidden subfields can regroup."""
-        if self.is_strict and minimum and (cause := next(iter(self.partial_fields.values()), None)):
-            raise approximate(f"a query string with [minimum_should_match] and {cause}")
-
     def _count_automaton(self, size: int) -> None:
         self._automata_bytes += size
         if self._automata_bytes > AUTOMATA_BYTES_MAX:
@@ -208,7 +187,7 @@ class Leaves:
             raise SearchError("too_many_clauses", f"{reason}; use fewer or shorter ones")
 
     def match_options(self, options: Options, operator_key: str = "operator") -> MatchOptions:
-        name, has_fuzziness = options.text("analyzer", ""), options.unread.get("fuzziness") is not None
+        name = options.text("analyzer", "")
         options.get("fuzzy_rewrite")
         return MatchOptions(
             options.choice(operator_key, ("or", "and"), "or"),
@@ -222,52 +201,28 @@ class Leaves:
             options.choice("zero_terms_query", ("none", "all"), "none") == "all",
             str(options.get("auto_generate_synonyms_phrase_query")).lower() != "false",
             options.integer("max_expansions", q.DEFAULT_EXPANSIONS, -LONG_MAX, LONG_MAX),
-            has_fuzziness,
         )
 
-    def forbids_leniency(self, options: Options) -> bool:
-        """Returns whether a value that one of several fields cannot parse must fail the query."""
-        if is_forbidden := self.is_strict and str(options.unread.get("lenient")).lower() == "false":
-            self._has_forbidden_leniency = True
-            self.reject_skipped_field()
-        return is_forbidden
-
-    def reject_skipped_field(self) -> None:
-        """Rejects a deletion on all fields if one is unindexed. In OpenSearch, it fails or matches nothing."""
-        if self._skipped_field is not None:
-            exactness.check_indexed(self._skipped_field)
-
-    def weighted_fields(self, patterns: list[str], *, is_used: bool = True) -> tuple[list[tuple[Field, float]], bool]:
-        """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields.
-
-        Without `is_used`, the caller must call it again before it searches the fields.
-        """
+    def weighted_fields(self, patterns: list[str]) -> tuple[list[tuple[Field, float]], bool]:
+        """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields."""
         default = self.mapping.settings.get("query", {}).get("default_field", "*")
         patterns = patterns or (split_list(default) or ["*"] if isinstance(default, str) else default)
         self.count_clauses(len(patterns) // 8)
         found: dict[str, tuple[Field, float]] = {}
         for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
-            fields = self._matching(pattern, is_used=is_used, accepted=exactness.HIDDEN_FIELD_OPTIONS)
+            fields = self._matching(pattern)
             self._charge(len(fields) + 1)
             for field in fields:
-                if self.is_strict and is_used and exactness.is_unindexed(field):
-                    if pattern != "*" or self._has_forbidden_leniency:
-                        exactness.check_indexed(field)
-                    self._skipped_field = field
                 if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
-                elif self.is_strict and is_used and pattern != "*":  # OpenSearch can fail on it, or test its existence.
-                    raise approximate(f"the pattern [{pattern}], which selects the non-textual field [{field.name}],")
         return list(found.values()), "*" in patterns
 
     def exists(self, name: str) -> q.Query:
         """Returns the query for documents with an indexed value in a field, or in any field of an object."""
-        if self.is_strict:
-            exactness.check_exists(self.mapping, name)
         fields = self._matching(f"{name}.*" if name in self.mapping.objects else name)
         self.count_clauses(len(fields))
-        for field in fields if self.is_strict else ():
-            exactness.check_existence(field)
+        if self._is_negated_deletion:
+            check_negated_existence(name, fields)
         fields = [field for field in fields if field.searchable]
         for field in fields:
             if field.key[0] == "-" and (field.type != "binary" or self.mapping.is_first_format):
@@ -288,8 +243,6 @@ class Leaves:
         if field.type.startswith("date") or field.bound is not None:
             return self.range(field, {"gte": value, "lte": value})
         if field.type == "ip" and "/" in as_text(value):
-            if self.is_strict:
-                exactness.check_values(self.mapping, field, [value])
             try:
                 network = ipaddress.ip_network(value, strict=False)
             except ValueError as error:
@@ -304,10 +257,6 @@ class Leaves:
             raise _over_limit(
                 f"The number of terms [{len(values)}] used in the Terms Query request", limit, "max_terms_count"
             )
-        if self.is_strict:
-            exactness.check_values(self.mapping, field, values)
-            if any("*" in str(each) for each in values):
-                self._reject_constant_pattern(field)
         try:
             if _searchable(field).type in INTEGER_BITS:
                 values = [value for value in values if (number := parse_number(value)) == int(number)]
@@ -324,28 +273,16 @@ class Leaves:
                 return or_zero(q.Terms(field.key, [term for term in terms if term != 0]), field, negative=signs.pop())
         return q.Terms(field.key, terms)
 
-    def _reject_constant_pattern(self, field: Field) -> None:
-        """OpenSearch has other rules for patterns in a `constant_keyword`, whose match decides for all documents."""
-        if self.is_strict and field.declared_type == "constant_keyword":
-            raise unsupported(f"a deletion by a pattern in the [constant_keyword] field [{field.name}]")
-
     def range(
         self, field: Field, bounds: dict[str, Any], date_format: str = "", zone: str = "", relation: str = "intersects"
     ) -> q.Query:
         """Returns the query for bounds with the keys `gt`, `gte`, `lt` and `lte`."""
         if not (bounds := {key: value for key, value in bounds.items() if value is not None}):
-            if self.is_strict and field.name in ("_id", "_index"):
-                raise approximate(f"a range on the field [{field.name}]")
             return self.exists(field.name)
         if _searchable(field).type in ("text", "keyword"):
             self.check_expensive("[range] queries on [text] or [keyword] fields")
-        if self.is_strict:
-            exactness.check_bounds(self.mapping, field, bounds, date_format, zone)
         try:
             dates = partial(date_bound, date_format, zone, self.now_ms)
-            for bound in bounds.items() if self.is_strict and field.type == "date_nanos" else ():
-                if not 0 <= dates(field, *bound) <= LONG_MAX:
-                    raise approximate(f"a date outside the range of the [date_nanos] field [{field.name}]")
             if field.bound is not None:
                 self.count_clauses(RANGES_MAX // 2)
                 return range_relation(field, bounds, dates, relation)
@@ -362,12 +299,6 @@ class Leaves:
                 f"The length of regex [{len(text)}] used in the Regexp Query request", limit, "max_regex_length"
             )
         key = _textual(field, "regexp").key
-        if self.is_strict:
-            exactness.check_operation(field, "regexp", "x" * bool(text), ignore_case=ignore_case)
-        if self.is_strict and ignore_case and "[" in text:  # A class lacks cases such as the Kelvin sign for `k`.
-            raise unsupported("a deletion by a [case_insensitive] regular expression with a class")
-        if self.is_strict and ignore_case and ("()" in text or '""' in text):
-            raise unsupported("a deletion by a [case_insensitive] regular expression with an empty group")
         if not ignore_case and _REGEXP_OPERATORS.isdisjoint(text):
             return q.Terms(key, [text])
         query = compile_regexp(key, text, flags, ignore_case=ignore_case)
@@ -381,18 +312,12 @@ class Leaves:
         self.count_clauses()
         if len(parts) + sum(map(len, parts)) > PATTERN_LENGTH_MAX:
             raise unsupported(f"a pattern of more than {PATTERN_LENGTH_MAX} characters")
-        self._reject_constant_pattern(field)
-        if self.is_strict:
-            literal = "".join(each or "x" for part in parts for each in part) or "x" * (len(parts) - 1)
-            exactness.check_operation(field, "wildcard", literal, ignore_case=ignore_case)
         if parts[1:] == [[]] and None not in parts[0]:
             self.check_expensive(
                 "[prefix] queries", " For optimised prefix queries on text fields please enable [index_prefixes]."
             )
             if spans_words:
                 field, parts = shingles.prefix_pattern(self.mapping, field, parts[0])
-                if self.is_strict:
-                    shingles.require_standard_analyzer(self.mapping, field)
         else:
             self.check_expensive("[wildcard] queries")
         query = q.Wildcard(_textual(field, "prefix and wildcard").key, parts, ignore_case)
@@ -403,12 +328,6 @@ class Leaves:
         """Returns a query in which an exact match ranks above one edit, and one edit ranks above two."""
         edits = edit_distance(term, options.fuzziness)
         exact = self.term(field, term)
-        if self.is_strict and (edits or options.has_fuzziness):
-            exactness.check_operation(field, "fuzzy", term)
-            if not edits and field.type not in ("text", "keyword"):
-                raise approximate(f"[fuzziness] on the field [{field.name}] of type [{field.type}]")
-        if edits and len(term) > FUZZY_LENGTH_MAX:
-            self.partial_fields[field.key] = f"a fuzzy term of more than {FUZZY_LENGTH_MAX} characters"
         if edits == 0 or len(term) > FUZZY_LENGTH_MAX:
             return exact
         key = _textual(field, "fuzzy").key
@@ -430,15 +349,7 @@ class Leaves:
             return q.NOTHING
         if kind == "bool_prefix" and field.type not in ("text", "keyword") and options.analyzer is None:
             kind = "match"  # As in OpenSearch, these types have no prefixes.
-        if self.is_strict and kind.endswith("prefix"):
-            exactness.check_operation(field, kind)
-            if kind == "bool_prefix" and field.search_analyzer is not None:
-                exactness.check_last_prefix(field, options.analyzer or field.search_analyzer, text)
-        if self.is_strict and options.analyzer and field.type != "text" and (field.type, kind) != ("keyword", "match"):
-            self._check_ignored_analyzer(field, text, options)
         if _searchable(field).type != "text" and not (field.type == "keyword" and options.analyzer and kind == "match"):
-            if self.is_strict:
-                exactness.check_keyword_text(field, text)
             try:
                 if kind.endswith("prefix"):
                     return self.wildcard(field, [list(self.normalized(field, text)), []])
@@ -447,27 +358,9 @@ class Leaves:
                 if options.lenient and error.error_type == QUERY_SHARD:
                     return q.NOTHING
                 raise
-        if self.is_strict and kind.endswith("prefix"):
-            shingles.require_standard_analyzer(self.mapping, field)
         paths = self.paths(field, text, options, is_phrase=kind.startswith("phrase"))
         queries = [self._match_path(field, positions, options, kind) for positions in paths if positions]
         return best_of(queries, 0.0) if queries else None
-
-    def _check_ignored_analyzer(self, field: Field, text: str, options: MatchOptions) -> None:
-        """Rejects a query's analyzer, which only OpenSearch applies to this field, if it can change the matches."""
-
-        def is_value(each: str) -> bool:
-            try:
-                return Leaves(self.mapping, self.now_ms).term(field, each) is not None
-            except SearchError:
-                return False
-
-        terms = [term for path in self.paths(field, text, options) for own in path.values() for term in own]
-        if terms == [text]:
-            return
-        self._parsed_terms += len(terms)
-        if not terms or self._parsed_terms > CLAUSES_MAX or any(map(is_value, {text, *terms})):
-            raise approximate(f"an [analyzer] that changes the value of the [{field.type}] field [{field.name}]")
 
     def analyzed_prefix(self, field: Field, text: str, options: MatchOptions) -> q.Query | None:
         """Returns the query for `TEXT*` with `analyze_wildcard`. A field without terms fails, as in OpenSearch."""
@@ -489,14 +382,9 @@ class Leaves:
             limit = options.expansions
             return q.any_of([q.Completions(self.wildcard(field, [list(t), []]), field.key, t, limit) for t in prefixes])
         options = replace(options, fuzziness="0") if kind.startswith("phrase") else options
-        is_conjunction = options.operator == "and" and len(positions) > 1
-        if self.is_strict and is_conjunction and minimum_should_match(options.minimum_should_match, 0):
-            raise approximate("the operator [and] with a [minimum_should_match] that no document can meet")
         clauses = []
         for number, terms in enumerate(positions.values(), 1):
             is_prefix = last_prefix and number == len(positions)
-            if self.is_strict and len(terms) > 1 and (is_prefix or options.has_fuzziness):
-                raise approximate(f"a prefix or a fuzzy term for which the analyzer of [{field.name}] has alternatives")
             own = [self.wildcard(field, [list(t), []]) if is_prefix else self.fuzzy(field, t, options) for t in terms]
             clauses.append(own[0] if len(own) == 1 else q.DisMax(tuple(own)))
         return combine(clauses, options)
@@ -512,12 +400,6 @@ class Leaves:
             raise unsupported(f"a query that analyzes more than {ANALYZED_CHARACTERS_MAX} characters in all fields")
         analyzer = options.analyzer or field.search_analyzer
         assert analyzer is not None
-        if self._text_check is not None:
-            self._text_check.check(field, options.analyzer, text, is_phrase=is_phrase)
-        if self.is_strict and not (is_phrase or analyzer.is_standard):
-            is_exact = options.operator == "and" and not options.synonym_phrases
-            if not is_exact and [*islice(analyzer.paths(text), 1, 2)]:  # Its words would match in any order, or alone.
-                raise unsupported(f"a deletion by a multi-word synonym in [{field.name}], except in a phrase,")
         splits = not analyzer.is_standard and (is_phrase or options.operator == "and" or options.minimum_should_match)
         for terms in analyzer.paths(text) if splits else [analyzer.terms(text)]:
             positions: dict[int, list[str]] = {}
@@ -527,12 +409,6 @@ class Leaves:
 
     def _phrase(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, prefix: bool) -> q.Query:
         """Returns one phrase for each combination of the alternatives at each position."""
-        if self.is_strict:
-            words = [term for terms in positions.values() for term in terms]
-            if options.slop and (prefix or len(words) > 2 or words[0] == words[1]):
-                # tantivy approximates these matches: they can use a word twice, or depend on scoring.
-                raise approximate("[slop] in a phrase other than two different words")
-            exactness.check_phrase(field, [*positions], options.slop, options.analyzer)
         phrases: list[list[tuple[int, str]]] = [[]]
         for position, terms in positions.items():
             self.count_clauses(len(phrases) * len(terms))

@@ -27,19 +27,7 @@ def _sequence_range(first: int, last: int) -> q.Query:
     return q.Range(NODE, first << NODE_BITS, (last + 1 << NODE_BITS) - 1) if first <= last else q.NOTHING
 
 
-def _is_plain_pattern(leaf: q.Unscored) -> bool:
-    """Returns whether a leaf has only names and `*`. OpenSearch resolves `_all` and date math, and has no `?`."""
-    if isinstance(leaf, q.Terms):
-        return not any(str(each)[:1] in "_<" for each in leaf.values)
-    if isinstance(leaf, q.Wildcard):
-        is_literal = not any(None in part or "*" in part for part in leaf.parts)
-        return is_literal and not leaf.ignore_case and leaf.parts[0][:1] not in (["_"], ["<"])
-    return True
-
-
-def _replacement(leaf: q.Unscored, index_names: Collection[str], is_strict: bool) -> q.Query:
-    if is_strict and leaf.field == "k:_index" and not _is_plain_pattern(leaf):
-        raise unsupported("a deletion by a value of [_index] other than a name or a pattern with [*]")
+def _replacement(leaf: q.Unscored, index_names: Collection[str]) -> q.Query:
     match leaf.field[2:], leaf:
         case "_routing", _:
             return q.Boost(q.Routed(q.negated(q.Terms(MARKS, [NESTED_MARK])), leaf), 1, True)
@@ -62,11 +50,11 @@ def _replacement(leaf: q.Unscored, index_names: Collection[str], is_strict: bool
     raise unsupported(f"this query on the metadata field [{leaf.field[2:]}]", QUERY_SHARD)
 
 
-def replace_metadata(query: q.Query, index_names: Collection[str], is_strict: bool) -> q.Query:
+def replace_metadata(query: q.Query, index_names: Collection[str]) -> q.Query:
     """Replaces the leaves on `METADATA`. `index_names` are the name and the aliases of the index."""
 
     def each(clauses: tuple[q.Query, ...]) -> tuple[q.Query, ...]:
-        return tuple(replace_metadata(clause, index_names, is_strict) for clause in clauses)
+        return tuple(replace_metadata(clause, index_names) for clause in clauses)
 
     match query:
         case q.Bool():
@@ -74,9 +62,9 @@ def replace_metadata(query: q.Query, index_names: Collection[str], is_strict: bo
         case q.DisMax():
             return replace(query, queries=each(query.queries))
         case q.Boost():
-            return replace(query, query=replace_metadata(query.query, index_names, is_strict))
+            return replace(query, query=replace_metadata(query.query, index_names))
         case q.BestFuzzy(q.Fuzzy() as fuzzy) if fuzzy.field in _KEYS:
-            return _replacement(fuzzy, index_names, is_strict)
+            return _replacement(fuzzy, index_names)
         case q.Terms() | q.Range() | q.Wildcard() | q.Fuzzy() | q.Regexp() if query.field in _KEYS:
-            return _replacement(query, index_names, is_strict)
+            return _replacement(query, index_names)
     return query

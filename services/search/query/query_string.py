@@ -8,12 +8,11 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from services.search.engine import query as q
-from services.search.errors import QUERY_SHARD, SearchError, approximate, unsupported
-from services.search.mapping.fields import FLAT_TYPES, INTEGER_BITS, Field
+from services.search.errors import QUERY_SHARD, SearchError, unsupported
+from services.search.mapping.fields import Field
 from services.search.mapping.settings import setting_flag
 from services.search.options import Options
 from services.search.query import leaves as build
-from services.search.query.exactness import check_query_string
 from services.search.query.wildcards import normalize_wildcard, wildcard_parts
 
 _Fields: TypeAlias = list[tuple[Field, float]]
@@ -26,8 +25,6 @@ _QUOTED = re.compile(r'"((?:\\.|[^"\\])*)"', re.DOTALL)
 _REGEXP = re.compile(r"/((?:\\/|[^/])*)/")
 _RANGE = re.compile(r'([\[{])\s*("[^"]*"|[^\s"\]}]+)\s+TO\s+("[^"]*"|[^\s"\]}]+)\s*([\]}])')
 _COMPARISON = re.compile(r"([<>]=?)(?!=)((?:\\.|[^\s()^])+)", re.DOTALL)
-_AMBIGUOUS_BOUND = re.compile(r'[\s=]|\*?$|[^"]*"')
-"""An unescaped bound that OpenSearch can read as open, as part of the operator, or with other quotes."""
 _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
 _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
@@ -37,7 +34,6 @@ _ASTERISK = re.compile(r'\*(?![^\s()\[\]{}:^~"!/])')
 _ENDS_WORDS = re.compile(f"[:^~]|{_ASTERISK.pattern}")
 """A token that keeps the preceding word out of a run of plain words."""
 _SPACE = re.compile(r"\s+")
-_ORDINARY_TYPES = ("text", "keyword", "boolean", "ip", "date", "date_nanos", "double", "float", *INTEGER_BITS)
 _KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
 _OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
 
@@ -57,12 +53,7 @@ class _Parser:
         if options.flag("escape"):
             self._text = re.sub(_SPECIAL, r"\\\g<0>", self._text)
         self._at = 0
-        self.has_empty_clause = False
-        self._checked_defaults: set[bool] = set()
-        """The values of `is_all` for which `_check_defaults` has passed."""
-        self._has_one_field = "*" not in str(options.unread.get("default_field") or "*")
-        self._defaults = options.texts("default_field"), options.texts("fields")
-        self.fields, self._all_fields = self._resolve(*self._defaults, is_used=False)
+        self.fields, self._all_fields = self._resolve(options.texts("default_field"), options.texts("fields"))
         self._fuzziness = options.text("fuzziness", "AUTO")
         self._slop = options.integer("phrase_slop", 0, 0, 10_000)
         adds_scores = options.choice("type", ("best_fields", "most_fields"), "best_fields") == "most_fields"
@@ -73,7 +64,6 @@ class _Parser:
         if setting_flag(leaves.mapping.settings, "query_string.lenient"):
             options.unread.setdefault("lenient", True)
         self._analyzes_prefixes = options.flag("analyze_wildcard")
-        self._forbids_leniency = leaves.forbids_leniency(options)
         self._options = replace(
             leaves.match_options(options, "default_operator"),
             prefix_length=options.integer("fuzzy_prefix_length", 0),
@@ -81,16 +71,10 @@ class _Parser:
         )
         if len(self._text) > build.QUERY_TEXT_LENGTH_MAX:
             raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
-        if leaves.is_strict:
-            check_query_string(self._text)
 
-    def _require_exact(self, is_exact: bool, syntax: str) -> None:
-        if self._leaves.is_strict and not is_exact:
-            raise approximate(f"a query string with {syntax}")
-
-    def _resolve(self, names: list[str], patterns: list[str], *, is_used: bool) -> tuple[_Fields, bool]:
+    def _resolve(self, names: list[str], patterns: list[str]) -> tuple[_Fields, bool]:
         """Returns the selected fields, and whether they are all fields. Only `names` can select objects."""
-        fields, is_all = self._leaves.weighted_fields(patterns + names, is_used=is_used)
+        fields, is_all = self._leaves.weighted_fields(patterns + names)
         objects = [(Field(name, _OBJECT, ""), 1.0) for name in names if name and name in self._leaves.mapping.objects]
         return fields + objects, is_all
 
@@ -123,7 +107,6 @@ class _Parser:
             self._leaves.count_clauses()
             if words := self._plain_words():
                 query = self._match(fields, fields is self.fields and self._all_fields, words)
-                self.has_empty_clause |= query is None
                 parts = query.must + query.should if isinstance(query, q.Bool) else [query] if query else []
                 clauses += [("+" if default_and else "", each) for each in parts]
                 continue
@@ -131,14 +114,15 @@ class _Parser:
             self._take(_SPACE)
             modifier = match[0] if (match := self._take(_MODIFIER)) else ""
             self._take(_SPACE)
-            query = self._clause(fields, depth)
-            self.has_empty_clause |= query is None
+            is_negated = modifier not in ("", "+")
+            with self._leaves.negation(is_negated):
+                query = self._clause(fields, depth)
             is_and, is_or = conjunction in ("AND", "&&"), conjunction in ("OR", "||")
             if clauses and clauses[-1][0] != "-" and (is_and or (is_or and default_and)):
                 clauses[-1] = ("+" if is_and else "", clauses[-1][1])
             required = not is_or if default_and else modifier == "+" or is_and
             if query is not None:
-                clauses.append(("-" if modifier not in ("", "+") else "+" if required else "", query))
+                clauses.append(("-" if is_negated else "+" if required else "", query))
         if not clauses:
             return None
         must, should, must_not = (tuple(each for own, each in clauses if own == sign) for sign in ("+", "", "-"))
@@ -162,13 +146,7 @@ class _Parser:
         start = self._at
         if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
             self._take(_SPACE)
-            self._require_exact(word[0] == "*" or not _is_pattern(word[0]), "an unescaped pattern of field names")
-            is_name = word[0][0] not in "+-" and word[0] not in _KEYWORDS
-            self._require_exact(is_name, f"the unescaped field name [{word[0][:100]}]")
-            name, is_used = _unescape(word[0]), not (word[0] == "*" and _ASTERISK.match(self._text, self._at))
-            fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([name], [], is_used=is_used)
-            if is_all and is_used and not self._options.lenient:  # OpenSearch would fail on a field of another type.
-                self._require_exact(self._all_fields, "the field [*] and other default fields")
+            fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([_unescape(word[0])], [])
             if is_all and fields == self.fields:  # A group recognizes the default fields by identity.
                 fields = self.fields
         else:
@@ -182,33 +160,22 @@ class _Parser:
         suffix = self._take(_SUFFIX) if self._text.startswith("~", self._at) else None
         return suffix[2] if suffix else None
 
-    def _check_defaults(self, fields: _Fields, is_all: bool) -> None:
-        """Checks the default fields of a deletion when a clause searches them, which `*` and `NAME:TEXT` do not."""
-        if self._leaves.is_strict and (is_all or fields is self.fields) and is_all not in self._checked_defaults:
-            self._checked_defaults.add(is_all)
-            self._resolve(*((["*"], []) if is_all else self._defaults), is_used=True)
-
     def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:
-        self._check_defaults(fields, is_all)
         fields, queries, has_failed = [pair for pair in fields if pair[0].type != _OBJECT], [], False
         for field, boost in fields:
             try:
                 if (query := make(field)) is not None:
                     queries.append(build.boosted(query, boost))
             except SearchError as error:
-                is_lenient = is_all or self._options.lenient or (len(fields) > 1 and not self._leaves.is_strict)
-                if error.error_type != QUERY_SHARD or not is_lenient or self._forbids_leniency:
+                is_lenient = is_all or self._options.lenient or len(fields) > 1
+                if error.error_type != QUERY_SHARD or not is_lenient:
                     raise
                 has_failed = True
-        if not queries and not has_failed and is_all:
-            self._leaves.reject_skipped_field()
         # A clause without terms is omitted, but an invalid one matches nothing.
         return build.best_of(queries, self._tie_breaker) if queries or has_failed or not fields else None
 
     def _match(self, fields: _Fields, is_all: bool, text: str, kind: str = "match", **changes: Any) -> q.Query | None:
         text, options = _unescape(text), replace(self._options, **changes)
-        # OpenSearch unescapes a term before it looks for a comparison.
-        self._require_exact(kind == "phrase" or not text.startswith(("<", ">")), f"the term [{text[:100]}]")
         if fields is _EXISTS:
             return self._leaves.exists(text)
 
@@ -223,28 +190,19 @@ class _Parser:
 
     def _bounds(self, fields: _Fields) -> dict[str, str] | None:
         if span := self._take(_RANGE):
-            # Lucene reads any other space as part of a bound, and can read the quote as escaped.
-            self._require_exact(not re.search(r'[^\S ]|\\"', span[0]), f"the range {span[0][:100]!a}")
             ends = {"gte" if span[1] == "[" else "gt": span[2], "lte" if span[4] == "]" else "lt": span[3]}
             return {key: self._bound(end) for key, end in ends.items() if end != "*"}
-        if comparison := self._take(_COMPARISON):
-            is_escaped = not re.search(r'["\[\]{}:/~!*?]', re.sub(r"\\.", "", comparison[2]))
-            self._require_exact(is_escaped, f"unescaped characters in [{comparison[0]}]")
-            self._require_exact(fields is not self.fields or self._has_one_field, "a comparison without a field")
+        comparison = self._take(_COMPARISON)
         return {_OPERATORS[comparison[1]]: self._bound(comparison[2])} if comparison else None
 
     def _bound(self, text: str) -> str:
         is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
-        value = _unescape(text[1:-1] if is_quoted else text)
-        self._require_exact(not _AMBIGUOUS_BOUND.match(value) and text[-1] != "\\", f"the bound [{text[:100]}]")
-        return value
+        return _unescape(text[1:-1] if is_quoted else text)
 
     def _normalized(self, field: Field, text: str) -> str:
         return self._leaves.normalized(field, text, self._options.analyzer)
 
     def _range(self, bounds: dict[str, str], field: Field) -> q.Query:
-        is_ordinary = field.declared_type in _ORDINARY_TYPES
-        self._require_exact(bool(bounds) or is_ordinary, f"[* TO *] for the field [{field.name}]")
         if not bounds and field.type == "text" and field.searchable:  # Unlike `*`, `[* TO *]` requires a term.
             return self._leaves.wildcard(field, [[], []])
         return self._leaves.range(
@@ -256,7 +214,6 @@ class _Parser:
         if quoted := self._take(_QUOTED):
             slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)
             if self._quote_suffix and fields:
-                self._check_defaults(fields, is_all)
                 fields = [(leaves.suffixed(field, self._quote_suffix), boost) for field, boost in fields]
             return self._match(fields, is_all, quoted[1], "phrase", slop=slop)
         if (bounds := self._bounds(fields)) is not None:
@@ -267,23 +224,14 @@ class _Parser:
             return on_fields(lambda field: leaves.regexp(field, self._normalized(field, regexp[1])))
         if not (word := self._take(_WORD)) or (text := word[0]) in _KEYWORDS:
             raise self._error("expected a term")
-        self._require_exact(text[0] not in "+-", f"an unescaped sign in [{text}]")
-        self._require_exact(fields is not _EXISTS or not _is_pattern(text), "a pattern after [_exists_]")
         if text == "*":
-            if is_all:  # With `fields`, OpenSearch requires a value in one of them.
-                self._require_exact(not self._defaults[1], "[*] for all fields and the option [fields]")
+            if is_all:
                 return q.All()
-            self._check_defaults(fields, is_all)
-            is_partial = any(field.key in leaves.partial_fields for field, _ in fields)
-            self._require_exact(not is_partial, "[*] for a pattern that selects hidden subfields")
             return build.best_of(
                 [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
             )
-        if not text.strip("*"):
-            self._require_exact(all(field.name != "_index" for field, _ in fields), f"[{text[:100]}] for [_index]")
         if (edits := self._tilde()) is not None:
-            self._require_exact(not _is_pattern(text), "a fuzzy pattern")
-            fuzzy = replace(self._options, fuzziness=edits or self._fuzziness, has_fuzziness=True)
+            fuzzy = replace(self._options, fuzziness=edits or self._fuzziness)
             query = on_fields(lambda field: leaves.fuzzy(field, self._normalized(field, _unescape(text)), fuzzy))
             return query and q.Boost(query, 1.0)  # `minimum_should_match` must not apply to its inner clauses.
         if fields is _EXISTS or not _is_pattern(text):
@@ -296,14 +244,11 @@ class _Parser:
 
     def _pattern(self, field: Field, text: str) -> list[list[str | None]]:
         """Returns a normalized pattern. As in OpenSearch, the query's analyzer does not apply to a keyword."""
-        applies = field.type == "text" or self._leaves.is_strict  # A deletion requires that it has no effect.
-        normalize = partial(self._leaves.normalized, field, own=self._options.analyzer if applies else None)
+        analyzer = self._options.analyzer if field.type == "text" else None
+        normalize = partial(self._leaves.normalized, field, own=analyzer)
         if text[-1] == "*" and not _is_pattern(text[:-1]):
             return [list(normalize(_unescape(text[:-1]))), []] if text[:-1] else [[], []]
-        # For a query string, OpenSearch looks for the pattern among the field's own terms, and never in doc values.
-        has_terms = "index" not in field.hints and field.declared_type not in (*FLAT_TYPES, "wildcard")
-        self._require_exact(has_terms, f"a pattern other than a prefix for the field [{field.name}]")
-        return wildcard_parts(normalize_wildcard(text, normalize, is_strict=self._leaves.is_strict))
+        return wildcard_parts(normalize_wildcard(text, normalize))
 
 
 def with_minimum(query: q.Query, minimum: str) -> q.Query:
@@ -322,9 +267,6 @@ def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     options.integer("max_determinized_states", 0)
     parser = _Parser(leaves, options)
     query = parser.group(parser.fields, 0)
-    if leaves.is_strict and minimum and parser.has_empty_clause:  # Lucene can keep a group with one remaining clause.
-        raise approximate("a query string with [minimum_should_match] and a clause without terms")
     if query is None:
         return q.NOTHING
-    leaves.check_minimum(minimum)
     return with_minimum(query, minimum) if minimum else query

@@ -15,7 +15,6 @@ from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list
 from services.search.plan import Plan
 from services.search.query.dsl import QueryCompiler, in_scope
-from services.search.query.exactness import check_leaves, check_negations
 from services.search.query.inner_hits import nested_inner_hits, with_collapse
 from services.search.query.knn import compile_top_level_knn
 from services.search.query.leaves import BOOST_MAX, boosted
@@ -99,7 +98,7 @@ def compile_search(
 ) -> Plan:
     """Returns the plan for one index. Raises SearchError if the request is invalid or not supported.
 
-    `is_strict` is set if the hits will be deleted. It rejects a query that can have other matches than in OpenSearch.
+    `is_strict` is set if the hits will be deleted. It rejects a query that the search would widen by ignoring a part.
     `whole_source` includes the fields that the mapping excludes from `_source`.
     `aliases` are the further names that a query on `_index` matches. `boost` multiplies the scores.
     `report_size` receives the estimated memory of the plan, without the values that it copies from the request.
@@ -128,9 +127,6 @@ def compile_search(
     # Without the exclusion of nested documents, the index can count from its dictionary and skip low scores.
     skips_scope = mapping.has_nested and _matches_only_roots(mapping, own)
     plan = Plan(index, q.filtered(own, *filters[skips_scope:]), page, post_filter, [], _total_max(options))
-    if is_strict:
-        check_leaves(mapping, plan.query)
-        check_negations(plan.query, compiler.leaves.partial_fields)
     if options.unread:
         if not _COMMON_OPTIONS.issuperset(options.unread):
             plan = _with_rare_options(plan, compiler, options)

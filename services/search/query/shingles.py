@@ -1,10 +1,8 @@
 """The rules for queries on the subfields that a `search_as_you_type` field generates."""
 
-from services.search.errors import unsupported
 from services.search.mapping.field_definitions import PREFIX_LENGTH_MAX
 from services.search.mapping.fields import Field
 from services.search.mapping.mapping import Mapping
-from services.search.query.exactness import check_indexed
 
 _TYPE = "search_as_you_type"
 _PREFIXES = "._index_prefix"
@@ -27,22 +25,3 @@ def prefix_pattern(mapping: Mapping, field: Field, prefix: list[str | None]) -> 
         if utf16_length <= PREFIX_LENGTH_MAX or field is prefixes:
             return prefixes, [prefix or [None]]
     return field, [prefix, []]
-
-
-def require_standard_analyzer(mapping: Mapping, field: Field) -> None:
-    """Rejects a deletion by shingles that can contain stop words or synonyms, for which OpenSearch has other terms."""
-    parent = _parent(mapping, field)
-    if parent is not None and not all(each and each.is_standard for each in (parent.analyzer, parent.search_analyzer)):
-        raise unsupported(f"a deletion by [{field.name}] with an analyzer other than [standard]")
-
-
-def check_selection(mapping: Mapping, fields: list[Field]) -> None:
-    """Rejects a deletion by subfields whose matches differ in OpenSearch, unless `fields` includes their parent."""
-    names = {field.name for field in fields}
-    for field in fields:
-        if (parent := _parent(mapping, field)) is not None and parent.name not in names:
-            if field.name.endswith(_PREFIXES):
-                raise unsupported(f"a deletion by the subfield [{field.name}]")
-            require_standard_analyzer(mapping, field)
-        if parent is not None:
-            check_indexed(parent)

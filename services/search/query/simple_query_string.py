@@ -44,9 +44,7 @@ class _Parser:
     def __init__(self, leaves: build.Leaves, options: Options) -> None:
         self._leaves = leaves
         self._fields, is_all = leaves.weighted_fields(options.texts("fields"))
-        self._aliased = {*leaves.mapping.aliases.values()} if leaves.is_strict else set()
-        is_forbidden = leaves.forbids_leniency(options)
-        self._is_lenient = options.flag("lenient", is_all) and not is_forbidden
+        self._is_lenient = options.flag("lenient", is_all)
         self._analyzes_prefixes = options.flag("analyze_wildcard")
         self._quote_suffix = options.text("quote_field_suffix", "")
         flags = _enabled_flags(options.get("flags"))
@@ -141,27 +139,13 @@ class _Parser:
                 if error.error_type != QUERY_SHARD or not self._is_lenient:
                     raise
                 queries.append(q.NOTHING)
-        if not queries:
-            self._leaves.reject_skipped_field()
         return build.best_of(queries, tie_breaker) if queries or not self._fields else None
 
     def _quoted(self, text: str, slop: int) -> q.Query | None:
-        if slop and self._leaves.is_strict:
-            raise unsupported("a deletion by a [simple_query_string] with slop")
         leaves, options = self._leaves, replace(self._options, slop=min(slop, 10_000))
         return self._on_fields(
             lambda f: leaves.match(leaves.suffixed(f, self._quote_suffix), text, options, "phrase"), 0
         )
-
-    def _analyzed_prefix(self, field: Field, text: str) -> q.Query | None:
-        if field.name in self._aliased:  # OpenSearch matches nothing if the query names the alias.
-            raise unsupported(f"a deletion by an analyzed prefix in the field [{field.name}], which has an alias,")
-        if self._leaves.is_strict and "index" in field.hints:  # OpenSearch does not search doc values for it.
-            raise unsupported(f"a deletion by an analyzed prefix in the field [{field.name}] with [index: false]")
-        query = self._leaves.analyzed_prefix(field, text, self._options)
-        if query is None and self._leaves.is_strict:  # A search omits the clause. In OpenSearch it matches nothing.
-            raise unsupported(f"a deletion by the prefix [{text}], which the analyzer removes,")
-        return query
 
     def _word(self, token: str, edits: int | None) -> q.Query | None:
         leaves, text, options = self._leaves, self._unescape(token), self._options
@@ -177,7 +161,7 @@ class _Parser:
         elif edits is not None or not is_prefix:
             return self._on_fields(lambda field: leaves.match(field, text, options))
         elif self._analyzes_prefixes:
-            query = self._on_fields(lambda field: self._analyzed_prefix(field, text[:-1]))
+            query = self._on_fields(lambda field: leaves.analyzed_prefix(field, text[:-1], options))
         else:
             query = self._on_fields(
                 lambda field: leaves.wildcard(field, [list(leaves.normalized(field, text[:-1], options.analyzer)), []])
@@ -190,9 +174,6 @@ def parse_simple_query_string(leaves: build.Leaves, options: Options) -> q.Query
     text, minimum = options.text("query"), options.text("minimum_should_match", "").strip()
     if len(text) > build.QUERY_TEXT_LENGTH_MAX:
         raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
-    if leaves.is_strict and '"~' in text:
-        raise unsupported("a deletion by a [simple_query_string] with slop")
     parser = _Parser(leaves, options)
     query = q.All() if text.strip() == "*" else parser.group(text, 0)[0] or q.NOTHING
-    leaves.check_minimum(minimum)
     return with_minimum(query, minimum) if minimum else query

@@ -4,7 +4,6 @@ import re
 from collections.abc import Callable
 
 from services.search.engine.deadline import check_deadline
-from services.search.query import exactness
 
 PATTERN_LENGTH_MAX = 1000
 _WILDCARD_PIECE = re.compile(r"\\.?|([^\\*?]+)", re.DOTALL)
@@ -22,17 +21,14 @@ def wildcard_parts(pattern: str) -> list[list[str | None]]:
     return parts
 
 
-def normalize_wildcard(pattern: str, normalize: Callable[[str], str], *, is_strict: bool) -> str:
+def normalize_wildcard(pattern: str, normalize: Callable[[str], str]) -> str:
     """Normalizes each literal part of a pattern. As in OpenSearch, an escaped character remains as it is."""
 
     def convert(piece: re.Match[str]) -> str:
         if not piece[1]:
             return piece[0]
         check_deadline()
-        normalized = normalize(piece[1])
-        if is_strict:
-            exactness.check_literal_part(piece[1], normalized)
-        return normalized
+        return normalize(piece[1])
 
     if len(pattern) > 2 * PATTERN_LENGTH_MAX:  # It is rejected later, and can have too many parts.
         return pattern

@@ -13,9 +13,7 @@ from services.search.mapping.analysis import FORMAT, FORMAT_SETTING, Analysis
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.patterns import PATTERNS_MAX, Pattern, evict_compiled_patterns
-from services.search.mapping.reference_analysis import Approximate, check_pattern_text, reference_terms
 from services.search.mapping.settings import merge_settings
-from services.search.query.exactness import current_analyzer
 
 FIRST_FORMAT = {"number_of_shards": "1"}
 
@@ -229,7 +227,7 @@ def test_synonym_rules_are_analyzed_as_in_opensearch(preceding, rule, expected):
     analyzer = Mapping({}, {}).analysis.build(
         chain(preceding, {"type": "synonym", "synonyms": [rule], "lenient": True})
     )
-    assert {term for term, _ in reference_terms(analyzer, "cat")} == expected
+    assert {term for term, _ in analyzer.terms("cat")} == expected
 
 
 @pytest.mark.parametrize("rule", ["#cat => dog", "a, b\ncat, dog"])
@@ -238,39 +236,11 @@ def test_the_first_format_reads_an_entry_as_one_synonym_rule(rule):
     mapping = Mapping({**FIRST_FORMAT, "analysis": {"analyzer": analyzers}}, {})
     analyzer = mapping.analysis.analyzer("own")
     assert "dog" in dict(analyzer.terms("a cat"))
-    with pytest.raises(Approximate, match="first index format"):
-        current_analyzer(mapping, analyzer)
-
-
-@pytest.mark.parametrize(
-    "definition",
-    [
-        chain({"type": "keep", "keep_words": ["#cat"]}),
-        chain({"type": "keyword_marker", "keywords": ["#cats"]}),
-        chain({"type": "word_delimiter", "protected_words": ["#cat"]}),
-        chain({"type": "stemmer_override", "rules": ["#cat => x"]}),
-        chain(char_filter=[{"type": "mapping", "mappings": ["cat => x\ndog => y"]}]),
-        chain({"type": "synonym", "synonyms": ["cat\xa0=> x"]}, tokenizer="whitespace"),
-        chain({"type": "synonym", "synonyms": ["# Animals\ncat, dog"]}),
-        chain("stop", {"type": "synonym", "synonyms": ["the, cat, dog"], "expand": False, "lenient": True}),
-        chain({"type": "synonym", "synonyms": ["cat, kitten"]}, {"type": "synonym", "synonyms": ["cat => x"]}),
-        chain({"type": "synonym_graph", "synonyms": ["a, b"]}, {"type": "synonym_graph", "synonyms": ["a, cat"]}),
-    ],
-)
-def test_a_list_that_opensearch_reads_differently_is_approximate(definition):
-    with pytest.raises(Approximate):
-        reference_terms(Mapping({}, {}).analysis.build(definition), "cat")
 
 
 def test_a_replacement_can_refer_to_a_group_of_two_digits():
     replace = {"type": "pattern_replace", "pattern": "(.)" * 10, "replacement": "$10-$11-$100"}
     assert Analysis({}).build({"tokenizer": "keyword", "filter": [replace]}).terms("abcdefghij") == [("j-a1-j0", 0)]
-
-
-def test_a_synonym_rule_without_effect_is_the_same_in_both_formats():
-    analyzers = {"own": chain({"type": "synonym", "synonyms": ["tv, television", "laptop"]})}
-    mapping = Mapping({**FIRST_FORMAT, "analysis": {"analyzer": analyzers}}, {})
-    assert current_analyzer(mapping, mapping.analysis.analyzer("own")).terms("laptop") == [("laptop", 0)]
 
 
 def test_a_pattern_is_compiled_again_after_an_eviction():
@@ -279,13 +249,9 @@ def test_a_pattern_is_compiled_again_after_an_eviction():
     assert pattern.matches("aa")
 
 
-def test_patterns_are_truncated_and_an_uncertain_case_is_approximate():
+def test_patterns_are_truncated():
     analyzer = Mapping({}, {}).analysis.build(chain({"type": "truncate", "length": 3}, "uppercase"))
     assert analyzer.normalize("street") == "STR"
-    with pytest.raises(Approximate):
-        check_pattern_text(analyzer, "maß")
-    with pytest.raises(Approximate, match="outer spaces"):
-        check_pattern_text(Mapping({}, {}).analysis.build(chain("trim")), "new ")
 
 
 @pytest.mark.parametrize("option", [{"tokenizer": "keyword"}, {"filter": ["reverse"]}, {" stopwords": "_english_"}])

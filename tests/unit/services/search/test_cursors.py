@@ -85,10 +85,8 @@ def test_many_field_patterns_leave_the_event_loop_and_end_at_the_time_limit(is_d
         compile_on_many_fields(query, is_deletion=is_deletion, now_s=count().__next__)
 
 
-@pytest.mark.parametrize(
-    "query", [{"exists": {"field": "*" * 3000 + "x"}}, {"bool": {"should": [{"exists": {"field": "t*x"}}] * 100}}]
-)
-def test_long_and_repeated_patterns_leave_the_event_loop(query):
+def test_a_long_pattern_leaves_the_event_loop():
+    query = {"exists": {"field": "*" * 3000 + "x"}}
     with pytest.raises(ThreadRequired):
         WorkBudget(asyncio.Lock()).run_inline(lambda: compile_on_many_fields(query, is_deletion=True))
 

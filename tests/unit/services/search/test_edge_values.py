@@ -1,7 +1,6 @@
 """Placeholder dates, extreme numbers, irregular capitals and synonyms with punctuation."""
 
 import json
-from contextlib import nullcontext
 
 import pytest
 
@@ -301,54 +300,11 @@ def test_a_normalizer_changes_only_the_literal_parts_of_a_pattern(query, parts):
         {"format_version": "2", "analysis": analysis}, {"properties": {"v": {"type": "keyword", "normalizer": "own"}}}
     )
     assert repr(parts) in repr(compile_search("a", mapping, {"query": query}, 0).query)
-    for pattern in "new *", "-*":
-        with pytest.raises(SearchError, match="trims or removes"):
-            compile_search("a", mapping, {"query": {"wildcard": {"v": pattern}}}, 0, is_strict=True)
-
-
-@pytest.mark.parametrize(
-    ("filters", "text", "is_exact"),
-    [
-        (["rules", "stop"], "it jobs", False),
-        (["rules", "stop"], "the jobs", True),
-        (["rules", "porter_stem"], "it jobs", True),
-        (["parts"], "free wi-fi map", False),
-        (["parts"], "free map", True),
-        (["parts", "rules"], "it jobs", True),
-    ],
-)
-def test_a_deletion_by_phrase_needs_an_unchanged_token_graph(filters, text, is_exact):
-    analysis = {
-        "filter": {
-            "rules": {"type": "synonym_graph", "synonyms": ["it, information technology"]},
-            "parts": {"type": "word_delimiter_graph", "preserve_original": True},
-        },
-        "analyzer": {"own": {"tokenizer": "whitespace", "filter": filters}},
-    }
-    field = {"type": "text", "analyzer": "whitespace", "search_analyzer": "own"}
-    mapping = Mapping({"format_version": "2", "analysis": analysis}, {"properties": {"v": field}})
-    with nullcontext() if is_exact else pytest.raises(SearchError, match="several"):
-        compile_search("a", mapping, {"query": {"match_phrase": {"v": text}}}, 0, is_strict=True)
 
 
 async def test_ignore_above_applies_to_numbers_and_booleans(load):
     index = await load({"type": "keyword", "ignore_above": 4}, [12345, 1234, 1.125, False, True])
     assert {each["key"] for each in (await aggregate(index, terms={"field": "v"}))["buckets"]} == {"1234", "true"}
-
-
-def test_a_deletion_needs_a_value_that_a_second_normalization_keeps():
-    analysis = {"normalizer": {"own": {"filter": ["lowercase", "german_normalization"]}}}
-    field = {"type": "keyword", "normalizer": "own"}
-    mapping = Mapping({"format_version": "2", "analysis": analysis}, {"properties": {"v": field}})
-    compile_search("a", mapping, {"query": {"match": {"v": "Böse"}}}, 0, is_strict=True)
-    compile_search("a", mapping, {"query": {"term": {"v": "Böen"}}}, 0, is_strict=True)
-    named = [
-        {kind: {"query": "Böen", "fields": ["v"]}} for kind in ("query_string", "simple_query_string", "multi_match")
-    ]
-    named.append({"simple_query_string": {"query": "Böen*", "fields": ["v"]}})
-    for query in {"match": {"v": "Böen"}}, {"match_phrase": {"v": "Böen"}}, *named:
-        with pytest.raises(SearchError, match="changes again"):
-            compile_search("a", mapping, {"query": query}, 0, is_strict=True)
 
 
 @pytest.mark.parametrize(
@@ -378,23 +334,6 @@ def test_a_date_can_end_with_a_zone_except_in_the_first_format():
 
 
 @pytest.mark.parametrize(
-    ("kind", "bound"),
-    [
-        ("text", "now-30d"),
-        ("text", "2024-01-02"),
-        ("text", 1700000000000),
-        ("keyword", "now"),
-        ("date", "2024-01-02T10:00CET"),
-    ],
-)
-def test_a_deletion_rejects_a_date_that_a_field_can_read_differently(kind, bound):
-    mapping, body = Mapping({}, {"properties": {"v": {"type": kind}}}), {"query": {"range": {"v": {"lt": bound}}}}
-    compile_search("a", mapping, body, 0)
-    with pytest.raises(SearchError, match="date"):
-        compile_search("a", mapping, body, 0, is_strict=True)
-
-
-@pytest.mark.parametrize(
     ("text", "expected"),
     [
         ("2026-11-24T02:15||-30d", "2026-10-25T01:15Z"),
@@ -406,11 +345,3 @@ def test_date_math_keeps_its_offset_in_a_repeated_hour(text, expected):
     assert parse_date_math(text, DEFAULT_FORMAT, time_zone("Europe/Paris"), False, 0) == parse_date(
         expected, DEFAULT_FORMAT
     )
-
-
-def test_a_deletion_rejects_a_basic_date_with_a_time_zone():
-    mapping = Mapping({}, {"properties": {"v": {"type": "date", "format": "basic_date"}}})
-    with pytest.raises(SearchError, match="the date"):
-        compile_search(
-            "a", mapping, {"query": {"range": {"v": {"lt": "20240229", "time_zone": "-05:00"}}}}, 0, is_strict=True
-        )

@@ -137,8 +137,8 @@ async def matches(index, query):
     return "".join(sorted(hit["_id"] for hit in (await index.search({"query": query}))["hits"]["hits"]))
 
 
-def compiler(*, is_strict=False, **settings):
-    return QueryCompiler(Mapping(settings, INDEX["mappings"]), 0, is_strict=is_strict)
+def compiler(**settings):
+    return QueryCompiler(Mapping(settings, INDEX["mappings"]), 0)
 
 
 async def test_matches(index):
@@ -186,37 +186,6 @@ def test_invalid_queries_name_their_cause():
     ]:
         with pytest.raises(SearchError, match=reason):
             compiler().compile(query)
-
-
-def test_a_write_rejects_queries_that_can_select_more_than_in_opensearch():
-    constant = {"properties": {"kind": {"type": "constant_keyword", "value": "a"}, "link": JOIN}}
-    mapping = Mapping({}, constant).merged(INDEX["mappings"])
-    for query in (
-        like("a"),
-        rule(words("a")),
-        near("a", "b"),
-        simple('"a b"~2'),
-        simple("a~", fuzzy_max_expansions=2),
-        simple("fox of*", analyzer="english", default_operator="and", analyze_wildcard=True),
-        simple("a*", fields=["kind"], analyze_wildcard=True),
-        regexp("[^k]", case_insensitive=True),
-        {"multi_match": {"query": "a b", "fields": ["text"], "type": "bool_prefix", "slop": 1}},
-        {"geo_polygon": {"place": {"points": ["0,0", "5,5", "10,10"]}}},
-        regexp("@", flags_value=255, flags="NONE"),
-        {"term": {"link#question": "1"}},
-        {"exists": {"field": "link#question"}},
-        {"term": {"kind": "*"}},
-        {"term": {"_index": "_all"}},
-        {"terms": {"_index": ["<things>"]}},
-        {"prefix": {"_index": "*"}},
-        {"wildcard": {"_index": "?"}},
-        {"query_string": {"query": "/a[/", "fields": ["text", "code"]}},
-    ):
-        QueryCompiler(mapping, 0).compile(query)
-        with pytest.raises(SearchError, match=r"a deletion|invalid regular expression"):
-            QueryCompiler(mapping, 0, is_strict=True).compile(query)
-    for query in ({"term": {"kind": "a"}}, {"wildcard": {"_index": "*s"}}, {"query_string": {"query": "code:/a+/"}}):
-        QueryCompiler(mapping, 0, is_strict=True).compile(query)
 
 
 def test_exists_is_rejected_for_a_binary_field_of_the_first_format():

@@ -13,7 +13,6 @@ from services.search.engine import computed
 from services.search.engine.real.index import TantivyIndexes
 from services.search.engine.simulated import SimulatedIndexes
 from services.search.errors import SearchError
-from services.search.query.request import compile_search
 from tests.unit.services.search.local_index import LocalIndex
 from tests.unit.services.search.scoring_generator import DEFINITION, PROPERTIES, ScoringGenerator
 
@@ -127,9 +126,6 @@ async def test_invalid_queries_are_rejected(index):
     for query, reason in ERRORS:
         with pytest.raises(SearchError, match=reason):
             await scores(index, query)
-    for query in (SCORES[2][0], SCORES[-1][0]):
-        with pytest.raises(SearchError, match="a deletion"):
-            compile_search("a", index.mapping, {"query": query}, 0, is_strict=True)
 
 
 async def test_random_scores_depend_on_the_seed_and_the_field(index):
