@@ -14,7 +14,7 @@ from cluster.deployment.catalog import SERVICES
 from orrery.cluster_arguments import add_cluster_arguments
 from orrery.command_parser import COMPLETE, CONTROLLER, LazyCommandParser, keep_abbreviations
 from plugin.arguments import add_data_dir
-from plugin.local.discovery import DATA_DIR, ParentCluster
+from plugin.local.discovery import ParentCluster
 
 COMMANDS = {
     "init": ("orrery.init.command", "write orrery.toml, optionally from a compose file"),
@@ -39,6 +39,10 @@ COMMANDS = {
 """Commands whose own module declares their arguments and runs them, with their summaries."""
 OPERATOR_COMMANDS = ("users", "requests", "fault", "backup", "restore", "recover", "chaos", "add", "remove")
 """The commands that read or change a cluster's data with its key, regardless of ORRERY_TOKEN."""
+READING_COMMANDS = ("env", "status", "logs")
+"""The cluster commands that root runs as itself. It runs the others as the user who owns the cluster."""
+STOPPING_COMMANDS = ("down", "stop", "kill", "reset")
+"""The cluster commands that also work if the cluster's owner cannot read root's installation of Orrery."""
 SERVICE_GROUP = "Use the services"
 GROUPS = {
     "Run a local cluster": ("init", "up", "run", "env", "status", "logs", "requests", "down", "reset"),
@@ -133,17 +137,7 @@ def _run_command(command: str, options: dict[str, object]) -> int:
             return config(**options)  # type: ignore[arg-type]  # names and types are those of command_parser
         run = cast("Callable[..., int] | None", options.pop("run", None))
         if run is None:
-            from plugin.local.state import ClusterDirectory
-
-            data_dir = cast("str", options.pop("data_dir"))
-            if isinstance(data_dir, ParentCluster) and command == "reset" and options["yes"]:
-                raise OperatorError(
-                    f"there is no cluster in this directory; to wipe the one in {data_dir}, name it with --data-dir", 2
-                )
-            if isinstance(data_dir, ParentCluster) and command == "up":
-                print_error(f"using the cluster in {data_dir}; `--data-dir {DATA_DIR}` creates one in this directory")
-            directory = ClusterDirectory(data_dir)
-            run = partial(getattr(import_module(f"orrery.{MODULES.get(command, 'commands')}"), command), directory)
+            run = _load_cluster_command(command, cast("str", options.pop("data_dir")), options)
         return int(run(**options))
     except OperatorError as error:
         print_error(str(error))
@@ -157,6 +151,26 @@ def _run_command(command: str, options: dict[str, object]) -> int:
         else:
             raise
         return 1
+
+
+def _load_cluster_command(command: str, data_dir: str, options: dict[str, object]) -> Callable[..., int]:
+    """Returns the function of a command that takes the cluster's directory. Raises OperatorError."""
+    from plugin.errors import OperatorError
+    from plugin.local.state import ClusterDirectory
+
+    directory = ClusterDirectory(data_dir)
+    if isinstance(data_dir, ParentCluster) and command == "reset" and options["yes"]:
+        raise OperatorError(
+            f"there is no cluster in this directory; to wipe the one in {data_dir}, name it with --data-dir", 2
+        )
+    if isinstance(data_dir, ParentCluster) and command == "up":
+        from orrery.parent_cluster import up_in_subdirectory
+
+        return partial(up_in_subdirectory, directory)
+    function = getattr(import_module(f"orrery.{MODULES.get(command, 'commands')}"), command)
+    if command not in READING_COMMANDS:
+        directory.become_owner(imports_modules=command not in STOPPING_COMMANDS)
+    return partial(function, directory)
 
 
 def command_parser() -> argparse.ArgumentParser:

@@ -49,12 +49,14 @@ def local_cluster(directory: ClusterDirectory) -> SourceCluster:
     """Returns the cluster in a local directory. Raises OperatorError if there is none."""
     state = directory.require_state()
     require_running_cluster(directory, state)
-    directory.require_owner()
     nodes = cluster_nodes(state)
     client_net = create_client_net(nodes[0].client_certificate or ())
     net = create_authenticated_net(client_net, str(directory.root))
     api_net = _as_root(client_net, str(directory.membership_keys))
-    identity = cluster_identity(nodes, net, [directory.data_path(node.name) for node in nodes])
+    with directory.owner_permissions():
+        identity = cluster_identity(nodes, net, [directory.data_path(node.name) for node in nodes])
+    # Root's temporary files must not be in a directory that another user controls.
+    scratch = None if directory.other_owner() else directory.data_path(BACKUP_SCRATCH)
     is_secure = bool(state.certificates)
     record = BackedUpCluster(
         state.cluster_token,
@@ -65,7 +67,7 @@ def local_cluster(directory: ClusterDirectory) -> SourceCluster:
         identity,
         bool(state.users_keys_file),
     )
-    return SourceCluster(record, nodes, net, directory.data_path(BACKUP_SCRATCH), directory.secrets, api_net=api_net)
+    return SourceCluster(record, nodes, net, scratch, directory.secrets, api_net=api_net)
 
 
 def discover_cluster(registries: str) -> SourceCluster:

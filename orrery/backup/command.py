@@ -1,6 +1,7 @@
 """`orrery backup`: creates, lists, verifies and removes backups."""
 
 import argparse
+import os
 import re
 import shlex
 from pathlib import Path
@@ -115,6 +116,8 @@ def run(
     if secrets_dir is not None and not Path(secrets_dir).is_dir():
         raise OperatorError(f"--secrets-dir: {secrets_dir} is not a directory", code=2)
     read_passphrase(passphrase_file)
+    if registry is None and _switch_to_owner(data_dir, to, passphrase_file):
+        passphrase_file = None
 
     from orrery.backup.cluster import discover_cluster, local_cluster
     from orrery.backup.create import create_backup
@@ -150,6 +153,25 @@ def run(
         if every is None:
             return 0
         time.sleep(max(0.0, began_s + wait_s - time.monotonic()))
+
+
+def _switch_to_owner(data_dir: str, to: str, passphrase_file: str | None) -> bool:
+    """Makes root the cluster's owner if the repository is that user's folder, in which the user also makes backups.
+
+    Returns whether it did. The passphrase is then in the environment, because its file may be readable only by root.
+    """
+    from net.s3.client.urls import is_s3_url
+    from orrery.backup.repository import PASSPHRASE_VARIABLE, read_passphrase
+    from plugin.local.state import ClusterDirectory
+
+    directory = ClusterDirectory(data_dir)
+    owner = directory.other_owner()
+    if owner is None or is_s3_url(to) or not owner.owns(Path(to)):
+        return False
+    passphrase = read_passphrase(passphrase_file)
+    directory.become_owner()
+    os.environ[PASSPHRASE_VARIABLE] = os.fsdecode(passphrase or b"")
+    return True
 
 
 def split_service_names(services: str) -> list[str]:

@@ -75,6 +75,7 @@ def run(
         print(line, file=stream, flush=True)
 
     home = ClusterDirectory(data_dir)
+    home.become_owner()
     with (
         _target_cluster(home, services, losses, print_line) as directory,
         tempfile.TemporaryDirectory(prefix="orrery-chaos-backup-") as scratch,

@@ -62,7 +62,7 @@ def run(advertise_kafka: str | None, insecure: bool, data_dir: str) -> int:
     if advertise_kafka is not None:
         if "broker" not in directory.require_state().services:
             raise OperatorError("this container does not run Kafka; add kafka to ORRERY_SERVICES")
-        directory.require_owner()
+        directory.become_owner()
         _advertise_kafka(directory, advertise_kafka, "--advertise-kafka")
         return 0
     if not insecure:

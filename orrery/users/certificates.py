@@ -40,7 +40,6 @@ def issue_certificate(
             "only a cluster of `orrery up --secure` has a certificate authority; with another authority, "
             "assign its certificate with `orrery users certificates add`"
         )
-    directory.require_owner()
     from orrery.certificates import CertificateAuthority  # A large library that the other subcommands do not need.
 
     label = "".join(each if each.isascii() and each.isalnum() else "_" for each in user[:USER_CHARACTERS_MAX])
@@ -48,6 +47,9 @@ def issue_certificate(
     folder = Path(out).absolute() if out else directory.certificates / "users"
     if folder.exists() and not folder.is_dir():
         raise OperatorError(f"--out: {folder} is not a directory", code=2)
+    owner = directory.other_owner()
+    if owner is not None and owner.owns(folder):
+        directory.become_owner()
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     authority = CertificateAuthority(directory.certificates)
     files = authority.issue_for_client(common_name, folder)

@@ -115,5 +115,6 @@ def client_variables_with_secrets(directory: ClusterDirectory, state: ClusterSta
     for service in services_with_module("operations.environment"):
         if service in state.services:
             module = import_service_module(service, "operations.environment")
-            variables |= module.derived_variables(state, variables, certificate)
+            with directory.owner_permissions():  # With TLS, it writes files.
+                variables |= module.derived_variables(state, variables, certificate)
     return variables

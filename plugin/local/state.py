@@ -8,12 +8,13 @@ import json
 import os
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Literal, cast
 
 from plugin.errors import OperatorError
+from plugin.local.accounts import Account
 from plugin.local.liveness import is_alive, is_process_of_root, is_process_suspended
 from plugin.local.locks import hold_command_lock, wait_for_release
 from runtime.platform import sync_file
@@ -226,18 +227,31 @@ class ClusterDirectory:
         document |= state.unknown
         write_atomically(self.state_file, json.dumps(document, indent=2) + "\n")
 
-    def require_owner(self) -> None:
-        """Raises OperatorError if root is about to change another user's cluster, which could then not read it."""
-        with suppress(OSError):
-            if os.geteuid() != 0 or not (owner := self.state_file.stat().st_uid):
-                return
-            if _owner_of_new_files(self.root) == owner:
-                return
-            nodes = self.require_state().nodes.values()
-            if not any(is_alive(node.pid, node.start) and is_process_of_root(node.pid) for node in nodes):
-                raise OperatorError(
-                    f"the cluster in {self.root} belongs to user {owner}; run this command as that user"
-                )
+    def other_owner(self) -> Account | None:
+        """Returns the cluster's owner if this process is root and must act as that user, or else None."""
+        if os.geteuid() != 0:
+            return None
+        try:
+            owner = Account.of_file(self.state_file)
+        except OSError:
+            return None
+        if owner.uid == 0 or _owner_of_new_files(self.root) == owner.uid:
+            return None
+        nodes = self.require_state().nodes.values()
+        runs_as_root = any(is_alive(node.pid, node.start) and is_process_of_root(node.pid) for node in nodes)
+        return None if runs_as_root else owner
+
+    def become_owner(self, *, imports_modules: bool = True) -> None:
+        """Switches root to the user who owns the cluster, for the rest of this process. Raises OperatorError."""
+        if owner := self.other_owner():
+            if imports_modules:
+                owner.require_readable_installation()
+            owner.become()
+
+    def owner_permissions(self) -> AbstractContextManager[None]:
+        """Returns a context in which root accesses files as the user who owns the cluster."""
+        owner = self.other_owner()
+        return nullcontext() if owner is None else owner.permissions()
 
     def _reject_invisible_processes(self) -> None:
         """Raises OperatorError if the nodes run, but not in this process's PID namespace."""
@@ -261,11 +275,11 @@ class ClusterDirectory:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Holds the lock that serializes changes to this cluster.
+        """Holds the lock that serializes changes to this cluster. Root becomes the cluster's owner first.
 
-        Raises OperatorError on timeout, and if the cluster is another user's or runs in another container.
+        Raises OperatorError on timeout, and if the cluster runs in another container.
         """
-        self.require_owner()
+        self.become_owner()
         with hold_command_lock(self.lock_file):
             self._reject_invisible_processes()
             yield

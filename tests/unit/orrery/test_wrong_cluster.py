@@ -140,19 +140,13 @@ def test_a_redis_url_without_a_port_names_the_standard_port(cluster):
         check_given_address(str(cluster.directory.root), "cache", "REDIS_URL", "redis://localhost/0")
 
 
-def test_root_does_not_change_another_users_cluster(cluster, monkeypatch, capsys):
+def test_root_stops_its_own_processes_in_another_users_directory(cluster, monkeypatch):
     assert cluster.up("--profile", "small") == 0
-    monkeypatch.setattr("plugin.local.state.is_process_of_root", lambda _: False)
-    if os.geteuid() != 0:
-        monkeypatch.setattr("plugin.local.state._owner_of_new_files", lambda _: 0)
     if os.geteuid() == 0:
         os.chown(cluster.directory.state_file, 10379, -1)
+    else:
+        monkeypatch.setattr("plugin.local.state._owner_of_new_files", lambda _: 0)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    pid = cluster.pid("kv-1")
-    for command in (["restart"], ["down"], ["kill", "kv-1"], ["reset", "--yes"], ["backup", "saved"]):
-        assert cluster.run(*command) == 1
-        assert "run this command as that user" in capsys.readouterr().err
-    assert cluster.pid("kv-1") == pid
     monkeypatch.setattr("plugin.local.state.is_process_of_root", lambda _: True)
     owner = cluster.directory.state_file.stat().st_uid
     assert cluster.run("down") == 0
