@@ -1,6 +1,6 @@
 """The catalog of services. To add one, create its folder in `services/` and list its name here."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from importlib import import_module, util
 from types import ModuleType
 from typing import TYPE_CHECKING, cast
@@ -87,18 +87,34 @@ def all_services() -> list[str]:
 
 
 def require_installed(spec: ServiceSpec, *, is_alone: bool = False) -> None:
-    """Raises ValueError with the install command if one of the service's optional dependencies is missing.
+    """Installs the service's extra if it is missing and this is a checkout's environment. Otherwise raises ValueError
+    with the install command.
 
     `is_alone` says that the service has only one process.
     """
     if is_alone and spec.runs_external_server:
         return
-    if missing := [module for module in spec.extra_modules if not _module_exists(module)]:
-        raise ValueError(
-            f"{spec.name} needs {', '.join(missing)}, which is not installed; "
-            f"in the Orrery checkout, run `make setup-runtime SERVICES={spec.name}`, "
-            f'`uv tool install ".[{spec.name}]"` or `pip install ".[{spec.name}]"`, depending on how you installed it'
-        )
+    if problem := find_missing_extra(spec.name, spec.extra_modules, installs=True):
+        raise ValueError(f"{spec.name} needs {problem}")
+
+
+def find_missing_extra(extra: str, modules: Sequence[str], *, installs: bool) -> str:
+    """Returns the names of the modules that are missing with the extra's install command, or an empty string.
+
+    With `installs`, it first tries to install the extra.
+    """
+    if installs and not all(map(_module_exists, modules)):
+        from runtime.real.extras import install_extra  # Imported lazily: every command loads the catalog.
+
+        install_extra(extra)
+    missing = [module for module in modules if not _module_exists(module)]
+    if not missing:
+        return ""
+    return (
+        f"{', '.join(missing)}, which is not installed; "
+        f"in the Orrery checkout, run `make setup-runtime SERVICES={extra}`, "
+        f'`uv tool install ".[{extra}]"` or `pip install ".[{extra}]"`, depending on how you installed it'
+    )
 
 
 def find_spec(name: str) -> ServiceSpec:

@@ -1,9 +1,10 @@
-"""Checks the makefiles in a checkout whose path contains a space. It only prints their commands."""
+"""Checks the makefiles in a checkout whose path contains a space. It installs no packages."""
 
 import re
 import shlex
 import shutil
 import subprocess
+import sys
 import tomllib
 from dataclasses import replace
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from cluster.deployment.catalog import SERVICES, require_installed
+from runtime.real import extras
 
 ROOT = Path(__file__).parents[2]
 
@@ -200,6 +202,32 @@ def test_the_error_for_a_missing_extra_names_the_target_that_installs_it(checkou
         require_installed(replace(SERVICES["search"], extra_modules=("absent_module",)))
     checkout.record_installed("base", "proto")
     assert checkout.installed_locks(*str(error.value).split("`")[1].split()[1:]) == ["extras/search"]
+
+
+@pytest.mark.parametrize("is_checkouts_environment", [True, False])
+def test_a_missing_extra_is_installed_only_into_the_checkouts_environment(
+    checkout, is_checkouts_environment, monkeypatch, capfd
+):
+    checkout.record_installed("base", "proto")
+    packages = checkout.path / ".venv/lib"
+    packages.mkdir()
+    (checkout.path / "tools").unlink()
+    (checkout.path / "tools").mkdir()
+    installer = checkout.path / "tools/install"
+    installer.write_text('#!/bin/sh\necho "$2" > "$1/lib/late_module.py"\n')
+    installer.chmod(0o755)
+    monkeypatch.syspath_prepend(packages)
+    monkeypatch.setattr(extras, "CHECKOUT", checkout.path)
+    spec = replace(SERVICES["search"], extra_modules=("late_module",))
+    if is_checkouts_environment:
+        monkeypatch.setattr(sys, "prefix", str(checkout.path / ".venv"))
+        require_installed(spec)
+        assert (packages / "late_module.py").read_text() == "requirements/extras/search.lock\n"
+        assert "installing the packages of search" in capfd.readouterr().err
+    else:
+        with pytest.raises(ValueError, match="pip install"):
+            require_installed(spec)
+        assert not list(packages.iterdir())
 
 
 def read_pins(name: str) -> set[str]:

@@ -1,16 +1,14 @@
 """Checks for the libraries of the `tables` extra without importing them. The catalog itself needs none."""
 
-from importlib.util import find_spec
+from cluster.deployment.catalog import find_missing_extra
 
 MODULES = ("confluent_kafka", "duckdb", "pyarrow", "pyiceberg")
 
 
-def missing_extra_message() -> str:
-    """Returns an error message with the install command, or an empty string if all libraries are installed."""
-    if missing := [module for module in MODULES if find_spec(module) is None]:
-        install = (
-            "in the Orrery checkout, run `make setup-runtime SERVICES=tables`, "
-            '`uv tool install ".[tables]"` or `pip install ".[tables]"`, depending on how you installed it'
-        )
-        return f"mirrors, queries and maintenance need {', '.join(missing)}, which is not installed; {install}"
-    return ""
+def missing_extra_message(*, installs: bool = False) -> str:
+    """Returns an error message with the install command, or an empty string if all libraries are installed.
+
+    A command passes `installs`, to install them into a checkout's environment first. A server must not block for that.
+    """
+    problem = find_missing_extra("tables", MODULES, installs=installs)
+    return f"mirrors, queries and maintenance need {problem}" if problem else ""

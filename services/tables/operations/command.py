@@ -66,7 +66,7 @@ def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
         else:
             print("there are no tables")
         return 0
-    if problem := missing_extra_message():
+    if problem := missing_extra_message(installs=True):
         raise OperatorError(problem)
     from services.tables.operations.table_commands import run_table_command
 
@@ -114,7 +114,7 @@ def _run_mirror(data_dir: str, verb: str, name: str, *, as_json: bool, **definit
 
 def _start_mirror(data_dir: str, topic: str, table: str | None, schema: str | None, interval: int | None) -> Any:
     """Stores a mirror, and returns it with the worker's first status unless that takes too long."""
-    if problem := missing_extra_message():
+    if problem := missing_extra_message(installs=True):
         raise OperatorError(problem)
     fields = split_schema(schema or "")
     if not all(field for field, _ in fields):
