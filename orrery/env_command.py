@@ -3,11 +3,15 @@
 import json
 import os
 import shlex
+from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, all_services
 from orrery.aws_overrides import AWS_OVERRIDES
 from orrery.project.binding import project_of_cluster
-from orrery.project.environment import omitted_variables, project_variables
+from orrery.project.database_url import warn_about_database_url
+from orrery.project.environment import application_variables, omitted_variables
+from orrery.project.file import Project
+from plugin.local.discovery import PROJECT_FILE
 from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
 from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory
@@ -28,8 +32,10 @@ def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
     for name in LIBPQ_OVERRIDES if "PGHOST" in found else ():
         if os.environ.get(name, "") not in ("", "allow", "prefer", "disable") and name not in found:
             print_error(f"{name} is set, so PostgreSQL clients may not use this cluster; run `unset {name}`")
-    added = project_variables(directory, state, project := project_of_cluster(directory), found)
-    found |= added
+    project = project_of_cluster(directory)
+    warn_about_database_url(project or Project(Path(PROJECT_FILE), ""), state.services)
+    console_url = found.get(CONSOLE_VARIABLE)
+    found = application_variables(directory, state, project, found)
     printable = {variable.name for name in all_services() for variable in SERVICES[name].environment}
     missing = {*printable, "AWS_ENDPOINT_URL", *omitted_variables(project, found)} - found.keys()
     if stale := " ".join(sorted(name for name in missing if ":" in os.environ.get(name, ""))):
@@ -39,5 +45,6 @@ def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
         return 0
     for name, value in found.items():
         # A path can contain spaces. `#` starts a comment only at the beginning of a word.
-        print(f"export {name}={value if name == CONSOLE_VARIABLE and name not in added else shlex.quote(value)}")
+        is_console = name == CONSOLE_VARIABLE and value == console_url
+        print(f"export {name}={value if is_console else shlex.quote(value)}")
     return 0

@@ -2,15 +2,14 @@
 
 import argparse
 import os
-import re
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 
-from orrery.init.compose import ComposeProject, read_compose, read_file
+from orrery.init.compose import ComposeProject, read_compose
 from orrery.init.draft import Replacement, to_template
 from orrery.init.plan import Plan, make_plan
 from orrery.init.postgres import SERVICE
+from orrery.project.database_url import DATABASE_VARIABLES, describe_override
 from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_FILE
@@ -91,6 +90,8 @@ def format_project(total: Replacement) -> str:
     """Returns the text of the project file, with paths relative to the working directory."""
     ports = {name: numbers[0] if len(numbers) == 1 else numbers or False for name, numbers in total.ports.items()}
     options = {"services": total.services, "profile": total.profile, "dev": True, "ports": ports or "standard"}
+    if unset := _unset_variables(total):
+        options["unset"] = unset
     create: dict[str, object] = {
         kind: [{"name": name, **each} if each else name for name, each in named.items()]
         for kind, named in total.resources.items()
@@ -122,18 +123,21 @@ def _report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
         what = "built from source" if container.is_built else container.image.partition("@")[0]
         yield f"  {name:<{width}}  {': '.join(filter(None, (what, reason)))}"
     yield from (f"Note: {note}" for note in plan.total.notes)
-    yield from _shadowed_variables(plan.total)
+    if unset := _unset_variables(plan.total):
+        yield (
+            f"Note: `unset` lists {', '.join(unset)}, which would override the application's choice of database; "
+            "remove a name if the application needs Orrery's value"
+        )
+    url = plan.total.environment.get("DATABASE_URL")
+    if url and (problem := describe_override(Path(), url)):
+        yield f"Note: {problem}"
 
 
-def _shadowed_variables(total: Replacement) -> Iterator[str]:
-    """Yields a note for each `.env` file that sets DATABASE_URL, because most loaders will keep Orrery's value."""
-    for path in sorted({*Path().glob(".env*"), *Path().glob("*.env")}) if SERVICE in total.services else ():
-        with suppress(OperatorError):
-            if path.is_file() and re.search(r"(?m)^[ \t]*+(?:export[ \t]++)?DATABASE_URL[ \t]*+=", read_file(path)):
-                yield (
-                    f"Note: {path} sets DATABASE_URL, but most loaders will keep Orrery's value; "
-                    "if the file names another database, such as that of the tests, set the variable in [env]"
-                )
+def _unset_variables(total: Replacement) -> list[str]:
+    """Returns the cluster's variables that name a database, except those that the application has in compose."""
+    if SERVICE not in total.services:
+        return []
+    return [name for name in DATABASE_VARIABLES if name not in total.environment]
 
 
 def _describe(part: Replacement) -> str:

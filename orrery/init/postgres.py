@@ -140,7 +140,7 @@ def _convert_login(container: Container, variables: Mapping[str, str], into: Rep
         into.roles[user]["password"] = password
     if not password or variables.get("POSTGRES_HOST_AUTH_METHOD") == "trust":
         into.client_password = password or reference("PGPASSWORD")
-        into.notes.append("Orrery always requires a password; the application gets it in PGPASSWORD and DATABASE_URL")
+        into.notes.append("Orrery always requires a password; the application gets it in PGPASSWORD and in its URLs")
     if is_bitnami and user != "postgres":
         into.notes.append(f"unlike in Bitnami's image, {user} is a superuser, and there is no role postgres")
     handled = re.compile(r"POSTGRES(QL)?_(PASS(WORD)?(_FILE)?|HOST_AUTH_METHOD)")

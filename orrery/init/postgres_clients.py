@@ -45,7 +45,8 @@ def convert_variables(client: Container, server: Container, part: Replacement) -
     for name, value in client.environment.items() if addresses else ():
         word = _LOGIN_WORD.search(name)
         is_servers = _ABOUT_DATABASE.search(name) and value in ("postgres", *server.environment.values())
-        if word and name not in addresses and (is_servers or name.startswith(prefixes)):
+        is_related = is_servers or name.startswith(prefixes) or name in ("PGDATABASE", "PGUSER", "PGPASSWORD")
+        if word and name not in addresses and is_related:
             found[name] = (word["password"] and part.client_password) or value
     return found
 

@@ -61,6 +61,15 @@ def require_defined_variables(project: Project) -> None:
         known.add(name)
 
 
+def application_variables(
+    directory: ClusterDirectory, state: ClusterState, project: Project | None, cluster: Mapping[str, str]
+) -> dict[str, str]:
+    """Returns the cluster's variables without those in `unset`, and the expanded `[env]`."""
+    unset = project.unset if project else ()
+    exported = {name: value for name, value in cluster.items() if name not in unset}
+    return exported | project_variables(directory, state, project, cluster)
+
+
 def project_variables(
     directory: ClusterDirectory, state: ClusterState, project: Project | None, cluster: Mapping[str, str]
 ) -> dict[str, str]:
@@ -118,8 +127,8 @@ def _checksum(value: str) -> int:
 
 
 def omitted_variables(project: Project | None, variables: Mapping[str, str]) -> list[str]:
-    """Returns the entries of `[env]` that `variables` lacks. Their inherited values may name another cluster."""
-    return [] if project is None else [name for name in project.env if name not in variables]
+    """Returns the names in `[env]` and `unset` that `variables` lacks. Inherited values may name another cluster."""
+    return [] if project is None else [name for name in (*project.env, *project.unset) if name not in variables]
 
 
 def local_ports(template: str) -> list[int]:
@@ -170,10 +179,10 @@ def command_environment(
         listed = environment.get("no_proxy") or environment.get("NO_PROXY")
         hosts = ",".join(dict.fromkeys(filter(None, (listed, "localhost", "127.0.0.1", state.host))))
         environment |= dict.fromkeys(("no_proxy", "NO_PROXY"), "*" if listed == "*" else hosts)
-    added = project_variables(directory, state, project, own)
+    added = application_variables(directory, state, project, own)
     for name in omitted_variables(project, added):
         environment.pop(name, None)
-    environment |= own | added | {"ORRERY_DATA_DIR": str(directory.root)}
+    environment |= added | {"ORRERY_DATA_DIR": str(directory.root)}
     if "AWS_ENDPOINT_URL" in own:
         environment["PATH"] = write_wrappers(scratch / "bin", own["AWS_ENDPOINT_URL"], environment, overrides=False)
     return environment

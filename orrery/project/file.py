@@ -31,9 +31,9 @@ from runtime.toml_lines import KeyPath, key_lines
 
 T = TypeVar("T")
 
-KEYS = ("services", "profile", "dev", "ports", "create", "env", "settings")
+KEYS = ("services", "profile", "dev", "ports", "unset", "create", "env", "settings")
 CREATE_KEYS = (*KINDS, "commands", "init")
-_MISPLACED_IN_ENV = set(CREATE_KEYS) - {"roles", "databases", "sns_topics"}
+_MISPLACED_IN_ENV = {*KEYS, *CREATE_KEYS} - {"unset", "roles", "databases", "sns_topics"}
 """Earlier releases accept variables with these names."""
 _TYPE_NAMES: dict[type, str] = {str: "a string", bool: "true or false", list: "an array", dict: "a table"}
 _SHOWN_CHARACTERS_MAX = 60
@@ -53,6 +53,8 @@ class Project:
     profile: str | None = None
     dev: bool | None = None
     ports: PortChoice | None = None
+    unset: list[str] = field(default_factory=list)
+    """The variables that the application gets neither from the cluster nor from the shell."""
     resources: dict[KeyPath, Resource] = field(default_factory=dict)
     """The resources of `[create]`, by their position in the file."""
     commands: list[str] = field(default_factory=list)
@@ -114,6 +116,7 @@ def parse_project(text: str, path: Path = Path(PROJECT_FILE)) -> Project:
         project.dev = _require(project, ("dev",), document["dev"], bool)
     if "ports" in document:
         project.ports = _parse_ports(project, document["ports"])
+    project.unset = _parse_unset(project, document.get("unset", []))
     _parse_create(project, _require(project, ("create",), document.get("create", {}), dict))
     _parse_env(project, _require(project, ("env",), document.get("env", {}), dict))
     _parse_settings(project, _require(project, ("settings",), document.get("settings", {}), dict))
@@ -178,6 +181,18 @@ def _parse_ports(project: Project, value: object) -> PortChoice:
         return parse_ports(value)
     except ValueError as error:
         raise project.error(at, f"ports: {error}") from error
+
+
+def _parse_unset(project: Project, value: object) -> list[str]:
+    names = _strings(project, ("unset",), value)
+    for index, name in enumerate(names):
+        _require_variable_name(project, ("unset", index), name)
+    return names
+
+
+def _require_variable_name(project: Project, at: KeyPath, name: str) -> None:
+    if not is_variable_name(name):
+        raise project.error(at, f"{name!r} is not a variable name; use letters, digits and underscores")
 
 
 def _require_service(project: Project, at: KeyPath, service: str, subject: str) -> None:
@@ -248,11 +263,10 @@ def validate_resources(project: Project) -> None:
 def _parse_env(project: Project, table: Mapping[str, object]) -> None:
     for name, value in table.items():
         at = ("env", name)
-        if name in KEYS or name in _MISPLACED_IN_ENV:
+        if name in _MISPLACED_IN_ENV or (name in KEYS and isinstance(value, list)):
             place = "before the first [table]" if name in KEYS else "in the table [create]"
             raise project.error(at, f"{name} belongs {place}, not in [env]")
-        if not is_variable_name(name):
-            raise project.error(at, f"{name!r} is not a variable name; use letters, digits and underscores")
+        _require_variable_name(project, at, name)
         text = json.dumps(value) if isinstance(value, int | float) else _require(project, at, value, str)
         try:
             find_references(text)

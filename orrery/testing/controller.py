@@ -27,7 +27,7 @@ from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.preload import preload_services
 from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
-from orrery.project.environment import aws_isolation, command_environment, omitted_variables, project_variables
+from orrery.project.environment import application_variables, aws_isolation, command_environment, omitted_variables
 from orrery.project.file import Project
 from orrery.project.inherited import variables_to_unset
 from orrery.project.leftovers import end_leftovers
@@ -209,7 +209,7 @@ class Controller:
         variables = client_variables_with_secrets(self._directory, state)
         if "AWS_ACCESS_KEY_ID" in variables:
             variables |= aws_isolation(self._directory.root)
-        variables |= project_variables(self._directory, state, self._project, variables)
+        variables = application_variables(self._directory, state, self._project, variables)
         return {
             "env": variables,
             "endpoints": {node.name: node.endpoints for node in cluster_nodes(state)},

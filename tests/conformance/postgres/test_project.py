@@ -3,6 +3,7 @@
 import gzip
 import hashlib
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -129,6 +130,15 @@ def orrery(tmp_path):
 
     yield run
     run("down")
+
+
+def test_unset_variables_reach_the_application_from_neither_the_cluster_nor_the_shell(tmp_path, orrery, monkeypatch):
+    project = 'services = ["postgres"]\nunset = ["DATABASE_URL"]\n[env]\nADMIN_URL = "${DATABASE_URL}"'
+    (tmp_path / "orrery.toml").write_text(project)
+    monkeypatch.setenv("DATABASE_URL", "postgres://localhost/development")
+    done = orrery("run", "--", "sh", "-c", f"env; '{sys.executable}' -m orrery.main env")
+    assert done.stdout.count("ADMIN_URL=postgresql://") == 2
+    assert not re.search(r"(?m)^(export )?DATABASE_URL=", done.stdout)
 
 
 def test_a_later_start_neither_unlocks_a_role_nor_runs_a_users_function(tmp_path, orrery):

@@ -22,7 +22,7 @@ def test_the_login_and_the_port(capsys):
     project = convert(server("ports: [5433:5432]", "postgres:16", "POSTGRES_USER: Shop, POSTGRES_PASSWORD: 'p$$w'"))
     assert (project["services"], project["ports"]) == (["postgres"], {"postgres": 5433})
     assert project["settings"] == {"postgres.user": "Shop", "postgres.database": "Shop", "postgres.password": "p$w"}
-    assert "note" not in capsys.readouterr().out.lower()
+    assert capsys.readouterr().out.lower().count("note") == 1  # It explains `unset`.
 
 
 @pytest.mark.parametrize(
@@ -41,13 +41,25 @@ def test_versions_and_extensions(image, extensions, note, capsys):
     assert note in capsys.readouterr().out
 
 
-def test_env_files_that_set_the_url_get_a_note(capsys):
+@pytest.mark.parametrize(
+    ("variables", "kept"),
+    [
+        ({"DB_HOST": "db"}, {}),
+        ({"PGHOST": "db", "PGDATABASE": "shop"}, {"PGDATABASE": "shop"}),
+        ({"DATABASE_URL": "postgres://db/shop"}, {"DATABASE_URL": "postgres://${PGHOST}:${PGPORT}/shop"}),
+    ],
+)
+def test_the_application_gets_only_its_own_variables_that_name_a_database(variables, kept):
+    project = convert(server() + application(variables))
+    names = {"DATABASE_URL", "DATABASE_REPLICA_URL", "JDBC_DATABASE_URL", "PGDATABASE"}
+    assert set(project["unset"]) == names - kept.keys()
+    assert {name: value for name, value in project["env"].items() if name in names} == kept
+
+
+def test_a_copied_url_that_overrides_the_database_of_the_tests_gets_a_note(capsys):
     write(".env.test", "A=1\nexport DATABASE_URL=postgres://localhost/test\n")
-    write(".test.env", "DATABASE_URL = x\n")
-    write(".env.other", "# DATABASE_URL=x\nOLD_DATABASE_URL=x\n")
-    convert(server())
-    notes = [line for line in capsys.readouterr().out.splitlines() if "sets DATABASE_URL" in line]
-    assert [line.split()[1] for line in notes] == [".env.test", ".test.env"]
+    convert(server() + application({"DATABASE_URL": "postgres://db/shop"}))
+    assert "Note: DATABASE_URL overrides .env.test" in capsys.readouterr().out
 
 
 def test_bitnamis_variables_and_a_secret(capsys):

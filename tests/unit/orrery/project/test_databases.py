@@ -76,3 +76,36 @@ def test_tests_do_not_start_while_another_server_has_the_port(tmp_path):
         project, state = parse_project(text, tmp_path / "orrery.toml"), ClusterState("127.0.0.1", 0, "small", "")
         with pytest.raises(OperatorError, match=r"the postgres port .* would reach that server"):
             reject_other_servers(project, ClusterDirectory(str(tmp_path / "temporary")), state)
+
+
+RAILS = "default: &default\n  adapter: postgresql\ntest:\n  <<: *default\n\n  {}\nproduction:\n  url: other\n"
+SHOP_URL = '[env]\nDATABASE_URL = "postgres://localhost/shop"'
+
+
+@pytest.mark.parametrize(
+    ("lines", "name", "content", "warns"),
+    [
+        ("", "config/database.yml", RAILS.format("database: shop_test"), True),
+        ("", "backend/config/database.yml", RAILS.format("database: shop_test").replace("\n", "\r\n"), True),
+        ("", "config/database.yml", RAILS.format("url: <%= ENV['DATABASE_URL'] %>"), True),
+        ("", "config/database.yml", RAILS.format("url: <%= ENV['TEST_DATABASE_URL'] %>"), False),
+        ('unset = ["DATABASE_URL"]', "config/database.yml", RAILS.format("database: shop_test"), False),
+        (SHOP_URL, "config/database.yml", RAILS.format("database: shop_test"), True),
+        (SHOP_URL.replace("/shop", ""), "config/database.yml", RAILS.format("database: shop_test"), False),
+        ("", "config/database.php", "'url' => env('DATABASE_URL'),", True),
+        ("", ".test.env", "DATABASE_URL = x", True),
+        (SHOP_URL, ".env.test", "DATABASE_URL=postgres://localhost/shop", False),
+        ("", ".env.test", "# DATABASE_URL=x\nOLD_DATABASE_URL=x", False),
+    ],
+)
+def test_a_url_that_overrides_the_database_of_the_tests_gets_a_warning(lines, name, content, warns, tmp_path, capsys):
+    (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / name).write_bytes(content.encode())
+    check_project(parse_project(f'services = ["postgres"]\n{lines}', tmp_path / "orrery.toml"))
+    assert (f"DATABASE_URL overrides {name}" in capsys.readouterr().err) == warns
+
+
+def test_a_variable_can_be_named_unset():
+    assert parse_project('[env]\nunset = "a"').env == {"unset": "a"}
+    with pytest.raises(OperatorError, match="unset belongs before the first"):
+        parse_project('[env]\nunset = ["a"]')
