@@ -23,6 +23,8 @@ class DevSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether any AWS credentials act as root. Signatures and request times are then not verified."""
     immediate_purge: bool = True
     """Whether PurgeQueue can be repeated within 60 seconds."""
+    immediate_delivery: bool = True
+    """Whether SNS's Publish and S3's writes wait up to 5 seconds until their messages are in the queues."""
     consistent_reads: bool = True
     """Whether all DynamoDB reads, including those of global indexes, see all acknowledged writes."""
     delayed_retention: bool = True
@@ -49,5 +51,10 @@ class DevSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 STRICT = DevSection(
-    any_credentials=False, immediate_purge=False, consistent_reads=False, delayed_retention=False, request_log=False
+    any_credentials=False,
+    immediate_purge=False,
+    immediate_delivery=False,
+    consistent_reads=False,
+    delayed_retention=False,
+    request_log=False,
 )

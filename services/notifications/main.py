@@ -76,6 +76,7 @@ class NotificationsService(ShardedService[NotificationsConfig]):
             None if process.users is None else process.users.access,
             self._are_users_current,
             self.config.http_scheme,
+            process.dev.immediate_delivery,
         )
         NotificationsApi(self.store, self._port.server)
         authenticator = AwsAuthenticator(process, self.config.aws)

@@ -283,6 +283,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
             shared_users=None if self.process.users is None else SharedUsers(self.process.users.access),
             root_access=root_access_of(self.process, section.root_secret_key),
             web_guard=self.process.dev.web_guard(),
+            immediate_delivery=self.process.dev.immediate_delivery,
             duplicate_events=self._duplicate_events,
         )
         handler = S3Handler(self.process.pipeline, store)

@@ -6,6 +6,7 @@ The methods raise ValueError with the text of an `InvalidParameter` error, Comma
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -14,7 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from cluster.replica import Overloaded
+from cluster.delivery.waiting import wait_for_deliveries
+from cluster.replica import Overloaded, ReplicaError
 from cluster.replica.state import StateReplica
 from runtime import Randomness
 from runtime.pacing import CooperativeYielder
@@ -80,6 +82,8 @@ class TopicStore:
     are_users_current: Callable[[], Awaitable[bool]]
     """Returns whether the users in `access` are confirmed to be current."""
     scheme: str = "http://"
+    immediate_delivery: bool = False
+    """Whether `publish` waits for the deliveries to queues and to the inbox."""
     _signer: "Signer | None" = None
     _signer_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     _filter_threads: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(FILTER_THREADS_MAX))
@@ -130,7 +134,20 @@ class TopicStore:
                 for _ in range(TURNS_PER_SLOT):
                     continues = continues and await run_exclusively(self._filter_threads, match)
         self.require_free_space()
-        return await self.shard.propose(Publish(name, topic.id, publications))
+        receipts = await self.shard.propose(Publish(name, topic.id, publications))
+        if self.immediate_delivery:
+            # An HTTP endpoint may be served by the publisher, which cannot respond while it waits.
+            awaited = {each.id for each in subscriptions if not each.is_http}
+            awaited &= {each for publication in publications for each in publication.subscription_ids}
+            with suppress(ReplicaError):  # The messages are stored, so the request has succeeded.
+                await wait_for_deliveries(partial(self._oldest_pending_times_ms, awaited), self.now_ms())
+        return receipts
+
+    async def _oldest_pending_times_ms(self, subscription_ids: set[str]) -> list[int]:
+        state = await self.shard.read()
+        oldest = (next(state.first_attempts(each), None) for each in subscription_ids if each in state.backlogs)
+        sequences = {delivery.sequence for delivery in oldest if delivery is not None}
+        return [message.time_ms for message in map(state.message, sequences) if message is not None]
 
     async def signer(self) -> "Signer":
         """Returns the cluster's signer. The first call in a cluster creates the key."""

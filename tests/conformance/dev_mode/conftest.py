@@ -8,7 +8,7 @@ import pytest
 from tests.conformance.clusters import orrery_skip_reason
 from tests.conformance.dev_mode.cluster import AwsCluster
 
-SERVICES = "kv,registry,objects,broker,documents,tables,gateway"
+SERVICES = "kv,registry,objects,broker,documents,tables,notifications,gateway"
 
 
 @pytest.fixture(scope="package", autouse=True)

@@ -97,14 +97,40 @@ def test_a_queue_can_be_purged_and_created_again_at_once(dev: AwsCluster) -> Non
 @pytest.mark.parametrize("api", ["s3", "sqs", "dynamodb"])
 def test_health_checks_list_the_services_of_the_cluster(dev: AwsCluster, api: str) -> None:
     url = f"{dev.url(api)}/_localstack/health"
-    wait_for("the node to know all members", lambda: len(json.loads(send(url).text)["services"]) == 6, 30)
+    apis = {"s3", "iam", "sts", "sqs", "sns", "ses", "dynamodb", "dynamodbstreams"}
+    wait_for("the node to know all members", lambda: len(json.loads(send(url).text)["services"]) == len(apis), 30)
     health = send(url)
     assert '"s3": "running"' in health.text
     assert '"s3": "available"' in health.text
-    assert json.loads(health.text)["services"].keys() == {"s3", "iam", "sts", "sqs", "dynamodb", "dynamodbstreams"}
+    assert json.loads(health.text)["services"].keys() == apis
     assert json.loads(send(f"{dev.url(api)}/_localstack/init").text)["completed"]["READY"] is True
     assert json.loads(send(f"{dev.url(api)}/_localstack/init/ready").text)["completed"] is True
     assert [send(f"{dev.url(api)}/minio/health/{name}", "HEAD").status for name in ("live", "ready")] == [200, 200]
+
+
+@pytest.mark.parametrize("source", ["publish", "publish_batch", "bucket", "bucket_and_topic"])
+def test_a_message_is_in_the_queue_when_the_write_returns(dev: AwsCluster, source: str) -> None:
+    s3, sns, sqs = map(dev.client, ("s3", "sns", "sqs"))
+    name = source.replace("_", "-")
+    queue = sqs.create_queue(QueueName=name)["QueueUrl"]
+    queue_arn = f"arn:aws:sqs:us-east-1:000000000000:{name}"
+    topic = sns.create_topic(Name=name)["TopicArn"]
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue_arn)
+    events = {"Events": ["s3:ObjectCreated:*"]}
+    configuration = {"QueueConfigurations": [{"QueueArn": queue_arn, **events}]}
+    if source == "bucket_and_topic":
+        configuration = {"TopicConfigurations": [{"TopicArn": topic, **events}]}
+    s3.create_bucket(Bucket=name)
+    s3.put_bucket_notification_configuration(Bucket=name, NotificationConfiguration=configuration)
+    assert "s3:TestEvent" in sqs.receive_message(QueueUrl=queue)["Messages"][0]["Body"]
+    for _ in range(10):
+        if source == "publish":
+            sns.publish(TopicArn=topic, Message="paid")
+        elif source == "publish_batch":
+            sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=[{"Id": "1", "Message": "paid"}])
+        else:
+            s3.put_object(Bucket=name, Key="photo", Body=b"data")
+        assert len(sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10).get("Messages", [])) == 1
 
 
 def test_the_request_log_is_on_and_has_messages(dev: AwsCluster) -> None:

@@ -37,6 +37,7 @@ from services.objects.api.s3.copying import parse_source
 from services.objects.api.s3.faults import EmbeddedError, S3FaultSupport
 from services.objects.api.s3.foreign_origins import check_origin, sandboxed
 from services.objects.api.s3.minio_headers import with_minio_headers
+from services.objects.api.s3.notifications import wait_for_events
 from services.objects.api.s3.operation import (
     ENVELOPE,
     ObjectStore,
@@ -280,6 +281,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             return self.execute_sts(request, request.decoded, user, principal)
         is_late = request.fault is not None and request.fault.kind == DELAY
         response = await (self._respond_late(request, decoded) if is_late else decoded.respond(request))
+        if request.awaits_events:
+            await wait_for_events(request)
         response.headers.update(ENVELOPE.headers(request.request_id))
         return Response(response.status, response.body, "", tuple(response.headers.items()), response.length)
 

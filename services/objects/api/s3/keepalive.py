@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Coroutine
 
+from services.objects.api.s3.notifications import wait_for_events
 from services.objects.api.s3.operation import ENVELOPE, XML, S3Request, S3Response, to_aws_error
 from services.objects.errors import ErrorCode, S3Error
 
@@ -41,6 +42,8 @@ async def _keepalive_body(call: S3Request, task: asyncio.Task[S3Response]) -> As
             log.exception("an operation failed", extra={"request_id": call.request_id})
             body = ENVELOPE.error_body(to_aws_error(S3Error(ErrorCode.INTERNAL_ERROR)), call.request_id)
         assert isinstance(body, bytes)
+        if call.awaits_events:
+            await wait_for_events(call)
         yield body.removeprefix(_DECLARATION)
     finally:
         task.cancel()

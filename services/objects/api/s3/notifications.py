@@ -1,18 +1,20 @@
-"""GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
+"""The operations on a bucket's notification configuration, and the steps that it adds to a write."""
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from cluster.delivery import DeliveryFailed, HttpTarget, SnsTarget, Target, TopicTarget
+from cluster.delivery.waiting import wait_for_deliveries
 from services.objects.api.s3.operation import ResourceLevel, S3Operation, S3Request, S3Response, xml_response
 from services.objects.errors import ErrorCode, S3Error
 from services.objects.features import NOTIFICATIONS, SNS_TARGETS
 from services.objects.metadata.buckets import GetBucket, SetBucketSetting
 from services.objects.metadata.event_origins import attach_origin
-from services.objects.metadata.events import EventOrigin
+from services.objects.metadata.events import EventOrigin, ListBacklogs, ReadEvents
 from services.objects.metadata.interface import Command
 from services.objects.notifications.configuration import (
     ROOT,
@@ -34,8 +36,28 @@ async def with_origin(call: S3Request, command: Command[ResultT], operation: str
     """Returns `command` with the request's details for its event, or unchanged if the bucket has no notifications."""
     if SETTING not in (await call.find_bucket()).settings:
         return command
+    call.awaits_events = call.store.immediate_delivery
     address = call.http.peer.rpartition(":")[0].strip("[]")
     return attach_origin(command, EventOrigin(call.store.now_ms(), call.owner, address, call.request_id, operation))
+
+
+async def wait_for_events(call: S3Request) -> None:
+    """Waits for a limited time until the events of a successful write have been delivered, except to webhooks.
+
+    A webhook may be served by the writer, which cannot respond while it waits.
+    """
+    metadata = call.store.metadata
+
+    async def oldest_times_ms() -> list[int]:
+        times_ms = []
+        for backlog in await metadata.query(ListBacklogs(bucket=call.bucket)):
+            if backlog.bucket == call.bucket and not isinstance(backlog.target, HttpTarget):
+                _, events = await metadata.query(ReadEvents(bucket=call.bucket, backlog_id=backlog.id, limit=1))
+                times_ms += [event.origin.time_ms for event in events]
+        return times_ms
+
+    with suppress(S3Error):
+        await wait_for_deliveries(oldest_times_ms, call.store.now_ms())
 
 
 async def _get_configuration(call: S3Request) -> S3Response:

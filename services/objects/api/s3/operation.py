@@ -89,6 +89,8 @@ class ObjectStore(NamedTuple):
     """The credentials other than the root key that act as root, in a cluster without users."""
     web_guard: WebGuard | None = None
     """The check of a request's origin in development mode."""
+    immediate_delivery: bool = False
+    """Whether a write waits for the delivery of its events."""
     has_random_version_ids: bool = False
     follows_minio: bool = False
     """Whether `objects.dialect` is minio."""
@@ -127,6 +129,8 @@ class S3Request(AwsRequest):
     """The size of the body that the fault `delay` holds in memory."""
     has_failed_by_fault = False
     """Whether the fault `partial` has failed an entry of DeleteObjects."""
+    awaits_events = False
+    """Whether the response waits for the delivery of the bucket's events."""
     _cached_bucket: Bucket | None = None
     _cached_lookup: tuple[tuple[str, str, int | None], VersionLookup] | None = None
     """The result of the object lookup that was made during authorization."""

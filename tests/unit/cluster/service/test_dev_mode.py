@@ -31,7 +31,9 @@ def test_a_node_rejects_the_mode_with_users_or_tls(other: str) -> None:
 
 def test_the_switches_have_no_effect_outside_the_mode() -> None:
     dev = DevSection(allowed_origins=("*",)).in_effect()
-    assert not any((dev.any_credentials, dev.immediate_purge, dev.consistent_reads, dev.request_log))
+    assert not any(
+        (dev.any_credentials, dev.immediate_purge, dev.immediate_delivery, dev.consistent_reads, dev.request_log)
+    )
     assert dev.web_guard() is None
 
 

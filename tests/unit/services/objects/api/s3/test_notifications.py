@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cluster.delivery import DeliveryFailed, QueueTarget
+from cluster.delivery import DeliveryFailed, QueueTarget, waiting
 from runtime.real import SystemClock, SystemRandomness
 from services.objects.errors import S3Error
 from services.objects.expirer import LifecycleExpirer
@@ -278,3 +278,23 @@ async def test_an_event_has_the_region_of_its_bucket(handler, sender, metadata):
     finally:
         task.cancel()
         await asyncio.wait([task])
+
+
+@pytest.mark.parametrize("is_queue_deleted", [False, True])
+async def test_with_immediate_delivery_a_write_waits_for_its_event_for_a_limited_time(
+    s3, sender, handler, metadata, monkeypatch, is_queue_deleted
+):
+    handler._store = handler._store._replace(immediate_delivery=True)
+    await s3("PUT", TARGET, document(rule()))
+    sender.received.clear()
+    if is_queue_deleted:
+        sender.dead.add("jobs")
+        monkeypatch.setattr(waiting, "WAIT_MS_MAX", 20)
+    runtime = SimpleNamespace(clock=SystemClock(), random=SystemRandomness())
+    task = asyncio.create_task(notifier.Notifier(metadata, sender, runtime, "us-east-1").run(metadata.shards[0]))
+    try:
+        for count, (method, status) in enumerate([("PUT", 200), ("DELETE", 204)], 1):
+            assert (await s3(method, "/bkt/key", b"data" if method == "PUT" else b"")).status == status
+            assert len(sender.received) == (0 if is_queue_deleted else count)
+    finally:
+        task.cancel()
