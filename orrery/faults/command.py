@@ -14,6 +14,7 @@ from cluster.pipeline.faults.messages import DURATION_S_MAX, NewRule
 from cluster.pipeline.faults.rule import KINDS, SYNTAX, Rule
 from cluster.pipeline.request_pattern import RequestPattern
 from orrery.faults import formatting
+from orrery.faults.alternatives import describe_missed_alternatives
 from orrery.faults.client import FaultClient, local_client
 from orrery.requests.cluster_log import remote_nodes
 from plugin.arguments import add_data_dir
@@ -21,7 +22,7 @@ from plugin.errors import OperatorError
 from plugin.local.nodes import require_running_cluster
 from plugin.local.state import ClusterDirectory
 from runtime.durations import parse_duration
-from runtime.terminal import escape_unprintable
+from runtime.terminal import escape_unprintable, print_error
 
 SEED_MAX = 2**63 - 1
 
@@ -109,6 +110,8 @@ def _add(client: FaultClient, new: NewRule, *, as_json: bool) -> int:
     (rule,) = added.rules
     text = escape_unprintable(f"Added fault rule {rule.id} on {', '.join(rule.nodes)}: {rule.rule}")
     _report(added, text, "the rule does not apply to the requests of", as_json=as_json)
+    for sentence in describe_missed_alternatives(Rule.parse(new.rule).pattern):
+        print_error(f"warning: {sentence}")
     return 0
 
 

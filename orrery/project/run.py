@@ -46,7 +46,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
         dest="faults",
         action="append",
         default=[],
-        help="a fault rule, such as 'redis:INCR#1 drop-response'; under pytest, it applies to each test's body;"
+        help="a fault rule, such as 'redis:INCR*#1 drop-response'; under pytest, it applies to each test's body;"
         " repeatable",
     )
     command.add_argument("--test", metavar="NODE_ID", help="with --fault, run only this test of the command's pytest")

@@ -17,7 +17,7 @@ const PREVIEW_CHARACTERS_MAX = 120;
 const NAMED_NODES_MAX = 4;
 const OUTCOME_CLASSES = { partial: "warning", rejected: "warning", denied: "bad", failed: "bad", cancelled: "quiet", received: "quiet" };
 const FILTERS = [
-  { name: "pattern", label: "PROTOCOL:OPERATION:RESOURCE", placeholder: "redis:SET:cart:*" },
+  { name: "pattern", label: "PROTOCOL:OPERATION:RESOURCE", placeholder: "redis:SET*:cart:*" },
   { name: "contains", label: "Contains", placeholder: "resource, user, node or error" },
   { name: "errors", label: "Only errors and faults", type: "checkbox" },
   { name: "messages", label: "Record error messages", type: "checkbox", title: "Error messages can quote values from a request." },

@@ -103,7 +103,9 @@ def call_api(env, method, path="/faults", token=None, **body):
 
 def test_the_command_adds_lists_and_removes_a_rule(cluster, orrery):
     orrery("requests", "--record", "1m")
-    added = json.loads(orrery("fault", "add", "redis:INCR:command#2 drop-response", "--for", "5m", "--json").out)
+    output = orrery("fault", "add", "redis:INCR:command#2 drop-response", "--for", "5m", "--json")
+    assert "does not match INCRBY, which redis-py's incr() sends; redis:INCR* matches both" in output.err
+    added = json.loads(output.out)
     (rule,) = added["rules"]
     assert (rule["nodes"], added["failures"]) == (["cache-1"], {})
     assert 290 < rule["remaining_s"] <= 300

@@ -124,7 +124,7 @@ def test_the_fault_commands_of_the_readme_succeed(shell: Shell) -> None:
     rules, nodes = code_blocks((ROOT / "README.md").read_text().partition("## Inject faults")[2])[:2]
     shell.run(f"orrery up --detach --services kv,cache,objects --port-base {free_block()}")
     outputs = {command: shell.run(command) for command in rules.splitlines()}
-    assert "redis:INCR#1 drop-response" in outputs["orrery fault list"]
+    assert "redis:INCR*#1 drop-response" in outputs["orrery fault list"]
     # The tutorial runs `orrery chaos`.
     for command in (each for each in nodes.splitlines() if not each.startswith("orrery chaos")):
         shell.run(command)
