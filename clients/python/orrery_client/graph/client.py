@@ -7,7 +7,7 @@ from typing import Any
 from cluster.clients.kv import KvClient
 from orrery_client.graph.conversion import from_networkx, to_networkx
 from orrery_client.graph.elements import Direction, Edge, Node, NodeId, Path
-from orrery_client.graph.layout import Keys, decode
+from orrery_client.graph.layout import Keys, decode_properties
 from orrery_client.graph.reader import Reader
 from orrery_client.graph.search import Search
 from orrery_client.graph.traversal import Traversal, run_traversal
@@ -45,7 +45,7 @@ class AsyncGraphView:
         found = await Reader(self._client, self._keys, self._revision).get(
             [key, *map(self._keys.marker, (source, target))]
         )
-        return Edge(source, edge_type, target, decode(found[key])) if found.keys() == {key} else None
+        return Edge(source, edge_type, target, decode_properties(found[key])) if found.keys() == {key} else None
 
     async def edges(self, node: NodeId, *, direction: Direction = "out", types: Sequence[str] = ()) -> list[Edge]:
         """Returns the edges of a node."""
@@ -149,14 +149,14 @@ class AsyncGraph(AsyncGraphView):
         await self._writer.load([*elements])
 
     async def load_networkx(self, graph: Any, *, label: str = "node", edge_type: str = "edge") -> None:
-        """Adds a NetworkX graph, like `load`. An undirected edge is stored in one direction.
+        """Adds a NetworkX graph, like `load`. An undirected edge is stored in both directions.
 
         The label is a node's attribute `@label`, and the type is a multigraph's edge key if that is a string.
         """
         await self.load(from_networkx(graph, label, edge_type))
 
     async def remove_edge(self, source: NodeId, edge_type: str, target: NodeId) -> None:
-        """Removes an edge if it exists."""
+        """Removes an edge if it exists. An undirected edge is removed in both directions."""
         await self._writer.remove_edge(source, edge_type, target)
 
     async def remove_node(self, node: NodeId) -> None:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from orrery_client.graph.elements import Edge, Node
+from orrery_client.graph.elements import Edge, Node, ReverseEdge
 from orrery_client.graph.reader import Reader
 
 LABEL = "@label"
@@ -24,7 +24,11 @@ def from_networkx(graph: Any, label: str, edge_type: str) -> list[Node | Edge]:
         edge = Edge(source, key if isinstance(key, str) else edge_type, target, dict(data))
         if edges.setdefault((source, edge.type, target), edge) is not edge:
             raise ValueError(f"the parallel edges from {source!r} to {target!r} need their types as string keys")
-    return [*nodes, *edges.values()]
+    elements: list[Node | Edge] = [*nodes, *edges.values()]
+    if not graph.is_directed():
+        without_loops = [edge for edge in edges.values() if edge.source != edge.target]
+        elements += (ReverseEdge(edge.target, edge.type, edge.source, edge.properties) for edge in without_loops)
+    return elements
 
 
 async def to_networkx(reader: Reader) -> Any:

@@ -28,6 +28,10 @@ class Edge:
     properties: dict[str, Any] = field(default_factory=dict, hash=False)
 
 
+class ReverseEdge(Edge):
+    """The second direction of an undirected edge. A query in both directions skips it."""
+
+
 @dataclass(frozen=True, slots=True)
 class Path:
     """The IDs of a path's nodes, and the sum of the weights of its edges."""

@@ -9,6 +9,7 @@
     meta/removed/ID             exists until the edges of a removed node are deleted
     guard/NUMBER                is written by each removal of a key that hashes to it
 
+The reverse of an imported undirected edge has the further property `@reverse`.
 In each part, `%`, `/` and `#` are percent-encoded. An integer is `#` and its digits.
 """
 
@@ -24,6 +25,7 @@ from orrery_client.graph.elements import Node, NodeId
 
 NAME_BYTES_MAX = 1024
 VALUE_BYTES_MAX = 256 << 10
+REVERSE = "@reverse"
 DEPTH_MAX = 32
 GUARDS = 256
 INDEXED_CHARACTERS_MAX = 128
@@ -101,6 +103,18 @@ def encode(value: dict[str, Any]) -> bytes:
 def decode(record: KeyValue | None) -> dict[str, Any]:
     """Returns a stored value, which is empty for a missing record."""
     return json.loads(record.value) if record and record.value else {}
+
+
+def decode_properties(record: KeyValue | None) -> dict[str, Any]:
+    """Returns the properties of an edge's record, without the mark `REVERSE`."""
+    properties = decode(record)
+    properties.pop(REVERSE, None)
+    return properties
+
+
+def is_reverse(record: KeyValue | None) -> bool:
+    """Returns whether a record belongs to the reverse of an undirected edge."""
+    return record is not None and REVERSE.encode() in record.value and REVERSE in decode(record)
 
 
 def decode_node(record: KeyValue) -> Node:

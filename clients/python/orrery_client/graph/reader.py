@@ -8,7 +8,17 @@ from cluster.clients.kv import KvClient, prefix_end
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import RangeRequest, RangeResponse
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from orrery_client.graph.elements import Direction, Edge, Node, NodeId, NodeNotFound, QueryTooLarge
-from orrery_client.graph.layout import Indexes, Keys, decode, decode_node, last_part, require_text, unescape
+from orrery_client.graph.layout import (
+    Indexes,
+    Keys,
+    decode,
+    decode_node,
+    decode_properties,
+    is_reverse,
+    last_part,
+    require_text,
+    unescape,
+)
 
 T = TypeVar("T")
 
@@ -37,7 +47,7 @@ class Link(NamedTuple):
 
     def to_edge(self) -> Edge:
         source, target = (self.node, self.neighbor) if self.is_outgoing else (self.neighbor, self.node)
-        return Edge(source, self.type, target, decode(self.record))
+        return Edge(source, self.type, target, decode_properties(self.record))
 
 
 class Reader:
@@ -114,13 +124,19 @@ class Reader:
     def links(
         self, nodes: Iterable[NodeId], direction: Direction, types: Sequence[str], *, keys_only: bool = False
     ) -> AsyncIterator[list[Link]]:
-        """Yields the edges of nodes. No types selects all. `keys_only` omits their properties."""
+        """Yields the edges of nodes. No types selects all. `keys_only` can omit their properties."""
         if direction not in _DIRECTIONS:
             raise ValueError(f"the direction must be out, in or both, not {direction!r}")
         parts = [[require_text(each)] for each in dict.fromkeys([types] if isinstance(types, str) else types)] or [[]]
         sides = _DIRECTIONS[direction]
         prefixes = [self.keys.prefix(side, node, *each) for node in nodes for side in sides for each in parts]
+        if direction == "both":
+            return self._links_without_reverses(prefixes)
         return self.scan_links(prefixes, keys_only=keys_only)
+
+    async def _links_without_reverses(self, prefixes: Sequence[str]) -> AsyncIterator[list[Link]]:
+        async for links in self.scan_links(prefixes):
+            yield [each for each in links if not is_reverse(each.record)]
 
     async def scan_links(self, prefixes: Sequence[str], *, keys_only: bool = False) -> AsyncIterator[list[Link]]:
         """Yields the edges with the prefixes, except those of removed nodes."""

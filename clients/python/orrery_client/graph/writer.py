@@ -20,8 +20,18 @@ from cluster.clients.kv import KvClient
 from cluster.pb.etcd.etcdserverpb.rpc_pb2 import Compare
 from cluster.pb.etcd.mvccpb.kv_pb2 import KeyValue
 from orrery_client.errors import Conflict, Unavailable
-from orrery_client.graph.elements import Edge, Node, NodeId, NodeNotFound
-from orrery_client.graph.layout import Keys, check_properties, decode, decode_node, encode, require_text
+from orrery_client.graph.elements import Edge, Node, NodeId, NodeNotFound, ReverseEdge
+from orrery_client.graph.layout import (
+    REVERSE,
+    Keys,
+    check_properties,
+    decode,
+    decode_node,
+    decode_properties,
+    encode,
+    is_reverse,
+    require_text,
+)
 from orrery_client.graph.reader import OPERATIONS_MAX, Reader, batches
 from orrery_client.records import ALWAYS, Condition, Delete, Put, to_bytes
 from orrery_client.transaction import retry_delays
@@ -160,16 +170,28 @@ class Writer:
                 draft.writes += [Put(key, value), *(Put(each, "") for each in wanted - present)]
                 draft.writes += map(Delete, keys.entries(old, indexes) - wanted)
         for pair, edge in zip(pairs, edges, strict=True):
-            value = encode(_merged(decode(found.get(pair[0])), edge.properties))
+            stored = found.get(pair[0])
+            properties = _merged(decode_properties(stored), edge.properties)
+            if isinstance(edge, ReverseEdge) and (stored is None or is_reverse(stored)):
+                properties[REVERSE] = True
+            value = encode(properties)
             if pair[0] not in found or value != found[pair[0]].value:
                 draft.writes += (Put(each, value) for each in pair)
 
     async def remove_edge(self, source: NodeId, edge_type: str, target: NodeId) -> None:
         async def draft_removal(draft: _Draft) -> None:
-            if await draft.read(pair[:1]):
-                draft.writes += [*map(Delete, pair), Put(self._keys.guard(pair[0]), "")]
+            found = await draft.read([pair[0], reverse[0]])
+            if pair[0] not in found:
+                return
+            is_undirected = any(map(is_reverse, found.values()))
+            removed = [pair, reverse] if is_undirected else [pair]
+            for keys in removed:
+                draft.writes += map(Delete, keys)
+            guards = {self._keys.guard(out) for out, _ in removed}
+            draft.writes += (Put(guard, "") for guard in sorted(guards))
 
         pair = self._keys.edge(source, edge_type, target)
+        reverse = self._keys.edge(target, edge_type, source)
         await self._change(draft_removal)
 
     async def remove_node(self, node: NodeId) -> None:

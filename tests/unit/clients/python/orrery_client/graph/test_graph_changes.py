@@ -73,6 +73,22 @@ async def test_parallel_edges_need_types(graph):
         await graph.load_networkx(nx.MultiGraph([(1, 2), (2, 1)]))
 
 
+async def test_an_undirected_graph_keeps_its_paths(graph):
+    original = nx.karate_club_graph()
+    original.add_edge(5, 5, weight=1)
+    await graph.load_networkx(original)
+    await graph.load_networkx(original)
+    assert await graph.distances(33, weight="weight") == nx.single_source_dijkstra_path_length(original, 33)
+    assert (await graph.edge(1, "edge", 0)).properties == original.edges[0, 1]
+    for follow in ("out", "in_", "both"):
+        neighbors = await getattr(graph.nodes(8), follow)().ids().to_list()
+        assert sorted(neighbors) == sorted(original[8])
+    for source, target in ((0, 1), (2, 0)):
+        await graph.remove_edge(source, "edge", target)
+        original.remove_edge(source, target)
+    assert nx.utils.edges_equal(nx.DiGraph(await graph.to_networkx()).edges, original.to_directed().edges)
+
+
 def test_names_survive_their_keys():
     draw = random.Random(0)
     for _ in range(2000):
