@@ -11,6 +11,9 @@ from services.search.operations.cells import CHARACTERS_MAX, DATE_ORDERS, DECIMA
 
 TEXT_MAPPING = {"type": "text", "fields": {"keyword": {"type": "keyword", "ignore_above": 256}}}
 """The mapping that a dynamic text field gets."""
+_LOCAL_DATES = f"{DEFAULT_FORMAT}||yyyy-M-d[ H:mm[:ss]]||yyyy/M/d[ H:mm[:ss]]||d.M.yyyy[ H:mm[:ss]]"
+DATE_FORMATS = {"dmy": f"{_LOCAL_DATES}||d/M/yyyy[ H:mm[:ss]]", "mdy": f"{_LOCAL_DATES}||M/d/yyyy[ H:mm[:ss]]"}
+"""The formats of a column whose dates are converted to ISO 8601. A query can then use the form of the file."""
 _INTEGER_TYPES = ("long", "integer", "short", "byte")
 _SERIAL_DATES = range(10_000, 60_000)
 """The numbers with which spreadsheets represent the days from 1927 to 2064."""
@@ -110,6 +113,8 @@ class Column:
         """The chosen key of `READERS`, or an empty string for text."""
         self._typed = self._untyped = 0
         self._is_float = False
+        self._is_reformatted = False
+        """Whether a cell is neither a plain number nor a date in ISO 8601."""
         self._is_serial = True
         self._serial_dates = _SERIAL_DATES if _DATE_NAME.search(name) else _RECENT_SERIAL_DATES
         self._fraction_lengths: set[int] = set()
@@ -130,6 +135,8 @@ class Column:
         elif len(set(values.values())) > 1:
             self._note("ambiguous", line, cell)
         self.readings = [*values]
+        if values and cell not in values.values() and not _DECIMAL.fullmatch(cell):
+            self._is_reformatted = True
         if numbers := [values[mark] for mark in DECIMAL_MARKS if mark in values]:
             self._is_float |= all(type(each) is float for each in numbers)
             self._is_serial = self._is_serial and int(numbers[0]) in self._serial_dates
@@ -191,6 +198,22 @@ class Column:
     def _as_text(self, example: Example, problem: str) -> Problem:
         self.reading = ""
         return example.line, f"column {self.name} is loaded as text, because {example} {problem}"
+
+    def mapping(self) -> dict[str, Any] | None:
+        """Returns a mapping with the subfield `keyword` if release 0.4 loaded this typed column as text.
+
+        The subfield of a number or a date has the column's type. As a keyword, it would hold the converted text, and
+        a query with the text of a cell would silently match nothing.
+        """
+        if not (self.reading and self._is_reformatted):
+            return None
+        if self.reading == "boolean":
+            return {"type": "boolean", "fields": {"keyword": {"type": "keyword", "normalizer": "lowercase"}}}
+        if self.reading in DATE_ORDERS:
+            definition = {"type": "date", "format": DATE_FORMATS[self.reading]}
+        else:
+            definition = {"type": "double" if self._is_float else "long"}
+        return definition | {"fields": {"keyword": definition}}
 
     def convert(self, cell: str) -> Any:
         """Returns the JSON value of a cell, or None if the cell does not have the column's form."""

@@ -120,6 +120,13 @@ class InputFile:
         self.fields.pop(METADATA_ID, None)
         return count
 
+    def mapping(self, path: str) -> dict[str, Any] | None:
+        """Returns the mapping of a field, or None if the one that the index derives from its first value suffices."""
+        column = self._columns.get(path)
+        if column is not None and (definition := column.mapping()):
+            return definition
+        return self.fields[path].mapping()
+
     def keep_as_text(self, name: str) -> None:
         """Leaves the cells of a column as they are written, except for plain numbers."""
         if name in self._columns:

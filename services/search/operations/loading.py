@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from services.search.operations.columns import DATE_FORMATS
 from services.search.operations.input_files import InputDocument, InputFile
 
 BATCH_DOCUMENTS_MAX = 1000
@@ -41,11 +42,12 @@ def reconcile(file: InputFile, mappings: list[dict[str, Any]]) -> dict[str, Any]
     for path, field in file.fields.items():
         definitions = [each for mapping in mappings if (each := _definition(mapping, path)) is not None]
         for definition in definitions:
-            if "format" in definition or definition.get("type") in ("text", "keyword"):
+            has_own_format = "format" in definition and definition["format"] not in DATE_FORMATS.values()
+            if has_own_format or definition.get("type") in ("text", "keyword"):
                 file.keep_as_text(path)
             elif problem := field.check(definition.get("type", "")):
                 file.warn(*problem)
-        if not definitions and path not in parents and (own := field.mapping()):
+        if not definitions and path not in parents and (own := file.mapping(path)):
             added[path] = own
     return added
 

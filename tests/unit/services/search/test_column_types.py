@@ -5,11 +5,13 @@ import random
 
 import pytest
 
+from services.search.engine.real.index import TantivyIndexes
 from services.search.mapping.dates import DEFAULT_FORMAT, parse_date
 from services.search.operations.cells import READERS
 from services.search.operations.columns import TEXT_MAPPING
 from services.search.operations.input_files import InputFile
 from services.search.operations.loading import reconcile, write_index
+from tests.unit.services.search.local_index import LocalIndex
 
 
 def opened(tmp_path, text, **options):
@@ -86,6 +88,27 @@ def test_strings_that_the_index_converts_do_not_make_a_field_text(tmp_path):
     first = {"a": 1, "b": 1.5, "c": True, "d": "2024-01-05T10:00:00,5Z", "e": 1}
     lines = [first, {"a": "2", "b": "2.5", "c": "false", "d": "2024-01-05T10", "e": 10**400}, {"a": ""}]
     assert reconcile(opened(tmp_path, "\n".join(map(json.dumps, lines))), [{}]) == {"b": {"type": "double"}}
+
+
+async def test_a_converted_column_matches_the_text_of_its_cells(tmp_path, request):
+    indexes = TantivyIndexes(lambda directory: str(tmp_path / directory))
+    request.addfinalizer(indexes.close)
+    names = ["stock", "day", "time", "slashed", "count"]
+    cells = ["True", "31.01.2024", "2024-01-31 10:00:00", "2024/01/31", "1250"]
+    text = f"{','.join(names)}\n{','.join(cells)}\nFalse,01.02.2024,2024-01-31 11:00:00,2024/02/01,2 000\n"
+    file = opened(tmp_path, text)
+    mappings = {"properties": reconcile(file, [{}])}
+    sources = [json.loads(each.source) for each in file.documents()]
+    index = await LocalIndex(indexes, "columns", {"mappings": mappings}).load(sources)
+    for name, cell in [*zip(names, cells, strict=True), ("stock", "true")]:
+        page = await index.search({"query": {"term": {f"{name}.keyword": cell}}})
+        assert [hit["_id"] for hit in page["hits"]["hits"]] == ["0"], name
+    query = {"query_string": {"query": 'stock:false AND slashed:["2024/02/01" TO *] AND day:>2024-01-31'}}
+    assert [hit["_id"] for hit in (await index.search({"query": query}))["hits"]["hits"]] == ["1"]
+
+    again = opened(tmp_path, text)
+    assert reconcile(again, [mappings]) == {}
+    assert [json.loads(each.source) for each in again.documents()] == sources
 
 
 def test_only_the_write_index_is_mapped():
