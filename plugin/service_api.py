@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -33,11 +33,13 @@ _CONNECT_ERRORS = (ConnectionRefusedError, socket.gaierror, ssl.SSLCertVerificat
 """The errors that occur only while a connection is opened. A timeout can also occur after a request was sent."""
 
 
-async def request_json(http: HttpClient, url: Url, body: object = None, method: str = "") -> Any:
+async def request_json(
+    http: HttpClient, url: Url, body: object = None, method: str = "", headers: Sequence[tuple[str, str]] = ()
+) -> Any:
     """Sends a GET, or a POST if there is a body, and returns the decoded response. Raises HttpError, OSError."""
     method, data = (method or "GET", b"") if body is None else (method or "POST", msgspec.json.encode(body))
     answer = bytearray()
-    async with await http.request(method, url, [("host", url.authority)], data) as reply:
+    async with await http.request(method, url, [("host", url.authority), *headers], data) as reply:
         while chunk := await reply.stream.read(CHUNK_BYTES):
             answer += chunk
     try:

@@ -23,7 +23,7 @@ def check_given_address(data_dir: str, service: str, variable: str, address: str
     directory = ClusterDirectory(data_dir)
     if (state := directory.load()) is None:
         return
-    if service in state.services and _is_own_address(state, address):
+    if service in state.services and is_own_address(state, address):
         require_running_service(directory, state, service)
     elif os.environ.get(variable) == address:
         if isinstance(data_dir, NamedDirectory):
@@ -33,7 +33,8 @@ def check_given_address(data_dir: str, service: str, variable: str, address: str
         print_error(f"warning: using {variable}, which is not an address of the cluster in {directory.root}")
 
 
-def _is_own_address(state: ClusterState, address: str) -> bool:
+def is_own_address(state: ClusterState, address: str) -> bool:
+    """Returns whether a URL, or the first of several addresses, belongs to the cluster."""
     if (found := _FIRST_ADDRESS.match(address.strip())) is None:
         return False
     host, port = found[1].strip("[]"), int(found[2] or (_REDIS_PORT if address.startswith("redis") else 0))

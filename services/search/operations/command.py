@@ -24,6 +24,7 @@ from runtime.terminal import (
 
 if TYPE_CHECKING:
     from services.search.operations.input_files import InputFile
+    from services.search.operations.server import Server
 
 REJECTED_MAX = 20
 VALUE_CHARACTERS_MAX = 200
@@ -55,42 +56,25 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     query.add_argument("--limit", metavar="N", type=int, default=10, help="the number of hits (default: %(default)s)")
     query.add_argument("--sort", metavar="FIELD[:desc]", default="", help="the sort field (default: the score)")
     for parser in (load, query, add_subcommand_parser(actions, "list", "list the indexes")):
-        add_data_dir(parser)
+        add_data_dir(parser, "the directory of a local cluster to use instead of $OPENSEARCH_URL")
 
 
 def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
     """Runs a subcommand and returns its exit code. Raises OperatorError."""
+    from services.search.operations.server import Server
+
+    server = Server(data_dir)
     if isinstance(sys.stdout, io.TextIOWrapper):  # A document can contain characters that the locale lacks.
         sys.stdout.reconfigure(errors="backslashreplace")
     if action == "load":
-        return _load(data_dir, options, as_json=json)
+        return _load(server, options, as_json=json)
     if action == "query":
-        return _query(data_dir, options, as_json=json)
-    rows = [
-        {"name": each["name"], **{key: int(each[key]) for key in ("documents", "shards", "source_bytes")}}
-        for each in _request(data_dir, "/v1/search/indexes")["indexes"]
-    ]
+        return _query(server, options, as_json=json)
+    rows = server.indexes()
     if not json:
         rows = [each | {"source_bytes": format_size(each["source_bytes"])} for each in rows]
     print_rows(rows, as_json=json, heads=("NAME", "DOCUMENTS", "SHARDS", "SIZE"))
     return 0
-
-
-def _request(data_dir: str, target: str, body: object = None, method: str = "") -> Any:
-    """Sends an idempotent request, and retries it while the service responds that it is unavailable."""
-    from plugin.service_api import request_blocking
-    from services.search.operations.loading import RETRY_DELAYS_S, RETRYABLE_STATUSES
-
-    for delay_s in RETRY_DELAYS_S:
-        try:
-            return request_blocking("search", data_dir, target, body, method)
-        except OperatorError as error:
-            if str(error).startswith("no process"):
-                raise OperatorError(f"{error}; start it with `orrery up --services search`") from error
-            if getattr(error.__cause__, "status", None) not in RETRYABLE_STATUSES:
-                raise
-        time.sleep(delay_s)
-    return request_blocking("search", data_dir, target, body, method)
 
 
 def _index_path(index: str) -> str:
@@ -99,7 +83,7 @@ def _index_path(index: str) -> str:
     return "/" + quote(index, safe="", errors="replace")
 
 
-def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
+def _load(server: "Server", options: dict[str, Any], *, as_json: bool) -> int:
     from msgspec import Raw
 
     from services.search.operations.input_files import InputFile
@@ -115,7 +99,7 @@ def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
         if not (total := file.validate()):
             raise OperatorError(f"{path} contains no documents", code=2)
         try:
-            _prepare_index(data_dir, options["index"], file)
+            _prepare_index(server, options["index"], file)
         except OperatorError as error:
             if getattr(error.__cause__, "status", None) != 403:
                 raise
@@ -128,7 +112,7 @@ def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
             id_prefix = hashlib.file_digest(content, "sha256").hexdigest()[:12] + "-"
         for batch in batches(file.documents()):
             reasons = send_batch(
-                batch, id_prefix, lambda body: _request(data_dir, f"{target}/_bulk", Raw(body)), time.sleep
+                batch, id_prefix, lambda body: server.request(f"{target}/_bulk", Raw(body)), time.sleep
             )
             show_status("")
             for line in sorted(reasons)[: REJECTED_MAX - rejected]:
@@ -143,29 +127,29 @@ def _load(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
     finally:
         show_status("")
     if loaded:
-        _request(data_dir, f"{target}/_refresh", {})
+        server.request(f"{target}/_refresh", method="POST")
     summary = f"loaded {loaded:,} of {total:,} documents into {escape_unprintable(options['index'])}"
     print(dumps({"documents": total, "loaded": loaded, "rejected": rejected}) if as_json else summary)
     return int(loaded < total)
 
 
-def _prepare_index(data_dir: str, name: str, file: "InputFile") -> None:
+def _prepare_index(server: "Server", name: str, file: "InputFile") -> None:
     """Creates the index if it is missing, so that its templates apply, and then maps the file's remaining fields."""
     from services.search.operations.loading import reconcile, write_index
 
     def describe() -> Any:
-        return _request(data_dir, f"{_index_path(name)}?ignore_unavailable=true")
+        return server.request(f"{_index_path(name)}?ignore_unavailable=true")
 
     if not (found := describe()):
         try:
-            _request(data_dir, _index_path(name), {}, "PUT")
+            server.request(_index_path(name), {}, "PUT")
         except OperatorError:
             if not describe():  # Otherwise, another client has created the index.
                 raise
         found = describe()
     if (index := write_index(name, found)) and (added := reconcile(file, [found[index]["mappings"]])):
         try:
-            _request(data_dir, f"{_index_path(index)}/_mapping", {"properties": added}, "PUT")
+            server.request(f"{_index_path(index)}/_mapping", {"properties": added}, "PUT")
         except OperatorError as error:
             file.warnings.insert(0, f"the first value of each new field decides its type: {error}")
 
@@ -179,13 +163,13 @@ def _show_progress(sent: int, added: int, total: int) -> None:
         print(text, file=sys.stderr, flush=True)
 
 
-def _query(data_dir: str, options: dict[str, Any], *, as_json: bool) -> int:
+def _query(server: "Server", options: dict[str, Any], *, as_json: bool) -> int:
     text = " ".join(options["words"]).encode(errors="replace").decode()
     body = {"query": {"query_string": {"query": text}}, "size": options["limit"], "track_total_hits": True}
     if options["sort"]:
         field, _, order = options["sort"].partition(":")
         body["sort"] = [{field: order or "asc"}]
-    response = _request(data_dir, f"{_index_path(options['index'])}/_search", body)
+    response = server.request(f"{_index_path(options['index'])}/_search", body)
     if as_json:
         print(dumps(response))
     else:

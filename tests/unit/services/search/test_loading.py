@@ -4,15 +4,19 @@ import io
 import json
 import random
 import re
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from plugin.errors import OperatorError
+from plugin.local.discovery import NamedDirectory
 from services.search.operations import command, input_files
 from services.search.operations.input_files import InputDocument, InputFile
 from services.search.operations.loading import RETRY_DELAYS_S, batches, send_batch
+from services.search.operations.server import Server
 
 
 def read(path: Path, content: bytes, **options: str) -> dict[int, Any]:
@@ -162,7 +166,29 @@ def test_removing_the_id_preserves_numbers(tmp_path: Path) -> None:
 
 def test_output_is_escaped_in_an_ascii_locale(monkeypatch: pytest.MonkeyPatch) -> None:
     index = {"name": "café", "documents": 1, "shards": 1, "source_bytes": 1}
-    monkeypatch.setattr(command, "_request", lambda *_: {"indexes": [index]})
+    monkeypatch.setattr(Server, "indexes", lambda _: [index])
     monkeypatch.setattr("sys.stdout", io.TextIOWrapper(output := io.BytesIO(), "ascii", write_through=True))
     assert command.run("list", "", json=False) == 0
     assert b"caf\\xe9" in output.getvalue()
+
+
+def test_opensearch_url_applies_unless_a_directory_is_named(monkeypatch, tmp_path, capsys):
+    received = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            received.append((self.path.partition("?")[0], self.headers["authorization"]))
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b'[{"index": "books", "docs.count": "2", "pri": "1", "pri.store.size": "30"}]')
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        monkeypatch.setenv("OPENSEARCH_URL", f"http://ann:secret@127.0.0.1:{server.server_port}/")
+        with pytest.raises(OperatorError, match="cluster"):
+            command.run("list", NamedDirectory(tmp_path), json=True)
+        assert command.run("list", str(tmp_path), json=True) == 0
+    assert received == [("/_cat/indices", "Basic YW5uOnNlY3JldA==")]
+    assert json.loads(capsys.readouterr().out) == [{"name": "books", "documents": 2, "shards": 1, "source_bytes": 30}]
+    with pytest.raises(OperatorError, match=r"cannot use OPENSEARCH_URL \(http://127"):
+        command.run("list", str(tmp_path), json=True)
