@@ -22,7 +22,12 @@ from services.search.catalog import BLOCKS, Catalog, ChangeCatalog, Index, ReadC
 from services.search.catalog_edit import Edit, EditSteps, LongEdits, PendingEdit
 from services.search.catalog_size import CatalogSize
 from services.search.cluster_settings import require_auto_creation
-from services.search.compatibility import INDEX_FORMAT_2, require_compatible_change
+from services.search.compatibility import (
+    INDEX_FORMAT_2,
+    UNIMPLEMENTED_PARTS,
+    require_compatible_change,
+    require_implemented_parts,
+)
 from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError, unsupported
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
@@ -345,9 +350,11 @@ class CatalogStore:
         for name, template in templates.items():
             size.add(name, template)
         budget = WorkBudget(self._check_thread, self._runtime.clock.monotonic_s)
-        if await self.has_older_member():
-            check = partial(require_compatible_change, old, indexes, templates)
-            await budget.run(check, [*indexes.values(), *templates.values()])
+        if not await self._gate.is_supported(UNIMPLEMENTED_PARTS):
+            if await self.has_older_member():
+                check = partial(require_compatible_change, old, indexes, templates)
+                await budget.run(check, [*indexes.values(), *templates.values()])
+            await budget.run(partial(require_implemented_parts, old, indexes), [*indexes.values()])
         await budget.run(partial(self._size.check, old, new), self._size.unmeasured(old, new), limit_s=inf)
         if await self._state.propose(ChangeCatalog(old.version, encoded, templates)):
             return new

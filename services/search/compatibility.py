@@ -1,7 +1,7 @@
-"""Rejects the definitions that release 0.4 does not support, for use while a node of that release runs.
+"""Rejects the definitions that release 0.4 or 0.5 does not support, for use while a node of that release runs.
 
 Such a node exits when it must index a document with a mapping that it cannot build, and it ignores unknown settings.
-The tables list what that release accepts, so later additions are rejected without a change to this file.
+The tables list what release 0.4 accepts, so later additions are rejected without a change to this file.
 """
 
 import re
@@ -9,15 +9,18 @@ from collections.abc import Collection
 from typing import Any
 
 from cluster.service.features import Features
-from services.search.catalog import Catalog
+from services.search.catalog import Catalog, Index
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import flatten_settings, nest_settings
 from services.search.mapping.token_filters import LANGUAGES
 from services.search.options import as_list
 
 INDEX_FORMAT_2 = "index-format-2"
-"""The name of the feature that comprises the second index format and all definitions that this module rejects."""
-FEATURES = Features("orrery.search.v1.Features", "List", (INDEX_FORMAT_2,))
+"""The name of the feature that comprises the second index format and all definitions of release 0.5."""
+UNIMPLEMENTED_PARTS = "unimplemented-parts"
+"""The name of the feature that comprises `mapping.unimplemented` and the similarity `boolean`."""
+FEATURES = Features("orrery.search.v1.Features", "List", (INDEX_FORMAT_2, UNIMPLEMENTED_PARTS))
 
 _SETTINGS = (
     "number_of_shards", "codec", "number_of_replicas", "auto_expand_replicas", "refresh_interval", "max_result_window",
@@ -94,7 +97,7 @@ def require_compatible_change(old: Catalog, indexes: dict[str, Any], templates: 
     """Raises SearchError unless release 0.4 supports the changed entries of a catalog. None stands for a deletion."""
     for name, index in indexes.items():
         before = old.indexes.get(name)
-        if index and not (before and (before.settings, before.mappings) == (index.settings, index.mappings)):
+        if _is_redefined(before, index):
             require_compatible(index.settings, index.mappings)
         for alias, definition in index.aliases.items() if index else ():
             if not before or before.aliases.get(alias) != definition:
@@ -107,6 +110,25 @@ def require_compatible_change(old: Catalog, indexes: dict[str, Any], templates: 
             require_compatible(layer.get("settings") or {}, layer.get("mappings") or {})
             for definition in (layer.get("aliases") or {}).values():
                 _check_query(definition.get("filter"))
+
+
+def require_implemented_parts(old: Catalog, indexes: dict[str, Any]) -> None:
+    """Raises SearchError unless release 0.5 supports the changed indexes of a catalog."""
+    for name, index in indexes.items():
+        if not _is_redefined(old.indexes.get(name), index):
+            continue
+        mapping = Mapping(index.settings, index.mappings)
+        if mapping.analysis.has_missing_component:
+            raise _upgrade_required("an analyzer that is not implemented")
+        for field in mapping.fields.values():
+            if field.missing or field.has_boolean_similarity:
+                raise _upgrade_required(f"the definition of the field [{field.name}]")
+
+
+def _is_redefined(before: Index | None, index: Index | None) -> bool:
+    if index is None:
+        return False
+    return before is None or (before.settings, before.mappings) != (index.settings, index.mappings)
 
 
 def _check_query(query: Any) -> None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from math import inf, prod
-from typing import Any
+from typing import Any, NoReturn
 
 from services.search.engine.real.words import separate_words
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -23,6 +23,7 @@ from services.search.mapping.tokenizers import (
     build_tokenizer,
     standard_words,
 )
+from services.search.mapping.unimplemented import Unimplemented, unknown_component
 from services.search.mapping.word_delimiter import WordDelimiter
 from services.search.options import Options, as_list, trim
 
@@ -104,6 +105,8 @@ class Analyzer:
     """A high estimate of the size of the terms for each character of a text."""
     work: float = 1
     """A high estimate of the work of all components, as a multiple of `growth`."""
+    missing: str = ""
+    """The component that is not implemented, if any. Every use of the analyzer then raises SearchError."""
 
     def normalize(self, text: str) -> str:
         """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""
@@ -152,6 +155,8 @@ class Analysis:
     def __init__(self, section: Any, settings: dict[str, Any] | None = None, *, is_new: bool = False) -> None:
         """`is_new` applies the limits on memory, from which the stored analyzers of release 0.4 are exempt."""
         self._settings = settings or {}
+        self.has_missing_component = False
+        """Whether one of the analyzers so far needs a component that is not implemented."""
         self._is_first_format = settings is None or is_first_format(settings)
         options = Options("analysis", section, ILLEGAL_ARGUMENT)
         sections = ("analyzer", "normalizer", "tokenizer", "filter", "char_filter")
@@ -188,6 +193,14 @@ class Analysis:
 
     def build(self, definition: Any) -> Analyzer:
         """Returns the analyzer for a definition, whose components are names or inline definitions."""
+        try:
+            return self._build(definition)
+        except Unimplemented as error:
+            self.has_missing_component = True
+            reject = partial(_reject, error.component)
+            return Analyzer(reject, [], normalizers=(reject,), missing=error.component)
+
+    def _build(self, definition: Any) -> Analyzer:
         options = self._options("analyzer", definition)
         if (kind := options.text("type", "custom")) == "custom":
             tokenizer, filters = options.required("tokenizer"), as_list(options.get("filter"))
@@ -266,6 +279,10 @@ class Analysis:
         return kind, options
 
 
+def _reject(component: str, _: object) -> NoReturn:
+    raise unsupported(component)
+
+
 def _built_in(kind: str, options: Options) -> tuple[Any, list[Any]]:
     """Returns the tokenizer and the filters of a built-in analyzer."""
 
@@ -296,7 +313,7 @@ def _built_in(kind: str, options: Options) -> tuple[Any, list[Any]]:
             return standard, [component("cjk_width"), lower, component("cjk_bigram"), *(stop(None) or default)]
     language = options.text("language", options.text("name", "english")).lower() if kind == "snowball" else kind
     if language not in LANGUAGES:
-        raise unsupported(f"the analyzer [{kind}]")
+        raise unknown_component("analyzer", kind)
     first = {"english": [{"type": "stemmer", "name": "possessive_english"}], "french": [{"type": "elision"}]}
     stopped = stop(None if language in WITHOUT_STOP_WORDS else f"_{language}_")
     excluded = [{"type": "keyword_marker", "keywords": words}] if (words := options.texts("stem_exclusion")) else []

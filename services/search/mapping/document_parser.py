@@ -197,7 +197,7 @@ class Parser(msgspec.Struct, gc=False):
             if own is None:
                 continue
             if each.key[0] == "-":
-                if each.type == "binary" and each.searchable:
+                if each.searchable and (each.type == "binary" or each.missing):
                     node.marks.add(f"has:{each.key}")
                 continue
             if type(own) is str and len(own) > each.ignore_above:

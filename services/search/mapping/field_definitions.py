@@ -6,6 +6,7 @@ from math import inf
 from typing import Any
 
 from services.search.errors import MAPPER_PARSING, unsupported
+from services.search.mapping import unimplemented
 from services.search.mapping.analysis import POSITION_GAP, Analysis, Analyzer, is_first_format
 from services.search.mapping.completion import build_completion
 from services.search.mapping.dates import DEFAULT_FORMAT, check_format
@@ -69,6 +70,8 @@ def build_field(
     """Validates the definition of a leaf and returns its field."""
     options = Options(name, definition, MAPPER_PARSING)
     declared = options.text("type")
+    if declared in unimplemented.FIELD_TYPES:
+        return Field(name, declared, f"-:{name}", scope, declared_type=declared, missing=f"the type [{declared}]")
     if (kind := _EQUIVALENT_TYPES.get(declared, declared)) not in _KINDS:
         raise unsupported(f"the type [{kind}] of field [{name}]", MAPPER_PARSING)
     analyzer = search_analyzer = None
@@ -115,13 +118,35 @@ def build_field(
         is_first_format=is_first_format(settings),
     )
     field = _with_type_parameters(field, options, analysis, settings)
-    if isinstance(similarity := options.unread.get("similarity"), str) and defines_similarity(settings, similarity):
+    similarity = options.unread.get("similarity")
+    if similarity == "boolean":
+        field = replace(field, has_boolean_similarity=True)
+    if isinstance(similarity, str) and (field.has_boolean_similarity or defines_similarity(settings, similarity)):
         options.get("similarity")
     for parameter in _ONLY_DEFAULTS.keys() & options.unread.keys():
         options.choice(parameter, _ONLY_DEFAULTS[parameter], _ONLY_DEFAULTS[parameter][0])
     options.number("boost", 1.0, -inf)  # It has no effect on scores.
     options.finish(*_HINTS)
-    return _with_plain_limits(field)
+    return _with_plain_limits(_unindexed_if_unimplemented(field))
+
+
+def _unindexed_if_unimplemented(field: Field) -> Field:
+    """Returns a field whose values are only in the source if the analyzer that would index them is not implemented."""
+    analyzer = field.analyzer or field.counted
+    if analyzer is None or not analyzer.missing:
+        return field
+    return Field(
+        field.name,
+        "unimplemented",
+        f"-:{field.name}",
+        field.scope,
+        copy_to=field.copy_to,
+        multi_fields=tuple(map(_unindexed_if_unimplemented, field.multi_fields)),
+        searchable=field.searchable,
+        is_stored=field.is_stored,
+        declared_type=field.declared_type,
+        missing=analyzer.missing,
+    )
 
 
 def _with_type_parameters(field: Field, options: Options, analysis: Analysis, settings: dict[str, Any]) -> Field:

@@ -13,6 +13,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Any
 
 from services.search.engine.query import Value
+from services.search.errors import unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.completion import Completion, decode_suggestion
 from services.search.mapping.dates import DEFAULT_FORMAT, format_date, parse_date
@@ -94,6 +95,15 @@ class Field:
     positive_score_impact: bool = True
     """If false, a `rank_feature` is indexed as its reciprocal."""
     is_first_format: bool = False
+    has_boolean_similarity: bool = False
+    """Whether a matching term or phrase has a constant score."""
+    missing: str = ""
+    """The type or the analysis component that is not implemented, if any. The index then has none of the values."""
+
+    def require_implemented(self) -> None:
+        """Raises SearchError if the index lacks the values because of `missing`."""
+        if self.missing:
+            raise unsupported(f"a search of the field [{self.name}], which has {self.missing},")
 
     def convert(self, value: Any) -> Value:
         """Returns the indexed form of a JSON value. Raises ValueError if the value does not fit the type."""

@@ -11,12 +11,13 @@ from operator import itemgetter
 import tantivy
 
 from services.search.engine.interface import lowercase
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.char_filters import apply_edits, grown_length_max, parse_rules, pattern_edits
 from services.search.mapping.gram_filters import cjk_bigrams, grams, shingles
 from services.search.mapping.patterns import Pattern, Span
 from services.search.mapping.stemmers import inflectional, minimal_english, porter
 from services.search.mapping.tokenizers import Token, TokenFilter, gram_lengths
+from services.search.mapping.unimplemented import unknown_component
 from services.search.mapping.word_delimiter import WordDelimiter
 from services.search.options import Options, trim
 
@@ -138,7 +139,7 @@ def _stemmer(kind: str, options: Options, is_first_format: bool) -> TokenFilter:
         return _mapped(_cached(_ENGLISH_STEMMERS[language]), is_stemmer=True)
     language = "english" if language in ("porter", "porter2") else language.removeprefix("light_")
     if language not in LANGUAGES:
-        raise unsupported(f"the stemmer [{language}]")
+        raise unknown_component("stemmer", language)
     stem = _native("stemmer", language)
     return _mapped(lambda term: stem(term) if len(term) <= STEMMED_LENGTH_MAX else term, is_stemmer=True)
 
@@ -270,6 +271,8 @@ _BUILDERS: dict[str, Callable[[Options], TokenFilter]] = {
 def build_filter(kind: str, options: Options, is_first_format: bool) -> TokenFilter:
     """Returns a token filter of any type except synonyms, which depend on the preceding filters."""
     match kind:
+        case "lowercase" if "language" in options.unread:
+            raise unknown_component("lowercase language", options.text("language").lower())
         case _ if kind in _TERM_CHANGES:
             options.get("preserve_original")  # OpenSearch ignores it, and InvenioRDM's mappings set it.
             return _mapped(_TERM_CHANGES[kind])
@@ -304,4 +307,4 @@ def build_filter(kind: str, options: Options, is_first_format: bool) -> TokenFil
             return partial(
                 _fingerprint, options.text("separator", " "), options.integer("max_output_size", 255, 0, 1 << 20)
             )
-    raise unsupported(f"the token filter [{kind}]")
+    raise unknown_component("token filter", kind)

@@ -12,6 +12,7 @@ from services.search.engine.interface import WORD_PATTERN, lowercase
 from services.search.engine.real.words import find_words
 from services.search.errors import unsupported
 from services.search.mapping.patterns import Pattern, Span
+from services.search.mapping.unimplemented import unknown_component
 from services.search.options import Options
 
 GRAM_LENGTH_MAX = 255
@@ -236,6 +237,6 @@ def build_tokenizer(kind: str, options: Options, is_first_format: bool) -> Token
         case "pattern" | "simple_pattern" | "simple_pattern_split":
             return _pattern(kind, options)
         case _:
-            raise unsupported(f"the tokenizer [{kind}]")
+            raise unknown_component("tokenizer", kind)
     length = options.integer("max_token_length", TOKEN_LENGTH_DEFAULT, 1)
     return tokenizer if length == TOKEN_LENGTH_DEFAULT else partial(chunked, tokenizer, length)

@@ -110,6 +110,8 @@ def compile_geo(mapping: Mapping, kind: str, options: Options) -> q.Query:
         raise SearchError(PARSING, f"[{kind}] has an invalid point: {error}") from None
     if (field := mapping.field(name)) is None and ignore_unmapped:
         return q.NOTHING
+    if field is not None:
+        field.require_implemented()
     if field is None or field.type != "geo_point" or not field.searchable:
         raise SearchError(QUERY_SHARD, f"failed to find geo_point field [{name}]")
     return q.within(field.key, shape)

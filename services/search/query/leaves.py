@@ -48,7 +48,7 @@ ANALYZED_CHARACTERS_MAX = 20_000_000
 """The total length of a query's texts, each counted once for each field. A text without terms adds no clause."""
 BOOST_MAX = 1e6
 LONG_MAX = 2**63 - 1
-_NOT_TEXTUAL = ("geo_point", "completion", "knn_vector")
+_NOT_TEXTUAL = ("geo_point", "geo_shape", "xy_point", "xy_shape", "percolator", "completion", "knn_vector")
 """The types that a pattern of field names skips."""
 _REGEXP_OPERATORS = frozenset('.?+*|{[()"\\#@&<~')
 
@@ -213,7 +213,7 @@ class Leaves:
             fields = self._matching(pattern)
             self._charge(len(fields) + 1)
             for field in fields:
-                if "*" not in pattern or (field.key[0] != "-" and field.searchable and field.type not in _NOT_TEXTUAL):
+                if "*" not in pattern or _is_selected_by_patterns(field):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
         return list(found.values()), "*" in patterns
 
@@ -225,7 +225,8 @@ class Leaves:
             check_negated_existence(name, fields)
         fields = [field for field in fields if field.searchable]
         for field in fields:
-            if field.key[0] == "-" and (field.type != "binary" or self.mapping.is_first_format):
+            is_marked = field.missing or (field.type == "binary" and not self.mapping.is_first_format)
+            if field.key[0] == "-" and not is_marked:
                 # The index has no record of its values, so a negation would match everything.
                 raise unsupported(f"an [exists] query on the field [{field.name}] of type [{field.type}]")
             if field.key[0] not in "kif" and len(field.name.encode(errors="surrogatepass")) > PATH_BYTES_MAX:
@@ -239,7 +240,7 @@ class Leaves:
         """Returns the query for one exact value, which is not analyzed."""
         self.count_clauses()
         if _searchable(field).type == "text":
-            return q.Term(field.key, as_text(value))
+            return _scored(field, q.Term(field.key, as_text(value)))
         if field.type.startswith("date") or field.bound is not None:
             return self.range(field, {"gte": value, "lte": value})
         if field.type == "ip" and "/" in as_text(value):
@@ -415,7 +416,7 @@ class Leaves:
             phrases = [[*phrase, (position - min(positions), term)] for phrase in phrases for term in terms]
         queries = tuple(q.Phrase(field.key, phrase, options.slop, prefix, options.expansions) for phrase in phrases)
         verified = tuple(self._verified(field, each) if options.slop else each for each in queries)
-        return verified[0] if len(verified) == 1 else q.DisMax(verified)
+        return _scored(field, best_of([*verified], 0.0))
 
     def _verified(self, field: Field, phrase: q.Phrase) -> q.Query:
         """Adds a check of the documents to a phrase for which the index only finds candidates."""
@@ -440,6 +441,10 @@ def best_of(queries: list[q.Query], tie_breaker: float) -> q.Query:
     return q.DisMax(tuple(queries), tie_breaker) if len(queries) > 1 else q.any_of(queries)
 
 
+def _scored(field: Field, query: q.Query) -> q.Query:
+    return q.Boost(query, 1, True) if field.has_boolean_similarity else query
+
+
 def _over_limit(subject: str, limit: int, setting: str) -> SearchError:
     advice = f"This maximum can be set by changing the [index.{setting}] index level setting."
     return SearchError(ILLEGAL_ARGUMENT, f"{subject} has exceeded the allowed maximum of [{limit}]. {advice}")
@@ -449,7 +454,14 @@ def _bad_value(field: Field, error: ValueError) -> SearchError:
     return SearchError(QUERY_SHARD, f"failed to create query on field [{field.name}]: {error}")
 
 
+def _is_selected_by_patterns(field: Field) -> bool:
+    """Returns whether a pattern of field names selects a field. One that is not implemented must fail the query."""
+    has_terms = field.key[0] != "-" or bool(field.missing)
+    return has_terms and field.searchable and field.type not in _NOT_TEXTUAL
+
+
 def _searchable(field: Field) -> Field:
+    field.require_implemented()
     if field.key[0] == "-" or (field.type == "text" and not field.searchable):
         raise SearchError(QUERY_SHARD, f"Cannot search on field [{field.name}] since it is not indexed.")
     return field

@@ -60,6 +60,7 @@ def _fields(leaves: build.Leaves, options: Options, *, has_texts: bool) -> list[
     if is_all and has_texts:
         raise SearchError(ILLEGAL_ARGUMENT, "[more_like_this] query cannot infer the field to analyze the free text")
     for field, _ in weighted:
+        field.require_implemented()
         if field.type not in ("text", "keyword") and is_strict and field.name in names:
             raise SearchError(ILLEGAL_ARGUMENT, f"more_like_this only supports text/keyword fields: [{field.name}]")
     return [field for field, _ in weighted if field.type in ("text", "keyword")]

@@ -54,6 +54,7 @@ def field_value(field: Field, value: Any) -> Any:
 
 def check_doc_values(field: Field) -> None:
     """Raises SearchError if a field cannot be used for sorting and aggregations."""
+    field.require_implemented()
     if field.key[0] in "rv" or field.type == "completion":
         raise unsupported(f"sorting or aggregating the field [{field.name}] of type [{field.type}]")
     if field.key[0] in "t-":
