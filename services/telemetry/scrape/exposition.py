@@ -5,13 +5,11 @@ the previous scrape. Errors never quote the response, which may come from a serv
 """
 
 import asyncio
-import math
 import re
-from contextlib import suppress
 from dataclasses import dataclass, field
 
-from services.telemetry.promql.literals import format_shortest
 from services.telemetry.series import NAME_LABEL, Exemplar, Labels
+from services.telemetry.tsdb.bounds import BOUND_LABELS, normalize_bound
 from services.telemetry.tsdb.labels import LABEL_BYTES_MAX, LABELS_MAX, make_labels
 from services.telemetry.tsdb.runs import TIME_MS_MAX
 from services.telemetry.tsdb.state import FamilyMetadata
@@ -28,7 +26,6 @@ _LABEL = re.compile(
 _END = re.compile(rb"[ \t]*+\}")
 _ESCAPE = re.compile(r'\\([\\"n])')
 _TYPES = frozenset({"counter", "gauge", "histogram", "gaugehistogram", "summary", "info", "stateset"})
-_BOUND_LABELS = {"histogram": "le", "summary": "quantile"}
 _DESCRIPTION_FIELDS = {b"TYPE": 0, b"HELP": 1, b"UNIT": 2}
 
 
@@ -141,14 +138,12 @@ def _parse_series(line: bytes) -> tuple[dict[str, str], int]:
 
 
 def _normalize_bound(pairs: dict[str, str], families: dict[bytes, list[str]]) -> None:
-    """Formats the `le` of a histogram or the `quantile` of a summary as a float, as Prometheus 3 does: 1 is `1.0`."""
+    """Normalizes the `le` of a histogram or the `quantile` of a summary."""
     name = pairs[NAME_LABEL].encode()
     family = families.get(name) or families.get(name.removesuffix(b"_bucket"))
-    if family and (label := _BOUND_LABELS.get(family[0], "")) in pairs and "_" not in pairs[label]:
-        with suppress(ValueError):
-            number = float(pairs[label])
-            text = format_shortest(number or 0.0)
-            pairs[label] = text if not math.isfinite(number) or "." in text or "e" in text else f"{text}.0"
+    label = BOUND_LABELS.get(family[0]) if family else None
+    if label is not None and label in pairs:
+        pairs[label] = normalize_bound(pairs[label])
 
 
 def _parse_exemplar(text: bytes) -> Exemplar:

@@ -8,6 +8,7 @@ import numpy as np
 from cluster.replica import Steps
 from services.telemetry.promql.literals import compile_pattern
 from services.telemetry.series import Labels, Matcher
+from services.telemetry.tsdb.bounds import BOUND_LABELS, escape_decimal_points, normalize_bound, other_spellings
 from services.telemetry.tsdb.labels import metric_name
 from services.telemetry.tsdb.runs import Column
 
@@ -16,6 +17,7 @@ STEP_COST = 4_000_000
 times the number of characters.
 """
 MATCH_COST_MIN = 2000
+BOUNDS_PER_STEP = 2000
 REMOVALS_PER_STEP = 1000
 """Number of series, or of short posting lists, that are removed before other tasks run."""
 _POSTINGS_PER_REMOVAL = 500
@@ -82,7 +84,7 @@ class LabelIndex:
             # A series without the label behaves like the empty value, so list the values that behave differently.
             if operator in ("=", "!="):
                 matches_empty = not text
-                values = [text] if text else [*self.postings.get(name, ())]
+                values = yield from self._equal_values(name, text)
             else:
                 matches_empty, values = yield from self._match_values(name, text)
             postings = self.postings.get(name, {})
@@ -97,15 +99,37 @@ class LabelIndex:
         result = self.all_ids() if result is None else result
         return result[result <= last_id]  # A series that was added between steps has not met every matcher.
 
+    def _equal_values(self, name: str, text: str) -> Steps[list[str]]:
+        """Returns the values of label `name` that equal `text`, or all values if `text` is empty."""
+        if not text:
+            return [*self.postings.get(name, ())]
+        if name not in BOUND_LABELS.values():
+            return [text]
+        wanted = normalize_bound(text)
+        values = []
+        for count, value in enumerate([*self.postings.get(name, ())], 1):
+            if normalize_bound(value) == wanted:
+                values.append(value)
+            if count % BOUNDS_PER_STEP == 0:
+                yield
+        return values
+
     def _match_values(self, name: str, text: str) -> Steps[tuple[bool, list[str]]]:
         """Returns whether regex `text` matches "", and the values of label `name` that give the opposite result."""
         pattern = compile_pattern(text)
         fullmatch, instructions = pattern.fullmatch, pattern.programsize
         matches_empty, values, cost = fullmatch("") is not None, [], 0
+        is_bound = name in BOUND_LABELS.values()
+        number_pattern = compile_pattern(escape_decimal_points(text)) if is_bound else pattern
         for value in [] if text == ".*" else [*self.postings.get(name, ())]:
-            if (fullmatch(value) is not None) != matches_empty:
-                values.append(value)
+            is_match = fullmatch(value) is not None
             cost += MATCH_COST_MIN + instructions * len(value)
+            if is_bound and not is_match:
+                for spelling in other_spellings(value):
+                    is_match |= number_pattern.fullmatch(spelling) is not None
+                    cost += MATCH_COST_MIN + instructions * len(spelling)
+            if is_match != matches_empty:
+                values.append(value)
             if cost >= STEP_COST:
                 cost = 0
                 yield

@@ -152,5 +152,6 @@ def test_static_target_in_the_settings(tmp_path):
                 url = json.loads(cluster.command("env", "--json"))["ORRERY_PROMETHEUS_URL"]
                 selector = f'h_bucket{{job=~"shop|db", instance="{address}", le="1.0"}} == 4'
                 wait_for("both targets are scraped", lambda: len(query(url, selector)) == 2, 90, 0.5)
+                assert len(query(url, selector.replace('le="1.0"', 'le="1"'))) == 2
         finally:
             server.shutdown()

@@ -338,6 +338,34 @@ def test_expensive_pattern_yields_after_each_value() -> None:
     assert len([*labels.match([Matcher("a", "=~", "(?:.?){1000}")])]) > 5
 
 
+@pytest.mark.parametrize("label", ["le", "quantile"])
+@pytest.mark.parametrize(
+    ("operator", "text", "expected"),
+    [
+        ("=", "1", {"1", "1.0"}),
+        ("=", "1.0", {"1", "1.0"}),
+        ("=", "0.50", {"0.5"}),
+        ("=", "1000000", {"1e+06", "1000000.0"}),
+        ("=", "+Inf", {"+Inf"}),
+        ("=", "high", {"high"}),
+        ("=~", "0.5|1", {"0.5", "1", "1.0"}),
+        ("=~", "0.5|1.0", {"0.5", "1", "1.0"}),
+        ("=~", r"1\.0|100", {"1", "1.0", "100.0"}),
+        ("=~", r"1(\.0)?", {"1", "1.0"}),
+        ("=~", "1(.0)?", {"1", "1.0"}),
+        ("=~", r"1e\+06", {"1e+06", "1000000.0"}),
+    ],
+)
+async def test_bounds_are_selected_by_any_spelling(label: str, operator: Any, text: str, expected: set[str]) -> None:
+    stored = {"0.5", "1", "1.0", "100.0", "1e+06", "1000000.0", "+Inf", "high"}
+    negation: Any = {"=": "!=", "=~": "!~"}[operator]
+    async with local_store() as store:
+        await store.append((series("x", size="1.0", **{label: bound}), NOW_MS, 1.0) for bound in stored)
+        assert {dict(labels)[label] for labels in await store.read(Matcher(label, operator, text))} == expected
+        assert await store.label_values(label, [Matcher(label, negation, text)], 0, NOW_MS) == stored - expected
+        assert not await store.read(Matcher("size", "=", "1"))
+
+
 async def test_label_listings_span_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("services.telemetry.tsdb.store.SERIES_PER_STEP", 2)
     async with local_store() as store:
