@@ -116,6 +116,8 @@ class ClientRequest(Caller):
     """The protocol's name for the error. It becomes a metric label, so clients must not be able to choose it."""
     message = ""
     """The error message. It may quote the request's values, but never credentials."""
+    warning = ""
+    """A description of doubtful input that was accepted. It may quote names, but no values."""
     fault: "Fault | None" = None
     fault_kinds: Sequence[FaultKind] = ()
     """The faults that the request could get. They are collected only while the request log records hints."""

@@ -61,6 +61,7 @@ class GrpcRequest(ClientRequest):
     def __init__(self, operation: Operation, context: CallContext) -> None:
         super().__init__(operation, unquote(context.peer().removeprefix("ipv4:").removeprefix("ipv6:")))
         self._metadata = context.invocation_metadata() or ()
+        self.warning = context.warning
         if context.principal is not None:
             self.identify(context.principal)
 

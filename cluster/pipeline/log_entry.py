@@ -55,6 +55,8 @@ class LogEntry(msgspec.Struct, kw_only=True):
     """Whether this is the end of a stream or blocking call. `time` is then the time at which it started."""
     fault: str = ""
     """The injected fault as a rule names it, such as `error=SlowDown`, or empty."""
+    warning: str = ""
+    """A description of doubtful input that was accepted, such as an unknown field, or empty."""
     hints: FaultHints | msgspec.UnsetType = msgspec.UNSET
     """Present only if a reader has asked for the detail `hints`."""
 

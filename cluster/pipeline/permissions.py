@@ -34,6 +34,8 @@ class Permission:
     """Replaces `resource` in the request log. It has no effect on authorization."""
     client_error_codes: tuple[str, ...] = ()
     """The names of the gRPC codes that usually mean a server error, but that the method returns for client errors."""
+    is_selective_deletion: bool = False
+    """Whether an optional field selects what the method deletes. Its JSON route then rejects unknown input."""
 
     @property
     def is_write(self) -> bool:
@@ -62,6 +64,10 @@ class Permission:
     def rejecting_with(self, *codes: str) -> "Permission":
         """Returns this permission for a gRPC method whose calls count as rejected if its servicer returns `codes`."""
         return replace(self, client_error_codes=codes)
+
+    def deleting_selectively(self) -> "Permission":
+        """Returns this permission for a method that would delete other data if a misspelled field were ignored."""
+        return replace(self, is_selective_deletion=True)
 
     def checked_by_servicer(self) -> "Permission":
         """Returns this permission for a method whose servicer checks each resource with `context.principal`."""

@@ -106,6 +106,7 @@ class RequestLog(Interceptor):
             trace_id="" if request.span is None else request.span.context.trace_id,
             ends_stream=request.ends_stream,
             fault=str(request.fault or ""),
+            warning=clip_name(request.warning, MESSAGE_CHARACTERS_MAX),
             hints=_hints_of(request) if "hints" in self._details else msgspec.UNSET,
         )
         self._entries.append(encoded := _encode(entry))

@@ -10,6 +10,7 @@ Paths start with `/v1/` and the service's name in the registry, so that a gatewa
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
+from cluster.pipeline.permissions import Permission
 from net.http import Handler, HttpError, HttpLimits, Request, Response
 from net.http.connection import RejectionObserver
 from net.rpc.grpc import Server
@@ -43,6 +44,7 @@ def json_handler(
     metrics: CallMetrics | None,
     check_host: Callable[[Handler], Handler],
     *,
+    permission_of: Callable[[str], Permission | None],
     otherwise: Handler | None,
     on_rejection: RejectionObserver | None = None,
 ) -> tuple[Handler, RejectionObserver]:
@@ -51,7 +53,12 @@ def json_handler(
     `check_host` wraps the handler of the mapped requests. The second result is the HTTP server's observer.
     It counts a rejected request as a failed call of its method, and passes one without a method to `on_rejection`.
     """
-    transcoder = Transcoder(services, InProcessServer(metrics, server), plain=True)
+
+    def is_selective_deletion(method_path: str) -> bool:
+        permission = permission_of(method_path)
+        return permission is not None and permission.is_selective_deletion
+
+    transcoder = Transcoder(services, InProcessServer(metrics, server), plain=True, is_strict=is_selective_deletion)
     json = check_host(transcoder)
     root = path.removesuffix("/")
 

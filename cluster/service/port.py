@@ -85,7 +85,14 @@ class GrpcPort:
         if in_json:
             check_host = partial(with_local_host_check, listen=address) if guard is None else _unchanged
             handler, on_rejection = json_handler(
-                in_json, json_path, self.server, metrics, check_host, otherwise=handler, on_rejection=on_rejection
+                in_json,
+                json_path,
+                self.server,
+                metrics,
+                check_host,
+                permission_of=interceptor.permission_of if interceptor is not None else lambda _: None,
+                otherwise=handler,
+                on_rejection=on_rejection,
             )
         self._http: HttpConnections | None = None
         if handler is not None:

@@ -116,7 +116,7 @@ def _matches(entry: LogEntry, pattern: RequestPattern, wanted: RequestFilter) ->
         return False
     if wanted.contains:
         request = (f"{entry.protocol}:{entry.operation}", *entry.resources, entry.user, entry.node, entry.connection)
-        result = (entry.outcome, entry.code, entry.denial, entry.message, entry.fault, entry.trace_id)
+        result = (entry.outcome, entry.code, entry.denial, entry.message, entry.warning, entry.fault, entry.trace_id)
         if wanted.contains.lower() not in "\n".join(request + result).lower():
             return False
     return pattern.matches(entry.protocol, entry.operation, entry.resources)

@@ -18,6 +18,8 @@ def format_entry(entry: LogEntry, node_width: int, *, shows_traces: bool = False
     if entry.has_more_resources:
         words.append("…")
     parts = [" ".join(words), f"user {entry.user}" if entry.user else "", _cause(entry)]
+    if entry.warning:
+        parts.append(f"warning: {entry.warning}")
     if entry.fault:
         parts.append(f"injected {entry.fault}")
     if shows_traces and entry.trace_id:

@@ -3,7 +3,8 @@
 from cluster.pipeline.permissions import ADMIN, AUTHENTICATED, READ, WRITE, Permission
 
 PERMISSIONS: dict[str, Permission] = {
-    **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Create", "Configure", "Delete", "Purge", "Redrive")},
+    **{f"Queues/{name}": ADMIN.on("queue", "queue") for name in ("Create", "Configure", "Delete")},
+    **{f"Queues/{name}": ADMIN.on("queue", "queue").deleting_selectively() for name in ("Purge", "Redrive")},
     **{f"Queues/{name}": READ.on("queue", "queue") for name in ("Describe", "ListDead", "ListMessages")},
     "Queues/Receive": READ.as_write().on("queue", "queue").long_polling(),
     **{

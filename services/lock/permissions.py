@@ -27,7 +27,7 @@ PERMISSIONS: dict[str, Permission] = {
     "Locks/Inspect": READ.on("name"),
     "Locks/ListForcedReleases": READ.on("name"),
     "Locks/List": READ.on(_listed_names),
-    "Locks/ForceRelease": ADMIN.on("name"),
+    "Locks/ForceRelease": ADMIN.on("name").deleting_selectively(),
     "Elections/Leader": READ.on("name"),
     "Elections/Observe": READ.on("name"),
 }

@@ -15,7 +15,7 @@ def _service_name(request: Any) -> Resource:
 
 PERMISSIONS: dict[str, Permission] = {
     "Registry/Register": _WRITE.on(lambda request: [request.instance.service, request.instance.id]),
-    "Registry/Deregister": _WRITE.on("id"),
+    "Registry/Deregister": _WRITE.on("id").deleting_selectively(),
     "Registry/Heartbeat": _WRITE.on(lambda request: [each.check_id for each in request.beats[:BEATS_MAX]]),
     "Registry/SetMaintenance": _WRITE.on(lambda request: request.instance_id or request.node),
     "Registry/ListInstances": READ.on(_service_name, "service").long_polling(),

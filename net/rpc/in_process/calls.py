@@ -71,6 +71,7 @@ class InProcessServer(MethodTable):
         timeout_s: float | None = None,
         peer: str = "in-process",
         client_name: str = "",
+        warning: str = "",
     ) -> tuple[object, InProcessContext]:
         """Calls a method with a single response, and returns the response and the call's context.
 
@@ -79,6 +80,7 @@ class InProcessServer(MethodTable):
         deadline_s = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
         context = InProcessContext(path, metadata, request, peer=peer, deadline_s=deadline_s)
         context.client_name = client_name
+        context.warning = warning
         deadline = None if deadline_s is None else asyncio.timeout_at(deadline_s)
         response: object = None
         try:

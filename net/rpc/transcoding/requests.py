@@ -19,20 +19,23 @@ QUERY_PARAMETERS_MAX = 256
 class RequestDecoder:
     """Decodes the request messages of any method, with a cached decoder per type."""
 
-    def __init__(self, *, is_strict: bool = False) -> None:
-        """Creates a decoder. With `is_strict`, only a GET request can have a field or parameter that is not used."""
+    def __init__(self, *, is_strict: bool = False, checks_streams: bool = False) -> None:
+        """Creates a decoder. With `is_strict`, a field or parameter that is not used is an error. With
+        `checks_streams`, a request stream is decoded completely before its call starts.
+        """
         self._is_strict = is_strict
+        self._checks_streams = checks_streams
         self._decoder = JsonDecoder(is_strict=is_strict)
 
     def decode_all(self, found: RouteMatch, query: str, body: bytes) -> Iterator[Message]:
         """Returns the call's messages from the complete `body`. Raises DecodeError immediately if the first one is
-        invalid, or any one in a strict decoder, so that the call does not start.
+        invalid, or any one with `checks_streams`, so that the call does not start.
         """
         if not found.binding.streams_requests:
             return iter((self.decode_one(found, query, body),))
         self._reject_unused_part(found.binding, query, body)
         messages = self._decode_request_stream(found, body)
-        return chain(tuple(islice(messages, None if self._is_strict else 1)), messages)
+        return chain(tuple(islice(messages, None if self._checks_streams else 1)), messages)
 
     def decode_one(self, found: RouteMatch, query: str, body: bytes) -> Message:
         """Decodes the request of a call that takes one message. Raises DecodeError."""
@@ -56,7 +59,7 @@ class RequestDecoder:
         return message
 
     def _reject_unused_part(self, binding: Binding, query: str, body: bytes) -> None:
-        if self._is_strict and binding.http_method != "GET":
+        if self._is_strict:
             if query and binding.body == ENTIRE_MESSAGE:
                 raise DecodeError("this route has no query parameters; send the fields in the JSON body")
             if not binding.body and body.translate(None, b" \t\r\n") not in (b"", b"{}", b"null"):
@@ -73,7 +76,7 @@ class RequestDecoder:
         taken = {variable.field_path for variable in binding.template.variables}
         for path, values in texts.items():
             is_used = path not in taken and path[0] != binding.body and set_field(message, path, values)
-            if not is_used and self._is_strict and binding.http_method != "GET":
+            if not is_used and self._is_strict:
                 raise DecodeError(f"unknown query parameter {'.'.join(path)[:100]!r}")
 
     def _decode_request_stream(self, found: RouteMatch, body: bytes) -> Iterator[Message]:
@@ -89,7 +92,7 @@ class RequestDecoder:
                 for field_path, value in found.variables:
                     set_field(message, field_path, (value,))
             except DecodeError as error:
-                if is_first or self._is_strict:
+                if is_first or self._checks_streams:
                     raise
                 # The call has started. As in grpc-gateway, the request stream ends here.
                 log.info("%s: a later request of a stream cannot be read: %s", binding.path, error)

@@ -38,17 +38,27 @@ JSON, LINES = "application/json", "application/x-ndjson"
 class Transcoder:
     """Serves the routes in the services' annotations. Other requests get 404, or 405 for a known path."""
 
-    def __init__(self, services: Iterable[ServiceDescriptor], calls: InProcessServer, *, plain: bool = False) -> None:
+    def __init__(
+        self,
+        services: Iterable[ServiceDescriptor],
+        calls: InProcessServer,
+        *,
+        plain: bool = False,
+        is_strict: Callable[[str], bool] = lambda _: False,
+    ) -> None:
         """Creates the handler. Raises BindingError or TemplateError for an invalid annotation.
 
         By default, responses have the format that etcd's clients expect. With `plain`, default-valued fields are
-        included, streams are declared as NDJSON, errors have no duplicate fields, and writes reject unknown fields.
+        included, streams are declared as NDJSON, errors have no duplicate fields, and an unknown field or parameter is
+        the call's `warning`. It is an error instead if `is_strict` is true for the method's path.
         """
         self._routes = RouteTable(services)
         self._calls = calls
         self._writer = ResponseConverter(defaults=plain)
         self._is_plain = plain
-        self._reader = RequestDecoder(is_strict=plain)
+        self._is_strict = is_strict
+        self._reader = RequestDecoder(is_strict=plain, checks_streams=plain)
+        self._lenient_reader = RequestDecoder(checks_streams=plain)
 
     async def __call__(self, request: Request) -> Response:
         """Handles a request. Raises HttpError if it matches no method."""
@@ -62,7 +72,7 @@ class Transcoder:
         client, peer = parse_peer(request.peer)
         try:
             metadata, timeout_s = parse_call_parameters(request.headers, client)
-            message = await self._decode_request(found, query, request.body)
+            message, warning = await self._decode_with_warning(found, query, request.body)
         except (DecodeError, HeaderError) as error:
             # grpc-gateway returns UNKNOWN for an invalid first stream message, and etcd's users check the code.
             is_stream = binding.streams_requests and isinstance(error, DecodeError) and not self._is_plain
@@ -74,6 +84,7 @@ class Transcoder:
                 binding.path, message, metadata=metadata, timeout_s=timeout_s, peer=peer
             )
             stream.context.client_name = request.client_name  # The servicer's task has not started yet.
+            stream.context.warning = warning
             return await self._stream_response(binding, stream)
         try:
             response, context = await self._calls.call_unary(
@@ -83,6 +94,7 @@ class Transcoder:
                 timeout_s=timeout_s,
                 peer=peer,
                 client_name=request.client_name,
+                warning=warning,
             )
         except grpc.aio.AioRpcError as error:
             return self._error_response(error.code(), error.details() or "")
@@ -100,11 +112,21 @@ class Transcoder:
             self._calls.report_rejection(found.binding.path, code, error.message, peer=parse_peer(request.peer)[1])
         return found is not None
 
-    async def _decode_request(self, found: RouteMatch, query: str, body: bytes) -> object:
+    async def _decode_with_warning(self, found: RouteMatch, query: str, body: bytes) -> tuple[object, str]:
+        """Returns the decoded request, and a warning that names the first ignored part, if any. Raises DecodeError."""
+        try:
+            return await self._decode_request(self._reader, found, query, body), ""
+        except DecodeError as error:
+            if not self._is_plain or self._is_strict(found.binding.path):
+                raise
+            warning = f"input was ignored: {error}"
+        return await self._decode_request(self._lenient_reader, found, query, body), warning
+
+    async def _decode_request(self, reader: RequestDecoder, found: RouteMatch, query: str, body: bytes) -> object:
         """Decodes the call's request message or request stream. Raises DecodeError."""
         are_large = len(body) > SMALL_RESPONSE_BYTES
         is_stream = found.binding.streams_requests
-        read = partial(self._reader.decode_all if is_stream else self._reader.decode_one, found, query, body)
+        read = partial(reader.decode_all if is_stream else reader.decode_one, found, query, body)
         # Use a thread for large bodies: decoding four megabytes of small fields takes a second.
         message = await asyncio.get_running_loop().run_in_executor(None, read) if are_large else read()
         return RequestIterator(message, are_large=are_large) if isinstance(message, Iterator) else message

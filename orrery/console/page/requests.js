@@ -43,8 +43,8 @@ function factsOf(entry) {
     ["Time", new Date(entry.time * 1000).toLocaleDateString("en-CA") + ` ${formatTime(entry.time)}`],
     ["Resources", entry.resources.length && make("ol", {}, ...resourcesOf(entry).map(each => make("li", {}, make("bdi", { className: "resources" }, each))))],
     ["Outcome", entry.outcome + (entry.ends_stream ? " (end of the stream)" : "")], ["HTTP status", entry.status], ["Code", displayLogged(entry.code)],
-    ["Denial", displayLogged(entry.denial)], ["Message", entry.message], ["Injected fault", entry.fault], ["Duration", seconds(entry.duration_s)],
-    ["Access", entry.access], ["Node", entry.node], ["Client", entry.connection], ["User", displayLogged(entry.user)], ["Trace ID", entry.trace_id],
+    ["Denial", displayLogged(entry.denial)], ["Message", entry.message], ["Warning", entry.warning], ["Injected fault", entry.fault],
+    ["Duration", seconds(entry.duration_s)], ["Access", entry.access], ["Node", entry.node], ["Client", entry.connection], ["User", displayLogged(entry.user)], ["Trace ID", entry.trace_id],
   ].filter(([, value]) => value);
 }
 

@@ -82,6 +82,43 @@ def test_records_and_their_errors(curl: Curl) -> None:
         assert (answered, error["status"]) == (status, name), path
 
 
+def test_unknown_input_is_ignored_with_a_warning(cluster: OrreryCluster, curl: Curl) -> None:
+    queue = "/v1/broker/queues/lenient"
+    cluster.command("requests", "--record", "2m")
+    assert curl(queue, "-X", "PUT")[0] == 200
+    assert curl(f"{queue}/messages", "-d", '{"messages": [{"body": "YQ=="}]}')[0] == 200
+    messages = curl(f"{queue}/receive", "-d", '{"wait_ms": 10000}')[1]["messages"]
+    assert curl(f"{queue}/acknowledge", "-d", json.dumps({"receipts": messages}))[0] == 200
+    assert curl(f"{queue}?force=true", "-X", "DELETE")[0] == 200
+    assert curl("/v1/broker/topics/lenient", "-X", "PUT")[0] == 200
+    assert curl.text("/v1/broker/topics/lenient/records", "-d", '{}\n{"colour": 1}')[1].count('"result"') == 2
+    entries = map(json.loads, cluster.command("requests", "--json", "--lines", "1000").splitlines())
+    assert {entry["operation"]: entry["warning"] for entry in entries if entry["warning"]} == {
+        "Queues/Acknowledge": "input was ignored: receipts: unknown field 'body' in Receipt",
+        "Queues/Delete": "input was ignored: unknown query parameter 'force'",
+        "Topics/Produce": "input was ignored: unknown field 'colour' in ProduceRequest",
+    }
+    assert "warning: input was ignored" in cluster.command("requests", "--lines", "1000")
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "cause"),
+    [
+        ("POST", "/v1/broker/queues/a/purge?dead=true", "", "no query parameters"),
+        ("POST", "/v1/broker/queues/a/purge", '{"dead": true, "ids": [1]}', "unknown field 'ids'"),
+        ("POST", "/v1/broker/queues/a/redrive", '{"id": 1}', "unknown field 'id'"),
+        ("POST", "/v1/lock/locks/a/force-release", '{"who": "a", "why": "b", "tokn": 1}', "unknown field 'tokn'"),
+        ("DELETE", "/v1/registry/instances/a", '{"node": "b"}', "has no body"),
+    ],
+)
+def test_unknown_input_that_could_widen_a_deletion_is_rejected(
+    curl: Curl, method: str, path: str, body: str, cause: str
+) -> None:
+    status, error = curl(path, "-X", method, "-d", body)
+    assert status == 400
+    assert cause in error["message"]
+
+
 def test_s3_is_routed_by_host_name(cluster: OrreryCluster, curl: Curl, tmp_path: Path) -> None:
     """S3 is routed by host name, which clients sign. curl resolves `*.localhost` itself."""
     known = env_variables(cluster)

@@ -27,6 +27,8 @@ class CallContext(grpc.aio.ServicerContext):  # type: ignore[type-arg]  # the ru
     client_request: Any = None
     """An interceptor's description of this call, or None."""
     failure_cause: FailureCause | None = None
+    warning = ""
+    """A description of doubtful input that was accepted, for the request log."""
     request_bytes = 0
     """The size of a unary request as it was received, after decompression, or 0 for an in-process call."""
     observed_s = 0.0

@@ -40,16 +40,20 @@ def test_any_query_and_any_body_are_messages_or_refused(query: bytes, body: byte
         ("POST", "/v1/whole", "int32_value=1", b"", "no query parameters"),
         ("POST", "/v1/count", "", b'{} {"int32": 1} {}', "unknown field 'int32'"),
         ("POST", "/v1/count", "int32_value=1", b"{}", "no query parameters"),
+        ("GET", "/v1/whole", "_=1", b"", "unknown query parameter '_'"),
         ("PUT", "/v1/parts/x", "int32=1", b"", "unknown query parameter 'int32'"),
     ],
 )
-def test_a_strict_decoder_rejects_what_a_write_would_ignore(method, path, query, body, error) -> None:
+def test_a_strict_decoder_rejects_what_would_be_ignored(method, path, query, body, error) -> None:
     found = ROUTES.find(method, path)
     assert list(RequestDecoder().decode_all(found, query, body))
     with pytest.raises(DecodeError, match=error):
-        RequestDecoder(is_strict=True).decode_all(found, query, body)
+        RequestDecoder(is_strict=True, checks_streams=True).decode_all(found, query, body)
 
 
-def test_a_strict_decoder_ignores_unknown_parameters_of_a_read() -> None:
-    message = RequestDecoder(is_strict=True).decode_one(ROUTES.find("GET", "/v1/whole"), "_=1&int32_value=2", b"")
-    assert message == Every(int32_value=2)
+def test_a_checked_stream_ignores_unknown_fields_but_not_an_invalid_message() -> None:
+    decoder = RequestDecoder(checks_streams=True)
+    found = ROUTES.find("POST", "/v1/count")
+    assert list(decoder.decode_all(found, "", b'{} {"int32": 1}')) == [Every(), Every()]
+    with pytest.raises(DecodeError):
+        decoder.decode_all(found, "", b"{} {")
