@@ -147,6 +147,10 @@ class ServiceSpec:
     is not part of `all` or of the simulator, and has fixed members. It requires `needs` and `extra_modules` only with
     several members. It serves backups on its port `api`, needs its own image, and has no Kubernetes manifests.
     """
+    shares_name: bool = False
+    """Whether applications may use the service's name in the registry, and its gateway paths while the cluster lacks
+    the service. Every new service of Orrery sets it, because an application may already have its name.
+    """
     shared_certificate: str = ""
     """The name of the certificate that all processes present, or empty if each has its own. A protocol with channel
     binding needs one if its nodes forward connections.

@@ -8,6 +8,7 @@ from typing import Any
 
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import Address, ClientCertificate, Node
+from cluster.presence.identity import is_orrery_process
 from cluster.spec import CERTIFICATE_VARIABLES, ServiceSpec
 from plugin.admin_client import Unreachable, admin_request
 from plugin.credentials import token_from_environment
@@ -71,8 +72,7 @@ class RegistryDiscovery:
         for spec in SERVICES.values():
             entries = self._get(f"/v1/health/service/{spec.name}")
             try:
-                # An application may use the same service name. Orrery's processes are nodes of their own.
-                own = [each["Service"] for each in entries if each["Service"]["ID"] == each["Node"]["Node"]]
+                own = [each["Service"] for each in entries if _is_process(each)]
                 nodes += sort_nodes([self._to_node(spec, instance) for instance in own])
             except (LookupError, TypeError, ValueError) as error:
                 raise OperatorError(f"{self.addresses[0]} does not respond like a registry: {error!r}") from error
@@ -129,6 +129,12 @@ class RegistryDiscovery:
             peer_host=addresses[PEER].host if PEER in addresses else host,
             certificate=self.certificate,
         )
+
+
+def _is_process(entry: Mapping[str, Any]) -> bool:
+    """Returns whether a health entry is one of Orrery's processes. An application may use the same service name."""
+    instance = entry["Service"]
+    return is_orrery_process(instance["ID"], entry["Node"]["Node"], instance["Meta"] or {})
 
 
 def sort_nodes(nodes: Sequence[Node]) -> list[Node]:

@@ -63,6 +63,10 @@ def import_project_module(module: str) -> ModuleType:
 SERVICES: dict[str, ServiceSpec] = {
     name: cast("ServiceSpec", import_project_module(f"services.{name}.spec").SPEC) for name in NAMES
 }
+SHARED_NAMES = frozenset(name for name, spec in SERVICES.items() if spec.shares_name)
+"""The registry names that both Orrery's processes and applications may use."""
+RESERVED_NAMES = frozenset({*SERVICES, "consul"}) - SHARED_NAMES
+"""The registry names that only Orrery's processes may use."""
 
 
 def service_name(name: str) -> str:

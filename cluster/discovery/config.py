@@ -6,7 +6,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from cluster.discovery.registry import RegistrySource
+from cluster.discovery.registry import InstanceFilter, RegistrySource
 from cluster.discovery.source import CompositeSource, EndpointSource, StaticSource
 from net.http.address import check_address
 from runtime import Clock, Net, Randomness
@@ -43,6 +43,7 @@ def service_source(
     clock: Clock,
     tags: Sequence[str] = (),
     registries: Callable[[], Sequence[str]] | None = None,
+    accepts: InstanceFilter | None = None,
 ) -> EndpointSource:
     """Returns the endpoint source of a service: the registry if there is one, with `addresses` as the fallback.
 
@@ -57,7 +58,9 @@ def service_source(
     def registry_addresses() -> Sequence[str]:
         return (*section.registry, *(registries() if registries is not None else ()))
 
-    registry = RegistrySource(registry_addresses, service, net=net, random=random, clock=clock, tags=tags)
+    registry = RegistrySource(
+        registry_addresses, service, net=net, random=random, clock=clock, tags=tags, accepts=accepts
+    )
     if not addresses:
         return registry
     return CompositeSource(StaticSource(addresses), registry, keeps_fallback=service == KV_SERVICE)

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Sequence
+from typing import TypeAlias
 
 import grpc.aio
 
@@ -46,6 +47,8 @@ ADDRESS_POLL_INTERVAL_S = 0.5
 _OPTIONS = RpcOptions(reconnect_backoff_s_max=0.5)
 _log = logging.getLogger(__name__)
 
+InstanceFilter: TypeAlias = Callable[[pb.Instance], bool]
+
 
 class WatchProtocolError(Exception):
     """A registry watch stream ended unexpectedly or sent changes before a snapshot."""
@@ -57,7 +60,8 @@ class WatchedInstances:
     A snapshot or a batch of changes may span several responses. The set is complete when a response carries an index.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, accepts: InstanceFilter | None = None) -> None:
+        self._accepts = accepts
         self._instances: dict[tuple[str, str], Endpoint | None] = {}
         self._has_begun = False
         self.index = 0
@@ -83,6 +87,9 @@ class WatchedInstances:
             self._instances.pop((key.node, key.id), None)
         for reported in response.changed:
             instance_key = (reported.instance.node, reported.instance.id)
+            if self._accepts is not None and not self._accepts(reported.instance):
+                self._instances.pop(instance_key, None)
+                continue
             if instance_key not in self._instances and len(self._instances) >= INSTANCES_MAX:
                 self.dropped += 1
                 continue
@@ -129,10 +136,12 @@ class RegistrySource(BackgroundEndpointSource):
         random: Randomness,
         clock: Clock,
         tags: Sequence[str] = (),
+        accepts: InstanceFilter | None = None,
     ) -> None:
-        """Creates a source for the instances of `service` that have all the given `tags`. `addresses` lists the
-        registry's processes as `host:port`. If it is a callable, it is called before each watch stream and may
-        temporarily return no address. Raises ValueError if there is no address or one is malformed.
+        """Creates a source for the instances of `service` that have all the given `tags` and pass `accepts`.
+
+        `addresses` lists the registry's processes as `host:port`. If it is a callable, it is called before each watch
+        stream and may temporarily return no address. Raises ValueError if there is no address or one is malformed.
         """
         super().__init__()
         if not callable(addresses):
@@ -142,6 +151,7 @@ class RegistrySource(BackgroundEndpointSource):
                 check_address(address)
         self._addresses = addresses
         self._request = WatchRequest(service=service, tags=tags)
+        self._accepts = accepts
         self._net = net
         self._random = random
         self._clock = clock
@@ -199,7 +209,7 @@ class RegistrySource(BackgroundEndpointSource):
         channel = create_channel(address, _OPTIONS, net=self._net, random=self._random)
         loop = asyncio.get_running_loop()
         until_s: float | None = loop.time() + FIRST_SET_TIMEOUT_S
-        view = WatchedInstances()
+        view = WatchedInstances(self._accepts)
         try:
             call = RegistryStub(channel).Watch(self._request)
             while True:

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from cluster.deployment.catalog import SERVICES
+from cluster.deployment.catalog import RESERVED_NAMES
 from cluster.deployment.topology import Node
 from orrery.console.snapshot import ApplicationStatus
 from orrery.registry_health import TIMEOUT_S
@@ -12,7 +12,6 @@ from plugin.admin_client import Unreachable, admin_request
 from runtime.decode_errors import DECODE_ERRORS
 
 APPLICATIONS_MAX = 500
-_BUILT_IN = {*SERVICES, "consul"}
 
 
 class _ServiceListResponse(msgspec.Struct):
@@ -36,4 +35,5 @@ def registered_applications(nodes: Sequence[Node], registry_address: str) -> lis
         services = msgspec.json.decode(reply.body, type=_ServiceListResponse).services
     except (Unreachable, *DECODE_ERRORS):
         return []
-    return [each for each in services if each.name not in _BUILT_IN][:APPLICATIONS_MAX]
+    built_in = RESERVED_NAMES | {each.service.name for each in nodes}
+    return [each for each in services if each.name not in built_in][:APPLICATIONS_MAX]

@@ -33,9 +33,10 @@ from services.gateway.proxy.upstream import Upstream
 from services.gateway.reloading import RouteReloader
 from services.gateway.route_files import UpstreamFiles
 from services.gateway.route_tag_watcher import RouteTagWatcher
-from services.gateway.routing.defaults import CLUSTER_SERVICES, default_routes
+from services.gateway.routing.defaults import default_routes
 from services.gateway.routing.document import BYTES_MAX
 from services.gateway.routing.route import UpstreamSpec
+from services.gateway.routing.shared_names import instance_filter
 from services.gateway.routing.tags import RouteTags
 from services.gateway.upstreams.aws_ports import AwsContext, find_port_api
 
@@ -186,9 +187,10 @@ class GatewayService(Service[GatewayConfig]):
             random=runtime.random,
             clock=runtime.clock,
             registries=process.presence.registry_addresses if self.config.membership.listen else None,
+            accepts=instance_filter(spec),
         )
         tls = process.tls.client_context(spec.protocol) if process.tls is not None else None
         upstream = Upstream(name, spec, source, process.net, runtime.random, tls)
-        if spec.service in CLUSTER_SERVICES:
+        if spec.cluster_service:
             upstream.service_faults = ServiceFaults(process.pipeline, are_marked=bool(find_port_api(spec)))
         return upstream

@@ -15,6 +15,7 @@ from services.gateway.proxy.upstream import Upstream
 from services.gateway.route_files import Stamps, UpstreamFiles, file_change_stamps, load_routes
 from services.gateway.routing.defaults import DEFAULTS
 from services.gateway.routing.route import UpstreamSpec
+from services.gateway.routing.shared_names import SharedNames
 from services.gateway.routing.table import RouteTable
 from services.gateway.routing.tags import RejectedTag, RouteTags
 
@@ -45,6 +46,8 @@ class RouteReloader:
     _stamps: Stamps = field(default_factory=dict, init=False)
     """The change-detection stamps of the files that the most recently read route file references."""
     rejected_tags: Sequence[RejectedTag] = field(default=(), init=False)
+    own_upstreams: frozenset[str] = field(default=frozenset(), init=False)
+    """The names of the upstreams that the route file itself defines."""
     _loading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
     in_use = ""
     """The text of the active route file."""
@@ -82,11 +85,11 @@ class RouteReloader:
                 self.fault = str(error)
                 _log.error("the route file cannot be used; keeping the last valid one", extra={"reason": self.fault})
 
-    async def set_route_tags(self, by_service: Mapping[str, Sequence[str]]) -> None:
+    async def set_route_tags(self, by_service: Mapping[str, Sequence[str]], shared_names: SharedNames) -> None:
         """Combines the route file in use with the route tags of the registry's services."""
         async with self._loading:
             previous, fault, stamps = self.tags, self.fault, self._stamps
-            self.tags = replace(previous, by_service=by_service)
+            self.tags = replace(previous, by_service=by_service, shared_names=shared_names)
             try:
                 await self._load(self.in_use)
             except (OSError, ValueError) as error:
@@ -138,6 +141,7 @@ class RouteReloader:
         for each in sorted({*loaded.rejected_tags} - {*self.rejected_tags}):
             _log.warning("rejected a route tag", extra={"application": each.service, "reason": str(each)})
         self.rejected_tags = loaded.rejected_tags
+        self.own_upstreams = loaded.own_upstreams
         self.loads += 1
         _log.info("routes are in use", extra={"routes": len(found.routes), "upstreams": len(upstreams)})
         for name, upstream in before.items():

@@ -4,6 +4,8 @@ import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from runtime.real.text_file import FileStamp, file_stamp, read_bytes_blocking
 from services.gateway.json_transcoding import JsonApis
 from services.gateway.routing.defaults import append_default_routes
@@ -15,7 +17,7 @@ from services.gateway.upstreams.tls import UpstreamTls
 DESCRIPTORS_BYTES_MAX = 64 * 1024 * 1024
 REJECTIONS_MAX = 1000
 """Maximum number of rejected route tags that the gateway reports."""
-_FILE_TIER, _API_TIER, _LAST_TIER = range(3)
+_FILE_TIER, _API_TIER, _YIELDING_TIER, _ABSENT_TIER = range(4)
 _PAGES = ("/", "/openapi.json")
 """The default routes that an application may replace on the gateway's own hosts. They take no credentials."""
 Stamps = Mapping[str, FileStamp]
@@ -45,6 +47,8 @@ class LoadedRoutes:
     files: Mapping[str, UpstreamFiles]
     rejected_tags: Sequence[RejectedTag]
     has_defaults: bool
+    own_upstreams: frozenset[str]
+    """The names of the upstreams that the file itself defines."""
 
     @property
     def upstream_errors(self) -> list[str]:
@@ -65,23 +69,34 @@ def load_routes(
     Blocks, so use a worker thread. `keeps_defaults` appends `defaults` unless the file specifies otherwise. Without a
     `file`, `text` has the default routes. `tags` apply only with the default routes. Raises InvalidRouteFile.
     """
+    tags = tags or RouteTags()
+    known = known or {}
     found = parse_routes(text, file)
-    own, tags, known = found.routes if file else (), tags or RouteTags(), known or {}
+    own = found.routes if file else ()
+    own_upstreams = frozenset(found.upstreams if file else ())
+    if file:
+        found = tags.shared_names.assign_upstreams(found)
     appends_defaults = bool(defaults) and (keeps_defaults if found.defaults is None else found.defaults)
     if appends_defaults:
         found = append_default_routes(found, parse_routes(defaults))
-    builtin = found.routes[len(own) :]
+    absent_upstreams = {name for name, spec in found.upstreams.items() if tags.shared_names.is_absent(spec)}
+    absent = [route for route in found.routes[len(own) :] if route.upstream in absent_upstreams]
+    builtin = [route for route in found.routes[len(own) :] if route.upstream not in absent_upstreams]
+    found = replace(found, routes=(*own, *builtin))
     tiers = [_FILE_TIER] * len(own)
-    tiers += [_LAST_TIER if tags.protects_apis and route.path in _PAGES else _API_TIER for route in builtin]
+    tiers += [_YIELDING_TIER if tags.protects_apis and route.path in _PAGES else _API_TIER for route in builtin]
     if appends_defaults or not file:
         tagged, rejected = tags.resolve(own, builtin)
-        found = append_default_routes(found, tagged)
-        tiers += [_LAST_TIER if tags.yields_to_apis(route) else _API_TIER for route in found.routes[len(tiers) :]]
+        found = append_default_routes(found, tags.shared_names.assign_upstreams(tagged))
+        tiers += [_YIELDING_TIER if tags.yields_to_apis(route) else _API_TIER for route in found.routes[len(tiers) :]]
     else:
         reason = "the routes file needs `defaults = true`"
         rejected = [RejectedTag(name, tag, reason) for name, each in sorted(tags.by_service.items()) for tag in each]
+    # The routes of a service that the cluster lacks only report its absence, so every application precedes them.
+    found = replace(found, routes=(*found.routes, *absent))
+    tiers += [_ABSENT_TIER] * len(absent)
     files = {name: _load_upstream_files(spec, known.get(name)) for name, spec in found.upstreams.items()}
-    return LoadedRoutes(found, tiers, files, rejected[:REJECTIONS_MAX], appends_defaults or not file)
+    return LoadedRoutes(found, tiers, files, rejected[:REJECTIONS_MAX], appends_defaults or not file, own_upstreams)
 
 
 def file_change_stamps(files: Iterable[str]) -> Stamps:

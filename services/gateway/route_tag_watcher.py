@@ -7,11 +7,13 @@ from itertools import count
 
 import grpc.aio
 
+from cluster.deployment.catalog import SHARED_NAMES
 from cluster.discovery.route_tags import TAG
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from cluster.pb.orrery.registry.v1.registry_pb2_grpc import RegistryStub
 from net.rpc.factories import create_channel
 from runtime import Net, Randomness
+from services.gateway.routing.shared_names import SharedNames
 
 BLOCK_S = 5.0
 """Duration of one blocking query. It also bounds how long a frozen registry node delays a change."""
@@ -24,12 +26,12 @@ _log = logging.getLogger(__name__)
 
 
 class RouteTagWatcher:
-    """Calls `apply` whenever the `route=` tags in the registry change. Routes persist during a registry outage."""
+    """Calls `apply` whenever the `route=` tags or the users of shared names change. Routes outlast registry outages."""
 
     def __init__(
         self,
         registries: Callable[[], Sequence[str]],
-        apply: Callable[[Mapping[str, Sequence[str]]], Awaitable[None]],
+        apply: Callable[[Mapping[str, Sequence[str]], SharedNames], Awaitable[None]],
         net: Net,
         random: Randomness,
     ) -> None:
@@ -38,6 +40,7 @@ class RouteTagWatcher:
         self._net = net
         self._random = random
         self._tags: dict[str, list[str]] = {}
+        self._shared_names = SharedNames()
         self.is_known = False
         """Whether the registry has responded at least once."""
 
@@ -64,7 +67,20 @@ class RouteTagWatcher:
                     each.name: sorted(tag for tag in each.tags if tag.startswith(TAG)) for each in response.services
                 }
                 tags = {service: found for service, found in tags.items() if found}
-                if tags != self._tags:
-                    await self._apply(tags)
-                self._tags, self.is_known, index = tags, True, response.freshness.index
+                shared_names = await _list_shared_names(stub, response)
+                if tags != self._tags or shared_names != self._shared_names:
+                    await self._apply(tags, shared_names)
+                self._tags = tags
+                self._shared_names = shared_names
+                self.is_known = True
+                index = response.freshness.index
                 await asyncio.sleep(CHANGE_INTERVAL_S)
+
+
+async def _list_shared_names(stub: RegistryStub, listing: pb.ListServicesResponse) -> SharedNames:
+    instances: list[pb.Instance] = []
+    for service in listing.services:
+        if service.name.lower() in SHARED_NAMES:
+            response = await stub.ListInstances(pb.ListInstancesRequest(service=service.name), timeout=RESPONSE_S_MAX)
+            instances += [endpoint.instance for endpoint in response.endpoints]
+    return SharedNames.from_instances(instances)

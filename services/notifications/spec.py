@@ -37,4 +37,5 @@ SPEC = ServiceSpec(
     command="list, read and wait for the mail in the inbox",
     command_name="mail",
     is_optional=True,
+    shares_name=True,
 )

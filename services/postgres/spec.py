@@ -33,6 +33,7 @@ SPEC = ServiceSpec(
     local_settings=("postgres.bin_dir", "postgres.os_user", "postgres.members"),
     extra_modules=("patroni", "psycopg"),
     is_optional=True,
+    shares_name=True,
     runs_external_server=True,
     shared_certificate="postgres-server",
 )

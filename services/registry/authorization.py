@@ -9,8 +9,9 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
-from cluster.deployment.catalog import SERVICES
+from cluster.deployment.catalog import RESERVED_NAMES, SHARED_NAMES
 from cluster.pipeline import Caller
+from cluster.presence.identity import is_orrery_process
 from services.registry.catalogue import MemoryCatalogue
 from services.registry.domain import Instance, fold_case
 from services.registry.hidden_nodes import HiddenNodes
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from cluster.users.access import Principal
 
 SERVICE, NODE = "service", "node"
-RESERVED_SERVICES = frozenset({*SERVICES, "consul"})
 
 
 def visible_catalogue(catalogue: MemoryCatalogue, principal: "Principal") -> MemoryCatalogue:
@@ -35,6 +35,14 @@ def visible_catalogue(catalogue: MemoryCatalogue, principal: "Principal") -> Mem
 def authorized_registrar(registrar: CatalogueRegistrar, caller: Caller) -> CatalogueRegistrar:
     """Returns a registrar whose writes raise PermissionDenied unless the client may make them."""
     return replace(registrar, authorize=_WriteAuthorizer(registrar, caller).authorize)
+
+
+def _is_reserved(instance: Instance) -> bool:
+    """Returns whether other processes would take an instance for one of Orrery's own."""
+    name = fold_case(instance.service)
+    if name in SHARED_NAMES:
+        return is_orrery_process(instance.id, instance.node, instance.metadata)
+    return name in RESERVED_NAMES
 
 
 class _VisibleCatalogue:
@@ -122,7 +130,7 @@ class _WriteAuthorizer:
             records = (stored.value if stored is not None else None, write.value if write is not None else None)
             for record in records:
                 if isinstance(record, Instance):
-                    self._require_service(record.service)
+                    self._require_instance(record)
                 elif isinstance(record, CheckRecord):
                     self._require_owner(key.name, record.definition.instance_id)
             if isinstance(records[1], Instance):
@@ -135,14 +143,13 @@ class _WriteAuthorizer:
         if not instance_id:
             self._require_node(node)
         elif (owner := self._catalogue.get_record(Key(KeyKind.INSTANCE, node, instance_id), Instance)) is not None:
-            self._require_service(owner.service)
+            self._require_instance(owner)
 
-    def _require_service(self, name: str) -> None:
-        self._require(SERVICE, name, is_reserved=fold_case(name) in RESERVED_SERVICES)
+    def _require_instance(self, instance: Instance) -> None:
+        self._require(SERVICE, instance.service, is_reserved=_is_reserved(instance))
 
     def _require_node(self, name: str) -> None:
-        services = (fold_case(each.service) for each in self._catalogue.instances_on(name))
-        self._require(NODE, name, is_reserved=not RESERVED_SERVICES.isdisjoint(services))
+        self._require(NODE, name, is_reserved=any(map(_is_reserved, self._catalogue.instances_on(name))))
 
     def _require(self, kind: str, name: str, *, is_reserved: bool) -> None:
         if not self._caller.allows("write", fold_case(name), kind):

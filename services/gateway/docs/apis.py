@@ -38,7 +38,7 @@ def builtin_apis() -> dict[str, list[ServiceDescriptor]]:
 
 def is_builtin_service(spec: UpstreamSpec) -> bool:
     """Returns whether an upstream is one of the services in `builtin_apis`, accessed over HTTP/1.1."""
-    return spec.service in builtin_apis() and spec.protocol == "http/1.1"
+    return spec.cluster_service in builtin_apis() and spec.protocol == "http/1.1"
 
 
 def has_json_api(spec: UpstreamSpec) -> bool:

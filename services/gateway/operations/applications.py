@@ -7,9 +7,10 @@ from urllib.parse import quote
 
 import msgspec
 
-from cluster.deployment.catalog import SERVICES
+from cluster.deployment.catalog import SERVICES, SHARED_NAMES
 from cluster.deployment.topology import Node
 from cluster.discovery.route_tags import TAG
+from cluster.presence.identity import is_orrery_process
 from net.http.address import check_address, split_address
 from plugin.admin_client import Unreachable, admin_request
 from plugin.errors import OperatorError
@@ -55,14 +56,24 @@ def _parse_address(text: str) -> str:
 
 
 def _add_application(directory: ClusterDirectory, name: str, address: str, target: str, health: str | None) -> None:
-    if name in SERVICES:
+    if name in SERVICES and name not in SHARED_NAMES:
         raise OperatorError(f"{name} is one of Orrery's services; choose another name", code=2)
     try:
         route = parse_route_tag(name, target)
     except ValueError as error:
         raise OperatorError(f"--route: {error}", code=2) from error
-    if any(route.match_criteria == each.match_criteria for each in parse_routes(DEFAULTS).routes):
-        raise OperatorError(f"the gateway itself uses {target}; choose another --route", code=2)
+    services = directory.require_state().services
+    defaults = parse_routes(DEFAULTS)
+    absent = SHARED_NAMES.difference(services)
+    for each in defaults.routes:
+        is_in_use = not each.upstream or defaults.upstreams[each.upstream].service not in absent
+        if is_in_use and each.match_criteria == route.match_criteria:
+            raise OperatorError(f"the gateway itself uses {target}; choose another --route", code=2)
+    if name in services:
+        print_error(
+            f"warning: DNS and Consul lookups of {name} also return Orrery's service of this name; "
+            "choose another name if clients use them"
+        )
     for service in _call_registry(directory, "services").get("services", ()):
         targets = [tag.removeprefix(TAG) for tag in service.get("tags", ()) if tag.startswith(TAG)]
         if service["name"] != name and target.rstrip("/*") in [each.rstrip("/*") for each in targets]:
@@ -149,7 +160,13 @@ def _address_of(endpoint: dict[str, Any]) -> str:
 
 
 def _list_endpoints(directory: ClusterDirectory, name: str) -> list[dict[str, Any]]:
-    return list(_call_registry(directory, f"services/{quote(name, safe='')}/instances").get("endpoints", ()))
+    """Returns the endpoints of an application, without Orrery's processes of the same name."""
+    endpoints = _call_registry(directory, f"services/{quote(name, safe='')}/instances").get("endpoints", ())
+    return [each for each in endpoints if name not in SHARED_NAMES or not _is_process(each["instance"])]
+
+
+def _is_process(instance: dict[str, Any]) -> bool:
+    return is_orrery_process(instance["id"], instance.get("node", ""), instance.get("metadata", {}))
 
 
 def _call_registry(directory: ClusterDirectory, path: str, body: object = None, method: str = "") -> Any:

@@ -23,7 +23,6 @@ from services.gateway.proxy.error_codes import CREDENTIAL_EXPIRED, FORBIDDEN, UN
 from services.gateway.proxy.exchange import Exchange
 from services.gateway.proxy.heads import split_url
 from services.gateway.query_secrets import redact_target
-from services.gateway.routing.defaults import CLUSTER_SERVICES
 
 _READ_METHODS = (b"GET", b"HEAD", b"OPTIONS", b"TRACE")
 _WRITE_METHODS = (b"CONNECT", b"DELETE", b"PATCH", b"POST", b"PUT")
@@ -158,17 +157,13 @@ class GatewayRequests:
         """Returns whether all upstreams that can respond to a routed request are Orrery's own services."""
         upstreams = self._routing().upstreams
         names = exchange.chain.upstream_names
-        return bool(names) and all(
-            name in upstreams and upstreams[name].spec.service in CLUSTER_SERVICES for name in names
-        )
+        return bool(names) and all(name in upstreams and upstreams[name].spec.cluster_service for name in names)
 
     def _is_for_application(self, exchange: Exchange) -> bool:
         """Returns whether a routed request has upstreams, none of which injects the faults of its own protocol."""
         upstreams = self._routing().upstreams
         names = exchange.chain.upstream_names
-        return bool(names) and not any(
-            name in upstreams and upstreams[name].spec.service in CLUSTER_SERVICES for name in names
-        )
+        return bool(names) and not any(name in upstreams and upstreams[name].spec.cluster_service for name in names)
 
 
 def _outcome(status: int, code: str) -> Outcome:

@@ -187,7 +187,7 @@ class Router:
         return chain, target, prefix, is_for_proxies, is_refused
 
     def resolve_route(self, exchange: Exchange, aws_service: str = "") -> RoutingDecision | GatewayResponse:
-        """Returns the routing decision. With `aws_service`, the request is routed as if it were signed for that API."""
+        """Returns the routing decision. With `aws_service`, only the routes for that API match."""
         target = exchange.target.decode("latin-1")
         if not target.startswith("/"):
             found = split_url(target)
@@ -228,17 +228,18 @@ class Router:
     def _find_chain(
         self, host: str, path: str, exchange: Exchange, aws_service: str, *, is_loose: bool = False
     ) -> RouteChain | None:
-        table = self.routing.table
-        find = table.leniently_normalized_table.find if is_loose else table.find
+        table = self.routing.table.leniently_normalized_table if is_loose else self.routing.table
         fields = dict(reversed(exchange.head.fields)) if table.reads_headers else {}
         if exchange.method == b"OPTIONS":
             method = exchange.header(b"access-control-request-method")
             # A preflight belongs to the route of the requested method, if that route has CORS.
-            chain = find(host, path, method, fields) if method is not None else None
+            chain = table.find(host, path, method, fields) if method is not None else None
             if chain is not None and chain.route.cors is not None:
                 return chain
-        service = aws_service or (_signed_service(exchange) if table.reads_signatures else "")
-        return find(host, path, exchange.method, fields, service)
+        if aws_service:
+            return table.find_signed(host, path, exchange.method, fields, aws_service)
+        service = _signed_service(exchange) if table.reads_signatures else ""
+        return table.find(host, path, exchange.method, fields, service)
 
 
 def _signed_service(exchange: Exchange) -> str:

@@ -35,7 +35,6 @@ from services.gateway.proxy.request_ids import RequestIds
 from services.gateway.proxy.request_spans import RequestSampler
 from services.gateway.proxy.router import DECISIONS_MAX, Router
 from services.gateway.proxy.write_batch import WriteBatch
-from services.gateway.routing.defaults import CLUSTER_SERVICES
 
 SWEEP_S = 0.25
 """Seconds between checks of all connections for timeouts, which is cheaper than a timer per request."""
@@ -205,7 +204,7 @@ class Proxy(Router):
 
     def _fail_stalled_requests(self, reason: str, servers: Collection[str] | None = None) -> None:
         """Fails the idle requests to the cluster's own services, or only those to the addresses `servers`."""
-        own = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.service in CLUSTER_SERVICES}
+        own = {name for name, upstream in self.routing.upstreams.items() if upstream.spec.cluster_service}
         chains: set[object] = {chain for chain in self.routing.chains if chain.route.upstream in own}
         for connection in tuple(self._connections):
             for exchange in connection.exchanges():
@@ -362,7 +361,7 @@ class Proxy(Router):
             upstream.run_maintenance(now_s)
             if upstream.partitioned_servers:
                 servers, upstream.partitioned_servers = upstream.partitioned_servers, set()
-                if upstream.spec.service in CLUSTER_SERVICES:
+                if upstream.spec.cluster_service:
                     self._fail_stalled_requests("the server has become unreachable", servers)
         if self._long_lived:
             wall_s = self.clock.wall_s()

@@ -5,13 +5,12 @@ import json
 import msgspec
 
 from cluster.aws.apis import CONNECTIONS_MAX, OWNERS, S3, Owner
-from cluster.deployment.catalog import SERVICES
+from cluster.deployment.catalog import SERVICES, SHARED_NAMES
 from cluster.service.web_guard import LOCALSTACK_DOMAIN
+from net.rpc.transcoding import service_http_bindings
 from services.gateway.docs.apis import ETCD, builtin_apis
 from services.gateway.routing.route import RouteFile, UpstreamSpec
 
-CLUSTER_SERVICES = frozenset(SERVICES)
-"""The registry names of Orrery's own services."""
 _S3_DOMAINS = ("s3.localhost", f"s3.{LOCALSTACK_DOMAIN}")
 S3_HOSTS = frozenset(prefix + domain for domain in _S3_DOMAINS for prefix in ("", "*."))
 """The host patterns of the default routes to S3."""
@@ -53,6 +52,30 @@ upstream = "{upstreams[owner]}"
         if api != S3:
             parts.append("retries = {methods = []}     # The Query protocol also writes with GET.\n")
     return "".join(parts)
+
+
+def _json_routes(name: str) -> str:
+    """Returns the upstream and the routes of a service's JSON API. A shared name takes only the paths in use."""
+    prefixes = {f"/v1/{name}"}
+    if name in SHARED_NAMES:
+        bindings = [binding for service in builtin_apis()[name] for binding in service_http_bindings(service)]
+        prefixes = {f"/v1/{name}/{binding.template.segments[2]}" for binding in bindings}
+    upstream = f"""
+# Calls may block, and streams may be idle.
+[upstreams.{name}]
+service = "{name}"
+endpoint = "grpc"
+"""
+    routes = (
+        f"""
+[[routes]]
+path = "{prefix}/*"
+timeout_ms = 3600000
+upstream = "{name}"
+"""
+        for prefix in sorted(prefixes)
+    )
+    return upstream + "".join(routes)
 
 
 DEFAULTS = (
@@ -97,21 +120,7 @@ rewrite = "/*"
 upstream = "registry"
 retries = {statuses = [500, 502, 503, 504]}     # It returns 500 until it has loaded its data from kv.
 """
-    + "".join(
-        f"""
-# Calls may block, and streams may be idle.
-[upstreams.{name}]
-service = "{name}"
-endpoint = "grpc"
-
-[[routes]]
-path = "/v1/{name}/*"
-timeout_ms = 3600000
-upstream = "{name}"
-"""
-        for name in builtin_apis()
-        if name != ETCD
-    )
+    + "".join(_json_routes(name) for name in builtin_apis() if name != ETCD)
     + "".join(
         f"""
 [upstreams.{name}-grpc]
@@ -144,12 +153,12 @@ def default_routes(console: str) -> str:
 
 def is_registered_application(upstream: UpstreamSpec) -> bool:
     """Returns whether an upstream is a service in the registry other than Orrery's own."""
-    return bool(upstream.service) and upstream.service not in SERVICES
+    return bool(upstream.service) and not upstream.cluster_service
 
 
 def accepts_cluster_tokens(upstream: UpstreamSpec) -> bool:
     """Returns whether an upstream is a port of Orrery that accepts bearer tokens. The AWS APIs require signatures."""
-    spec = SERVICES.get(upstream.service)
+    spec = SERVICES.get(upstream.cluster_service)
     if spec is None:
         return False
     is_grpc_port = upstream.endpoint == "grpc" or (upstream.protocol == "h2" and not upstream.endpoint)

@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from cluster.deployment.catalog import SERVICES
 from cluster.oidc.options import IssuerOptions, LoginOptions
 from net.http.address import check_address
 from net.http.writer import TOKEN
@@ -268,6 +269,11 @@ class UpstreamSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """
     connect_timeout_ms: Annotated[int, Meta(ge=1, le=600_000)] = 2000
     """Connect timeout in milliseconds, after which another address is tried."""
+
+    @property
+    def cluster_service(self) -> str:
+        """The name of Orrery's service whose processes are the servers, or an empty string."""
+        return self.service if self.service in SERVICES else ""
 
     def __post_init__(self) -> None:
         if bool(self.service) == bool(self.addresses):

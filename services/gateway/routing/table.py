@@ -199,6 +199,14 @@ class RouteTable(Generic[T]):
         found = None if signed is None else signed.find("", "/", b"", {})
         return self._fallback.find_aws_route(aws_service) if found is None and self._fallback is not None else found
 
+    def find_signed(self, host: str, path: str, method: bytes, fields: Fields, aws_service: str) -> T | None:
+        """Returns the best match among the routes for an AWS API."""
+        signed = self._by_aws_service.get(aws_service)
+        found = None if signed is None else signed.find(host, path, method, fields)
+        if found is None and self._fallback is not None:
+            return self._fallback.find_signed(host, path, method, fields, aws_service)
+        return found
+
     def find(self, host: str, path: str, method: bytes, fields: Fields, aws_service: str = "") -> T | None:
         """Returns the best match. `host` is lower case without a port, and `path` comes from `normalize_path`."""
         signed = self._by_aws_service.get(aws_service)

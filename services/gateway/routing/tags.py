@@ -1,6 +1,6 @@
 """Routes that services request with a tag in the registry: `route=/shop` or `route=shop.localhost/`.
 
-The result depends only on the tags and the configuration, so it is the same on every gateway and after a restart.
+The result depends only on the registry and the configuration, so it is the same on every gateway and after a restart.
 """
 
 import re
@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from cluster.discovery.route_tags import ROUTES_MAX, TAG, host_covers, is_gateway_host, parse_route_target
 from services.gateway.routing.route import Route, RouteFile, UpstreamSpec
+from services.gateway.routing.shared_names import SharedNames
 
 _PLAIN_NAME = re.compile(r"[a-z0-9-]{1,50}")
 
@@ -47,12 +48,13 @@ def parse_route_tag(service: str, target: str) -> Route:
 
 @dataclass(frozen=True, slots=True)
 class RouteTags:
-    """The tags in the registry, and the settings that decide their precedence."""
+    """The tags in the registry, and the settings and services that decide their precedence."""
 
     by_service: Mapping[str, Sequence[str]] = field(default_factory=dict)
     protects_apis: bool = False
     """Whether the cluster's APIs precede more specific tags. It is set in a cluster with users."""
     advertised_host: str = ""
+    shared_names: SharedNames = field(default_factory=SharedNames)
 
     def yields_to_apis(self, route: Route) -> bool:
         """Returns whether a tagged route gets only the requests that match none of the cluster's APIs."""

@@ -44,7 +44,7 @@ def find_port_api(spec: UpstreamSpec) -> str:
     """Returns the main AWS API of an upstream, or an empty string if it is not one of the cluster's AWS ports."""
     if spec.protocol != "http/1.1":
         return ""
-    port = spec.service, spec.endpoint or OWNERS[S3].endpoint  # S3 is the object store's main endpoint.
+    port = spec.cluster_service, spec.endpoint or OWNERS[S3].endpoint  # S3 is the object store's main endpoint.
     return next((api for api, owner in OWNERS.items() if owner == port), "")
 
 

@@ -22,9 +22,10 @@ def derived_variables(
     found["PGDATABASE"] = database
     query, jdbc = "", {"user": user, "password": password}
     if certificate is not None:
-        tls = {"sslmode": "verify-full", "sslrootcert": certificate.ca}
-        tls |= {"sslcert": certificate.certificate, "sslkey": certificate.key}
-        found |= {f"PG{name.upper()}": value for name, value in tls.items()}
+        tls_variables = {"PGSSLMODE": "verify-full", "PGSSLROOTCERT": certificate.ca}
+        tls_variables |= {"PGSSLCERT": certificate.certificate, "PGSSLKEY": certificate.key}
+        found |= tls_variables
+        tls = {name.removeprefix("PG").lower(): value for name, value in tls_variables.items()}
         query = "?" + urlencode(tls, safe="/", quote_via=quote)
         jdbc |= tls | {"sslkey": _write_der_key(Path(certificate.key))}
     login = f"://{quote(user, safe='')}:{quote(password, safe='=')}@"

@@ -53,6 +53,15 @@ def test_grpc_requests_are_limited_to_the_grants() -> None:
                 with pytest.raises(grpc.aio.AioRpcError, match="permission denied"):
                     await stub.ListInstances(pb.ListInstancesRequest(service="SECRET"), metadata=metadata)
 
+                for name in "notifications", "postgres":
+                    await register(name)
+                    await stub.Deregister(pb.DeregisterRequest(id=name), metadata=metadata)
+                    process = pb.Instance(service=name, id="a", node="a", address="10.0.0.1", port=1)
+                    process.metadata.update(admin="10.0.0.1:2", version="1")
+                    request = pb.RegisterRequest(instance=process, node_address="10.0.0.1")
+                    with pytest.raises(grpc.aio.AioRpcError, match="is reserved"):
+                        await stub.Register(request, metadata=metadata)
+
         async with asyncio.timeout(300):
             await cluster.clients[0].boot(client)
 

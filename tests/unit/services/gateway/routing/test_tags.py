@@ -3,6 +3,7 @@ import random
 import pytest
 
 from services.gateway.routing.defaults import DEFAULTS
+from services.gateway.routing.shared_names import SharedNames
 from services.gateway.routing.tags import ROUTES_MAX, RouteTags, upstream_name
 from tests.unit.services.gateway.test_reloading import ROUTES, ReloadingProxy, opened
 
@@ -68,7 +69,9 @@ async def test_unreachable_tags_are_reported():
     routes = ReloadingProxy(ROUTES.replace('"/a"', '"/a/*"'), keeps_defaults=True)
     routes.reloader.tags = RouteTags(protects_apis=True)
     async with opened(routes):
-        await routes.reloader.set_route_tags({"shop": ["route=/v3/kv", "route=shop.localhost/a/b", "route=/shop"]})
+        await routes.reloader.set_route_tags(
+            {"shop": ["route=/v3/kv", "route=shop.localhost/a/b", "route=/shop"]}, SharedNames()
+        )
         assert [each.reason for each in routes.reloader.rejected_tags] == [
             "the gateway itself uses /v3/*",
             "the route /a/* of the routes file takes all its requests",
