@@ -109,7 +109,7 @@ class GatewayService(Service[GatewayConfig]):
             self._registry_addresses, self._reloader.set_route_tags, process.cluster_net, process.runtime.random
         )
         process.ports.append(self._proxy)
-        GatewayMetrics(process.metrics, self._proxy, self._reloader, replies)
+        GatewayMetrics(process.metrics, self._proxy, self._reloader, replies, self._may_have_service)
         pages = AdminPages(self._proxy, self._reloader)
         process.admin_pages |= {
             "/routes": pages.routes,

@@ -1,7 +1,7 @@
 """The metrics of a gateway process. Counting costs one addition; samples are built at scrape time."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TypeAlias
 
@@ -13,6 +13,7 @@ from cluster.telemetry.series import Distribution, labelled_metric_family
 from services.gateway.caching.store import ResponseStore
 from services.gateway.chain import BUCKETS_S
 from services.gateway.proxy.server import Proxy
+from services.gateway.proxy.upstream import Upstream
 from services.gateway.reloading import RouteReloader
 
 _Families: TypeAlias = type[CounterMetricFamily] | type[GaugeMetricFamily]
@@ -25,7 +26,7 @@ _UPSTREAM_METRICS: dict[str, tuple[_Families, str, tuple[str, ...]]] = {
     "retries": (CounterMetricFamily, "Upstream requests that were retried.", ("upstream",)),
     "ejections": (CounterMetricFamily, "Temporary ejections of failing servers.", ("upstream",)),
     "refused": (CounterMetricFamily, "Requests rejected by an open circuit breaker.", ("upstream",)),
-    "servers_usable": (GaugeMetricFamily, "Upstream servers that are eligible for requests.", ("upstream",)),
+    "servers_usable": (GaugeMetricFamily, "Reachable servers that are eligible for requests.", ("upstream",)),
     "waiting": (GaugeMetricFamily, "Requests waiting in the upstream's bulkhead queue.", ("upstream",)),
     "running_max": (GaugeMetricFamily, "Current concurrency limit of the upstream's bulkhead.", ("upstream",)),
     "in_flight": (GaugeMetricFamily, "Requests in flight to each server.", ("upstream", "server")),
@@ -43,8 +44,14 @@ class GatewayMetrics(Collector):
     """Exports the counters of the proxy and its cache."""
 
     def __init__(
-        self, registry: CollectorRegistry, proxy: Proxy, reloader: RouteReloader, replies: ResponseStore
+        self,
+        registry: CollectorRegistry,
+        proxy: Proxy,
+        reloader: RouteReloader,
+        replies: ResponseStore,
+        may_have_service: Callable[[str], bool],
     ) -> None:
+        self._may_have_service = may_have_service
         self._proxy = proxy
         self._replies = replies
         self._reloader = reloader
@@ -71,7 +78,10 @@ class GatewayMetrics(Collector):
             if upstream.queue is not None:
                 add("waiting", upstream.queue.waiting_count, name)
                 add("running_max", upstream.queue.running_max, name)
-            add("servers_usable", sum(server.is_usable for server in upstream.servers), name)
+            if self._expects_servers(upstream):
+                # If all servers are unreachable, the pool marks them all as usable, to try them again.
+                usable = [server for server in upstream.servers if server.is_usable and not server.is_unreachable]
+                add("servers_usable", len(usable), name)
             for reason, count in upstream.failures.items():
                 add("failures", count, name, reason)
             for server in upstream.servers:
@@ -85,6 +95,12 @@ class GatewayMetrics(Collector):
         yield from self._cache_metrics()
         yield GaugeMetricFamily("orrery_gateway_connections", "Clients' connections.", value=float(len(self._proxy)))
         yield CounterMetricFamily("orrery_gateway_route_loads", "Route table loads.", value=self._reloader.loads)
+
+    def _expects_servers(self, upstream: Upstream) -> bool:
+        """Returns False for a default upstream whose service was never started, which must not raise an alert."""
+        service = upstream.spec.cluster_service
+        is_default = bool(service) and upstream.name not in self._reloader.own_upstreams
+        return not is_default or upstream.has_servers or self._may_have_service(service)
 
     def _latency_histogram(self) -> HistogramMetricFamily:
         family = HistogramMetricFamily(

@@ -13,7 +13,8 @@ from services.gateway.proxy.server import Proxy
 def test_cache_metrics_are_exported() -> None:
     registry, store = CollectorRegistry(), ResponseStore(100_000)
     reloader: Any = SimpleNamespace(loads=0)
-    GatewayMetrics(registry, Proxy(EventLoopNet(), SystemClock(), "127.0.0.1:0", HttpLimits()), reloader, store)
+    proxy = Proxy(EventLoopNet(), SystemClock(), "127.0.0.1:0", HttpLimits())
+    GatewayMetrics(registry, proxy, reloader, store, lambda _: True)
     store.counts["hit"] += 3
     store.disable_request_collapsing(b"u http://a/")
     assert registry.get_sample_value("orrery_gateway_cache_requests_total", {"result": "hit"}) == 3
