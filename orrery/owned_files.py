@@ -24,6 +24,8 @@ KAFKA_ADDRESS_FILE = "orrery-kafka-address"
 """The file in `config` with the published address of a container's Kafka port."""
 TEMPLATE = "orrery-template"
 """The directory in `config` with the data that the reset of a test cluster restores."""
+SESSION_DATA = "orrery-session-data"
+"""The directory in `config` with the data that pytest's session fixtures have written to a test cluster."""
 STANDBY = "orrery-standby"
 """The directory in `config` with the data of a test cluster's standby processes."""
 _HISTORIES = "chaos"
@@ -53,6 +55,7 @@ def _patterns() -> dict[str, list[str]]:
             "orrery-init-pending",
             "orrery-project.json",
             KAFKA_ADDRESS_FILE,
+            SESSION_DATA,
             STANDBY,
             TEMPLATE,
             "shared-ports",

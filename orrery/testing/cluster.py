@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from orrery.testing.command import ClusterError, find_command, run_data_dir
+from orrery.testing.connections import discard_database_connections
 from orrery.testing.fault import Fault
 
 if TYPE_CHECKING:
@@ -223,16 +224,22 @@ class Cluster:
         self._request("heal")
         self._read_log(False)
 
-    def reset(self) -> None:
+    def reset(self, *, keep: str | Sequence[str] = ()) -> None:
         """Deletes all data, ends all faults, and applies the project's `[create]` again.
 
-        Addresses and credentials stay the same; connections are closed.
+        The services in `keep`, and those that they depend on, keep their data. Under the pytest plugin, the data of
+        session fixtures is restored. Addresses and credentials stay the same; connections are closed.
         """
         self._read_log(True)
         try:
-            self._request("reset")
+            self._request("reset", keep=keep if isinstance(keep, str) else ",".join(keep))
         finally:
             self._read_log(False)
+        self._after_reset()
+
+    def _after_reset(self) -> None:
+        if any("postgres" in endpoints for endpoints in self.endpoints.values()):
+            discard_database_connections()
 
     def leader(self, service: str) -> str:
         """Returns the node that leads a replicated service, and waits for an election if necessary.

@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from cluster.deployment.catalog import SERVICES, default_services, service_name
+from cluster.deployment.catalog import ALIASES, SERVICES, default_services, service_name
 from cluster.deployment.topology import Node
 from orrery import layout, processes, status
 from orrery.chaos import faults
@@ -28,7 +28,7 @@ from orrery.port_ranges import reserve_ports
 from orrery.preload import preload_services
 from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
 from orrery.project.environment import application_variables, aws_isolation, command_environment, omitted_variables
-from orrery.project.file import Project
+from orrery.project.file import Project, unknown_name
 from orrery.project.inherited import variables_to_unset
 from orrery.project.leftovers import end_leftovers
 from orrery.project.options import combine_options, parse_ports_option, require_safe_host
@@ -38,6 +38,7 @@ from orrery.standard_ports import chosen_numbers
 from orrery.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Supervisor
 from orrery.testing.command import RUN_MARKER
 from orrery.testing.owned_rules import OwnedRules
+from orrery.testing.session_data import SessionData, with_stored_dependencies
 from orrery.testing.standby import Standbys
 from orrery.testing.template import restore_templates, save_templates
 from orrery.up import REGISTERED_S_MAX, wait_until_registered
@@ -60,6 +61,7 @@ class Controller:
     _initial: ClusterState
     _timeout_s: float
     _rules: OwnedRules
+    _session_data: SessionData
 
     def __init__(self, cleanup: ExitStack) -> None:
         self._cleanup = cleanup
@@ -144,6 +146,7 @@ class Controller:
         self._cleanup.callback(shutil.rmtree, root, ignore_errors=True)
         self._directory, self._timeout_s = ClusterDirectory(root), timeout_s
         self._rules = OwnedRules(self._directory)
+        self._session_data = SessionData(self._directory)
         self._directory.create()
         hide_from_git(self._directory.root)
         self._supervisor = Supervisor(self._directory, timeout_s)
@@ -192,6 +195,7 @@ class Controller:
         self._initial = self._directory.require_state()
         self._project = project_of_cluster(self._directory)
         self._rules = OwnedRules(self._directory)
+        self._session_data = SessionData(self._directory)
         self._cleanup.callback(self._rules.close)
         return self._describe()
 
@@ -278,33 +282,63 @@ class Controller:
         with self._directory.locked_state() as state:
             self._start_all(state)
 
-    def reset(self) -> None:
-        """Replaces all processes with new ones that have no data but their templates, and applies `[create]`."""
+    def record_requests(self) -> None:
+        self._start_remaining_services()
+        self._session_data.record_from_start()
+
+    def begin_session_fixture(self, is_unused: bool) -> None:
+        self._start_remaining_services()
+        self._session_data.begin_fixture(is_unused=is_unused)
+
+    def end_session_fixture(self) -> bool:
+        return self._session_data.end_fixture(saves_all=self._has_seed_steps)
+
+    def reset(self, keep: str = "") -> None:
+        """Replaces all processes with new ones, and applies `[create]`. The new ones have no data but their templates,
+        that of session fixtures, and that of the services in `keep`.
+        """
         if self._directory.load() is None:
             raise OperatorError("`orrery reset` has deleted the test cluster and its keys; use `Cluster.reset` instead")
+        state = self._initial
+        kept = self._services_to_keep(keep)
         self._rules.synchronize()
         if self._standbys is None:
-            self._standbys = Standbys(self._supervisor, self._initial, self._timeout_s, self.exit_if_orphaned)
+            self._standbys = Standbys(self._supervisor, state, self._timeout_s, self.exit_if_orphaned)
             self._cleanup.callback(self._standbys.close)
         with self._directory.locked():
-            self._standbys.begin_reset()
+            saved = self._session_data.begin_reset()
+            self._standbys.begin_reset(kept | saved)
             if not self._kill_all():
                 raise OperatorError("a server of the cluster was killed, but has not exited yet; reset it again")
-            state = self._initial
             state.member_ids, state.left = {}, []  # A node that was added before `attach` becomes an initial member.
-            restored = restore_templates(self._directory, state)
-            for name in state.nodes:
-                self._directory.partition_rules_path(name).unlink(missing_ok=True)
+            excluded = [name for name, node in state.nodes.items() if node.service in kept | saved]
+            restored = restore_templates(self._directory, state, excluded)
+            self._session_data.restore(state, saved - kept)
             for node in cluster_nodes(state):
-                for name in node.service.secret_files:
-                    (self._directory.secrets / name).unlink(missing_ok=True)
+                self._directory.partition_rules_path(node.name).unlink(missing_ok=True)
+                if node.service.name not in kept:
+                    for name in node.service.secret_files:
+                        (self._directory.secrets / name).unlink(missing_ok=True)
             if not self._standbys.take_over():
                 self._start_all(state)
             self._standbys.end_reset()
-        if self._project is not None and self._project.has_scripts:
-            reject_other_servers(self._project, self._directory, state)
-        self._create_resources(restored)
-        self._run_seed_steps()
+        if not (saved and self._has_seed_steps):  # Otherwise all services were saved, with the results of the steps.
+            if self._project is not None and self._project.has_scripts:
+                reject_other_servers(self._project, self._directory, state)
+            self._create_resources(restored | saved | kept)
+            self._run_seed_steps()
+        self._session_data.end_reset()
+
+    @property
+    def _has_seed_steps(self) -> bool:
+        return self._project is not None and bool(self._project.commands or self._project.init)
+
+    def _services_to_keep(self, keep: str) -> set[str]:
+        names = [service_name(name) for name in layout.parse_services(keep or None) or ()]
+        for name in names:
+            if name not in SERVICES:
+                raise OperatorError(f"keep: {unknown_name('service', name, [*SERVICES, *ALIASES])}")
+        return set(with_stored_dependencies(names)).intersection(self._initial.services)
 
     def prepare_standby(self) -> None:
         if self._standbys is not None:

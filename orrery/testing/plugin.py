@@ -25,6 +25,10 @@ _AUTOSTARTED = pytest.StashKey["Cluster"]()
 """The pytest stash key for the cluster that `orrery_autostart` started."""
 _PREPARED = pytest.StashKey["Cluster | None"]()
 """The pytest stash key for the instance whose controller imports the services during the collection."""
+_ATTACHED = pytest.StashKey["Cluster"]()
+"""The pytest stash key for the cluster of `orrery run`, if it was needed before `orrery_cluster`."""
+_SESSION_FIXTURES = pytest.StashKey["SessionFixtures"]()
+"""The pytest stash key for the plugin that keeps the data of session fixtures."""
 _INHERITED = dict(os.environ)
 """The variables of pytest's caller. Those that the tests set themselves may refer to the cluster, and are kept."""
 _ALWAYS_UNSET = ("AWS_ENDPOINT_URL_S3", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "AWS_PROFILE", "AWS_SESSION_TOKEN")
@@ -39,6 +43,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type="bool",
         default=False,
     )
+    parser.addini("orrery_keep", "the services whose data `clean_orrery` does not reset", type="args")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -65,6 +70,37 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Lets the imports of the cluster overlap with the rest of the collection."""
     if "orrery_cluster" in getattr(item, "fixturenames", ()) and _AUTOSTARTED not in item.config.stash:
         _prepare_controller(item.config)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Watches the session fixtures if a test resets the session's cluster."""
+    items = [item for item in session.items if _takes_reset(item)]
+    if not items or _SESSION_FIXTURES in session.stash:
+        return
+    from orrery.testing.session_fixtures import SessionFixtures
+
+    has_options = not all(_is_own_fixture(item, "orrery_options") for item in items)
+    plugin = session.stash[_SESSION_FIXTURES] = SessionFixtures(
+        lambda: _running_cluster(session, has_options=has_options),
+        _takes_reset,
+        lambda cluster: _reset_if_used(cluster, session),
+    )
+    session.config.pluginmanager.register(plugin)
+
+
+def _running_cluster(session: pytest.Session, *, has_options: bool) -> Cluster | None:
+    """Returns the cluster of `orrery_cluster` if it is running, which can be the case before that fixture."""
+    from orrery.testing.command import run_data_dir
+
+    config = session.config
+    if _STARTED in session.stash:
+        return session.stash[_STARTED][0]
+    if _AUTOSTARTED in config.stash:
+        return config.stash[_AUTOSTARTED]
+    if _ATTACHED not in config.stash and run_data_dir() and not has_options and not _is_parallel(config):
+        config.stash[_ATTACHED] = _start_cluster(config, {}, _failure)
+        config.add_cleanup(config.stash[_ATTACHED].close)
+    return config.stash.get(_ATTACHED, None)
 
 
 def _prepare_controller(config: pytest.Config) -> None:
@@ -98,26 +134,25 @@ def orrery_cluster(orrery_options: dict[str, Any], request: pytest.FixtureReques
     autostarted = request.config.stash.get(_AUTOSTARTED, None)
     if autostarted and orrery_options:
         raise _failure("orrery: orrery_autostart starts the cluster before orrery_options is read; use orrery.toml")
-    cluster = autostarted or _start_cluster(request.config, orrery_options, _failure)
+    running = None if orrery_options else autostarted or request.config.stash.get(_ATTACHED, None)
+    cluster = running or _start_cluster(request.config, orrery_options, _failure)
     request.session.stash[_STARTED] = cluster, orrery_options
     # Imports and earlier tests may have used a cluster that was already running.
-    request.session.stash[_IS_FRESH] = not autostarted and cluster.data_dir != run_data_dir()
+    is_fresh = request.session.stash[_IS_FRESH] = not autostarted and cluster.data_dir != run_data_dir()
+    if is_fresh and _SESSION_FIXTURES in request.session.stash:
+        request.session.stash[_SESSION_FIXTURES].on_starting_state()
     yield cluster
-    if not autostarted:
+    if not running:
         cluster.close()
 
 
 @pytest.fixture(autouse=True)
 def _prepare_orrery(request: pytest.FixtureRequest) -> Iterator[None]:
     """Gives the fixtures that precede `clean_orrery` the reset cluster, and keeps them from the shell's addresses."""
-    definition = _definition(request.node, "clean_orrery")
-    if definition is None:  # A hook may have added the name.
-        is_ours = "clean_orrery" in request.fixturenames
-    else:  # An application may extend `clean_orrery` under the same name, or replace it.
-        is_ours = _module_of(definition) == __name__ or "clean_orrery" in definition.argnames
+    is_ours = _takes_clean_orrery(request.node)
     with pytest.MonkeyPatch.context() as private:
         if is_ours:
-            _reset_if_used(request.getfixturevalue("orrery_cluster"), request)
+            _prepare_test(request.getfixturevalue("orrery_cluster"), request.session)
         if is_ours or {"clean_orrery", "orrery_cluster"}.issubset(request.fixturenames):
             _set_variables(request.getfixturevalue("orrery_cluster"), private)
         yield
@@ -128,7 +163,7 @@ def clean_orrery(
     orrery_cluster: Cluster, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Cluster]:
     """The session's cluster after a reset, with the variables of `orrery env` set in os.environ."""
-    _reset_if_used(orrery_cluster, request)
+    _prepare_test(orrery_cluster, request.session)
     # The test's own `monkeypatch` keeps the variables during the teardown of every fixture that uses it.
     _set_variables(orrery_cluster, monkeypatch)
     undo = monkeypatch.undo
@@ -143,16 +178,49 @@ def clean_orrery(
         yield orrery_cluster
 
 
-def _reset_if_used(cluster: Cluster, request: pytest.FixtureRequest) -> None:
-    stash = request.session.stash
-    if not stash.get(_IS_FRESH, False) and not stash.get(_IS_PREPARED, False):
-        is_ours = cluster is stash.get(_STARTED, (None,))[0]
-        explorer = _explorer_of(request.config, cluster.data_dir) if is_ours else None
-        if explorer is not None and not cluster._has_been_called:  # Otherwise its controller may own fault rules.
-            explorer.reset_cluster()
-        else:
-            cluster.reset()
-    stash[_IS_PREPARED] = True
+def _takes_clean_orrery(item: pytest.Item) -> bool:
+    definition = _definition(item, "clean_orrery")
+    if definition is None:  # A hook may have added the name.
+        return "clean_orrery" in getattr(item, "fixturenames", ())
+    # An application may extend `clean_orrery` under the same name, or replace it.
+    return _module_of(definition) == __name__ or "clean_orrery" in definition.argnames
+
+
+def _takes_reset(item: pytest.Item) -> bool:
+    """Returns whether a test resets the session's cluster, and not one of its own."""
+    return _takes_clean_orrery(item) and _is_own_fixture(item, "orrery_cluster")
+
+
+def _is_own_fixture(item: pytest.Item, name: str) -> bool:
+    definition = _definition(item, name)
+    return definition is None or _module_of(definition) == __name__
+
+
+def _prepare_test(cluster: Cluster, session: pytest.Session) -> None:
+    _reset_if_used(cluster, session)
+    session.stash[_IS_PREPARED] = True
+
+
+def _reset_if_used(cluster: Cluster, session: pytest.Session) -> None:
+    stash = session.stash
+    config = session.config
+    if stash.get(_IS_FRESH, False) or stash.get(_IS_PREPARED, False):
+        return
+    known = (stash.get(_STARTED, (None,))[0], config.stash.get(_AUTOSTARTED, None), config.stash.get(_ATTACHED, None))
+    is_ours = cluster in known
+    fixtures = stash.get(_SESSION_FIXTURES, None) if is_ours else None
+    if fixtures is not None and fixtures.is_prepared:
+        return
+    keep = config.getini("orrery_keep")
+    explorer = _explorer_of(config, cluster.data_dir) if is_ours else None
+    # The cluster's own controller may have fault rules, or the data of session fixtures.
+    if explorer is not None and not cluster._has_been_called and not keep:
+        explorer.reset_cluster()
+        cluster._after_reset()
+    else:
+        cluster.reset(keep=keep)
+    if fixtures is not None:
+        fixtures.on_starting_state()
 
 
 def _explorer_of(config: pytest.Config, data_dir: str) -> Any:

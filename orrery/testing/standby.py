@@ -103,6 +103,7 @@ class Standbys:
         self._timeout_s = timeout_s
         self._check = check
         self._is_possible = state.profile == "small" and state.host == layout.HOST and not state.ports_are_public
+        self._is_wanted = True
         self._waiting: _Standby | None = None
         self._serving: _Standby | None = None
         self._inputs: object = None
@@ -113,12 +114,18 @@ class Standbys:
 
     def prepare(self) -> None:
         """Starts a standby if the cluster has been reset before. It does not wait."""
-        if self._is_possible and self._waiting is None and self._inputs is not None:
+        if self._is_possible and self._is_wanted and self._waiting is None and self._inputs is not None:
             with suppress(OSError):  # The next reset works without it.
                 self._waiting = _Standby(self._supervisor, self._state, self._needed)
 
-    def begin_reset(self) -> None:
-        """Records what the test has used, and discards a standby that may have read a file that the test changed."""
+    def begin_reset(self, with_data: Collection[str]) -> None:
+        """Records what the test has used, and discards a standby that may have read a file that the test changed.
+
+        `with_data` are the services that do not start empty. In a standby, only external servers can have data.
+        """
+        self._is_wanted = all(SERVICES[service].runs_external_server for service in with_data)
+        if not self._is_wanted:
+            self.close()
         if self._serving is None or time.monotonic() - self._reset_s > SHORT_TEST_S:
             self._needed = self._state.services
         elif used := self._serving.used_services():

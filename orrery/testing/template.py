@@ -4,6 +4,7 @@ Such a service has `operations/template.py`, with `save_template(directory, vari
 each of its nodes. A reset gives a node what the function has put there, and does not create its resources again.
 """
 
+from collections.abc import Collection
 from pathlib import Path
 
 from cluster.deployment.catalog import import_service_module, services_with_module
@@ -21,10 +22,13 @@ def save_templates(directory: ClusterDirectory, state: ClusterState) -> None:
             import_service_module(service, "operations.template").save_template(directory, variables, copies)
 
 
-def restore_templates(directory: ClusterDirectory, state: ClusterState) -> set[str]:
-    """Deletes all data of a stopped cluster, except for that of the templates. Returns the services that have one."""
+def restore_templates(directory: ClusterDirectory, state: ClusterState, excluded: Collection[str]) -> set[str]:
+    """Deletes all data of a stopped cluster, except for that of the templates and of the `excluded` nodes.
+
+    Returns the services that have a template.
+    """
     _path(directory).mkdir(mode=0o700, exist_ok=True)
-    mirror(_path(directory), directory.root / "data")
+    mirror(_path(directory), directory.root / "data", excluded)
     return {node.service for name, node in state.nodes.items() if (_path(directory) / name).exists()}
 
 

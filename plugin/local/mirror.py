@@ -8,28 +8,37 @@ import os
 import shutil
 import stat
 import zlib
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _CHUNK_BYTES = 1 << 20
 
 
-def mirror(source: Path, target: Path) -> None:
+def mirror(source: Path, target: Path, excluded: Collection[str] = ()) -> None:
     """Gives `target` exactly the files and directories of `source`, which must not change while it has copies.
 
+    The top-level entries in `excluded` are left as they are.
     Raises OSError, also for a link or a special file in `source`.
     """
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
     with _opened(source, os.O_DIRECTORY) as source_fd, _opened(target, os.O_DIRECTORY) as target_fd:
-        _mirror(source_fd, target_fd)
+        _mirror(source_fd, target_fd, excluded)
         _copy_owner(source_fd, target_fd)
 
 
-def _mirror(source: int, target: int) -> None:
-    wanted = {entry.name: entry.is_dir(follow_symlinks=False) for entry in os.scandir(source)}
+def forget_copies(directory: Path) -> None:
+    """Marks all files as changed, so that the directory can become the copy of another source."""
+    for _, _, files, parent in os.fwalk(directory):
+        for name in files:
+            with suppress(FileNotFoundError):
+                os.utime(name, dir_fd=parent, follow_symlinks=False)
+
+
+def _mirror(source: int, target: int, excluded: Collection[str] = ()) -> None:
+    wanted = {each.name: each.is_dir(follow_symlinks=False) for each in os.scandir(source) if each.name not in excluded}
     kept = set()
-    for entry in list(os.scandir(target)):
+    for entry in [each for each in os.scandir(target) if each.name not in excluded]:
         is_directory = entry.is_dir(follow_symlinks=False)
         is_unchanged = is_directory or entry.stat(follow_symlinks=False).st_mtime == _stamp(entry.name)
         if is_unchanged and wanted.get(entry.name) == is_directory:

@@ -132,7 +132,7 @@ def test_automatic_ports_avoid_those_of_the_project_file(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("script", "message"),
     [
-        ("#!/bin/sh\necho 'orrery 0.1.0 (Python 3.11.2)'", "is too old: Orrery 0.5 or later is needed"),
+        ("#!/bin/sh\necho 'orrery 0.1.0 (Python 3.11.2)'", "is too old: Orrery 0.6 or later is needed"),
         ("#!/bin/sh\necho 'unknown planet' >&2; exit 2", "did not print a version of Orrery, but 'unknown planet'"),
         ("#!/no/such/python", "cannot run"),
     ],
@@ -146,11 +146,11 @@ def test_an_unusable_command_is_reported_with_the_install_command(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_a_fixture_that_requests_the_cluster_dynamically_is_followed_by_a_reset(run):
+def test_a_module_fixture_that_requests_the_cluster_dynamically_is_followed_by_a_reset(run):
     tests = """
 import os, pytest
 from application import command
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def visited(request):
     command(request.getfixturevalue("orrery_cluster").env["REDIS_URL"], "INCR visits")
 exec("def generated(): pass", namespace := {})
@@ -159,6 +159,73 @@ def test_it(visited, generated, clean_orrery):
     assert command(os.environ["REDIS_URL"], "INCR visits") == ":11"
 """
     assert "1 passed" in run(tests, *PYTEST)
+
+
+SESSION_TESTS = """
+import os, pytest
+from application import command
+def run(cluster, text): return command(cluster.env["REDIS_URL"], text)
+@pytest.fixture(scope="session")
+def counter(request):
+    run(request.getfixturevalue("orrery_cluster"), "INCRBY counter 100")
+@pytest.fixture(scope="session", params="ab")
+def name(orrery_cluster, request):
+    assert run(orrery_cluster, f"SETNX name {request.param}") == ":1"
+    yield request.param
+    run(orrery_cluster, "DEL name")
+@pytest.fixture(scope="class")
+def narrower(counter, orrery_cluster): run(orrery_cluster, "INCR counter")
+@pytest.fixture(scope="session")
+def too_late(orrery_cluster): run(orrery_cluster, "SET late 1")
+class TestFirst:
+    def test_it(self, narrower, clean_orrery):
+        assert [run(clean_orrery, "INCR counter"), run(clean_orrery, "INCR visits")] == [":101", ":11"]
+def test_parameters(counter, name, clean_orrery):
+    assert run(clean_orrery, "GET name").endswith(name)
+    assert [run(clean_orrery, "INCR counter"), run(clean_orrery, "INCR visits")] == [":101", ":11"]
+def test_without_reset(too_late, orrery_cluster):
+    assert run(orrery_cluster, "INCR counter") == ":102"
+def test_last(too_late, clean_orrery):
+    assert [run(clean_orrery, "INCR counter"), run(clean_orrery, "EXISTS late")] == [":101", ":0"]
+"""
+
+
+@pytest.mark.slow
+def test_a_reset_keeps_what_session_fixtures_wrote_and_nothing_else(run):
+    output = run(SESSION_TESTS, *PYTEST, "-rP")
+    assert "5 passed" in output
+    assert "each reset deletes what a session fixture wrote to cache: earlier tests may have used cache" in output
+
+
+@pytest.mark.slow
+def test_the_data_of_session_fixtures_ends_with_their_session(run):
+    tests = """
+import os, pytest
+from application import command
+@pytest.fixture(scope="session", autouse=True)
+def counter(): assert command(os.environ["REDIS_URL"], "INCR counter") == ":1"
+@pytest.mark.parametrize("attempt", range(2))
+def test_it(clean_orrery, attempt): assert command(os.environ["REDIS_URL"], "INCR counter") == ":2"
+"""
+    assert run(tests, *ORRERY, "run", "--", "sh", "-c", '"$@"; "$@"', "sh", *PYTEST).count("2 passed") == 2
+
+
+@pytest.mark.slow
+def test_a_reset_can_leave_out_a_service(run):
+    tests = """
+import pytest
+from application import command
+from orrery.testing import ClusterError
+@pytest.mark.parametrize("count", [1, 2])
+def test_kept(clean_orrery, count):
+    assert command(clean_orrery.env["REDIS_URL"], "INCR counter") == f":{count}"
+def test_method(orrery_cluster):
+    with pytest.raises(ClusterError, match="did you mean 'redis'"):
+        orrery_cluster.reset(keep=["reddis"])
+    orrery_cluster.reset(keep=["postgres"])
+    assert command(orrery_cluster.env["REDIS_URL"], "EXISTS counter") == ":0"
+"""
+    assert "3 passed" in run(tests, *PYTEST, "-o", "orrery_keep=redis")
 
 
 UNDO_TESTS = """

@@ -1,0 +1,151 @@
+"""Makes what a session fixture writes part of the state that resets restore. See `session_data.py`.
+
+This module is also part of the package in clients/pytest, so it must run on Python 3.8 and pytest 7.0.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from orrery.testing.cluster import Cluster
+
+_OWN_MODULES = (__name__.rpartition(".")[0] + ".", "_pytest.")
+
+
+class SessionFixtures:
+    """The pytest plugin of a session in which a test takes `clean_orrery`."""
+
+    def __init__(
+        self,
+        find_cluster: Callable[[], Cluster | None],
+        takes_reset: Callable[[pytest.Item], bool],
+        reset: Callable[[Cluster], None],
+    ) -> None:
+        """`find_cluster` returns None until the cluster has started. `reset` resets it unless that is unnecessary."""
+        self._find_cluster = find_cluster
+        self._takes_reset = takes_reset
+        self._reset = reset
+        self._item: pytest.Item | None = None
+        """The test that is being set up or is running. None during a teardown."""
+        self._next_item: pytest.Item | None = None
+        self._is_unused = True
+        """Whether only session fixtures, whose data is saved, have used the cluster since its start or reset."""
+        self._has_prepared = False
+        """Whether the current test's reset has preceded its session fixtures."""
+        self._depth = 0
+        """The number of session fixtures in progress. One can request another with `getfixturevalue`."""
+        self._watched: Cluster | None = None
+        self._request_id = 0
+
+    @property
+    def is_prepared(self) -> bool:
+        """Whether the current test needs no further reset."""
+        return self._has_prepared and self._is_unused
+
+    def on_starting_state(self) -> None:
+        """Records that the cluster has been started or reset."""
+        self._is_unused = True
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_protocol(self, nextitem: pytest.Item | None) -> Iterator[None]:
+        self._next_item = nextitem
+        yield
+
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
+    def pytest_runtest_setup(self, item: pytest.Item) -> Iterator[None]:
+        self._item = item
+        self._has_prepared = False
+        yield
+
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
+    def pytest_runtest_call(self) -> Iterator[None]:
+        self._before_use()
+        yield
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_teardown(self) -> None:
+        self._item = None
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_fixture_setup(
+        self, fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
+    ) -> Iterator[None]:
+        if self._is_watched(fixturedef, request.config):
+            # A new parameter tears the fixture down in the middle of the session. Finalizers run in reverse order.
+            self._begin()
+            request.addfinalizer(self._end)
+            yield
+            self._end()
+            request.addfinalizer(self._begin)
+            return
+        if fixturedef.scope != "session" and _may_use_cluster(fixturedef):
+            self._before_use()
+        yield
+        if self._depth:  # A session fixture may just have started the cluster.
+            self._watch()
+
+    def _is_watched(self, definition: pytest.FixtureDef[Any], config: pytest.Config) -> bool:
+        if definition.scope != "session" or _module_of(definition).startswith(_OWN_MODULES):
+            return False
+        # Under `orrery explore`, watching a fixture would start a controller in every run.
+        return _may_use_cluster(definition) or not config.pluginmanager.has_plugin("orrery-explore-session")
+
+    def _begin(self) -> None:
+        self._watch()
+        self._depth += 1
+
+    def _watch(self) -> None:
+        if self._watched is not None or self._item is None:
+            return
+        takes_reset = self._takes_reset(self._item)
+        if not takes_reset and self._next_item is None:
+            return
+        cluster = self._find_cluster()
+        if cluster is None:
+            return
+        if takes_reset and not self._has_prepared:
+            self._reset(cluster)
+            self._has_prepared = True
+        cluster._request("begin_session_fixture", is_unused=self._is_unused)
+        self._watched = cluster
+        self._request_id = cluster._request_id
+
+    def _end(self) -> None:
+        self._depth = max(0, self._depth - 1)
+        cluster = self._watched
+        if self._depth or cluster is None:
+            return
+        self._watched = None
+        may_have_faults = cluster._request_id != self._request_id
+        is_saved = cluster._request("end_session_fixture")
+        self._is_unused = self._is_unused and is_saved and not may_have_faults
+
+    def _before_use(self) -> None:
+        """Starts to record the requests if a test without a reset may set up a session fixture."""
+        if not self._is_unused or self._item is None:
+            return
+        if self._next_item is not None and not all(map(self._takes_reset, (self._item, self._next_item))):
+            cluster = self._find_cluster()
+            if cluster is not None:
+                cluster._request("record_requests")
+        self._is_unused = False
+
+
+def _may_use_cluster(definition: pytest.FixtureDef[Any]) -> bool:
+    """Returns False for most fixtures of pytest, Orrery and installed plugins. `setup_class` belongs to its class."""
+    name = _module_of(definition)
+    if "setup" in definition.argname.lower():
+        return True
+    if name.startswith(_OWN_MODULES):
+        return False
+    is_installed = "-packages/" in str(getattr(sys.modules.get(name), "__file__", ""))
+    return not is_installed or "orrery_cluster" in definition.argnames
+
+
+def _module_of(definition: pytest.FixtureDef[Any]) -> str:
+    return str(getattr(definition.func, "__module__", ""))
