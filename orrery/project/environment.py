@@ -18,6 +18,7 @@ from cluster.deployment.topology import join_address
 from cluster.spec import CERTIFICATE_VARIABLES, FAULT_VARIABLES, TOKEN_VARIABLE
 from orrery.layout import services_with_dependencies
 from orrery.project.aws_cli import write_wrappers
+from orrery.project.aws_files import aws_isolation
 from orrery.project.file import Project
 from orrery.project.inherited import without_redirections
 from orrery.project.templates import expand, find_references, refers_to
@@ -159,21 +160,15 @@ def _moved_ports(directory: ClusterDirectory, state: ClusterState, project: Proj
     return moved
 
 
-def aws_isolation(scratch: Path) -> dict[str, str]:
-    """Returns the variables that keep AWS clients from using ~/.aws and an instance's role. `aws configure` then
-    writes to `scratch`.
-    """
-    files = {"AWS_CONFIG_FILE": "aws-config", "AWS_SHARED_CREDENTIALS_FILE": "aws-credentials", "BOTO_CONFIG": "boto"}
-    for name in files.values():
-        (scratch / name).touch(mode=0o600)
-    return {variable: str(scratch / name) for variable, name in files.items()} | {"AWS_EC2_METADATA_DISABLED": "true"}
-
-
 def command_environment(
-    directory: ClusterDirectory, state: ClusterState, project: Project | None, scratch: Path
+    directory: ClusterDirectory, state: ClusterState, project: Project | None, scratch: Path, *, has_profiles: bool
 ) -> dict[str, str]:
-    """Returns the whole environment for a command that must reach only this cluster, with files in `scratch`."""
-    own = client_variables_with_secrets(directory, state) | aws_isolation(scratch)
+    """Returns the whole environment for a command that must reach only this cluster, with files in `scratch`.
+
+    With `has_profiles`, the command has the harmless settings of the user's AWS profiles.
+    """
+    own = client_variables_with_secrets(directory, state)
+    own |= aws_isolation(scratch, own if has_profiles else {})
     environment = without_redirections(os.environ, [*state.services, *((project and project.services) or ())])
     if any(name.lower() in _PROXY_VARIABLES for name in environment):
         listed = environment.get("no_proxy") or environment.get("NO_PROXY")

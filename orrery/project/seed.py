@@ -161,7 +161,9 @@ class _Seeder:
         self._directory = directory
         self._state = state
         self._scratch = scratch
-        self._environment = command_environment(directory, state, project, scratch) | {_MARKER: str(scratch)}
+        # Scripts that were written for a container must not depend on a user's `output` or `region`.
+        self._environment = command_environment(directory, state, project, scratch, has_profiles=False)
+        self._environment[_MARKER] = str(scratch)
         self._project = project
         self._on_wait = on_wait
         self._record = load_record(directory)

@@ -26,8 +26,9 @@ from orrery.node_selection import find_leader
 from orrery.owned_files import hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.preload import preload_services
+from orrery.project.aws_files import aws_isolation
 from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
-from orrery.project.environment import application_variables, aws_isolation, command_environment, omitted_variables
+from orrery.project.environment import application_variables, command_environment, omitted_variables
 from orrery.project.file import Project, unknown_name
 from orrery.project.inherited import variables_to_unset
 from orrery.project.leftovers import end_leftovers
@@ -212,7 +213,7 @@ class Controller:
         state = self._initial
         variables = client_variables_with_secrets(self._directory, state)
         if "AWS_ACCESS_KEY_ID" in variables:
-            variables |= aws_isolation(self._directory.root)
+            variables |= aws_isolation(self._directory.root, variables)
         variables = application_variables(self._directory, state, self._project, variables)
         return {
             "env": variables,
@@ -225,7 +226,9 @@ class Controller:
         self._sessions.append(os.getsid(self._parent))
         self._command_start_wall_s = time.time()
         (self._directory.root / RUN_MARKER).touch()
-        return command_environment(self._directory, self._initial, self._project, self._directory.root)
+        return command_environment(
+            self._directory, self._initial, self._project, self._directory.root, has_profiles=True
+        )
 
     def watch_command(self, pid: int) -> None:
         """Records a process that must not outlive the cluster."""
