@@ -63,20 +63,32 @@ class JobCluster:
     def reset(self) -> None:
         """Restores the starting state, unless nothing has run since the last call of `start`."""
         if not self._is_fresh:
-            self._log.seek(0)
-            self._log.truncate()
-            try:
-                self._controller.request("reset")
-            except OperatorError as error:
-                raise self._with_log(error) from error
+            self.request("discard_session_data", {})
+            self._reset()
         self._is_fresh = False
 
-    def reset_if_used(self) -> None:
-        """Resets the cluster unless all nodes respond, and have logged no request since `start_recording`."""
-        with suppress(Unreachable):
-            if self._nodes and not self._entries and not any(node.read(_LEASE) for node in self._nodes):
-                return
-        self.reset()
+    def reset_for_fixture(self, *, may_be_used: bool) -> None:
+        """Resets the cluster, and keeps the data of the run's session fixtures.
+
+        Without `may_be_used`, it does nothing if all nodes respond and have logged no request since `start_recording`.
+        """
+        if not may_be_used:
+            with suppress(Unreachable):
+                if self._nodes and not self._entries and not any(node.read(_LEASE) for node in self._nodes):
+                    return
+        self._reset()
+
+    def _reset(self) -> None:
+        self._log.seek(0)
+        self._log.truncate()
+        self.request("reset", {})
+
+    def request(self, operation: str, arguments: Mapping[str, object]) -> object:
+        """Sends a request to the cluster's controller, and returns its result."""
+        try:
+            return self._controller.request(operation, **arguments)
+        except OperatorError as error:
+            raise self._with_log(error) from error
 
     def describe(self, environment: Mapping[str, str]) -> object:
         """Returns the description that `orrery.testing.Cluster` needs in a process with this environment."""

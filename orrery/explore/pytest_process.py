@@ -165,8 +165,10 @@ class PytestProcess:
             case "describe":
                 self._respond(description=self._cluster.describe(message["environment"]))
             case "reset":
-                (self._cluster.reset if message["may_be_used"] else self._cluster.reset_if_used)()
+                self._cluster.reset_for_fixture(may_be_used=message["may_be_used"])
                 self._respond(ok=True)
+            case "controller":
+                self._respond(result=self._cluster.request(message["operation"], message["arguments"]))
             case "read-log":
                 if is_recording:
                     self._cluster.read_log(ignores_requests=message["ignores_requests"])

@@ -296,6 +296,9 @@ class Controller:
     def end_session_fixture(self) -> bool:
         return self._session_data.end_fixture(saves_all=self._has_seed_steps)
 
+    def discard_session_data(self) -> None:
+        self._session_data.discard()
+
     def reset(self, keep: str = "") -> None:
         """Replaces all processes with new ones, and applies `[create]`. The new ones have no data but their templates,
         that of session fixtures, and that of the services in `keep`.
@@ -309,7 +312,7 @@ class Controller:
             self._standbys = Standbys(self._supervisor, state, self._timeout_s, self.exit_if_orphaned)
             self._cleanup.callback(self._standbys.close)
         with self._directory.locked():
-            saved = self._session_data.begin_reset()
+            saved = self._session_data.begin_reset(state)
             self._standbys.begin_reset(kept | saved)
             if not self._kill_all():
                 raise OperatorError("a server of the cluster was killed, but has not exited yet; reset it again")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -84,6 +85,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         lambda: _running_cluster(session, has_options=has_options),
         _takes_reset,
         lambda cluster: _reset_if_used(cluster, session),
+        partial(_request_controller, session.config),
     )
     session.config.pluginmanager.register(plugin)
 
@@ -208,19 +210,21 @@ def _reset_if_used(cluster: Cluster, session: pytest.Session) -> None:
         return
     known = (stash.get(_STARTED, (None,))[0], config.stash.get(_AUTOSTARTED, None), config.stash.get(_ATTACHED, None))
     is_ours = cluster in known
-    fixtures = stash.get(_SESSION_FIXTURES, None) if is_ours else None
-    if fixtures is not None and fixtures.is_prepared:
-        return
     keep = config.getini("orrery_keep")
     explorer = _explorer_of(config, cluster.data_dir) if is_ours else None
-    # The cluster's own controller may have fault rules, or the data of session fixtures.
-    if explorer is not None and not cluster._has_been_called and not keep:
+    if explorer is not None and not cluster._has_been_called and not keep:  # Its controller may own fault rules.
         explorer.reset_cluster()
         cluster._after_reset()
     else:
         cluster.reset(keep=keep)
-    if fixtures is not None:
-        fixtures.on_starting_state()
+    if is_ours and _SESSION_FIXTURES in stash:
+        stash[_SESSION_FIXTURES].on_starting_state()
+
+
+def _request_controller(config: pytest.Config, cluster: Cluster, operation: str, **arguments: object) -> Any:
+    explorer = _explorer_of(config, cluster.data_dir)
+    request = cluster._request if explorer is None else explorer.request_controller
+    return request(operation, **arguments)
 
 
 def _explorer_of(config: pytest.Config, data_dir: str) -> Any:
@@ -308,7 +312,10 @@ def _start_cluster(
             cluster._read_log = session.read_log
         if (data_dir := cluster._attached_dir) and (explorer := _explorer_of(config, data_dir)):
             return cluster._attach_lazily(data_dir, explorer.describe_cluster())
-        return cluster.__enter__()
+        cluster.__enter__()
+        if cluster._attached_dir:  # An earlier session may have used it.
+            cluster._request("discard_session_data")
+        return cluster
     except ClusterError as error:
         raise error_type(f"orrery: {error}") from None
 

@@ -34,10 +34,10 @@ class SessionData:
     def __init__(self, directory: ClusterDirectory) -> None:
         self._directory = directory
         self._root = directory.root / "config" / SESSION_DATA
-        self._saved: set[str] = set()
-        """The services whose data is in `_root`."""
         self._logs: list[NodeLog] = []
         """The logs that have recorded every request since the cluster had its starting state."""
+        self._pids: dict[str, int | None] = {}
+        """The process of each node when its recording began."""
         self._used: set[str] = set(SERVICES)
         """The services that may have more than their starting state."""
         self._is_in_fixture = False
@@ -47,6 +47,7 @@ class SessionData:
         """Records the requests from now on. The caller knows that the cluster has its starting state."""
         state = self._directory.require_state()
         self._logs = []
+        self._pids = {name: node.pid for name, node in state.nodes.items()}
         self._used = set()
         for log in cluster_logs(self._directory, state):
             try:
@@ -86,14 +87,13 @@ class SessionData:
         self._problem = f"each reset deletes what a session fixture wrote to {', '.join(sorted(written))}: {cause}"
         return False
 
-    def begin_reset(self) -> set[str]:
+    def begin_reset(self, state: ClusterState) -> set[str]:
         """Returns the services that have saved data."""
         self._logs = []
         self._used = set(SERVICES)
-        self._discard_other_session()
         if self._problem:
             print_error(f"warning: {self._problem}")  # pytest shows it with each test that fails.
-        return set(self._saved)
+        return {node.service for name, node in state.nodes.items() if (self._root / name).exists()}
 
     def restore(self, state: ClusterState, services: Collection[str]) -> None:
         """Gives the stopped nodes of these services their saved data."""
@@ -108,11 +108,11 @@ class SessionData:
         if self._is_in_fixture:
             self.record_from_start()
 
-    def _discard_other_session(self) -> None:
-        """A cluster of `orrery run` or `orrery explore` outlives a session and its controller."""
-        if not self._root.exists():
-            self._saved = set()
-        elif not self._saved:
+    def discard(self) -> None:
+        """Deletes the saved data. A cluster of `orrery run` or `orrery explore` outlives a session."""
+        self._problem = ""
+        self._is_in_fixture = False
+        if self._root.exists():
             forget_copies(self._directory.root / "data")
             shutil.rmtree(self._root)
 
@@ -127,7 +127,7 @@ class SessionData:
                 entries = log.read()
             except Unreachable:
                 entries = None
-            if entries is None or not log.was_recording:  # The node has been killed or restarted.
+            if entries is None or state.nodes[log.name].pid != self._pids[log.name]:
                 self._used.add(service)
                 written.add(service)
             elif entries:
@@ -140,7 +140,6 @@ class SessionData:
 
     def _save(self, state: ClusterState, services: Collection[str]) -> bool:
         """Replaces the saved data of all of these services, or of none."""
-        self._discard_other_session()
         staging = self._root / "new"
         nodes = [name for name, node in state.nodes.items() if node.service in services]
         try:
@@ -150,7 +149,6 @@ class SessionData:
                 shutil.rmtree(self._root / name, ignore_errors=True)
                 (staging / name).mkdir(mode=0o700, exist_ok=True)
                 (staging / name).rename(self._root / name)
-            self._saved.update(services)
             return True
         finally:
             shutil.rmtree(staging, ignore_errors=True)

@@ -25,11 +25,15 @@ class SessionFixtures:
         find_cluster: Callable[[], Cluster | None],
         takes_reset: Callable[[pytest.Item], bool],
         reset: Callable[[Cluster], None],
+        request: Callable[..., Any],
     ) -> None:
-        """`find_cluster` returns None until the cluster has started. `reset` resets it unless that is unnecessary."""
+        """`find_cluster` returns None until the cluster has started. `reset` resets it unless that is unnecessary, and
+        `request` sends an operation to its controller.
+        """
         self._find_cluster = find_cluster
         self._takes_reset = takes_reset
         self._reset = reset
+        self._request = request
         self._item: pytest.Item | None = None
         """The test that is being set up or is running. None during a teardown."""
         self._next_item: pytest.Item | None = None
@@ -40,12 +44,6 @@ class SessionFixtures:
         self._depth = 0
         """The number of session fixtures in progress. One can request another with `getfixturevalue`."""
         self._watched: Cluster | None = None
-        self._request_id = 0
-
-    @property
-    def is_prepared(self) -> bool:
-        """Whether the current test needs no further reset."""
-        return self._has_prepared and self._is_unused
 
     def on_starting_state(self) -> None:
         """Records that the cluster has been started or reset."""
@@ -92,7 +90,7 @@ class SessionFixtures:
     def _is_watched(self, definition: pytest.FixtureDef[Any], config: pytest.Config) -> bool:
         if definition.scope != "session" or _module_of(definition).startswith(_OWN_MODULES):
             return False
-        # Under `orrery explore`, watching a fixture would start a controller in every run.
+        # Under `orrery explore`, every run would pay for the fixtures of plugins.
         return _may_use_cluster(definition) or not config.pluginmanager.has_plugin("orrery-explore-session")
 
     def _begin(self) -> None:
@@ -111,9 +109,8 @@ class SessionFixtures:
         if takes_reset and not self._has_prepared:
             self._reset(cluster)
             self._has_prepared = True
-        cluster._request("begin_session_fixture", is_unused=self._is_unused)
+        self._request(cluster, "begin_session_fixture", is_unused=self._is_unused)
         self._watched = cluster
-        self._request_id = cluster._request_id
 
     def _end(self) -> None:
         self._depth = max(0, self._depth - 1)
@@ -121,9 +118,8 @@ class SessionFixtures:
         if self._depth or cluster is None:
             return
         self._watched = None
-        may_have_faults = cluster._request_id != self._request_id
-        is_saved = cluster._request("end_session_fixture")
-        self._is_unused = self._is_unused and is_saved and not may_have_faults
+        if not self._request(cluster, "end_session_fixture"):
+            self._is_unused = False
 
     def _before_use(self) -> None:
         """Starts to record the requests if a test without a reset may set up a session fixture."""
@@ -132,7 +128,7 @@ class SessionFixtures:
         if self._next_item is not None and not all(map(self._takes_reset, (self._item, self._next_item))):
             cluster = self._find_cluster()
             if cluster is not None:
-                cluster._request("record_requests")
+                self._request(cluster, "record_requests")
         self._is_unused = False
 
 

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from services.postgres.server.installation import find_installation
+
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 UV = (sys.executable, "-m", "uv", "--quiet")
@@ -29,6 +31,31 @@ def test_it(clean_orrery, pytestconfig):
     with pytest.raises({package}.ClusterError, match="no-node"):
         clean_orrery.kill("no-node")
     assert sum(hasattr(plugin, "clean_orrery") for plugin in pytestconfig.pluginmanager.get_plugins()) == 1
+"""
+DJANGO_SETTINGS = """
+import os
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}}
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
+"""
+DJANGO_TESTS = """
+import pytest
+from django.contrib.auth.models import Group
+def test_before_the_database_exists(clean_orrery): pass
+def test_without_reset(db): assert Group.objects.count() == 0
+@pytest.mark.parametrize("attempt", range(2))
+def test_with_reset(db, clean_orrery, attempt): assert Group.objects.create(name="staff").id == 1
+"""
+SQLALCHEMY_TESTS = """
+import pytest, sqlalchemy
+engine = sqlalchemy.create_engine("postgresql+psycopg://")
+@pytest.fixture(scope="session")
+def schema():
+    with engine.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE t (id serial)")
+@pytest.mark.parametrize("attempt", range(3))
+def test_it(schema, clean_orrery, attempt):
+    with engine.begin() as connection:
+        assert connection.exec_driver_sql("INSERT INTO t DEFAULT VALUES RETURNING id").scalar() == 1
 """
 
 pytestmark = [pytest.mark.skipif(not shutil.which("git"), reason="git not found"), pytest.mark.timeout(900)]
@@ -97,6 +124,21 @@ def test_an_application_with_aioboto3_s3fs_and_arq_uses_a_cluster(tmp_path, tool
     print(*sorted(line for line in before if line.startswith(("aioboto", "arq", "botocore", "s3fs"))))
     project = shutil.copytree(HERE / "async_project", tmp_path / "project")
     assert "2 passed" in run(python, "-m", "pytest", "-q", cwd=project, PATH=tool_path)
+
+
+def test_pytest_djangos_database_and_a_default_pool_of_sqlalchemy_survive_a_reset(tmp_path, wheel):
+    try:
+        find_installation()
+    except ValueError as error:
+        pytest.skip(str(error))
+    python = create_environment(tmp_path / "venv", wheel, "django", "pytest-django", "sqlalchemy", "psycopg[binary]")
+    (tmp_path / "orrery.toml").write_text('services = ["postgres", "redis"]')
+    (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
+    (tmp_path / "test_django.py").write_text(DJANGO_TESTS)
+    (tmp_path / "test_sqlalchemy.py").write_text(SQLALCHEMY_TESTS)
+    orrery = Path(sys.executable).with_name("orrery")
+    command = (orrery, "run", "--", python, "-m", "pytest", "-q", "--ds=settings")
+    assert "7 passed" in run(*command, "test_django.py", "test_sqlalchemy.py", cwd=tmp_path, ORRERY_COMMAND=str(orrery))
 
 
 @pytest.mark.skipif(not shutil.which("micromamba"), reason="micromamba not found: Python 3.8 is not tested")

@@ -111,7 +111,7 @@ class Exploring(_Session):
         self._may_have_used_cluster = False
         """Whether the application has run since the fork. Not every change of the cluster is in the request log."""
         self.served_data_dir: str | None = None
-        """In a fork, the directory of the cluster for which `orrery.testing.plugin` calls the next two methods."""
+        """In a fork, the directory of the cluster for which `orrery.testing.plugin` calls the next three methods."""
         self._collection_errors: list[str] = []
         self._logged: LoggedErrors | None = None
         self._stacks = os.open(stacks_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -122,6 +122,9 @@ class Exploring(_Session):
     def reset_cluster(self) -> None:
         """Restores the starting state, which costs nothing if the cluster is unused since the reset before the fork."""
         self._connection.call("reset", may_be_used=self._may_have_used_cluster)
+
+    def request_controller(self, operation: str, **arguments: object) -> Any:
+        return self._connection.call("controller", operation=operation, arguments=arguments)["result"]
 
     def read_log(self, ignores_requests: bool) -> None:
         """Makes Orrery read the request log. `orrery.testing` calls it when a test ends or starts nodes."""
