@@ -20,7 +20,7 @@ from services.search.mapping.mapping import searched_mapping
 CANDIDATES_MAX = 100_000
 CANDIDATE_BYTES_MAX = 32 << 20
 PHRASE_CANDIDATES_MAX, PHRASE_BYTES_MAX = 5000, 4 << 20
-"""The candidates of a phrase are its matches if there are more than these."""
+"""The index approximates a phrase that has more candidates than these."""
 
 
 def _candidates(snapshot: Snapshot, found: Matches) -> Iterator[Stored]:
@@ -84,7 +84,7 @@ def match_positions(snapshot: Snapshot, query: q.Positional, scores: bool) -> Ma
     finder = IntervalFinder(minimizes=not query.is_span)
     if isinstance(rule := query.rule, q.Phrase):
         if not _are_few(snapshot, found):
-            return found  # A common query must not fail in a large shard.
+            return snapshot.matches(rule, scores)  # A common query must not fail in a large shard.
         return found.take(np.array([finder.has_phrase(rule, own) for own in _texts(snapshot, query, found)], bool))
     shortest, frequencies = shortest_length(rule), []
     for positions in _texts(snapshot, query, found):

@@ -92,6 +92,12 @@ def limited_tokens(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]
     charge_analysis(size)
 
 
+def _filtered(tokens: Iterable[Token], filters: list[TokenFilter]) -> list[Token]:
+    for token_filter in filters:
+        tokens = token_filter(limited_tokens(tokens))
+    return list(limited_tokens(tokens))
+
+
 @dataclass(frozen=True)
 class Analyzer:
     """A tokenizer and its filters. The index applies the standard analyzer itself, which is much faster."""
@@ -116,10 +122,20 @@ class Analyzer:
         return text
 
     def tokens(self, text: str) -> list[Token]:
-        tokens = self.tokenizer(text)
-        for token_filter in self.filters:
-            tokens = token_filter(limited_tokens(tokens))
-        return list(limited_tokens(tokens))
+        return _filtered(self.tokenizer(text), self.filters)
+
+    def synonym_groups(self, text: str) -> list[list[list[Token]]]:
+        """Returns `Synonyms.alternatives` after all filters if `synonym_graph` adds a phrase, or else an empty list."""
+        for at, token_filter in enumerate(self.filters):
+            if not (isinstance(token_filter, Synonyms) and token_filter.is_graph):
+                continue
+            tokens = _filtered(self.tokenizer(text), self.filters[:at])
+            if len({token.position for token in tokens}) < len(tokens):  # An earlier filter has added alternatives.
+                return []
+            groups = token_filter.alternatives(tokens)
+            if any(len(group) > 1 and max(map(len, group)) > 1 for group in groups):
+                return [[_filtered(phrase, self.filters[at + 1 :]) for phrase in group] for group in groups]
+        return []
 
     def terms(self, text: str) -> list[tuple[str, int]]:
         """Returns each term with its position."""

@@ -80,10 +80,12 @@ def parse_date(
     *,
     nanos: bool = False,
     is_first_format: bool = False,
+    is_local_epoch: bool = False,
 ) -> int:
     """Parses a date, or raises ValueError. With `round_up`, missing time components have their highest values.
 
     With `nanos`, the result is in nanoseconds. `is_first_format` is set for a document of an index in that format.
+    With `is_local_epoch`, an epoch time is a local time in `zone`, which is how OpenSearch reads a bound of a range.
     """
     if formats == DEFAULT_FORMAT and not (nanos or round_up) and _COMMON.fullmatch(text):
         with suppress(ValueError):
@@ -94,8 +96,12 @@ def parse_date(
                 scale = _EPOCH_SCALE[name]
                 ms = int(round(float(text) * scale, 3)) if "." in text else int(text) * scale + round_up * (scale - 1)
                 _to_datetime(ms + _LEAP_YEAR_MS * (ms < 0 and not is_first_format), UTC)  # Checks the range.
+                shift_ms = 0
+                if is_local_epoch and zone is not UTC:
+                    shift_ms = _to_ms(_to_datetime(ms, UTC).replace(tzinfo=zone)) - ms
                 if nanos and "." in text:
-                    return int(Decimal(text) * scale * NANOS_PER_MS)
+                    return int((Decimal(text) * scale + shift_ms) * NANOS_PER_MS)
+                ms += shift_ms
                 return ms * NANOS_PER_MS + round_up * (NANOS_PER_MS - 1) if nanos else ms
             if match := match_first_format(name, text) if is_first_format else date_pattern(name).fullmatch(text):
                 found = match.groupdict()
@@ -111,14 +117,23 @@ def parse_date(
     raise ValueError(f"failed to parse date field [{text}] with format [{formats}]")
 
 
-def parse_date_math(text: str, formats: str, zone: tzinfo, round_up: bool, now_ms: int, *, nanos: bool = False) -> int:
+def parse_date_math(
+    text: str,
+    formats: str,
+    zone: tzinfo,
+    round_up: bool,
+    now_ms: int,
+    *,
+    nanos: bool = False,
+    is_local_epoch: bool = False,
+) -> int:
     """Parses a date or an expression such as `now-1d/d` or `2024-01-01||+1M`. With `nanos`, returns nanoseconds."""
     rest = 0
     if text.startswith("now"):
         ms, math = now_ms, text[3:]
     else:
         anchor, separator, math = text.partition("||")
-        ms = parse_date(anchor, formats, zone, round_up and not separator, nanos=nanos)
+        ms = parse_date(anchor, formats, zone, round_up and not separator, nanos=nanos, is_local_epoch=is_local_epoch)
         ms, rest = divmod(ms, NANOS_PER_MS) if nanos else (ms, 0)
     if len(math) > _LENGTH_MAX or _MATH.sub("", math):
         raise ValueError(f"failed to parse the date math [{math}]")

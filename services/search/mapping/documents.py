@@ -212,6 +212,8 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
                 continue
             marks.append(f"has:{field.key}")
             if field.analyzer is None or field.analyzer.is_standard:
+                if len(values) > 1:
+                    marks.append(f"many:{field.key}")
                 fields[field.key] = values
                 length = sum(map(len, values))
             else:

@@ -27,8 +27,9 @@ _Replacement: TypeAlias = tuple[Token, Token, list[tuple[str, ...]]]
 class Synonyms:
     """A filter that replaces words with their synonyms. The words of a replacement take consecutive positions."""
 
-    def __init__(self, rules: dict[tuple[str, ...], list[tuple[str, ...]]]) -> None:
+    def __init__(self, rules: dict[tuple[str, ...], list[tuple[str, ...]]], is_graph: bool) -> None:
         self._rules = rules
+        self.is_graph = is_graph
         self._longest = max(map(len, rules), default=1)
         sizes = (sum(CHARACTER_SIZE + len(term) for target in each for term in target) for each in rules.values())
         self.growth = max(sizes, default=0) / CHARACTER_SIZE + 1
@@ -44,6 +45,13 @@ class Synonyms:
             for first, last, targets in self._find(list(stream))
         )
         return map(self._replace, product(*choices))
+
+    def alternatives(self, tokens: list[Token]) -> list[list[list[Token]]]:
+        """Returns, for each word or matching phrase of a text, the tokens of each of its synonyms."""
+        return [
+            [list(self._replace([(first, last, [target])])) for target in dict.fromkeys(targets)]
+            for first, last, targets in self._find(tokens)
+        ]
 
     def _find(self, tokens: list[Token]) -> Iterator[_Replacement]:
         at, rules = 0, self._rules
@@ -158,4 +166,4 @@ def synonyms(
             # A following shingle filter depends on the order: the original is last in a graph, and otherwise first.
             own = targets if right else sorted(targets, key=source.__eq__, reverse=not is_graph)
             rules.setdefault(source, []).extend(own)
-    return Synonyms(rules)
+    return Synonyms(rules, is_graph)

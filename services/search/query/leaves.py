@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace as replace_field
 from functools import partial
@@ -26,6 +26,7 @@ from services.search.mapping.fields import (
 )
 from services.search.mapping.mapping import PATH_BYTES_MAX, Mapping
 from services.search.mapping.settings import setting_limit
+from services.search.mapping.tokenizers import Token
 from services.search.options import Options, as_list, as_text, split_list
 from services.search.query import shingles
 from services.search.query.automata import AUTOMATA_BYTES_MAX, fuzzy_bytes, regexp_bytes, wildcard_bytes
@@ -344,7 +345,7 @@ class Leaves:
     def match(self, field: Field, text: str, options: MatchOptions, kind: str = "match") -> q.Query | None:
         """Returns the query for analyzed text, or None if it has no terms.
 
-        `kind` is `match`, `bool_prefix`, `phrase` or `phrase_prefix`.
+        `kind` is `match`, `bool_prefix`, `analyzed_prefix`, `phrase` or `phrase_prefix`.
         """
         if kind == "phrase_prefix" and options.lenient and _searchable(field).type != "text":
             return q.NOTHING
@@ -359,15 +360,35 @@ class Leaves:
                 if options.lenient and error.error_type == QUERY_SHARD:
                     return q.NOTHING
                 raise
+        analyzer = self._analyzer(field, text, options)
+        if kind == "bool_prefix" and not any(token.end == len(text) for token in analyzer.tokens(text)):
+            kind = "match"  # A space or punctuation completes the last word.
+        if kind == "match" and (groups := analyzer.synonym_groups(text)):
+            return self._match_synonyms(field, groups, options)
         paths = self.paths(field, text, options, is_phrase=kind.startswith("phrase"))
         queries = [self._match_path(field, positions, options, kind) for positions in paths if positions]
         return best_of(queries, 0.0) if queries else None
+
+    def _match_synonyms(self, field: Field, groups: list[list[list[Token]]], options: MatchOptions) -> q.Query | None:
+        """Returns one clause for each group of synonyms, in which a synonym of several words must match as a whole."""
+        has_positions = field.type == "text"
+        kind = "phrase" if options.synonym_phrases and has_positions else "match"
+        whole = replace(options, operator="and", slop=0)
+        clauses = []
+        for group in groups:
+            queries = []
+            for tokens in filter(None, group):
+                positions = _by_position((token.term, token.position) for token in tokens)
+                queries.append(self._match_path(field, positions, whole, kind if len(positions) > 1 else "match"))
+            if queries:
+                clauses.append(q.DisMax(tuple(queries), 1.0))
+        return combine(clauses, options) if clauses else None
 
     def analyzed_prefix(self, field: Field, text: str, options: MatchOptions) -> q.Query | None:
         """Returns the query for `TEXT*` with `analyze_wildcard`. A field without terms fails, as in OpenSearch."""
         if field.type not in ("text", "keyword"):
             return self.wildcard(field, [list(text), []])
-        return self.match(field, text, options, "bool_prefix")
+        return self.match(field, text, options, "analyzed_prefix")
 
     def has_no_terms(self, field: Field, text: str, options: MatchOptions) -> bool:
         """Returns whether the analyzer that `match` would use removes all of a text."""
@@ -394,19 +415,21 @@ class Leaves:
         self, field: Field, text: str, options: MatchOptions, *, is_phrase: bool = False
     ) -> Iterator[dict[int, list[str]]]:
         """Yields the terms of a text by position. If several must match, each multi-word synonym has its own path."""
-        if len(text) > QUERY_TEXT_LENGTH_MAX:
-            raise unsupported(f"a query text of more than {QUERY_TEXT_LENGTH_MAX} characters")
+        analyzer = self._analyzer(field, text, options)
         self._analyzed_characters += len(text)
         if self._analyzed_characters > ANALYZED_CHARACTERS_MAX:
             raise unsupported(f"a query that analyzes more than {ANALYZED_CHARACTERS_MAX} characters in all fields")
-        analyzer = options.analyzer or field.search_analyzer
-        assert analyzer is not None
         splits = not analyzer.is_standard and (is_phrase or options.operator == "and" or options.minimum_should_match)
         for terms in analyzer.paths(text) if splits else [analyzer.terms(text)]:
-            positions: dict[int, list[str]] = {}
-            for term, position in terms:
-                positions.setdefault(position, []).append(term)
-            yield positions
+            yield _by_position(terms)
+
+    def _analyzer(self, field: Field, text: str, options: MatchOptions) -> Analyzer:
+        """Returns the analyzer for a query's text. Raises SearchError if the text is too long."""
+        if len(text) > QUERY_TEXT_LENGTH_MAX:
+            raise unsupported(f"a query text of more than {QUERY_TEXT_LENGTH_MAX} characters")
+        analyzer = options.analyzer or field.search_analyzer
+        assert analyzer is not None
+        return analyzer
 
     def _phrase(self, field: Field, positions: dict[int, list[str]], options: MatchOptions, prefix: bool) -> q.Query:
         """Returns one phrase for each combination of the alternatives at each position."""
@@ -419,10 +442,25 @@ class Leaves:
         return _scored(field, best_of([*verified], 0.0))
 
     def _verified(self, field: Field, phrase: q.Phrase) -> q.Query:
-        """Adds a check of the documents to a phrase for which the index only finds candidates."""
-        if not phrase.is_too_sloppy or field.analyzer is None or self.mapping.fields.get(field.name) is not field:
+        """Adds a check of the documents to a phrase with slop, unless the index finds exactly its matches."""
+        if field.analyzer is None or self.mapping.fields.get(field.name) is not field:
             return phrase
-        return q.Positional(phrase, field.name, phrase, True)
+        words = [term for _, term in phrase.terms]
+        if len(words) > 2 or words[0].startswith(words[1]):  # tantivy adds up the distances, and can use a word twice.
+            return q.Positional(phrase.pairs(), field.name, phrase, True)
+        if not field.analyzer.is_standard:
+            return phrase
+        # tantivy leaves only one position between the values of an array.
+        arrays = q.Terms(MARKS, [f"many:{field.key}"])
+        checked = q.Positional(q.filtered(phrase, arrays), field.name, phrase, True)
+        return q.DisMax((q.Bool(must=(phrase,), must_not=(arrays,)), checked))
+
+
+def _by_position(terms: Iterable[tuple[str, int]]) -> dict[int, list[str]]:
+    positions: dict[int, list[str]] = {}
+    for term, position in terms:
+        positions.setdefault(position, []).append(term)
+    return positions
 
 
 def combine(clauses: list[q.Query], options: MatchOptions) -> q.Query:

@@ -23,7 +23,8 @@ _DateBound: TypeAlias = Callable[[Field, str, Any], int]
 def date_bound(date_format: str, zone: str, now_ms: int, field: Field, operator: str, value: Any) -> int:
     """Returns a bound in the unit of a date field. An incomplete date is included or excluded as a whole."""
     formats, round_up = check_format(date_format or field.format), operator in ("gt", "lte")
-    return parse_date_math(as_text(value), formats, time_zone(zone), round_up, now_ms, nanos=field.type == "date_nanos")
+    nanos = field.type == "date_nanos"
+    return parse_date_math(as_text(value), formats, time_zone(zone), round_up, now_ms, nanos=nanos, is_local_epoch=True)
 
 
 def value_range(field: Field, bounds: dict[str, Any], dates: _DateBound) -> q.Query | None:

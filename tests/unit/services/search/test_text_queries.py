@@ -210,6 +210,7 @@ async def test_tantivy_gets_no_long_phrase_with_slop_on_repeated_terms(tmp_path,
     lengths, original = [], search_snapshot.TantivySnapshot._scored
     record = lambda own, query: lengths.append(len(getattr(query, "terms", ""))) or original(own, query)  # noqa: E731
     monkeypatch.setattr(search_snapshot.TantivySnapshot, "_scored", record)
+    monkeypatch.setattr("services.search.engine.verification.PHRASE_CANDIDATES_MAX", 0)
     filters = {"synonyms": {"type": "synonym", "synonyms": ["b, y"]}}
     definition = {
         "settings": {"analysis": {"filter": filters, "analyzer": {"own": analyzer}}},
@@ -218,7 +219,7 @@ async def test_tantivy_gets_no_long_phrase_with_slop_on_repeated_terms(tmp_path,
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", definition).load([{"t": "bbb x ccc d"}, {"t": "b x c d"}, {"t": "d"}])
         count = await count_matches(index, {"match_phrase": {"t": {"query": "b c d", "slop": 1}}})
-    assert (2 in lengths) == repeats
+    assert (3 in lengths) == (count > 0 and not repeats)
     assert count == 2 or analyzer.get("filter") != ["ngram"]
 
 
@@ -229,8 +230,12 @@ async def test_the_phrases_on_a_long_text_run_separately_with_the_same_hits(tmp_
         separate.clear()
         return {hit["_id"]: hit["_score"] for hit in (await index.search({"query": query}))["hits"]["hits"]}
 
+    def count(snapshot, node, *arguments, **options):
+        if isinstance(node, q.Phrase | q.DisMax):
+            separate.append(node)
+        return original(snapshot, node, *arguments, **options)
+
     separate, original = [], search_snapshot.TantivySnapshot._computed
-    count = lambda *arguments, **options: separate.append(1) or original(*arguments, **options)  # noqa: E731
     monkeypatch.setattr(search_snapshot.TantivySnapshot, "_computed", count)
     phrases = [{"match_phrase": {"text": each}} for each in ("a b", "b a", "b x1")]
     query = {"bool": {"should": [*phrases, {"match_phrase_prefix": {"text": {"query": "b x", "slop": 1}}}]}}
