@@ -78,7 +78,11 @@ class Field:
         """Returns a mapping if the one that the index would derive from the first value does not fit all values."""
         if self._has_text:
             return TEXT_MAPPING if type(self._first) is not str or _POSSIBLE_DATE.match(self._first) else None
-        return {"type": "double"} if self._fraction or type(self._first) is float else None
+        return {"type": "double"} if self.has_floats else None
+
+    @property
+    def has_floats(self) -> bool:
+        return self._fraction is not None or type(self._first) is float
 
     def check(self, mapped_type: str) -> Problem | None:
         """Returns a warning if a field of that type does not index a number as it is written."""
@@ -199,7 +203,7 @@ class Column:
         self.reading = ""
         return example.line, f"column {self.name} is loaded as text, because {example} {problem}"
 
-    def mapping(self) -> dict[str, Any] | None:
+    def mapping(self, *, has_floats: bool) -> dict[str, Any] | None:
         """Returns a mapping with the subfield `keyword` if release 0.4 loaded this typed column as text.
 
         The subfield of a number or a date has the column's type. As a keyword, it would hold the converted text, and
@@ -212,7 +216,7 @@ class Column:
         if self.reading in DATE_ORDERS:
             definition = {"type": "date", "format": DATE_FORMATS[self.reading]}
         else:
-            definition = {"type": "double" if self._is_float else "long"}
+            definition = {"type": "double" if has_floats else "long"}
         return definition | {"fields": {"keyword": definition}}
 
     def convert(self, cell: str) -> Any:

@@ -122,10 +122,11 @@ class InputFile:
 
     def mapping(self, path: str) -> dict[str, Any] | None:
         """Returns the mapping of a field, or None if the one that the index derives from its first value suffices."""
+        field = self.fields[path]
         column = self._columns.get(path)
-        if column is not None and (definition := column.mapping()):
+        if column is not None and (definition := column.mapping(has_floats=field.has_floats)):
             return definition
-        return self.fields[path].mapping()
+        return field.mapping()
 
     def keep_as_text(self, name: str) -> None:
         """Leaves the cells of a column as they are written, except for plain numbers."""

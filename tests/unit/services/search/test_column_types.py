@@ -111,6 +111,11 @@ async def test_a_converted_column_matches_the_text_of_its_cells(tmp_path, reques
     assert [json.loads(each.source) for each in again.documents()] == sources
 
 
+def test_a_column_with_decimal_commas_is_mapped_as_double(tmp_path):
+    file = opened(tmp_path, "a;b\n7;x\n1,500;y\n")
+    assert (values(file), reconcile(file, [{}])["a"]["type"]) == ([7, 1.5], "double")
+
+
 def test_only_the_write_index_is_mapped():
     old, new = {"aliases": {"all": {}, "logs": {}}}, {"aliases": {"all": {}, "logs": {"is_write_index": True}}}
     assert [write_index(name, {"old": old, "new": new}) for name in ("logs", "all", "*")] == ["new", "", ""]
