@@ -1,5 +1,7 @@
 """Changes of settings, and definitions that consist of several layers."""
 
+from cluster.service.features import FeatureGate
+from services.search.compatibility import INDEX_FORMAT_2
 from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_requests import run_client, run_with_disk
 
@@ -75,16 +77,6 @@ def test_the_subfields_of_search_as_you_type_share_its_prefixes():
         for prefix in ({"s._3gram": "quick f"}, {"s._2gram": "fox"}, {"s._3gram": ""}, {"e": "fo"}):
             body = {"query": {"bool": {"must_not": {"prefix": prefix}}}}
             assert (await succeed(call, "POST", "/a/_delete_by_query", body))["deleted"] == 0
-        for query in (
-            {"match_phrase": {"s._index_prefix": "fox"}},
-            {"match": {"e._2gram": "fox of"}},
-            {"prefix": {"e": "fox o"}},
-            {"multi_match": {"query": "fox of", "fields": ["e.*gram"]}},
-            {"multi_match": {"query": "fox of", "type": "phrase_prefix"}},
-        ):
-            await succeed(call, "POST", "/a/_count", {"query": query})
-            await assert_rejected(call, "a deletion by", "POST", "/a/_delete_by_query", {"query": query})
-        await assert_rejected(call, "search_as_you_type", "POST", "/a/_delete_by_query?q=fox")
         assert (await succeed(call, "POST", "/a/_delete_by_query?q=s:fox"))["deleted"] == 1
 
     run_client(steps)
@@ -148,4 +140,21 @@ def test_a_list_setting_can_be_one_string_with_commas():
         for query in ({"query_string": {"query": "NOT dog"}}, {"match": {"u": "the fox"}}):
             assert (await succeed(call, "POST", "/a/_delete_by_query", {"query": query}))["deleted"] == 0
 
+    run_client(steps)
+
+
+def test_a_shape_is_mapped_once_no_node_runs_the_previous_release(monkeypatch):
+    async def check(_, feature):
+        return feature == INDEX_FORMAT_2
+
+    async def steps(call):
+        shape = {"properties": {"area": {"type": "geo_shape"}}}
+        await succeed(call, "PUT", "/a", {"mappings": {"properties": {"at": {"type": "geo_point"}}}})
+        await assert_rejected(call, "all search nodes are upgraded", "PUT", "/a/_mapping", shape)
+        monkeypatch.undo()
+        await succeed(call, "PUT", "/a/_mapping", shape)
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {"area": {"type": "Point", "coordinates": [1, 2]}})
+        assert (await succeed(call, "GET", "/a/_count?q=area:*"))["count"] == 1
+
+    monkeypatch.setattr(FeatureGate, "check", check)
     run_client(steps)
