@@ -3,6 +3,7 @@
 import time
 from collections.abc import Sequence
 
+from orrery.node_selection import find_leader
 from orrery.status import fetch_placement
 from orrery.supervisor import POLL_S, ProgressCallback, Supervisor, unready_reason
 from plugin.errors import OperatorError
@@ -14,8 +15,9 @@ from runtime.terminal import print_error
 def rolling_restart(supervisor: Supervisor, names: Sequence[str], report: ProgressCallback, wait_s: float) -> None:
     """Restarts the nodes one process at a time, and waits until each is ready.
 
-    Nodes that are down go first, because starting them can only help. Raises OperatorError if a node does not become
-    ready or if stopping it would cost its service the quorum.
+    Nodes that are down go first, because starting them can only help. A leader follows the other nodes of its service,
+    so that the leadership moves only once. Raises OperatorError if a node does not become ready or if stopping it would
+    cost its service the quorum.
     """
     state = supervisor.directory.require_state()
     unique = dict.fromkeys(state.colocated_nodes(name)[0] for name in names)
@@ -27,9 +29,21 @@ def rolling_restart(supervisor: Supervisor, names: Sequence[str], report: Progre
         members = _quorum_members(state, service)
         if state.profile != "small" and 0 < len(members) <= _quorum_size(members):
             print_error(f"{service} has fewer than three members, so it is unavailable while one of them restarts")
-    for name in ordered:
+    while ordered:
+        name = _next_node(state, ordered)
+        ordered.remove(name)
         state = _restart(supervisor, name, report, wait_s)
         supervisor.wait_ready(state, state.colocated_nodes(name), report, within_s=wait_s)
+
+
+def _next_node(state: ClusterState, pending: Sequence[str]) -> str:
+    """Returns the first pending node, or another of its service if it is the leader."""
+    first = pending[0]
+    service = state.nodes[first].service
+    peers = [name for name in pending[1:] if state.nodes[name].service == service]
+    if peers and state.nodes[first].is_active and find_leader(state, service) == first:
+        return peers[0]
+    return first
 
 
 def _restart(supervisor: Supervisor, name: str, report: ProgressCallback, wait_s: float) -> ClusterState:

@@ -39,6 +39,13 @@ def test_a_dead_member_is_restarted_first(cluster):
     assert nodes["kv-3"].started_wall_s < nodes["kv-1"].started_wall_s
 
 
+def test_the_leader_is_restarted_last(cluster):
+    assert cluster.up() == 0
+    assert cluster.run("restart") == 0
+    nodes = cluster.directory.require_state().nodes
+    assert sorted(NODES, key=lambda name: nodes[name].started_wall_s) == ["kv-2", "kv-3", "kv-1"]
+
+
 def test_restart_waits_for_an_unready_member_and_then_gives_up(cluster, capsys):
     assert cluster.up() == 0
     cluster.mood("kv-3", "unready")
