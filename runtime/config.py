@@ -24,6 +24,8 @@ _TYPES = {str: "text", int: "integer", float: "number", bool: "true or false"}
 _BOUNDS = ((">=", "ge"), (">", "gt"), ("<=", "le"), ("<", "lt"))
 _UNIT = re.compile("_(bytes_per_s|bytes|ms|s|hours|share)(?:_max|_min)?$")
 """A pattern that matches the unit suffix in the name of a numeric setting."""
+ITEMS_WITH_COMMAS = "items with commas"
+"""The annotation of a list setting whose items are not split at commas if they are given as a JSON array."""
 
 Retired: TypeAlias = Any
 """The type of an obsolete setting that has no effect. It defaults to None and accepts any value."""
@@ -203,7 +205,7 @@ def _parse_value(
         raise ConfigError(key, source, f"is a section; append one of its keys after {separator}")
     value: object = text
     if _is_list(kind) or _is_dict_type(kind):
-        value = items = [item.strip() for item in text.split(",") if item.strip()]
+        value = items = _parse_items(text, kind)
         if _is_dict_type(kind):
             if malformed := next((item for item in items if "=" not in item), None):
                 raise ConfigError(key, source, f"{malformed!r} is not a pair as in a=1,b=2")
@@ -215,6 +217,18 @@ def _parse_value(
             ", ".join(str(choice) for choice in get_args(_strip_annotated(kind))) if _is_literal_type(kind) else ""
         )
         raise ConfigError(key, source, f"{error}; there are: {choices}" if choices else str(error)) from error
+
+
+def _parse_items(text: str, kind: Any) -> list[str]:
+    """Parses a JSON array of strings, or a comma-separated list."""
+    try:
+        items = msgspec.json.decode(text, type=list[str])
+    except (msgspec.DecodeError, UnicodeError):
+        items = [text]
+    else:
+        if ITEMS_WITH_COMMAS in getattr(kind, "__metadata__", ()):
+            return items
+    return [part.strip() for item in items for part in item.split(",") if part.strip()]
 
 
 @cache

@@ -324,5 +324,7 @@ def _setting_text(value: object) -> str:
     if isinstance(value, dict):
         return ",".join(f"{key}={_setting_text(each)}" for key, each in value.items())
     if isinstance(value, list):
-        return ",".join(map(_setting_text, value))
+        items = [_setting_text(each) for each in value]
+        needs_quotes = any("," in each or each.endswith(" ") for each in items)
+        return json.dumps(items, ensure_ascii=False) if needs_quotes else ",".join(items)
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -310,5 +310,7 @@ def _working_directory() -> str:
 
 def _setting_text(value: object) -> str:
     if isinstance(value, (list, tuple)):
-        return ",".join(map(str, value))
+        items = [str(each) for each in value]
+        needs_quotes = any("," in each or each.endswith(" ") for each in items)
+        return json.dumps(items, ensure_ascii=False) if needs_quotes else ",".join(items)
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -1,6 +1,7 @@
 """The settings of the postgres service."""
 
 import re
+from itertools import chain
 from typing import Annotated
 
 import msgspec
@@ -9,6 +10,7 @@ from msgspec import Meta
 from cluster.service.config import ServiceConfig
 from cluster.telemetry.config import AdminSection
 from net.http.address import join_address, split_address
+from runtime.config import ITEMS_WITH_COMMAS
 
 MANAGED_PARAMETERS = ("listen_addresses", "port", "unix_socket_directories", "data_directory", "hba_file", "ident_file")
 PATRONI_MINIMUMS = {
@@ -30,6 +32,18 @@ PATRONI_MANAGED = re.compile(
     r"synchronous_standby_names|cluster_name|primary_(conninfo|slot_name)|promote_trigger_file"
     r"|(restore|archive_cleanup|recovery_end)_command|recovery_(target\w*|min_apply_delay)"
 )
+_FREE_TEXT = re.compile(r"(log_line_prefix|\w+_command)=", re.IGNORECASE)
+"""The start of an item whose value can contain any text."""
+_NEXT_PARAMETER = re.compile(
+    r"\s*,\s*(?=(?:[a-z]+[_.][\w.]+|autovacuum|datestyle|fsync|geqo|intervalstyle|jit|timezone|xml\w+) ?=)",
+    re.IGNORECASE,
+)
+"""A comma before the name of a parameter. Only the listed names consist of one word."""
+
+
+def _split_parameters(item: str) -> list[str]:
+    """Returns the parameters of one item, which can be a comma-separated list as in `--set`."""
+    return [item] if _FREE_TEXT.match(item) else _NEXT_PARAMETER.split(item.strip())
 
 
 class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -69,8 +83,8 @@ class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A file that contains `generated_password`."""
     database: Annotated[str, Meta(max_length=63)] = ""
     """The database that `DATABASE_URL` names, which is created if it is missing. Defaults to the superuser's name."""
-    parameters: tuple[str, ...] = ()
-    """Server parameters, each as name=value."""
+    parameters: Annotated[tuple[str, ...], ITEMS_WITH_COMMAS] = ()
+    """Server parameters, each as name=value. If a value contains `,name=`, write the list as a JSON array."""
     initdb_options: tuple[str, ...] = ()
     """Further options of `initdb`, such as --locale=C. They apply only to a new cluster."""
 
@@ -105,10 +119,10 @@ class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The parsed `parameters`. An item without a name continues a value that `--set` has split at a comma."""
         values: dict[str, str] = {}
         name = ""
-        for item in self.parameters:
+        for item in chain.from_iterable(map(_split_parameters, self.parameters)):
             if match := re.fullmatch(r"([A-Za-z_][\w.]{0,200}) ?=(.*)", item, re.DOTALL):
                 name = match[1].lower()
-                values[name] = match[2].strip()
+                values[name] = match[2] if _FREE_TEXT.match(item) else match[2].strip()
             elif name:
                 values[name] += f",{item}"
             else:

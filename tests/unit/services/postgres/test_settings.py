@@ -1,9 +1,11 @@
 """The server's parameters, and the variables of `orrery env`."""
 
+import json
 from urllib.parse import parse_qs, unquote, urlsplit
 
 import pytest
 
+from orrery.project.file import load_project
 from orrery.project.inherited import without_redirections
 from orrery.settings import parse_settings
 from plugin.local.environment import client_environment, client_variables_with_secrets
@@ -18,6 +20,22 @@ def test_a_parameter_can_contain_commas_and_quotes():
     section = PostgresSection(parameters=tuple(parsed))
     assert format_parameters(section.parameter_values, "/data").endswith("search_path = 'a,b'\ntimezone = 'it''s'\n")
     assert server_parameters(section)["timezone"] == "it's"
+
+
+@pytest.mark.parametrize(
+    ("items", "expected"),
+    [
+        (["log_line_prefix=%t: user=%u, db=%d,client_ip=%h "], {"log_line_prefix": "%t: user=%u, db=%d,client_ip=%h "}),
+        (["app.labels=a=1,b=2", "datestyle=SQL, DMY"], {"app.labels": "a=1,b=2", "datestyle": "SQL, DMY"}),
+        (["search_path=a,b,work_mem=8MB, jit=off"], {"search_path": "a,b", "work_mem": "8MB", "jit": "off"}),
+    ],
+)
+def test_the_items_of_a_project_file_keep_their_commas(tmp_path, items, expected):
+    settings = f'postgres.parameters = {json.dumps(items)}\npostgres.initdb_options = ["--locale=C, -k"]'
+    (tmp_path / "orrery.toml").write_text(f'services = ["postgres"]\n[settings]\n{settings}')
+    parsed = parse_settings(load_project(tmp_path / "orrery.toml").settings)["postgres"]
+    assert PostgresSection(parameters=tuple(parsed["postgres.parameters"])).parameter_values == expected
+    assert list(parsed["postgres.initdb_options"]) == ["--locale=C", "-k"]
 
 
 @pytest.mark.parametrize(("text", "message"), [("work_mem", "name=value"), ("Port=1", "cannot set port")])
