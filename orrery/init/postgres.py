@@ -1,6 +1,5 @@
 """Replaces PostgreSQL's containers. Those of one compose file become roles and databases of one server."""
 
-import locale
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -197,13 +196,7 @@ def _convert_initdb_arguments(text: str, into: Replacement) -> None:
 
 
 def _has_locale(name: str) -> bool:
-    current = locale.setlocale(locale.LC_COLLATE)
-    try:
-        return bool(locale.setlocale(locale.LC_COLLATE, name))
-    except (locale.Error, ValueError):
-        return False
-    finally:
-        locale.setlocale(locale.LC_COLLATE, current)
+    return bool(import_service_module(SERVICE, "server.locales").is_available(name))
 
 
 def _convert_init(container: Container, into: Replacement) -> list[Path]:

@@ -94,7 +94,10 @@ def test_planned_changes_of_the_primary_are_quick(cluster):
         print(f"stop: writes resumed after {(delay_s := writer.seconds_to_commit(started_s, primary)):.1f} s")
         assert delay_s < HANDOVER_S_MAX
         cluster.command("start", primary, "--wait", "90")
+        timeline = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)"
+        before = int(cluster.sql(timeline)[0], 16)
         cluster.command("restart", "postgres")
+        assert int(cluster.sql(timeline)[0], 16) == before + 1
     times = [each[1] for each in writer.acknowledged]
     assert max(after - before for before, after in pairwise(times)) < HANDOVER_S_MAX
 
@@ -275,7 +278,9 @@ def test_logical_slots_are_kept_and_permanent_ones_survive_a_failover(cluster):
         for node in set(MEMBERS) - {cluster.wait_for_members()}:
             wait_for("the slot is copied", lambda node=node: cluster.has_result(slots, ["permanent"], node), 60, 0.5)
         assert cluster.sql(slots) == ["permanent", "plain"]
+        former = cluster.wait_for_members()
         switch_over(cluster, writer)
+        wait_for("the lost slot is dropped", lambda: cluster.has_result(slots, ["permanent"], former), 60, 0.5)
     changes = cluster.sql("SELECT data FROM pg_logical_slot_get_changes('permanent', NULL, NULL)")
     assert "table public.changes: INSERT: number[integer]:1" in changes
 

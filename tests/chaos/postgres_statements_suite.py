@@ -16,7 +16,7 @@ import pytest
 
 from services.postgres.replication.settings import DATABASE, ROLE
 from services.postgres.server.installation import DATA, find_installation
-from tests.chaos.postgres_cluster import MEMBERS, PostgresCluster
+from tests.chaos.postgres_cluster import MEMBERS, PostgresCluster, Writer, switch_over
 from tests.conformance.clusters import ClusterFailed, wait_for
 
 pytestmark = pytest.mark.timeout(600)
@@ -125,6 +125,42 @@ def test_data_with_a_tablespace_is_rejected(cluster, tmp_path):
     (links / "16999").symlink_to(tmp_path)
     with pytest.raises(ClusterFailed, match="the data has tablespaces"):
         cluster.command("start", MEMBERS[2])
+
+
+def test_formats_and_encodings_do_not_stop_the_members(tmp_path):
+    parameters = (
+        "datestyle=SQL,DMY,intervalstyle=sql_standard,timezone=Asia/Kolkata,bytea_output=escape,extra_float_digits=-15,"
+        "standard_conforming_strings=off,backslash_quote=off,array_nulls=off,quote_all_identifiers=on,"
+        "transform_null_equals=on,client_encoding=SQL_ASCII"
+    )
+    initdb = "postgres.initdb_options=--encoding=SQL_ASCII,--locale=C"
+    with closing(PostgresCluster(tmp_path, "--set", initdb, "--set", f"postgres.parameters={parameters}")) as cluster:
+        with Writer(cluster).running() as writer:
+            switch_over(cluster, writer)
+        cluster.wait_for_members()
+        assert cluster.sql("SHOW datestyle") == ["SQL, DMY"]
+        assert cluster.sql("SHOW server_encoding") == ["SQL_ASCII"]
+        cluster.command("backup", str(tmp_path / "backups"))
+
+
+def test_jobs_of_pg_cron_run_on_each_primary(tmp_path):
+    if not any(find_installation().bin_dir.parent.glob("lib/**/pg_cron.*")):
+        pytest.skip("pg_cron is not installed")
+    with closing(PostgresCluster(tmp_path, "--set", "postgres.parameters=shared_preload_libraries=pg_cron")) as cluster:
+        for statement in (
+            "CREATE EXTENSION pg_cron",
+            "CREATE ROLE worker LOGIN",
+            "CREATE TABLE runs (port text DEFAULT current_setting('port'), name text DEFAULT user)",
+            "GRANT INSERT ON runs TO worker",
+            "CREATE PROCEDURE run() LANGUAGE plpgsql AS 'BEGIN INSERT INTO runs DEFAULT VALUES; COMMIT; END'",
+            "SELECT cron.schedule_in_database('job', '* * * * *', 'CALL run()', 'postgres', 'worker')",
+        ):
+            cluster.sql(statement)
+        latest = "SELECT DISTINCT name FROM runs WHERE port = current_setting('port')"
+        wait_for("the job runs", lambda: cluster.has_result(latest, ["worker"]), 90, 1)
+        with Writer(cluster).running() as writer:
+            switch_over(cluster, writer)
+        wait_for("the job runs on the new primary", lambda: cluster.has_result(latest, ["worker"]), 90, 1)
 
 
 @pytest.mark.parametrize("profile", ["small", "standard"])

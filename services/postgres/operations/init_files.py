@@ -13,6 +13,7 @@ from string import Template
 from plugin.resources import Step
 from runtime.real.text_file import decode_text
 from runtime.terminal import print_error
+from services.postgres.server.parameters import format_password_entry
 
 MOUNT_POINT = "/docker-entrypoint-initdb.d"
 SUFFIXES = (".sh", ".sql", ".sql.gz", ".sql.xz", ".sql.zst")
@@ -115,11 +116,10 @@ def copy_init_files(
 
 
 def _write_password_file(folder: Path, passwords: Mapping[str, str]) -> str:
-    escapes = str.maketrans({"\\": "\\\\", ":": "\\:"})
     roles = sorted(passwords, key=lambda role: role == "*")  # The first matching line applies.
     path = folder / ".pgpass"
     path.touch(mode=0o600)
-    lines = (f"*:*:*:{role.translate(escapes)}:{passwords[role].translate(escapes)}\n" for role in roles)
+    lines = (format_password_entry("*", "*", "*", role, passwords[role]) for role in roles)
     path.write_bytes("".join(lines).encode())
     return str(path)
 

@@ -41,6 +41,7 @@ from services.postgres.replication.roles import (
     replication_lag,
     unready_reason,
 )
+from services.postgres.replication.slots import drop_lost_slots
 from services.postgres.routing import Routing
 from services.postgres.server.installation import DATA, HOME
 from services.postgres.server.instance import CONNECTION_ERRORS, Instance, ServerError
@@ -132,6 +133,7 @@ class PatroniServer:
                 scope.spawn(self._apply_settings(), name="settings")
                 scope.spawn(self._guard_parameters(), name="parameters")
                 scope.spawn(self._leader_guard.run(), name="leader guard")
+                scope.spawn(drop_lost_slots(self._node, self.instance, self._routing, self._kv), name="slots")
                 scope.spawn(self._guard_keys(), name="keys")
                 scope.spawn(self._guard_directory(), name="directory")
                 scope.spawn(record_positions(self._node, self.instance, self.links, self._kv), name="positions")
@@ -209,6 +211,8 @@ class PatroniServer:
         if not links.is_stopping:
             python, variables = python_command(instance.keeper)
             variables = instance.environment | variables | {"PGAPPNAME": self._node}
+            # Patroni's driver parses no other style. The server inherits the variable, but its files take precedence.
+            variables["PGDATESTYLE"] = "ISO"
             command, pid_file = [*python, "-m", "patroni", path], f"{instance.data}/postmaster.pid"
             instance.keeper.spawn(command, variables, abort_signal=signal.SIGKILL, pid_file=pid_file)
             links.local_address, self._waiting_for = address, ""

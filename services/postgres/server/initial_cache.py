@@ -10,18 +10,26 @@ from pathlib import Path
 from services.postgres.server.installation import Installation
 
 
-def archive_path(installation: Installation, options: list[str]) -> Path | None:
-    """Returns the path of the archive for these options of initdb, or None if there is no usable cache directory."""
+def cache_directory(name: str) -> Path | None:
+    """Returns a directory in the user's cache, or None if there is no usable one."""
     with suppress(OSError, RuntimeError):
         private = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "orrery", "postgres")
         private.mkdir(mode=0o700, parents=True, exist_ok=True)
         if private.is_absolute() and private.stat().st_uid == os.geteuid():
-            # The server's user reads this subdirectory through a descriptor.
-            (directory := private / "initdb").mkdir(exist_ok=True)
-            directory.chmod(0o755)
-            key = repr((installation, os.stat(installation.program("postgres")).st_mtime_ns, options))
-            return directory / f"{installation.version}-{hashlib.sha256(key.encode()).hexdigest()[:16]}.tar"
+            directory = private / name
+            directory.mkdir(exist_ok=True)
+            directory.chmod(0o755)  # The server's user reads it through a descriptor.
+            return directory
     return None
+
+
+def archive_path(installation: Installation, inputs: list[str]) -> Path | None:
+    """Returns the path of the archive for these options and statements, or None without a usable cache directory."""
+    directory = cache_directory("initdb")
+    if directory is None:
+        return None
+    key = repr((installation, os.stat(installation.program("postgres")).st_mtime_ns, inputs))
+    return directory / f"{installation.version}-{hashlib.sha256(key.encode()).hexdigest()[:16]}.tar"
 
 
 def store_archive(source: Path, archive: Path) -> None:

@@ -23,7 +23,8 @@ from runtime.real.keeper import Account, Keeper, unprivileged_account
 from services.postgres.config import PostgresSection
 from services.postgres.server.initial_cache import archive_path, store_archive
 from services.postgres.server.installation import DATA, HOME, INITIAL_DATA, find_installation, read_server_file
-from services.postgres.server.parameters import INITDB_FILE, UNRECORDED_SESSION, default_locale
+from services.postgres.server.locales import default_locale, icu_fallback, provide_locales, required_locales
+from services.postgres.server.parameters import INITDB_FILE, UNRECORDED_SESSION, format_password_entry
 from services.postgres.server.progress import Progress
 
 QUERY_S_MAX = 5.0
@@ -44,6 +45,7 @@ SESSION_SETTINGS = {
     "default_transaction_isolation": "read committed",
     "search_path": "pg_catalog",
     "role": "none",
+    "client_encoding": "UTF8",  # With SQL_ASCII, Patroni's driver would return bytes instead of text.
 }
 """The settings of Orrery's own sessions, which override those of ALTER DATABASE, ALTER ROLE ALL and ALTER SYSTEM."""
 _FINISH_INITDB = """set -e; mv "$0/postgresql.conf" "$0/$2"; cp "$0/$2" "$0/postgresql.conf"
@@ -87,9 +89,13 @@ class Instance:
         self._initdb_options = ["--encoding=UTF8", f"--locale={default_locale()}", f"--username={self.section.user}"]
         self._initdb_options += ["--data-checksums", *(["--no-sync"] if is_fsync_disabled() else [])]
         self._initdb_options += [*self.section.initdb_options, "--auth=reject"]
-        self._archive = archive_path(self.installation, self._initdb_options) if is_fsync_disabled() else None
+        self._icu_fallback = icu_fallback(self.installation.major, self.section.initdb_options)
+        inputs = [*self._initdb_options, self._icu_fallback]
+        self._archive = archive_path(self.installation, inputs) if is_fsync_disabled() else None
         cache = [] if self._archive is None else [str(self._archive.parent)]
-        await self.keeper.start(str(self.node_dir / "lock"), [str(home), *cache, *shared_directories])
+        locales = self.node_dir / "locales"
+        locales.mkdir(exist_ok=True)
+        await self.keeper.start(str(self.node_dir / "lock"), [str(home), str(locales), *cache, *shared_directories])
         if not (identity := self.node_dir / "identity.json").exists():  # It marks the directory as Orrery's.
             identity.write_text('{"format": 1}\n')
         await asyncio.to_thread(_change_owner, home, self.keeper.account)
@@ -102,7 +108,8 @@ class Instance:
         self.socket_dir = self.keeper.temporary_directory
         self.socket_path = f"{self.socket_dir}/.s.PGSQL.{self.port}"
         self.environment |= {"HOME": self.home, "TMPDIR": self.socket_dir, "LC_ALL": "C", "TZ": "UTC"}
-        self.environment |= {"PGHOST": self.socket_dir, "PGPORT": str(self.port)}  # The default of dblink.
+        await self._provide_locales(locales)
+        await self._set_connection_defaults()
         # The lock proves that no server uses this directory. The file may name any process, as in a copied directory.
         await self.run("rm", "-rf", f"{self.data}/postmaster.pid", f"{self.data}.new")
         if self.has_data:  # The data may be that of a replicated member, which cannot create tablespaces.
@@ -177,6 +184,8 @@ class Instance:
         new = f"{self.data}.new"
         if not await self._extract_archive():
             await self.run(self.installation.program("initdb"), *self._initdb_options, new)
+            if self._icu_fallback:
+                await self.run_single_user(self._icu_fallback, "-D", new)
             if self._archive is not None:
                 with suppress(ServerError):
                     await self.run("tar", "-cf", f"{new}.tar", "-C", self.home, "data.new")
@@ -222,6 +231,27 @@ class Instance:
             if not await connection.fetchval("SELECT true FROM pg_database WHERE datname = $1", name):
                 statement = f"CREATE DATABASE {_quote_identifier(name)} OWNER {_quote_identifier(self.section.user)}"
                 await connection.execute(statement, timeout=12 * QUERY_S_MAX)
+
+    async def _provide_locales(self, directory: Path) -> None:
+        names = required_locales(self.node_dir, (*self.section.initdb_options, *self.section.parameters))
+        if await asyncio.to_thread(provide_locales, names, directory):
+            for variable in ("LOCPATH", "PATH"):
+                paths = self.keeper.path(str(directory)), self.environment.get(variable)
+                self.environment[variable] = os.pathsep.join(filter(None, paths))
+
+    async def _set_connection_defaults(self) -> None:
+        """Makes the server's own connections, such as those of dblink, log in to itself as the superuser by default.
+
+        Trust or peer authentication would also admit the proxy's clients. dblink and postgres_fdw reject an ordinary
+        role's connection unless the role supplies the password.
+        """
+        user = self.section.user
+        entries = [
+            format_password_entry(host, str(self.port), "*", user, self.section.superuser_password)
+            for host in (self.socket_dir, "localhost", "127.0.0.1")
+        ]
+        file = await self.write_file("superuser.pgpass", "".join(entries), self.socket_dir)
+        self.environment |= {"PGHOST": self.socket_dir, "PGPORT": str(self.port), "PGUSER": user, "PGPASSFILE": file}
 
     async def _extract_archive(self) -> bool:
         if self._archive is not None and self._archive.exists():

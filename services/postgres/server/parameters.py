@@ -1,9 +1,6 @@
 """The server's configuration parameters and client authentication rules."""
 
-import locale
 from collections.abc import Mapping
-from contextlib import suppress
-from functools import cache
 
 from runtime.platform import is_fsync_disabled
 from services.postgres.config import PostgresSection
@@ -24,18 +21,6 @@ INITDB_FILE = "initdb.conf"
 """A copy, in the data directory, of the parameters that initdb chose, such as those that depend on the locale."""
 
 
-@cache
-def default_locale() -> str:
-    """Returns the locale of the official PostgreSQL image, or the nearest one that this machine has."""
-    previous = locale.setlocale(locale.LC_COLLATE)
-    for name in ("en_US.UTF-8", "C.UTF-8"):
-        with suppress(locale.Error):
-            locale.setlocale(locale.LC_COLLATE, name)
-            locale.setlocale(locale.LC_COLLATE, previous)
-            return name
-    return "C"
-
-
 def server_parameters(section: PostgresSection) -> dict[str, str]:
     """Returns Orrery's defaults and `postgres.parameters`. They include no addresses and no paths."""
     return {
@@ -51,6 +36,9 @@ def server_parameters(section: PostgresSection) -> dict[str, str]:
         "log_checkpoints": "off",
         # The text of a failed statement can contain passwords.
         "log_min_error_statement": "panic",
+        # Otherwise a job of pg_cron needs its role's password, and connects to the member that was the primary when it
+        # was scheduled.
+        "cron.use_background_workers": "on",
         **section.parameter_values,
     }
 
@@ -60,3 +48,9 @@ def format_parameters(parameters: Mapping[str, str], data_dir: str) -> str:
     parameters = {"include_if_exists": f"{data_dir}/{INITDB_FILE}", **parameters}
     escapes = str.maketrans({"\\": "\\\\", "'": "''", "\n": "\\n"})
     return "".join(f"{name} = '{value.translate(escapes)}'\n" for name, value in parameters.items())
+
+
+def format_password_entry(*fields: str) -> str:
+    """Returns a line of libpq's password file, given the host, the port, the database, the role and the password."""
+    escapes = str.maketrans({"\\": "\\\\", ":": "\\:"})
+    return ":".join(field.translate(escapes) for field in fields) + "\n"

@@ -17,6 +17,7 @@ from orrery.backup.restoring import restore
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 from runtime.real import EventLoopNet, SystemRandomness
+from services.postgres.server.locales import SOURCES_LIST
 from tests.conformance.backup.commands import SMALL, orrery, orrery_json
 from tests.conformance.backup.test_backup_commands import last_backup_s, restored_cluster
 from tests.conformance.clusters import OrreryCluster, wait_for
@@ -28,6 +29,9 @@ def source(tmp_path_factory):
     folder = tmp_path_factory.mktemp("source")
     with closing(OrreryCluster(folder, services="postgres", options=SMALL)):
         query(database_url(folder), SCHEMA)
+        if SOURCES_LIST.exists():  # This database is like one that was created on a machine with other locales.
+            query(database_url(folder), "CREATE DATABASE swedish TEMPLATE template0 LOCALE 'C'")
+            query(database_url(folder), "UPDATE pg_database SET datcollate = 'sv_SE.UTF-8' WHERE datname = 'swedish'")
         query(database_url(folder), "VACUUM (FREEZE, ANALYZE)")  # Autovacuum would change pages between two backups.
         yield folder
 
@@ -47,11 +51,13 @@ def stored_bytes(repository):
     return sum(path.stat().st_size for path in repository.glob("orrery-chunks/*/*"))
 
 
-def test_a_backup_under_writes_is_restored_with_its_roles(source, backup, tmp_path):
+def test_a_backup_under_writes_is_restored_with_its_roles_and_locales(source, backup, tmp_path):
     repository, required = backup
     assert last_backup_s(source, "postgres") > 0
     with restored_cluster(repository, tmp_path / "new") as env:
         assert_restored(env["DATABASE_URL"], required)
+        if SOURCES_LIST.exists():
+            assert query(env["DATABASE_URL"].removesuffix("postgres") + "swedish", "SELECT 'z' < 'ä' AND 'a' < 'B'")
 
 
 def test_a_second_backup_shares_the_unchanged_tables_and_leaves_no_slot(source, backup):

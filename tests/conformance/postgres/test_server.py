@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -17,11 +18,16 @@ from plugin.local.liveness import is_alive, is_process_suspended, process_start_
 from plugin.local.state import ClusterDirectory
 from runtime.real.keeper_process import descendants
 from services.postgres.server.installation import DATA, HOME, INITIAL_DATA
+from services.postgres.server.locales import SOURCES_LIST, icu_fallback
 from tests.conformance.clusters import ClusterFailed, OrreryCluster, orrery_nodes, wait_for
 
 WAIT_S = 20.0
 HOSTILE = {"PGPORT": "1", "PGSERVICE": "absent", "PGOPTIONS": "--absent=1", "PGSSLNEGOTIATION": "direct"}
 HOSTILE |= {"PGTARGETSESSIONATTRS": "standby", "LANG": "tr_TR.ISO-8859-9", "TZ": "Asia/Tokyo"}
+SORTED_WORDS = ["ab", "a c", "apple", "a_z", "Banana", "Éclair", "zebra"]
+SORT_WORDS = f"SELECT word FROM unnest(ARRAY{sorted(SORTED_WORDS)}) word ORDER BY word"
+
+needs_locale_sources = pytest.mark.skipif(not SOURCES_LIST.exists(), reason="the package `locales` is not installed")
 
 
 @pytest.fixture
@@ -106,6 +112,40 @@ def test_the_servers_own_connections_default_to_itself(node, psql):
     copy = "COPY found FROM PROGRAM 'echo $PGHOST:$PGPORT'"
     found = psql(node.variables(), "CREATE TEMP TABLE found (address text)", copy, "TABLE found", "SHOW port").split()
     assert found[0] == f"{node.footprint().socket_dir}:{found[1]}"
+
+
+def test_only_a_superusers_dblink_needs_no_password(node, psql):
+    variables = node.variables()
+    assert psql(variables, "CREATE EXTENSION dblink", "CREATE ROLE linker LOGIN PASSWORD 'own'") == ""
+    query = "SELECT * FROM dblink('dbname=postgres {}', 'SELECT user') AS remote (name text)"
+    for options in ("", "host=localhost"):
+        assert psql(variables, query.format(options)) == "postgres"
+    assert psql(variables, "SET ROLE linker", query.format("user=linker password=own")) == "linker"
+    for options in ("", "password=", "password=wrong"):
+        assert re.search("password.* (required|failed)", psql(variables, "SET ROLE linker", query.format(options)))
+    port = psql(variables, "SHOW port")
+    for address in (f"127.0.0.1:{port}", f"{variables['PGHOST']}:{variables['PGPORT']}"):
+        assert "no password supplied" in psql({"DATABASE_URL": f"postgresql://postgres@{address}?passfile=/none"}, "")
+
+
+@needs_locale_sources
+def test_text_sorts_as_in_the_official_image(node, psql):
+    variables = node.variables()
+    assert psql(variables, SORT_WORDS).splitlines() == SORTED_WORDS
+    assert psql(variables, f'{SORT_WORDS} COLLATE "en_US"').splitlines() == SORTED_WORDS
+    for name in ("en_US.utf8", "en_US.UTF-8"):
+        assert psql(variables, f"CREATE DATABASE named TEMPLATE template0 LOCALE '{name}'", "DROP DATABASE named") == ""
+
+
+def test_icu_replaces_a_locale_that_sorts_by_code_point(node, psql, installation):
+    variables = node.variables()
+    if installation.major < 15 or not psql(variables, "SELECT 1 FROM pg_collation WHERE collname = 'en-US-x-icu'"):
+        pytest.skip("this PostgreSQL cannot use ICU as a database's default")
+    statement = icu_fallback(installation.major, ["--data-checksums"]).replace("<> 'template0'", "= 'plain'")
+    create = "CREATE DATABASE plain TEMPLATE template0 LOCALE 'C'"
+    connect = "\n\\connect plain\n"
+    assert psql(variables, create, connect + statement, connect + SORT_WORDS).splitlines() == SORTED_WORDS
+    assert icu_fallback(installation.major, ["--locale=C"]) == ""
 
 
 def test_logins_and_the_log(node, psql):
