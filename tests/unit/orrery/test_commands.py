@@ -205,11 +205,11 @@ def test_waiting_start_does_not_block_other_commands(cluster: Cluster, capsys: C
 def test_restart_stops_at_first_unready_node(cluster: Cluster, capsys: Capture) -> None:
     assert cluster.up() == 0
     before = {node: row["pid"] for node, row in status_rows(cluster, capsys).items()}
-    cluster.mood("kv-2", "unready")
+    cluster.mood("kv-3", "unready")
     assert cluster.run("restart", "--wait", "4") == 1
-    assert "kv-2 was not ready after 4 s" in capsys.readouterr().err
+    assert "kv-3 was not ready after 4 s" in capsys.readouterr().err
     after = {node: row["pid"] for node, row in status_rows(cluster, capsys).items()}
-    assert [node for node in before if before[node] == after[node]] == ["kv-3"]
+    assert [node for node in before if before[node] == after[node]] == ["kv-1"]  # The leader is last.
 
 
 @pytest.mark.parametrize("command", ["stop", "start", "restart", "kill", "logs"])
