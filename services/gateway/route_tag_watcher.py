@@ -67,7 +67,7 @@ class RouteTagWatcher:
                     each.name: sorted(tag for tag in each.tags if tag.startswith(TAG)) for each in response.services
                 }
                 tags = {service: found for service, found in tags.items() if found}
-                shared_names = await _list_shared_names(stub, response)
+                shared_names = await _list_shared_names(channel, response)
                 if tags != self._tags or shared_names != self._shared_names:
                     await self._apply(tags, shared_names)
                 self._tags = tags
@@ -77,7 +77,8 @@ class RouteTagWatcher:
                 await asyncio.sleep(CHANGE_INTERVAL_S)
 
 
-async def _list_shared_names(stub: RegistryStub, listing: pb.ListServicesResponse) -> SharedNames:
+async def _list_shared_names(channel: grpc.aio.Channel, listing: pb.ListServicesResponse) -> SharedNames:
+    stub = RegistryStub(channel)
     instances: list[pb.Instance] = []
     for service in listing.services:
         if service.name.lower() in SHARED_NAMES:
