@@ -212,6 +212,9 @@ search-rest-tests: setup opensearch-peer build/rest-spec/.stamp ## run the docum
 search-peer: setup ## compare the search engine with OpenSearch on random requests (OPENSEARCH_PEER_URL=URL, a disposable server)
 	@$(BIN)/python -m tests.conformance.search.peer
 
+search-ranking: setup opensearch-peer ## compare the first hits of 200 queries with OpenSearch's (SEED=1; needs micromamba, appstream)
+	@$(BIN)/python -m tests.conformance.search.ranking $(if $(SEED),--seed $(SEED))
+
 CACHE_PROGRAMS ?= celery,rq,bullmq,sidekiq,django,socketio,locks
 
 cache-programs: setup build/programs/.stamp ## run Redis-based frameworks while cache nodes are killed (DURATION_S=600, CACHE_PROGRAMS=rq,django; needs npm, ruby-sidekiq)
