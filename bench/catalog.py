@@ -239,8 +239,8 @@ BENCHMARKS = {
         "node with its default heap of 1 GiB and without its request cache. Its JVM is warmed up with the same "
         "workloads on 60,000 documents and 84,000 queries, and the JIT compiler's CPU time is not counted. Query "
         "rates are medians of five alternating rounds. The indexing rate is the median of three alternating loads, "
-        "and excludes the compaction that Orrery starts after an idle minute. Orrery does not compute BM25 scores for "
-        "inexact fuzzy matches. Memory is the resident size, before the first load and after the queries. "
+        "and excludes the compaction that Orrery starts after an idle minute. "
+        "Memory is the resident size, before the first load and after the queries. "
         "Unlike in the summary, its ratios here divide Orrery's size by OpenSearch's.",
         "",
         "--documents 2000 --queries 200 --rounds 1 --loads 1 --warm-up-rounds 0 --idle-seconds 0",

@@ -123,6 +123,12 @@ class Snapshot(Protocol):
         Both can include deleted documents.
         """
 
+    def frequency(self, field: str, value: Value) -> int:
+        """Returns the number of documents that contain a term. It can include deleted documents."""
+
+    def field_documents(self, field: str) -> int:
+        """Returns the number of documents with a term in a text or keyword field. It can include deleted documents."""
+
     def matching_terms(self, query: Fuzzy) -> list[str]:
         """Returns the terms that a fuzzy term matches. They can include those of deleted documents."""
 

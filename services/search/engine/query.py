@@ -159,6 +159,10 @@ class DisMax(_Node, frozen=True, tag="dis_max"):
 
     queries: "tuple[Query, ...]"
     tie_breaker: float = 0.0
+    blends: bool = False
+    """Whether the queries are one word in several fields, each a `Term` or a `Boost` of one, which are scored with
+    blended document frequencies. Release 0.5 ignores it.
+    """
 
 
 class Boost(_Node, frozen=True, tag="boost"):

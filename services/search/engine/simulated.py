@@ -96,6 +96,12 @@ class SimulatedSnapshot:
             (str(term), n) for term, n in self.value_counts(q.All(), field, None)[0] if str(term).startswith(prefix)
         ]
 
+    def frequency(self, field: str, value: q.Value) -> int:
+        return sum(value in _values(entry, field) for entry in self._entries)
+
+    def field_documents(self, field: str) -> int:
+        return sum(bool(_values(entry, field)) for entry in self._entries)
+
     def matching_terms(self, query: q.Fuzzy) -> list[str]:
         return [term for term, _ in self.terms(query.field, "") if query.matches(term)]
 

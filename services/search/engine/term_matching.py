@@ -38,14 +38,21 @@ def matches_wildcard(parts: list[list[str | None]], term: str, ignore_case: bool
 
 def is_within_edits(a: str, b: str, edits: int, transpositions: bool) -> bool:
     """Returns whether the edit distance of two terms is at most `edits`, which must be small."""
-    if abs(len(a) - len(b)) > edits:
-        return False
-    same = next((at for at, (x, y) in enumerate(zip(a, b, strict=False)) if x != y), None)
-    if same is None or edits == 0:
-        return same is None
-    a, b = a[same:], b[same:]
-    steps = [(1, 0), (0, 1), (1, 1)] + [(2, 2)] * (transpositions and a[:2] == b[:2][::-1])
-    return any(is_within_edits(a[i:], b[j:], edits - 1, transpositions) for i, j in steps)
+    if edits == 0 or abs(len(a) - len(b)) > edits:
+        return a == b
+    at = 0
+    shorter_length = min(len(a), len(b))
+    while at < shorter_length and a[at] == b[at]:
+        at += 1
+    if at == shorter_length:
+        return True
+    is_transposed = transpositions and a[at : at + 2] == b[at : at + 2][::-1]
+    return (
+        is_within_edits(a[at + 1 :], b[at + 1 :], edits - 1, transpositions)
+        or is_within_edits(a[at + 1 :], b[at:], edits - 1, transpositions)
+        or is_within_edits(a[at:], b[at + 1 :], edits - 1, transpositions)
+        or (is_transposed and is_within_edits(a[at + 2 :], b[at + 2 :], edits - 1, transpositions))
+    )
 
 
 def count_instructions(pattern: str) -> int:

@@ -6,15 +6,12 @@ from math import log
 from msgspec.structs import replace
 
 from services.search.engine import query as q
+from services.search.engine.bm25 import K1, idf
 from services.search.engine.interface import Snapshot
 
 
 def _term(field: str, term: str) -> q.Query:
     return q.Term(field, term) if field[0] == "t" else q.Terms(field, [term])
-
-
-def _bm25_idf(snapshot: Snapshot, frequency: int) -> float:
-    return log(1 + (snapshot.row_count - frequency + 0.5) / (frequency + 0.5))
 
 
 def rewrite_fuzzy(snapshot: Snapshot, query: q.BestFuzzy) -> q.Query:
@@ -28,12 +25,14 @@ def rewrite_fuzzy(snapshot: Snapshot, query: q.BestFuzzy) -> q.Query:
         return 1 - edits / max(1, min(len(term), len(fuzzy.value)))
 
     best = nsmallest(query.terms_max, snapshot.matching_terms(fuzzy), lambda term: (-similarity(term), term))
-    frequencies = {term: snapshot.count(_term(fuzzy.field, term)) for term in best}
-    idf = _bm25_idf(snapshot, max(frequencies.values(), default=0))
+    frequencies = {term: snapshot.frequency(fuzzy.field, term) for term in best}
+    documents = snapshot.field_documents(fuzzy.field)
+    blended_idf = idf(max(frequencies.values(), default=0), documents)
     clauses: list[q.Query] = []
     for term, frequency in frequencies.items():
-        correction = idf / _bm25_idf(snapshot, frequency) if fuzzy.field[0] == "t" else 1
-        clauses.append(q.Boost(_term(fuzzy.field, term), max(0, similarity(term)) * correction))
+        # A keyword has the score 1 here. In Lucene, it has the BM25 score of one occurrence at the average length.
+        divisor = idf(frequency, documents) if fuzzy.field[0] == "t" else 1 + K1
+        clauses.append(q.Boost(_term(fuzzy.field, term), max(0, similarity(term)) * blended_idf / divisor))
     return q.any_of(clauses)
 
 

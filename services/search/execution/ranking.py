@@ -2,8 +2,6 @@
 
 from typing import Any
 
-from msgspec.structs import replace
-
 from services.search.engine import query as q
 from services.search.engine.interface import COUNT_ALL, COUNT_NONE, Address, Snapshot
 from services.search.execution.field_ranking import rank_by_fields
@@ -84,21 +82,10 @@ def _after_score(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> 
 
 
 def _by_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
-    if limit == 0:
-        return snapshot.count(query, count_max), []
     if (score := q.constant_score(query, snapshot.cost)) is not None:
         total, pairs = snapshot.top_by(query, NODE, False, limit, count_max)
         return total, [Ranked([score], score, address) for _, address in pairs]
-    if (tiers := _tiers(query)) is None:
-        return _by_varying_score(snapshot, query, limit, count_max)
-    near, wide, score = tiers
-    total, ranked = _by_score(snapshot, near, limit, count_max)
-    if len(ranked) == limit:
-        return total if total > count_max else snapshot.count(wide, count_max), ranked
-    known = set(snapshot.numbers(NODE, [each.address for each in ranked]))
-    total, pairs = snapshot.top_by(wide, NODE, False, limit, count_max)
-    ranked += [Ranked([score], score, address) for node, address in pairs if node not in known]
-    return total, ranked[:limit]
+    return _by_varying_score(snapshot, query, limit, count_max)
 
 
 def _by_varying_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
@@ -124,18 +111,6 @@ def _by_varying_score(snapshot: Snapshot, query: q.Query, limit: int, count_max:
         # Only a tied document with a lower `NODE` than the last one can still enter the page.
         fetch *= 2
         hits = snapshot.top(q.filtered(query, q.Range(NODE, None, best[-1][1], True, False)), fetch, COUNT_NONE)[1]
-
-
-def _tiers(query: q.Query) -> tuple[q.Query, q.Fuzzy, float] | None:
-    """Separates the costly second edit of a fuzzy query. Returns None for another query.
-
-    The result is the query for the best matches, the query for all matches, and the score of the other matches.
-    """
-    match query:
-        case q.DisMax((q.Bool((q.Boost(q.Fuzzy() as one), *_)) as near, q.Boost(q.Fuzzy() as two, score, True)), 0):
-            if one.distance <= two.distance and replace(one, distance=two.distance) == two:
-                return (near, two, score) if score < _score_floor(near) else None
-    return None
 
 
 def _score_floor(query: q.Query) -> float:

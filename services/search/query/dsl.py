@@ -260,7 +260,7 @@ class QueryCompiler:
                         group = groups.setdefault((id(match.analyzer or field.search_analyzer), path), {})
                         group.setdefault(at, []).extend(build.boosted(leaves.term(field, t), boost) for t in terms)
             for group in groups.values():
-                clauses = [build.best_of(own, tie_breaker) for own in group.values()]
+                clauses: list[q.Query] = [q.DisMax(tuple(own), tie_breaker, blends=True) for own in group.values()]
                 queries.append(build.combine(clauses, match))
             fields = [pair for pair in fields if pair[0].type != "text"]
         for field, boost in fields:

@@ -327,20 +327,18 @@ class Leaves:
         return query
 
     def fuzzy(self, field: Field, term: str, options: MatchOptions) -> q.Query:
-        """Returns a query in which an exact match ranks above one edit, and one edit ranks above two."""
+        """Returns the query for the terms that are most similar to `term`, or for `term` if it allows no edits."""
         edits = edit_distance(term, options.fuzziness)
         exact = self.term(field, term)
         if edits == 0 or len(term) > FUZZY_LENGTH_MAX:
             return exact
         key = _textual(field, "fuzzy").key
         term = str(field.convert(term))
-        one, two = (q.Fuzzy(key, term, n, options.prefix_length, options.transpositions) for n in (1, 2))
+        query = q.Fuzzy(key, term, edits, options.prefix_length, options.transpositions)
         self.check_expensive("[fuzzy] queries")
-        self._count_automaton(sum(map(fuzzy_bytes, (one, two)[:edits])))
-        if 0 < options.expansions < q.DEFAULT_EXPANSIONS:  # It reads the term dictionary, so larger limits are ignored.
-            return q.BestFuzzy((one, two)[edits - 1], options.expansions)
-        near = q.Bool(must=(q.Boost(one, 0.5, True),), should=(exact,))
-        return near if edits == 1 else q.DisMax((near, q.Boost(two, 0.25, True)))
+        self._count_automaton(fuzzy_bytes(query))
+        expansions = options.expansions if options.expansions > 0 else q.DEFAULT_EXPANSIONS
+        return q.BestFuzzy(query, min(expansions, CLAUSES_MAX))
 
     def match(self, field: Field, text: str, options: MatchOptions, kind: str = "match") -> q.Query | None:
         """Returns the query for analyzed text, or None if it has no terms.

@@ -76,7 +76,7 @@ def _matches_only_roots(mapping: Mapping, query: q.Query) -> bool:
             )
         case q.DisMax():
             return all(map(is_root, query.queries))
-        case q.Boost():
+        case q.Boost() | q.BestFuzzy():
             return is_root(query.query)
     return False
 

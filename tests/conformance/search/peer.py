@@ -60,7 +60,7 @@ def difference(ours: Any, theirs: Any, path: str = "") -> str | None:
 def comparable(request: Any, response: Any, mode: str) -> Any:
     if "error" in response:
         return response["error"]
-    if mode == "totals":  # Deletions and fuzzy queries change the scores, so only a complete page has the same hits.
+    if mode == "totals":  # Deletions change the scores, so only a complete page has the same hits.
         ids = sorted(hit["_id"] for hit in response["hits"]["hits"])
         total = response["hits"].get("total")
         if total and not request["size"]:  # OpenSearch can then report `gte` for exactly `track_total_hits` matches.

@@ -41,8 +41,6 @@ def is_equal(request, ours, theirs):
 async def test_responses_equal_those_of_opensearch(peer, tmp_path, kind):
     generator = ScoringGenerator(1)
     documents = [generator.document(number) for number in range(DOCUMENTS)]
-    if kind != "sorted_request":  # Nested documents change BM25's statistics differently.
-        documents = [each | {"parts": []} for each in documents]
     requests = [getattr(generator, kind)() | {"_source": False} for _ in range(REQUESTS)]
     expected = search_server("orrery-scoring", DEFINITION, documents, [], requests, peer)
     assert sum("error" in each for each in expected) < REQUESTS / 5

@@ -6,6 +6,7 @@ It can abort the process on a damaged length, so the files must be verified befo
 import os
 import struct
 import zlib
+from typing import BinaryIO
 
 import msgspec
 
@@ -20,15 +21,19 @@ class _Footer(msgspec.Struct):
     crc: int
 
 
-class _Deletes(msgspec.Struct):
+class Deletes(msgspec.Struct):
+    """The deleted documents of a segment."""
+
     num_deleted_docs: int
     opstamp: int
 
 
-class _Segment(msgspec.Struct):
+class SegmentMetadata(msgspec.Struct):
+    """The entry of a segment in `meta.json`."""
+
     segment_id: str
     max_doc: int
-    deletes: _Deletes | None
+    deletes: Deletes | None
 
     @property
     def documents(self) -> int:
@@ -41,6 +46,11 @@ class _Segment(msgspec.Struct):
     def deletions_file(self) -> str:
         assert self.deletes is not None
         return self.file(f"{self.deletes.opstamp}.del")
+
+    @property
+    def files(self) -> list[str]:
+        names = [self.file(extension) for extension in SEGMENT_EXTENSIONS]
+        return [*names, self.deletions_file] if self.deletes else names
 
 
 class Summary(msgspec.Struct, frozen=True):
@@ -56,7 +66,7 @@ class Metadata(msgspec.Struct):
 
     index_settings: msgspec.Raw
     schema: msgspec.Raw
-    segments: list[_Segment]
+    segments: list[SegmentMetadata]
     opstamp: int
 
     def summary(self) -> Summary:
@@ -96,7 +106,7 @@ def has_intact_segments(path: str) -> bool:
 
 def _verify_segments(path: str, metadata: Metadata) -> None:
     for segment in metadata.segments:
-        for name in (*map(segment.file, SEGMENT_EXTENSIONS), *([segment.deletions_file] if segment.deletes else ())):
+        for name in segment.files:
             _verify_file(os.path.join(path, name))
 
 
@@ -107,12 +117,18 @@ def read_verified(path: str) -> bytes:
         return file.read()
 
 
+def footer_start(file: BinaryIO) -> int:
+    """Returns the offset of the footer in a segment file."""
+    end = file.seek(-_TRAILER.size, os.SEEK_END)
+    footer_bytes: int = _TRAILER.unpack(file.read())[0]
+    return max(0, end - min(footer_bytes, FOOTER_BYTES_MAX))
+
+
 def _verify_file(path: str) -> None:
     with open(path, "rb") as file:
-        end = file.seek(-_TRAILER.size, os.SEEK_END)
-        footer_bytes, _ = _TRAILER.unpack(file.read())
-        remaining = file.seek(max(0, end - min(footer_bytes, FOOTER_BYTES_MAX)))
-        footer, crc = msgspec.json.decode(file.read(end - remaining), type=_Footer), 0
+        remaining = file.seek(footer_start(file))
+        footer = msgspec.json.decode(file.read()[: -_TRAILER.size], type=_Footer)
+        crc = 0
         file.seek(0)
         while block := file.read(min(remaining, READ_BYTES)):
             crc, remaining = zlib.crc32(block, crc), remaining - len(block)

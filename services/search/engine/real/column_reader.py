@@ -59,8 +59,9 @@ class ColumnReader:
     Keeping that method of the snapshot would form a cycle, which would delay the release of the searcher.
     """
 
-    def __init__(self, searcher: Any, slots: dict[str, str], segments: list[Segment]) -> None:
+    def __init__(self, searcher: Any, scoring_searcher: Any, slots: dict[str, str], segments: list[Segment]) -> None:
         self._searcher = searcher
+        self._scoring_searcher = scoring_searcher
         self._slots = slots
         self._segments = segments
         self._starts = offsets_of(np.array([each.size for each in segments], np.int64))
@@ -84,7 +85,7 @@ class ColumnReader:
         rows, scores = np.empty(count, np.int64), np.empty(count)
         batch = max(BATCH_ROWS, count // 8)  # Each batch repeats the search.
         for start in range(0, count, batch):
-            hits = self._searcher.search(query, min(batch, count - start), False, None, start).hits
+            hits = self._scoring_searcher.search(query, min(batch, count - start), False, None, start).hits
             rows[start : start + batch] = self.rows(list(map(_SECOND, hits)))
             scores[start : start + batch] = np.fromiter(map(_FIRST, hits), np.float64, len(hits))
         return Matches(rows, scores).take(np.argsort(rows, kind="stable"))

@@ -40,6 +40,7 @@ from services.search.engine.interface import (
 from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.engine.real.checksums import (
     SEGMENT_EXTENSIONS,
+    Metadata,
     Summary,
     has_intact_segments,
     read_metadata,
@@ -47,6 +48,7 @@ from services.search.engine.real.checksums import (
     verify_metadata,
 )
 from services.search.engine.real.merges import has_merge, is_merge_due, merge_bytes_max
+from services.search.engine.real.scoring import Scorer, Scorers
 from services.search.engine.real.snapshot import TantivySnapshot
 from services.search.engine.real.words import separate_words
 
@@ -113,6 +115,7 @@ class TantivyIndex:
         self._uncommitted_documents = self._uncommitted_bytes = 0
         self._writer: tantivy.IndexWriter | None = None
         self._slots_changed = False
+        self._scorers = Scorers(path)
         self._caches = WeakValueDictionary[str, ArrayCache]()
         try:
             _guarded(self._load, OSError)
@@ -146,6 +149,7 @@ class TantivyIndex:
         assert self._writer is None
         # tantivy polls meta.json on a thread until the index and all its searchers are freed.
         del self._index, self.snapshot
+        self._scorers.release()
 
     async def resume(self) -> None:
         # A search or the feeder is waiting, so this must not queue behind the writes or searches of other indexes.
@@ -180,6 +184,7 @@ class TantivyIndex:
         self._publish()
 
     def _create(self, capacity: dict[str, int], slots: dict[str, str]) -> None:
+        self._scorers.release()  # Its index has the previous schema.
         _remove(self._path)
         os.makedirs(self._path)
         schema = tantivy.SchemaBuilder()
@@ -204,11 +209,7 @@ class TantivyIndex:
         self._estimate_commit()
 
     def _snapshot(self, index: tantivy.Index) -> Snapshot:
-        # The binding does not name a searcher's segments. They are those of the metadata, unless a merge intervenes.
-        listed, previous = read_metadata(self._path).segments, None
-        while listed != previous:
-            index.reload()
-            listed, previous = read_metadata(self._path).segments, listed
+        metadata, scorer = self._reload(index)
         segments = [
             Segment(
                 each.segment_id,
@@ -217,10 +218,29 @@ class TantivyIndex:
                 os.path.join(self._path, each.deletions_file) if each.deletes else "",
                 self._caches.setdefault(each.segment_id, ArrayCache()),
             )
-            for each in listed
+            for each in metadata.segments
         ]
         slots = dict(self._state.slots)
-        return TantivySnapshot(index, slots, self._state.watermark, segments, _position_bytes(self._path))
+        return TantivySnapshot(index, scorer, slots, self._state.watermark, segments, _position_bytes(self._path))
+
+    def _reload(self, index: tantivy.Index) -> tuple[Metadata, Scorer]:
+        """Loads the last commit, and returns its metadata and its scorer."""
+        # The binding does not name a searcher's segments. They are those of the metadata, unless a merge intervenes.
+        while True:
+            metadata = read_metadata(self._path)
+            index.reload()
+            failure = None
+            try:
+                scorer = self._scorers.open(index.searcher(), metadata)
+            except (OSError, ValueError) as error:  # A full disk must not prevent searches.
+                self._scorers.release()
+                failure = str(error)
+                scorer = Scorer(index.searcher(), sum(each.max_doc for each in metadata.segments))
+            if read_metadata(self._path).segments == metadata.segments:
+                break
+        if failure is not None:
+            _log.warning("scores are approximate until the next commit", extra={"index": self._path, "error": failure})
+        return metadata, scorer
 
     def _estimate_commit(self) -> None:
         # The commit writes the buffered documents, and a merge can copy them.

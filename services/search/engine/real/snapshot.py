@@ -8,7 +8,7 @@ from heapq import nsmallest
 from math import inf
 from operator import itemgetter
 from sys import getsizeof
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import tantivy
 from tantivy import FieldType, Occur, Order
@@ -16,20 +16,26 @@ from tantivy import Query as Native
 
 from runtime.real.interrupts import uninterrupted
 from services.search.engine import query as q
+from services.search.engine.bm25 import blended_frequencies, idf
 from services.search.engine.deadline import check_deadline, until_deadline
 from services.search.engine.interface import COUNT_ALL, Address, QueryFailed
 from services.search.engine.real.array_cache import ArrayCache, Segment
 from services.search.engine.real.phrase_estimates import PhraseEstimates
+from services.search.engine.real.scoring import Scorer
 from services.search.engine.real.sort_ranges import SortRanges
+from services.search.engine.term_selection import rewrite_fuzzy
 from services.search.mapping.fields import LONG_MARK, MARKS, REPEATS_MARK
 from structures.memoize import unlocked_property
 
 if TYPE_CHECKING:
     from services.search.engine.columns import Array, Column, Matches, Vectors
     from services.search.engine.real.column_reader import ColumnReader
+    from services.search.engine.real.vocabulary import Vocabulary
 
 BM25_SCALE = 2.200000047683716  # 2.2 as a 32-bit float, so that a constant score of 1 stays exact
 """tantivy multiplies BM25 scores by k1 + 1 and Lucene does not. Constant scores are scaled up, and results down."""
+SLOPPY_MATCH_FACTOR = 0.65
+"""tantivy ignores the distance of a phrase's words. This is Lucene's factor for one move at the average length."""
 BUCKETS_MAX = 65_000
 """tantivy's limit on the buckets of one aggregation."""
 ESTIMATED_CLAUSES_MAX = 16
@@ -90,7 +96,13 @@ class TantivySnapshot:
     """
 
     def __init__(
-        self, index: tantivy.Index, slots: dict[str, str], watermark: int, segments: list[Segment], position_bytes: int
+        self,
+        index: tantivy.Index,
+        scorer: Scorer,
+        slots: dict[str, str],
+        watermark: int,
+        segments: list[Segment],
+        position_bytes: int,
     ) -> None:
         self.watermark = watermark
         self.row_count = sum(each.size for each in segments)
@@ -98,6 +110,7 @@ class TantivySnapshot:
         self._deleted = sum(each.deleted for each in segments)
         self._schema = index.schema
         self._searcher: Any = index.searcher()
+        self._scorer = scorer
         self._documents = int(self._searcher.num_docs)
         self._slots = slots
         self._phrases = PhraseEstimates(
@@ -113,7 +126,7 @@ class TantivySnapshot:
     def _reader(self) -> "ColumnReader":
         from services.search.engine.real.column_reader import ColumnReader
 
-        return ColumnReader(self._searcher, self._slots, self._segments)
+        return ColumnReader(self._searcher, self._scorer.searcher, self._slots, self._segments)
 
     def segments(self) -> list[tuple[str, int, int]]:
         return [(each.name, each.size - each.deleted, each.deleted) for each in self._segments]
@@ -153,11 +166,11 @@ class TantivySnapshot:
         for _ in range(ESTIMATED_CLAUSES_MAX):
             match each := pending.pop():
                 case q.Term():
-                    total += self._frequency(each.field, each.value)
+                    total += self.frequency(each.field, each.value)
                 case q.Phrase(prefix=False, slop=0) if len(each.terms) <= ESTIMATED_CLAUSES_MAX:
-                    total += self._phrases.cost(each, [self._frequency(each.field, term) for _, term in each.terms])
+                    total += self._phrases.cost(each, [self.frequency(each.field, term) for _, term in each.terms])
                 case q.Terms() if len(each.values) <= ESTIMATED_CLAUSES_MAX:
-                    total += sum(self._frequency(each.field, value) for value in each.values)
+                    total += sum(self.frequency(each.field, value) for value in each.values)
                 case q.Boost():
                     pending.append(each.query)
                 case q.DisMax():
@@ -175,13 +188,15 @@ class TantivySnapshot:
                 return total
         return inf
 
-    def _frequency(self, field: str, value: q.Value) -> int:
-        """Returns the number of documents that contain a term, including deleted ones."""
+    def frequency(self, field: str, value: q.Value) -> int:
         last_field, last_value, frequency = self._last_frequency
         if value is not last_value or field != last_field:
             frequency = self._searcher.doc_freq(self._slots[field], value) if field in self._slots else 0
             self._last_frequency = field, value, frequency
         return frequency
+
+    def field_documents(self, field: str) -> int:
+        return self._scorer.field_documents.get(self._slots.get(field, ""), self._scorer.documents)
 
     def _known_count(self, query: q.Query, count_max: int) -> int | None:
         """Returns the result of `count` if the term dictionary determines it, and otherwise None."""
@@ -194,7 +209,7 @@ class TantivySnapshot:
         """Returns a lower bound for the number of matches, and whether it is exact."""
         match query:
             case q.Term(field, value) | q.Terms(field, [value]):
-                frequency = self._frequency(field, value)
+                frequency = self.frequency(field, value)
                 return max(0, frequency - self._deleted), not (self._deleted and frequency)
             case q.All():
                 return self._documents, True
@@ -231,7 +246,8 @@ class TantivySnapshot:
     def _search(self, query: q.Query, limit: int, count_max: int, *order: object) -> tuple[int, list[Any]]:
         """Counts the matches only if necessary, because a second collector doubles the cost of each match."""
         known = self._known_count(query, count_max)
-        result = self._searcher.search(self._native(query, scores=not order), self._clamp(limit), known is None, *order)
+        searcher = self._searcher if order else self._scorer.searcher
+        result = searcher.search(self._native(query, scores=not order), self._clamp(limit), known is None, *order)
         return result.count if known is None else known, result.hits[:limit]
 
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
@@ -249,11 +265,24 @@ class TantivySnapshot:
         return list(self._searcher.terms_with_prefix(self._slots[field], prefix)) if field in self._slots else []
 
     def matching_terms(self, query: q.Fuzzy) -> list[str]:
-        if query.field not in self._slots or not self.count(query):
+        if query.field not in self._slots:
             return []
-        length, letters, edits = len(query.value), set(query.value), query.distance
-        terms = [term for term in self._dictionary(self._slots[query.field]) if -edits <= len(term) - length <= edits]
-        return [term for term in terms if len(letters.difference(term)) <= edits and query.matches(term)]
+        key = (self._slots[query.field], query.value[: query.prefix_length])
+        vocabulary: Vocabulary | None = self._dictionaries.get(key)
+        if vocabulary is None:
+            # The automaton is much cheaper than reading all terms of a field in which nothing matches.
+            if not query.prefix_length and not self.count(query):
+                return []
+            vocabulary = self._read_vocabulary(*key)
+        return vocabulary.matching(query)
+
+    @uninterrupted
+    def _read_vocabulary(self, slot: str, prefix: str) -> "Vocabulary":
+        from services.search.engine.real.vocabulary import Vocabulary
+
+        vocabulary = Vocabulary([term for term, _ in self._searcher.terms_with_prefix(slot, prefix)])
+        self._dictionaries.put((slot, prefix), vocabulary, vocabulary.nbytes)
+        return vocabulary
 
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
         if field not in self._slots:
@@ -294,11 +323,14 @@ class TantivySnapshot:
             case q.Phrase():
                 return self._phrase(query, budget)
             case q.Term():
+                budget.charge(CLAUSE_BYTES)
                 return self._scored(query)
             case q.All():
                 return Native.const_score_query(Native.all_query(), BM25_SCALE)
             case q.Bool():
                 return self._boolean(query, budget, scores=scores)
+            case q.DisMax(blends=True):
+                return self._native(self._blended(query), budget)
             case q.DisMax():
                 return Native.disjunction_max_query(
                     [self._native(each, budget, scores=scores) for each in query.queries], float(query.tie_breaker)
@@ -307,6 +339,8 @@ class TantivySnapshot:
                 return Native.const_score_query(self._native(query.query, budget), query.factor * BM25_SCALE)
             case q.Boost():
                 return Native.boost_query(self._native(query.query, budget, scores=scores), query.factor)
+            case q.BestFuzzy():
+                return self._native(rewrite_fuzzy(self, query), budget)
             case q.Computed():
                 return self._computed(query, budget, scores=scores)
         slot = self._slots.get(query.field)
@@ -325,12 +359,39 @@ class TantivySnapshot:
         if (slot := self._slots.get(query.field)) is None:
             return Native.empty_query()
         if isinstance(query, q.Term):
-            return Native.term_query(self._schema, slot, query.value, "freq")
-        return Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
+            term = Native.term_query(self._schema, slot, query.value, "freq")
+            return self._with_field_idf(term, query.field, [query.value])
+        phrase = Native.phrase_query(self._schema, slot, list(query.terms))
+        if query.slop:
+            sloppy = Native.phrase_query(self._schema, slot, list(query.terms), query.slop)
+            phrase = Native.disjunction_max_query([phrase, Native.boost_query(sloppy, SLOPPY_MATCH_FACTOR)], 0.0)
+        return self._with_field_idf(phrase, query.field, [term for _, term in query.terms])
+
+    def _with_field_idf(self, query: Native, field: str, terms: list[str]) -> Native:
+        """Replaces tantivy's IDF of some terms by Lucene's, which counts only the documents that have the field."""
+        documents = self.field_documents(field)
+        if documents == self._scorer.documents:
+            return query
+        frequencies = [self.frequency(field, term) for term in terms]
+        tantivy_idf = sum(idf(each, self._scorer.documents) for each in frequencies)
+        lucene_idf = sum(idf(each, documents) for each in frequencies)
+        return Native.boost_query(query, lucene_idf / tantivy_idf)
+
+    def _blended(self, query: q.DisMax) -> q.DisMax:
+        """Returns the query with boosts that replace the frequency of each term by its blended frequency."""
+        terms = cast(list[q.Term], [each.query if isinstance(each, q.Boost) else each for each in query.queries])
+        frequencies = [self.frequency(each.field, each.value) for each in terms]
+        blended = blended_frequencies(frequencies)
+        clauses = []
+        for at, term in enumerate(terms):
+            documents = self.field_documents(term.field)
+            factor = idf(min(blended[at], documents), documents) / idf(frequencies[at], documents)
+            clauses.append(q.Boost(query.queries[at], factor))
+        return q.DisMax(tuple(clauses), query.tie_breaker)
 
     def _may_meet_repeats(self, query: q.Phrase) -> bool:
         """For three or more words, tantivy's time and memory are quadratic in the copies of a term at one position."""
-        return len(query.terms) > 2 and self._frequency(MARKS, REPEATS_MARK + query.field) > 0
+        return len(query.terms) > 2 and self.frequency(MARKS, REPEATS_MARK + query.field) > 0
 
     def _phrase(self, query: q.Phrase, budget: _ExpansionBudget) -> Native:
         size = self._phrases.position_bytes(query)
@@ -352,7 +413,7 @@ class TantivySnapshot:
                 return self._expanded_phrase(query, firsts, budget)
         phrase = Native.phrase_prefix_query(self._schema, slot, list(query.terms))
         if len(words) > 1:
-            return phrase
+            return self._with_field_idf(phrase, query.field, [term for _, term in words])
         # With one complete word, tantivy returns a constant score and ignores boosts.
         word = self._scored(q.Term(query.field, words[0][1]))
         return Native.boolean_query([(Occur.Must, word), (Occur.Must, Native.const_score_query(phrase, 0.0))])

@@ -149,8 +149,8 @@ CHINESE_TERM = "".join(chr(0x4E00 + 300 * n) for n in range(64))
 @pytest.mark.parametrize(
     ("clause", "count_max"),
     [
-        ({"match": {"k": {"query": CHINESE_TERM, "fuzziness": "AUTO"}}}, 4),
-        ({"fuzzy": {"k": "библиотеки"}}, 569),
+        ({"match": {"k": {"query": CHINESE_TERM, "fuzziness": "AUTO"}}}, 6),
+        ({"fuzzy": {"k": "библиотеки"}}, 728),
         ({"prefix": {"k": "a" * 990}}, 131),
         ({"wildcard": {"k": "*a??????"}}, 131),
     ],

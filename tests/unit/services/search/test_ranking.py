@@ -6,7 +6,6 @@ import pytest
 
 from services.search.engine.real import index as search_index
 from services.search.engine.real.index import TantivyIndexes
-from services.search.engine.real.snapshot import TantivySnapshot
 from services.search.execution import field_ranking
 from services.search.mapping.mapping import Mapping
 from services.search.query.request import compile_search
@@ -47,19 +46,6 @@ def test_an_index_keeps_its_block_size_after_a_commit(index, tmp_path):
     settings = json.loads((tmp_path / "x-0" / "meta.json").read_text())["index_settings"]
     assert settings["docstore_blocksize"] == search_index.STORED_BLOCK_BYTES
     assert settings["docstore_compress_dedicated_thread"] is False
-
-
-@pytest.mark.parametrize(("total_max", "distances"), [(5, {1}), (DOCUMENTS, {1, 2})])
-async def test_the_second_edit_runs_only_if_it_can_change_the_response(index, monkeypatch, total_max, distances):
-    seen, unscored = set(), TantivySnapshot._unscored
-
-    def record(snapshot, query, *rest):
-        seen.add(query.distance)
-        return unscored(snapshot, query, *rest)
-
-    monkeypatch.setattr(TantivySnapshot, "_unscored", record)
-    await index.search({"query": FUZZY[1], "track_total_hits": total_max})
-    assert seen == distances
 
 
 def test_the_filter_of_search_after_grows_linearly_with_the_sort_keys():
