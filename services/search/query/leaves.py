@@ -372,7 +372,7 @@ class Leaves:
         has_positions = field.type == "text"
         kind = "phrase" if options.synonym_phrases and has_positions else "match"
         whole = replace(options, operator="and", slop=0)
-        clauses = []
+        clauses: list[q.Query] = []
         for group in groups:
             queries = []
             for tokens in filter(None, group):
