@@ -35,7 +35,7 @@ PATRONI_MANAGED = re.compile(
 _FREE_TEXT = re.compile(r"(log_line_prefix|\w+_command)=", re.IGNORECASE)
 """The start of an item whose value can contain any text."""
 _NEXT_PARAMETER = re.compile(
-    r"\s*,\s*(?=(?:[a-z]+[_.][\w.]+|autovacuum|datestyle|fsync|geqo|intervalstyle|jit|timezone|xml\w+) ?=)",
+    r",\s*+(?=(?:[a-z0-9]++[_.][\w.]++|autovacuum|datestyle|fsync|geqo|intervalstyle|jit|timezone|xml\w++) ?=)",
     re.IGNORECASE,
 )
 """A comma before the name of a parameter. Only the listed names consist of one word."""
