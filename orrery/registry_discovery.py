@@ -72,7 +72,7 @@ class RegistryDiscovery:
         for spec in SERVICES.values():
             entries = self._get(f"/v1/health/service/{spec.name}")
             try:
-                own = [each["Service"] for each in entries if _is_process(each)]
+                own = [each["Service"] for each in entries if _is_process(spec, each)]
                 nodes += sort_nodes([self._to_node(spec, instance) for instance in own])
             except (LookupError, TypeError, ValueError) as error:
                 raise OperatorError(f"{self.addresses[0]} does not respond like a registry: {error!r}") from error
@@ -131,10 +131,13 @@ class RegistryDiscovery:
         )
 
 
-def _is_process(entry: Mapping[str, Any]) -> bool:
+def _is_process(spec: ServiceSpec, entry: Mapping[str, Any]) -> bool:
     """Returns whether a health entry is one of Orrery's processes. An application may use the same service name."""
     instance = entry["Service"]
-    return is_orrery_process(instance["ID"], entry["Node"]["Node"], instance["Meta"] or {})
+    node: str = entry["Node"]["Node"]
+    if spec.shares_name:  # The registry lets users register any other instance under this name.
+        return is_orrery_process(instance["ID"], node, instance["Meta"] or {})
+    return node == str(instance["ID"])
 
 
 def sort_nodes(nodes: Sequence[Node]) -> list[Node]:
