@@ -1,4 +1,4 @@
-"""Rejects a deletion whose fuzzy terms or phrase prefixes match more terms of an index than OpenSearch would search."""
+"""Rejects a deletion whose phrase prefixes match more terms of an index than OpenSearch would search."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
@@ -41,9 +41,10 @@ def check_expansions(query: q.Query, snapshots: list[Snapshot], remote: Sequence
     `remote` has the `expanded_terms` of the shards on other nodes.
     """
     for at, (leaf, limit) in enumerate(limited_leaves(query)):
+        if isinstance(leaf, q.Fuzzy):  # The search applies its limit. It is listed for coordinators of release 0.5.
+            continue
         terms: set[str] = set()
         for own in chain((each[at] for each in remote), (_expanded_terms(leaf, each) for each in snapshots)):
             terms.update(own)
             if len(terms) > limit:
-                kind = "fuzzy term" if isinstance(leaf, q.Fuzzy) else "phrase prefix"
-                raise unsafe_deletion(f"a {kind} that matches more than {limit} terms of [{leaf.field[2:]}]")
+                raise unsafe_deletion(f"a phrase prefix that matches more than {limit} terms of [{leaf.field[2:]}]")

@@ -54,21 +54,19 @@ def test_a_term_with_more_expansions_than_opensearch_searches_is_rejected():
     async def steps(call):
         words = [f"a f{first}{second}" for first in "ox" for second in "abcdefghijklmnopqrstuvwxyz"]
         await load(call, "a", {"settings": {"number_of_shards": 2}}, words)
-        for query in (
-            {"fuzzy": {"v": {"value": "fox", "fuzziness": 2}}},
-            *({"match_phrase_prefix": {"v": each}} for each in ("f", "a f")),
-        ):
+        for query in ({"match_phrase_prefix": {"v": each}} for each in ("f", "a f")):
             status, body = await call("POST", "/a/_delete_by_query", {"query": query})
             assert (status, "more than 50 terms" in str(body)) == (400, True)
-        for kind, own in (
-            ("fuzzy", {"value": "fxa", "fuzziness": 1, "prefix_length": 2}),
-            *(("match_phrase_prefix", {"query": each}) for each in ("fx", "a fx")),
-        ):
+        for text in ("fx", "a fx"):
             for limit, expected in ((25, 400), (26, 200)):
-                query = {kind: {"v": own | {"max_expansions": limit}}}
+                query = {"match_phrase_prefix": {"v": {"query": text, "max_expansions": limit}}}
                 assert (await call("POST", "/a/_delete_by_query?max_docs=0", {"query": query}))[0] == expected
         body = await succeed(call, "POST", "/a/_delete_by_query", {"query": {"match_phrase_prefix": {"v": "a fo"}}})
         assert body["deleted"] == 26
+        await succeed(call, "POST", "/a/_refresh")
+        fuzzy = {"query": {"fuzzy": {"v": {"value": "fxa", "fuzziness": 1, "max_expansions": 3}}}}
+        found = (await succeed(call, "POST", "/a/_count", fuzzy))["count"]
+        assert 3 <= (await succeed(call, "POST", "/a/_delete_by_query", fuzzy))["deleted"] == found <= 6
 
     run_client(steps)
 

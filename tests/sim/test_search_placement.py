@@ -18,7 +18,7 @@ from services.search.records import shard_key
 from services.search.simulation.scenarios import MovingCluster
 
 COUNT = 12
-FIELDS = {"tag": {"type": "keyword"}, "word": {"type": "keyword"}, "name": {"type": "completion"}}
+FIELDS = {"tag": {"type": "keyword"}, "name": {"type": "completion"}}
 EVERYTHING = {"query": {"match_all": {}}}
 VARIABLE = {"took", "_scroll_id", "pit_id", "creation_time", "uuid", "epoch", "timestamp", "node"}
 
@@ -121,7 +121,7 @@ SUGGESTERS = {
     "completion": {"prefix": "dune1", "completion": {"field": "name"}},
 }
 UPDATE = {"doc": {"year": 1965}, "doc_as_upsert": True}
-WORDS = [line for at in range(60) for line in ({"index": {"_id": f"w{at}"}}, {"word": f"word{at}"})]
+WORDS = [line for at in range(60) for line in ({"index": {"_id": f"w{at}"}}, {"text": f"word{at}"})]
 REQUESTS = [
     (201, "PUT", "/books/_doc/a", {"n": 20, "tag": "b"}),
     (409, "PUT", "/books/_create/a", {}),
@@ -150,7 +150,7 @@ REQUESTS = [
     (200, "POST", "/books/_update_by_query?refresh&scroll_size=3&q=tag:a"),
     (200, "POST", "/books/_delete_by_query?refresh&scroll_size=2", {"query": {"fuzzy": {"tag": "b"}}}),
     (200, "POST", "/books/_bulk?refresh", *WORDS),
-    (400, "POST", "/books/_delete_by_query", {"query": {"fuzzy": {"word": {"value": "word", "fuzziness": 2}}}}),
+    (400, "POST", "/books/_delete_by_query", {"query": {"match_phrase_prefix": {"text": "word"}}}),
     (200, "GET", "/books,copy/_stats"),
     (200, "GET", "/_cat/indices?format=json&h=index,health,docs.count,store.size&s=index"),
     (200, "GET", "/_cat/count?format=json"),

@@ -338,7 +338,7 @@ class Leaves:
         self.check_expensive("[fuzzy] queries")
         self._count_automaton(fuzzy_bytes(query))
         expansions = options.expansions if options.expansions > 0 else q.DEFAULT_EXPANSIONS
-        return q.BestFuzzy(query, min(expansions, CLAUSES_MAX))
+        return _scored(field, q.BestFuzzy(query, min(expansions, CLAUSES_MAX)))
 
     def match(self, field: Field, text: str, options: MatchOptions, kind: str = "match") -> q.Query | None:
         """Returns the query for analyzed text, or None if it has no terms.

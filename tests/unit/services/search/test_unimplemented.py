@@ -86,7 +86,8 @@ async def test_a_shape_is_stored(load):
 
 async def test_the_boolean_similarity_scores_each_match_equally(load):
     index = await load({"type": "text", "similarity": "boolean"}, ["a b", "a a a c d"])
-    assert [hit["_score"] for hit in await hits(index, match={"v": "a b"})] == pytest.approx([2, 1])
+    for query in ({"match": {"v": "a b"}}, {"multi_match": {"query": "a b", "type": "cross_fields"}}):
+        assert [hit["_score"] for hit in await hits(index, **query)] == pytest.approx([2, 1])
     assert [hit["_score"] for hit in await hits(index, match_phrase={"v": "a c"})] == pytest.approx([1])
 
 
