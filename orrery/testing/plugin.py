@@ -15,6 +15,7 @@ import pytest
 
 if TYPE_CHECKING:
     from orrery.testing.cluster import Cluster
+    from orrery.testing.session_fixtures import SessionFixtures
 
 _IS_FRESH = pytest.StashKey[bool]()
 """The pytest stash key for whether the cluster is unused since its start, so that it needs no reset."""
@@ -28,7 +29,7 @@ _PREPARED = pytest.StashKey["Cluster | None"]()
 """The pytest stash key for the instance whose controller imports the services during the collection."""
 _ATTACHED = pytest.StashKey["Cluster"]()
 """The pytest stash key for the cluster of `orrery run`, if it was needed before `orrery_cluster`."""
-_SESSION_FIXTURES = pytest.StashKey["SessionFixtures"]()
+_SESSION_FIXTURES: pytest.StashKey[SessionFixtures] = pytest.StashKey()
 """The pytest stash key for the plugin that keeps the data of session fixtures."""
 _INHERITED = dict(os.environ)
 """The variables of pytest's caller. Those that the tests set themselves may refer to the cluster, and are kept."""

@@ -178,7 +178,7 @@ def with_stored_dependencies(services: Collection[str]) -> list[str]:
 
 @contextmanager
 def _paused(state: ClusterState, names: Collection[str]) -> Iterator[None]:
-    running = {(node.pid, node.start) for name in names if (node := state.nodes[name]).pid is not None}
+    running = {(node.pid, node.start) for name, node in state.nodes.items() if name in names}
     try:
         for pid, start in running:
             processes.send_signal(pid, start, signal.SIGSTOP)
