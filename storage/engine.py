@@ -185,6 +185,9 @@ class DurableEngine(Engine, Protocol):
     async def flush(self) -> None:
         """Waits until all earlier writes are durable. Raises OSError, after which the engine is unusable."""
 
+    async def estimate_garbage_bytes(self) -> int:
+        """Returns the approximate disk space that `compact` would free. Raises OSError."""
+
     def metrics(self) -> Iterable[EngineMetric]:
         """Returns the engine's metrics. May take time proportional to the number of files."""
 

@@ -9,7 +9,7 @@ each leader change or timeout; the envelope ensures that it is applied only once
 import asyncio
 import logging
 import struct
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Generator, Mapping, Sequence
 from typing import Generic, NamedTuple, TypeVar, cast
 
 from cluster.raft.core import ProposalDropped
@@ -378,7 +378,7 @@ class Replica(Generic[ResultT]):
                     self._proposals.complete(rest.owners[index], result)
             self._batch_complete.set()
 
-    def snapshot(self) -> Iterator[bytes]:
+    def snapshot(self) -> Generator[bytes, None, None]:
         """Yields the replica metadata, captured at the same index as the state, and then the state machine's chunks."""
         note = self._encode_metadata()
         chunks = self._machine.snapshot()

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import suppress
+from math import inf
 
 import grpc
 import grpc.aio
@@ -54,6 +55,8 @@ class SnapshotService(BackupTimeRecorder):
     def __init__(self, host: ReplicaHost, disk: Disk, metrics: CollectorRegistry) -> None:
         super().__init__(disk, metrics)
         self._host = host
+        self.exported_s = -inf
+        """The loop time at which this process last began to export a snapshot."""
         self.initial_shards: Callable[[], Collection[int]] = tuple
         """Returns the shards that no split created, including those whose replicas are on other members."""
         self.is_in_transit: Callable[[int], bool] = lambda group: False
@@ -75,6 +78,7 @@ class SnapshotService(BackupTimeRecorder):
             await context.abort(grpc.StatusCode.NOT_FOUND, f"it has no usable replica of Raft group {request.group}")
         # The host forgets this function if the replica moves away during the export.
         list_children = self._host.child_groups.get(request.group)
+        self.exported_s = asyncio.get_running_loop().time()
         try:
             await replica.read_barrier(timeout_s=BARRIER_S)
             if self._host.is_removed(request.group):

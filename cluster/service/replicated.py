@@ -27,6 +27,7 @@ from cluster.raft.driver.stream_transport import StreamTransport
 from cluster.replica.command_machine import StructStateMachine, StructT
 from cluster.replica.commands import Command, CommandRefused
 from cluster.replica.host import ReplicaHost
+from cluster.replica.idle_reclaimer import IdleSpaceReclaimer
 from cluster.replica.interface import DurableState
 from cluster.replica.member_table import MemberTable
 from cluster.replica.remote import RemoteStateClient, serve_state
@@ -275,6 +276,7 @@ class ReplicatedService(Service[ConfigT]):
         scope.spawn(self.free_space.run(), name="free space")
         scope.spawn(self.full_disks.run(), name="full disks")
         scope.spawn(self._reclaim_space_loop(), name="reclaim space")
+        scope.spawn(IdleSpaceReclaimer(self.host, self.free_space.has_space_for).run(), name="idle space")
         if self.has_member_table:
             replicas = list(self._own_replicas.values())
             reconciler = MemberTableReconciler(

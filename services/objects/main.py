@@ -49,7 +49,7 @@ from services.objects.metadata.replicated import NAME, RemoteMetadata
 from services.objects.metrics import RepairMetrics, ShardMetrics
 from services.objects.notifications.duplicates import DuplicateEvents
 from services.objects.notifications.notifier import Notifier
-from services.objects.protection.collector import GarbageCollector
+from services.objects.protection.collector import UNKNOWN_READS_GRACE_MS, GarbageCollector
 from services.objects.protection.comparison import find_unreferenced_fragments
 from services.objects.protection.draining import drain_node
 from services.objects.protection.lost_drives import DriveMonitor
@@ -125,6 +125,7 @@ class ObjectsService(PlacedService[ObjectsConfig]):
 
     async def open(self) -> None:
         await super().open()
+        self.data.readers.has_recent_backup = self._has_recent_backup
         disk = self.process.runtime.disk
         self._shard_count = ShardCountCheck(
             self.config.objects.shards,
@@ -203,6 +204,10 @@ class ObjectsService(PlacedService[ObjectsConfig]):
 
     async def _blob_ids_being_read(self) -> set[bytes]:
         return await self.data.readers.pinned_blob_ids(self._peer_channels())
+
+    def _has_recent_backup(self) -> bool:
+        age_s = asyncio.get_running_loop().time() - self.snapshot_service.exported_s
+        return age_s * 1000 < UNKNOWN_READS_GRACE_MS
 
     def _peer_channels(self) -> list[grpc.aio.Channel]:
         others = [self.channel(member.id) for member in self.identity.members if member.id != self.identity.member.id]

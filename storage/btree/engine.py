@@ -170,6 +170,10 @@ class BTreeEngine:
         """Returns `size_bytes`, which already excludes freed pages because they are reused."""
         return self.size_bytes
 
+    async def estimate_garbage_bytes(self) -> int:
+        """Returns 0, because the file never shrinks."""
+        return 0
+
     async def compact(self) -> None:
         """Commits pending writes, which frees deleted data's pages. The file does not shrink. Raises OSError."""
         await self.flush()

@@ -148,6 +148,11 @@ class LogStore:
         # Also write the indexes, since this may be the last write before the process exits.
         await self._writer.write()
 
+    @property
+    def has_obsolete_files(self) -> bool:
+        """Whether the next checkpoint will remove files."""
+        return bool(self._writer.obsolete)
+
     def expect_reads_while(self, condition: Callable[[], bool]) -> None:
         """Declares when new batches are likely to be read. At other times, large writes bypass the page cache."""
         self._writer.expects_reads = condition

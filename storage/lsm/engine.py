@@ -15,11 +15,13 @@ from storage.lsm.background import BackgroundWork
 from storage.lsm.catalog import Catalog, VersionEdit
 from storage.lsm.columns import entry_size
 from storage.lsm.core import STEP_BYTES, EngineCore
+from storage.lsm.garbage import estimate_garbage_bytes
 from storage.lsm.manifest import Manifest, replace_manifest
+from storage.lsm.memtable import Memtable
 from storage.lsm.options import LsmOptions
 from storage.lsm.table_reader import BlockCache
 from storage.lsm.tables import TableDirectory
-from storage.lsm.version import Version
+from storage.lsm.version import ReadView, Version
 from structures.generation_cache import GenerationCache
 
 BACKLOG_MAX = 3
@@ -175,6 +177,13 @@ class LsmEngine(EngineCore):
         finally:
             version.release()
             background.schedule_cleanup()
+
+    async def estimate_garbage_bytes(self) -> int:
+        def current_layers() -> tuple[Memtable, ReadView]:
+            self.raise_if_failed()
+            return self._active, self._older
+
+        return await estimate_garbage_bytes(current_layers, self.operator)
 
     async def compact(self) -> None:
         """Flushes, then merges all tables into one run without obsolete entries, if it fits. Raises OSError."""

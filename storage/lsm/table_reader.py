@@ -8,8 +8,9 @@ blocks and they read hundreds of kilobytes per call anyway.
 import struct
 import sys
 from array import array
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, Sequence
+from itertools import accumulate
 
 from xxhash import xxh3_64_intdigest
 
@@ -17,7 +18,7 @@ from runtime import ReadableFile
 from storage.engine import Corruption
 from storage.lsm.block import Block, decode_block
 from storage.lsm.block_layout import BlockKind
-from storage.lsm.columns import NOT_FOUND, Entry, KeyEntryColumns, NotFound
+from storage.lsm.columns import NOT_FOUND, Entry, KeyEntryColumns, NotFound, entry_size
 from storage.lsm.statistics import Counters
 from storage.lsm.table_format import FOOTER_BYTES, Footer, TableProperties
 from structures.blocked_bloom import MASK_SHIFT, BlockedBloom, bloom_masks
@@ -183,6 +184,17 @@ class TableReader:
         for block in blocks:
             block.used = True  # type: ignore[union-attr]  # none is missing
         return self._concatenate_blocks(first, blocks, low, high)  # type: ignore[arg-type]
+
+    def entry_near(self, share: float) -> tuple[bytes, Entry]:
+        """Returns the key and the entry that contain the byte at `share` of the data. Raises Corruption."""
+        offsets = self._offsets
+        offset = offsets[0] + int(share * (offsets[-1] - offsets[0]))
+        position = bisect_right(offsets, offset) - 1
+        columns = self._concatenate_blocks(position, self._read_blocks(position, position + 1), None, None)
+        pairs = list(zip(columns.keys, columns.entries, strict=True))
+        ends = list(accumulate(len(key) + entry_size(entry) for key, entry in pairs))
+        block_share = (offset - offsets[position]) / (offsets[position + 1] - offsets[position])
+        return pairs[bisect_left(ends, block_share * ends[-1])]
 
     def _load_missing_blocks(self, first: int, blocks: Sequence[Block | None]) -> list[Block]:
         """Returns `blocks` (starting at block `first`) with each None replaced by its block, in one disk read."""

@@ -9,6 +9,7 @@ from typing import NamedTuple
 import xxhash
 
 from runtime import Clock, Disk, Randomness, SyncFailed
+from storage.garbage import GARBAGE_BYTES_MIN
 from storage.open_files import FilePool
 from storage.volume.needle import (
     KEY_BYTES,
@@ -25,6 +26,9 @@ from storage.volume.recovery import RecoveredStore, open_volumes
 from storage.volume.vacuum import Vacuum
 from storage.volume.volume_index import NeedleLocation, Volume, save_index
 from storage.volume.writer import VolumeOptions, VolumeWriter, is_full
+
+IDLE_GROWTH_BYTES_MAX = 1 << 20
+"""The growth between two vacuums up to which the active volume counts as idle. A busy one is sealed when it is full."""
 
 
 class StoredNeedle(NamedTuple):
@@ -69,6 +73,8 @@ class VolumeStore:
         self._putting: dict[bytes, asyncio.Future[None]] = {}
         self._digests: list[int | None] = [None] * 256
         self._saving: set[asyncio.Task[None]] = set()
+        self._active_bytes_seen = 0
+        """The size of the active volume at the last vacuum."""
 
     @staticmethod
     async def open(
@@ -221,12 +227,26 @@ class VolumeStore:
         did. Only one call may run at a time; reads and writes continue. Raises OSError.
         """
         options = self._options
+        await self._seal_if_idle(garbage_share)
         free_bytes = await self._disk.free_bytes(self.directory)
         capacity_bytes = min(options.volume_bytes_max, free_bytes - options.reserve_bytes // 8)
         sources = self._vacuum.pick_volumes(self._writer.volume, garbage_share, capacity_bytes)
         if sources:
             await self._vacuum.compact_volumes(sources, bytes_per_s)
         return bool(sources)
+
+    async def _seal_if_idle(self, garbage_share: float) -> None:
+        """Seals the active volume for the vacuum if it has enough garbage, and has hardly grown since the last call."""
+        volume = self._writer.volume
+        if volume is None:
+            return
+        growth_bytes = abs(volume.size_bytes - self._active_bytes_seen)
+        self._active_bytes_seen = volume.size_bytes
+        has_garbage = self._vacuum.garbage_bytes(volume) >= max(GARBAGE_BYTES_MIN, garbage_share * volume.size_bytes)
+        if has_garbage and growth_bytes <= IDLE_GROWTH_BYTES_MAX:
+            self._writer.seal()
+            if self._saving:
+                await asyncio.wait(self._saving)
 
     async def scrub(self, position: int = 0, *, bytes_per_s: float = 20e6) -> AsyncIterator[tuple[int, list[bytes]]]:
         """Scrubs all live needles in file order. Every few megabytes, yields the current position and the keys of the

@@ -123,6 +123,15 @@ class VolumeWriter:
         self._file = await self._disk.open(volume.path)
         self.volume = volume
 
+    def seal(self) -> None:
+        """Seals the active volume, unless a write is in progress or has failed. The next write creates a volume."""
+        if self.volume is None or self._file is None or self._flusher is not None or self.failure is not None:
+            return
+        self._file.close_blocking()
+        self._on_full(self.volume)
+        self._file = None
+        self.volume = None
+
     async def truncate_unsynced(self) -> None:
         """Truncates unsynced data after a failure, so that it cannot reappear. Raises OSError."""
         if self._file is not None:

@@ -120,6 +120,7 @@ class Wal:
         self._closing = False
         self._is_torn = False
         """True if a write that failed on a full disk may have left partial data after the end of the log."""
+        self._must_rotate = False
         self._dropping = asyncio.Lock()
         self.sync_policy = SyncPolicy()
         """The policy that decides whether `try_append_inline` may sync on the event loop thread."""
@@ -292,6 +293,10 @@ class Wal:
                 self._synced_offset = self._offset
                 self.statistics.syncs += 1
         self._is_torn, self._padded_offset = False, 0
+
+    def start_new_segment(self) -> None:
+        """Makes the next write start a segment, so that `drop_before` can remove all records written so far."""
+        self._must_rotate = True
 
     async def drop_before(self, lsn: int) -> None:
         """Removes the segments whose records are all below `lsn`, except for the active segment."""
@@ -477,9 +482,11 @@ class Wal:
     def _fits_in_segment(self, end: int, lsn: int) -> bool:
         """Returns whether the active segment may grow to `end` bytes by appending the records from `lsn` on."""
         end += FRAME_HEADER_BYTES
+        count = lsn - self._segments[-1].header.first_lsn
+        if self._must_rotate and count:
+            return False
         if end <= self._segment_bytes_max:
             return True
-        count = lsn - self._segments[-1].header.first_lsn
         return count * LARGE_RECORD_BYTES < end <= LARGE_SEGMENT_FACTOR * self._segment_bytes_max
 
     async def _write_parts(self, parts: list[bytes], *, sync: bool) -> None:
@@ -523,6 +530,7 @@ class Wal:
         await self._file.close()
         self._file = await self._disk.open(segment.path)
         self._segments.append(segment)
+        self._must_rotate = False
         self._offset = self._synced_offset = self._marked_offset = segment.size
         self.statistics.segments_created += 1
 

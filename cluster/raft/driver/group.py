@@ -11,7 +11,7 @@ from functools import partial
 from typing import Protocol
 
 from cluster.raft.core import MemoryLog, ProposalDropped, Raft, ReadDropped
-from cluster.raft.core.types import EntryKind, HardState, LogEntry, ReadState, Ready, RecoveryState, SnapshotMeta
+from cluster.raft.core.types import EntryKind, HardState, LogEntry, ReadState, Ready, RecoveryState, Role, SnapshotMeta
 from cluster.raft.driver.recovery import LiveWalRecords
 from cluster.raft.driver.snapshot_policy import SnapshotStats
 
@@ -144,6 +144,8 @@ class RaftGroup:
         self._machine_index = machine.stored_index or 0
         self.applied_term = self.snapshot.term
         self.since_snapshot = SnapshotStats()
+        self.applied_bytes = 0
+        """The size of the entries applied since the group was opened."""
         self.trailing_bytes: int | None = None
         """A lower limit than `HostOptions.trailing_bytes`, which the owner of many groups may set."""
         self.replay_end = core.commit_index
@@ -175,6 +177,11 @@ class RaftGroup:
         """Returns whether the group has no work except to send or expect heartbeats."""
         is_busy = self.scheduled or self.writes_in_flight or self._backlog or self._restores or self._pauses
         return not is_busy and not self.machine.needs_ticks and self.core.is_quiescent()
+
+    def has_lagging_member(self) -> bool:
+        """Returns whether this member is the leader, and another one still needs entries that it has applied."""
+        core = self.core
+        return core.role is Role.LEADER and any(each.match < core.applied_index for each in core.progress.values())
 
     def submit_pending_requests(self, *, may_propose: bool) -> None:
         machine = self.machine
@@ -250,6 +257,7 @@ class RaftGroup:
         self, last: LogEntry, count: int, size: int, began_s: float, time: Callable[[], float]
     ) -> None:
         self.since_snapshot.record_applied(count, size, time() - began_s)
+        self.applied_bytes += size
         self.applied_term = last.term
         self.core.report_applied(last.index)
         if self.observer is not None:
@@ -264,6 +272,11 @@ class RaftGroup:
     @property
     def is_restoring(self) -> bool:
         return self._restores > 0
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether a write to the log, a snapshot or a restore is in progress."""
+        return self.writes_in_flight > 0 or self.taking_snapshot or self.is_restoring
 
     def begin_restore(self) -> None:
         self._restores += 1

@@ -289,6 +289,32 @@ class RaftHost(HostLoop):
         for group in self.groups.values():
             self.snapshots.take_snapshot(group)
 
+    def is_open(self, group: RaftGroup) -> bool:
+        """Returns whether a group is on this host, and its removal has not begun."""
+        return self.groups.get(group.group_id) is group and group.group_id not in self.tombstones.groups
+
+    async def release_log(self) -> bool:
+        """Takes a snapshot of every group, and removes all current segments of the log, including the active one.
+
+        Returns whether it succeeded. It writes nothing if a group is not open, has entries that are not applied yet,
+        or leads a member that still needs its entries. Raises SyncFailed, OSError.
+        """
+        groups = list(self.groups.values())
+        if self._opener.recovered or self._opener.opening:
+            return False
+        for group in groups:
+            if group.is_writing or group.has_lagging_member() or group.core.applied_index < group.core.last_index:
+                return False
+        self.wal.start_new_segment()
+        first_new_lsn = self.wal.next_lsn
+        for group in groups:
+            if self.is_open(group):
+                await self.snapshots.compact_idle_log(group)
+            if self.is_open(group) and group.spans.min_lsn < first_new_lsn and not group.is_writing:
+                self.log.rewrite_group(group)
+        await self.drop_unused_segments()
+        return self.wal.first_lsn >= first_new_lsn
+
     async def drop_unused_segments(self) -> None:
         """Removes the log segments that no group needs, including groups that are not open yet."""
         needed = [group.spans for group in self.groups.values()]

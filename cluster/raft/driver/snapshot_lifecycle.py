@@ -17,7 +17,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from cluster.raft.core.types import EntryKind, RaftMessage, Role, SnapshotMeta
+from cluster.raft.core.types import EntryKind, RaftMessage, SnapshotMeta
 from cluster.raft.driver.group import RaftGroup
 from cluster.raft.driver.log_queue import WalWriteQueue
 from cluster.raft.driver.options import HostOptions
@@ -49,6 +49,7 @@ class SnapshotHost(Protocol):
 
     def spawn(self, work: Coroutine[object, None, None], name: str) -> asyncio.Task[None]: ...
     def schedule(self, group: RaftGroup) -> None: ...
+    def is_open(self, group: RaftGroup) -> bool: ...
     async def drop_unused_segments(self) -> None: ...
 
 
@@ -88,29 +89,44 @@ class SnapshotLifecycle:
         if self._policy.is_due(group.since_snapshot, self._clock.monotonic_s()):
             self.take_snapshot(group)
 
-    def take_snapshot(self, group: RaftGroup) -> None:
-        """Starts a snapshot of the current state, unless one is in progress or nothing new was applied."""
-        if group.taking_snapshot or not _has_new_consistent_state(group):
+    def take_snapshot(self, group: RaftGroup, *, even_if_unchanged: bool = False) -> None:
+        """Starts a snapshot of the current state, unless one is in progress or nothing new was applied.
+
+        With `even_if_unchanged`, an on-disk state is persisted again, which lets it remove files.
+        """
+        is_wanted = _has_new_entries(group) or (even_if_unchanged and group.is_on_disk)
+        if group.taking_snapshot or not is_wanted or not _is_consistent(group):
             return
         group.taking_snapshot = True
         meta = _begin_snapshot(group)
         make = partial(self._persist, group) if group.is_on_disk else self._freeze_state(group, meta)
         self._taking[group.group_id] = self._host.spawn(self._write_and_compact(group, meta, make), "raft-snapshot")
 
+    async def file_bytes(self, group: RaftGroup) -> int:
+        """Returns the size of an in-memory state's latest snapshot, or 0 if it has none. Raises OSError."""
+        if group.is_on_disk or not group.snapshot.index:
+            return 0
+        try:
+            file = await self._host.store.open_for_sending(group.group_id, group.snapshot)
+        except FileNotFoundError:  # A newer snapshot has just replaced the file.
+            return 0
+        await file.close()
+        return file.size
+
     async def compact_idle_log(self, group: RaftGroup) -> None:
         """Frees the memory of an idle group's applied entries, including those that are kept for lagging members.
 
         A leader does nothing while a member still needs entries. Any step is skipped if the group is busy.
         """
-        core, log = group.core, group.log
-        if core.role is Role.LEADER and any(each.match < core.applied_index for each in core.progress.values()):
+        if group.has_lagging_member():
             return
-        applied_index = core.applied_index
+        log = group.log
+        applied_index = group.core.applied_index
         self.take_snapshot(group)
         if (taking := self._taking.get(group.group_id)) is not None:
             await asyncio.wait([taking])
-        is_idle = not (group.is_restoring or group.taking_snapshot or group.writes_in_flight)
-        if is_idle and log.first_index() <= log.snapshot().index == group.snapshot.index == applied_index:
+        is_covered = log.first_index() <= log.snapshot().index == group.snapshot.index == applied_index
+        if is_covered and self._host.is_open(group) and not group.is_writing:
             await self._drop_trailing_entries(group).wait()
 
     def compact_through(self, group: RaftGroup, index: int) -> None:
@@ -160,7 +176,7 @@ class SnapshotLifecycle:
             if group.is_on_disk and self._must_wait_for_writeback(group):
                 while self._must_wait_for_writeback(group):  # noqa: ASYNC110  # the disk has no event for this
                     await asyncio.sleep(WRITEBACK_POLL_INTERVAL_S)
-                if _has_new_consistent_state(group):
+                if _has_new_entries(group) and _is_consistent(group):
                     # The state is persisted as it is now, so the snapshot also covers the entries applied meanwhile.
                     meta = _begin_snapshot(group)
             began_s = self._clock.monotonic_s()
@@ -358,9 +374,13 @@ class SnapshotLifecycle:
         self._host.schedule(group)
 
 
-def _has_new_consistent_state(group: RaftGroup) -> bool:
-    """Returns whether the state machine matches the applied index, and that index is beyond the latest snapshot."""
-    if group.is_restoring or group.core.applied_index <= group.snapshot.index:
+def _has_new_entries(group: RaftGroup) -> bool:
+    return group.core.applied_index > group.snapshot.index
+
+
+def _is_consistent(group: RaftGroup) -> bool:
+    """Returns whether the state machine matches the applied index."""
+    if group.is_restoring:
         return False
     return not group.is_stored_state_ahead and not group.is_ahead_of_log() and group.batch_complete.is_set()
 

@@ -23,6 +23,7 @@ from services.broker.shard.partitions import (
 from services.broker.shard.shard import DataShard
 from services.broker.topics.placement import REPLICAS_MIN
 from services.broker.topics.settings import TopicSettings
+from storage.garbage import GARBAGE_BYTES_MIN
 from storage.log import LogOptions
 
 _log = logging.getLogger(__name__)
@@ -137,10 +138,19 @@ class Cleaner:
             if start > log.start:
                 starts.append((*partition.key, start))
         dropped = [topic_id for topic_id, since_s in gone.items() if now_s - since_s >= PARTITION_DROP_DELAY_S]
+        starts += _empty_queue_ends(shard)
         yield from map(ConfigureLogs, split_batches(options))
         yield from map(AdvanceLogStart, split_batches(starts))
         yield from (ScheduleCompactions(now_ms, batch) for batch in split_batches(ends))
         yield from map(DropTopics, split_batches(dropped))
+
+
+def _empty_queue_ends(shard: DataShard) -> Iterator[tuple[bytes, int, int]]:
+    """Yields the ends of the empty queues' logs. A queue trims its own log, but never removes the active segment."""
+    for queue in shard.queues.queues.values():
+        log = shard.queues.body_log(queue)
+        if log is not None and log.size_bytes >= GARBAGE_BYTES_MIN and not len(queue.live):
+            yield queue.record.id, QUEUE_LOG, log.end
 
 
 def retention_start_offset(partition: Partition, settings: TopicSettings, now_ms: int) -> int:

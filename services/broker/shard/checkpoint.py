@@ -111,8 +111,15 @@ class ShardDisk:
             await replace_file(self._disk, self._path, google_crc32c.value(data).to_bytes(_CRC_BYTES, "big") + data)
         self.checkpointed_logs = logs.states
         failpoint(AFTER_CHECKPOINT)
-        if asyncio.get_running_loop().time() >= self._kept_until_s:
+        if self._may_remove_files():
             await self.store.finish_checkpoint(logs)
+
+    def mark_garbage(self) -> bool:
+        """Returns whether a checkpoint would remove segments. Every checkpoint does so, and needs no mark."""
+        return self.store.has_obsolete_files and self._may_remove_files()
+
+    def _may_remove_files(self) -> bool:
+        return asyncio.get_running_loop().time() >= self._kept_until_s
 
     async def invalidate_checkpoint(self) -> None:
         """Invalidates the checkpoint. The process must exit; the next start rebuilds the shard from other replicas."""

@@ -81,7 +81,7 @@ _DEFINITIONS = (
         "Milliseconds that compaction retains a tombstone. A full read of the log must finish within this time.",
         0),
     ConfigDefinition("file.delete.delay.ms", "log.segment.delete.delay.ms", _LONG, "60000",
-        _IGNORED + "files are deleted as soon as they have no readers.", 0),
+        _IGNORED + "files are deleted at the next checkpoint.", 0),
     ConfigDefinition("flush.messages", "log.flush.interval.messages", _LONG, str(LONG_MAX), _IGNORED + _SYNCED, 1),
     ConfigDefinition("flush.ms", "log.flush.interval.ms", _LONG, str(LONG_MAX), _IGNORED + _SYNCED, 0),
     ConfigDefinition("follower.replication.throttled.replicas", "", _LIST, "", _IGNORED + _UNTHROTTLED),

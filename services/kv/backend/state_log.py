@@ -38,6 +38,7 @@ from services.kv.mvcc.snapshots import read_snapshot
 from services.kv.mvcc.store import MvccStore
 from storage.atomic_file import replace_file
 from storage.engine import EngineMetric, Snapshot
+from storage.garbage import is_worth_rewriting
 from storage.memory import MemoryEngine
 from storage.wal import Wal, WalCorrupted
 from structures.btree import BTreeBuilder
@@ -109,7 +110,7 @@ _decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)
 class LoggedMemoryEngine(MemoryEngine):
     """In-memory kv records. Compacted tombstones are kept until the state log has recorded their removal."""
 
-    __slots__ = ("copy", "removed_tombstones")
+    __slots__ = ("copy", "removed_bytes", "removed_tombstones")
 
     def __init__(self) -> None:
         super().__init__()
@@ -117,13 +118,17 @@ class LoggedMemoryEngine(MemoryEngine):
         """The engine to which records are being moved, or None. Removals are also applied to that engine."""
         self.removed_tombstones: dict[bytes, bytes] = {}
         """Tombstones that a compaction removed since the log was last written."""
+        self.removed_bytes = 0
+        """The size of the records that compactions removed since the log was last rewritten."""
 
     def delete(self, key: bytes) -> None:
         if is_tombstone(key):
             self.removed_tombstones[key] = self.get(key) or b""
         if self.copy is not None:
             self.copy.delete(key)
+        size_bytes = self._size_bytes
         super().delete(key)
+        self.removed_bytes += size_bytes - self._size_bytes
 
     def scan_with_tombstones(self, low: bytes | None, high: bytes) -> tuple[Snapshot, Iterator[tuple[bytes, bytes]]]:
         """Returns a snapshot and its records with low <= key < high, merged with the removed tombstones in
@@ -157,6 +162,7 @@ class LoggedState:
         self._written_revision = commit.revision
         self._written_rows = found.rows
         """The number of record and lease rows in the log, including garbage."""
+        self._must_rewrite = False
         self._writing = asyncio.Lock()
 
     @staticmethod
@@ -221,7 +227,13 @@ class LoggedState:
         await self._write_frame_group(whole=True)
 
     async def persist(self) -> None:
-        await self._write_frame_group(whole=self._is_mostly_garbage())
+        await self._write_frame_group(whole=self._must_rewrite or self._is_mostly_garbage())
+
+    def mark_garbage(self) -> bool:
+        """Makes the next `persist` rewrite the log if enough of it has been compacted. Returns whether it will."""
+        garbage_bytes = min(self.engine.removed_bytes, self.wal.bytes_total)
+        self._must_rewrite = is_worth_rewriting(garbage_bytes, garbage_bytes + self.engine.size_bytes)
+        return self._must_rewrite
 
     @property
     def must_pause(self) -> bool:
@@ -271,6 +283,10 @@ class LoggedState:
                 revision_start_key(commit.revision + 1),
             )
             gone, engine.removed_tombstones = engine.removed_tombstones, {}
+            if whole:
+                self.wal.start_new_segment()
+                self._must_rewrite = False
+                engine.removed_bytes = 0
             try:
                 frames = [_encode(BeginFrame(FORMAT_VERSION, whole))]
                 async for frame in _iter_rows_frames(records):

@@ -3,12 +3,12 @@
     with readers.pin(blob.id): ...
 
 Each process reports its active reads on the internal port. A process that does not respond, or whose release predates
-this RPC, holds nothing: only the garbage collection grace period protects its reads.
+this RPC, may be reading any blob, and so may a backup. Only a long grace period protects these reads.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 import grpc
@@ -17,6 +17,8 @@ import grpc.aio
 SERVICE, METHOD = "orrery.objects.v1.Readers", "Reading"
 ID_BYTES = 16
 RPC_TIMEOUT_S = 5.0
+UNKNOWN_BLOBS = bytes(ID_BYTES)
+"""The ID that stands for reads whose blobs are unknown."""
 
 
 class ActiveReads:
@@ -24,6 +26,8 @@ class ActiveReads:
 
     def __init__(self) -> None:
         self._reading: Counter[bytes] = Counter()
+        self.has_recent_backup: Callable[[], bool] = lambda: False
+        """Returns whether a backup may still be reading the blobs of the metadata that this process sent to it."""
 
     @contextmanager
     def pin(self, identity: bytes) -> Iterator[None]:
@@ -43,16 +47,19 @@ class ActiveReads:
     async def pinned_blob_ids(self, others: Sequence[grpc.aio.Channel]) -> set[bytes]:
         """Returns the IDs of the blobs being read by this process or by the processes behind the channels `others`."""
         answers = await asyncio.gather(*map(_fetch_pinned_ids, others))
-        return {answer[at : at + ID_BYTES] for answer in answers for at in range(0, len(answer), ID_BYTES)} | set(
-            self._reading
-        )
+        answers.append(self._encode_ids())
+        return {answer[at : at + ID_BYTES] for answer in answers for at in range(0, len(answer), ID_BYTES)}
 
     async def _handle_rpc(self, request: bytes, context: "grpc.aio.ServicerContext[bytes, bytes]") -> bytes:
-        return b"".join(self._reading)
+        return self._encode_ids()
+
+    def _encode_ids(self) -> bytes:
+        unknown = UNKNOWN_BLOBS if self.has_recent_backup() else b""
+        return b"".join(self._reading) + unknown
 
 
 async def _fetch_pinned_ids(channel: grpc.aio.Channel) -> bytes:
     try:
         return await channel.unary_unary(f"/{SERVICE}/{METHOD}", bytes, bytes)(b"", timeout=RPC_TIMEOUT_S)
     except grpc.aio.AioRpcError:
-        return b""
+        return UNKNOWN_BLOBS

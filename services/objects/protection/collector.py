@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cluster.jobs import job_item
 from runtime import Clock
 from runtime.failpoints import failpoint, register
+from services.objects.data.active_reads import UNKNOWN_BLOBS
 from services.objects.errors import S3Error
 from services.objects.metadata import keys
 from services.objects.metadata.blob_index import FindBlobs
@@ -21,8 +22,10 @@ from services.objects.records import Blob, UnreferencedBlob
 
 _log = logging.getLogger(__name__)
 
-GRACE_MS = 15 * 60 * 1000
-"""Minimum milliseconds for which garbage is kept, so that a request that just found a blob can read it."""
+GRACE_MS = 30_000
+"""Minimum milliseconds for which garbage is kept, so that a request that just found a blob can pin it."""
+UNKNOWN_READS_GRACE_MS = 15 * 60 * 1000
+"""The grace period while there may be reads without a pin: those of a backup, or of an unreachable process."""
 COLLECT_INTERVAL_S = 30.0
 CONCURRENT_DELETIONS = 16
 
@@ -56,7 +59,10 @@ class GarbageCollector:
 
     async def collect(self, number: int, before_ms: int) -> int:
         """Deletes data that became garbage before `before_ms`. Returns the number of blobs. Raises S3Error."""
-        deleted, held = 0, tuple(await self.held())
+        deleted = 0
+        held = tuple(await self.held())
+        if UNKNOWN_BLOBS in held:
+            before_ms = min(before_ms, max(0, int(self.clock.wall_s() * 1000) - UNKNOWN_READS_GRACE_MS))
         while found := await self._list_garbage(ListGarbage(number=number, before_ms=before_ms, held=held)):
             blobs = [garbage.blob for garbage in found if garbage.blob is not None]
             for start in range(0, len(blobs), CONCURRENT_DELETIONS):

@@ -68,6 +68,7 @@ def aggressive_garbage_collection() -> Iterator[None]:
         patch.object(store, "VolumeOptions", partial(VolumeOptions, volume_bytes_max=VOLUME_BYTES)),
         patch.object(local, "POLL_INTERVAL_S", 1.0),
         patch.object(collector, "GRACE_MS", 2_000),
+        patch.object(collector, "UNKNOWN_READS_GRACE_MS", 2_000),
         patch.object(collector, "COLLECT_INTERVAL_S", 1.0),
     ):
         yield

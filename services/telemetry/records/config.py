@@ -12,4 +12,4 @@ class RetentionSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     retention_s: Annotated[int, Meta(ge=1)] = 15 * 24 * 3600
     """Seconds after their arrival at which records are deleted."""
     retention_bytes: Annotated[int, Meta(ge=64 * 1024)] = 1 << 30
-    """Compressed size above which the oldest records are deleted. Disk space is freed by later compactions."""
+    """Compressed size above which the oldest records are deleted."""

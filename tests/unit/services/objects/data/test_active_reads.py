@@ -1,6 +1,6 @@
 from net.rpc.factories import create_channel, create_server, listen
 from runtime.real import EventLoopNet, SystemRandomness
-from services.objects.data.active_reads import ActiveReads
+from services.objects.data.active_reads import UNKNOWN_BLOBS, ActiveReads
 from tests.unit.free_ports import free_port
 
 
@@ -14,8 +14,8 @@ async def test_blobs_being_read_are_collected_from_all_processes() -> None:
     channels = [create_channel(each, net=EventLoopNet(), random=SystemRandomness()) for each in addresses]
     first, second = b"a" * 16, b"b" * 16
     with here.pin(first), there.pin(second), there.pin(second):
-        assert await here.pinned_blob_ids(channels) == {first, second}, "one that does not answer reads nothing"
-    assert await here.pinned_blob_ids(channels) == set()
+        assert await here.pinned_blob_ids(channels) == {first, second, UNKNOWN_BLOBS}, "one does not respond"
+    assert await here.pinned_blob_ids(channels[:1]) == set()
     for channel in channels:
         await channel.close()
     await server.stop(None)
