@@ -33,6 +33,7 @@ from services.search.local_shard import DIRECTORY, LocalShard
 from services.search.metrics import SearchMetrics
 from services.search.records import Change, Header, Records, group_of, index_id_of
 from services.search.turns import TURN_S, TurnScheduler
+from storage.garbage import is_worth_rewriting
 
 COMMIT_INTERVAL_S = 1.0
 CATALOG_POLL_S = 0.05
@@ -45,6 +46,10 @@ MERGE_S_MAX = 600.0
 """The longest time for which a merge keeps an unused writer open. A failed merge can look like a running one."""
 SUSPEND_S_PER_DOCUMENT, SUSPEND_S_MAX = 1 / 20_000, 300.0
 """A larger index stays open for longer, because its caches cost more to fill again."""
+REBUILD_IDLE_S = 30.0
+"""The time without a commit after which an index is rebuilt to free the space of deleted documents."""
+REBUILD_BYTES_MAX = 16 << 20
+"""The most live data for which that is done, because new writes become searchable only after the rebuild."""
 RESUME_WAIT_S = 1.0
 """The shortest wait for a suspended index. Searches with short timeouts would otherwise never reopen it."""
 RESERVE_SHARE = 0.5
@@ -572,11 +577,22 @@ class Feeder:
         if self._now_s() - shard.committed_s <= IDLE_S:
             return
         await self._close_writer(shard, index)
+        if shard.deleted_share and not shard.has_writer and self._now_s() - shard.committed_s > REBUILD_IDLE_S:
+            await self._rebuild_to_free_space(shard, index)
         suspend_s = min(max(IDLE_S, header.documents * SUSPEND_S_PER_DOCUMENT), SUSPEND_S_MAX)
         is_unused = self._now_s() - max(shard.committed_s, shard.searched_s) > suspend_s and not shard.waiters
         if is_unused and not shard.is_suspended and not shard.has_writer:
             shard.suspend()
             self._released_s = -inf  # A large index frees its columns long after the node has become idle.
+
+    async def _rebuild_to_free_space(self, shard: LocalShard, index: SearchIndex) -> None:
+        """Requests a rebuild of a small index with many deleted documents. The binding cannot start a merge."""
+        size_bytes = await index.size_bytes()
+        deleted_bytes = int(size_bytes * shard.deleted_share)
+        shard.deleted_share = 0.0
+        is_small = size_bytes - deleted_bytes <= REBUILD_BYTES_MAX
+        if is_small and is_worth_rewriting(deleted_bytes, size_bytes) and self._free_space.has_space_for(size_bytes):
+            shard.must_rebuild = True
 
     def has_mapping(self, entry: Index, header: Header) -> bool:
         """Returns whether the local catalog has every field of the shard's documents. Unmapped fields are skipped."""

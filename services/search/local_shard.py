@@ -48,6 +48,8 @@ class LocalShard:
     """Whether the index's replica has left this node. A replica that returns gets a new index."""
     arrival_sequence: int | None = None
     """The sequence number at the first search of a replica that has moved here. Every search must cover it."""
+    deleted_share: float = 0.0
+    """The share of deleted rows in the latest snapshot, or 0 once the feeder has considered a rebuild for them."""
     waiters: int = 0
     dirtied_s: float = -inf
     committed_s: float = -inf
@@ -78,6 +80,8 @@ class LocalShard:
 
     def publish(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
+        deleted_rows = sum(deleted for _, _, deleted in snapshot.segments())
+        self.deleted_share = deleted_rows / snapshot.row_count if deleted_rows else 0.0
         self.wake_waiters()
 
     def wake_waiters(self) -> None:

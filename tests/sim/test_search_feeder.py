@@ -15,7 +15,7 @@ from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
 from services.search import batch, feeder
-from services.search.engine.simulated import SimulatedIndex, SimulatedIndexes
+from services.search.engine.simulated import SimulatedIndex, SimulatedIndexes, SimulatedSnapshot
 from services.search.local_shard import LocalShard
 from services.search.records import group_of
 
@@ -64,6 +64,21 @@ def run_books(steps, nodes=1, settings=None):
         assert not cluster.broken
 
     run(1, main, options=SwarmOptions())
+
+
+@pytest.mark.parametrize(("deleted_rows", "size_mib", "is_rebuilt"), [(9, 2, True), (1, 15, False), (9, 200, False)])
+def test_only_a_small_idle_index_with_many_deleted_documents_is_rebuilt(deleted_rows, size_mib, is_rebuilt):
+    async def steps(books):
+        with patch.object(SimulatedSnapshot, "segments", return_value=[("0", 10 - deleted_rows, deleted_rows)]):
+            await books.add(10, "?refresh")
+            await asyncio.sleep(feeder.REBUILD_IDLE_S - 1)
+        index = books.shard().index
+        with patch.object(SimulatedIndex, "size_bytes", return_value=size_mib << 20):
+            await asyncio.sleep(5)
+        assert (books.shard().index is not index) == is_rebuilt
+        assert await books.count() == 10
+
+    run_books(steps)
 
 
 async def load(books, seconds):

@@ -162,6 +162,9 @@ class SearchIndex(Protocol):
     async def update_estimate(self) -> None:
         """Recomputes `commit_bytes` and `merge_bytes`, which can fall when a merge finishes."""
 
+    async def size_bytes(self) -> int:
+        """Returns the size of the files, which includes deleted documents. It also works during suspension."""
+
     async def is_merging(self) -> bool:
         """Returns whether a merge is due or running. Uncommitted changes or a failed merge can look the same."""
 

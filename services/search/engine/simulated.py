@@ -185,6 +185,9 @@ class SimulatedIndex:
         self.commit_bytes = 0
         self.snapshot = SimulatedSnapshot(watermark, documents)
 
+    async def size_bytes(self) -> int:
+        return sum(len(entry.stored) for entries in self._documents.values() for entry in entries)
+
     async def is_merging(self) -> bool:
         return False
 

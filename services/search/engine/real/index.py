@@ -54,6 +54,7 @@ from services.search.engine.real.words import separate_words
 
 ResultT = TypeVar("ResultT")
 
+POSITIONS_SUFFIX = ".pos"
 FORMAT_VERSION = 4
 SLOTS_INITIAL = 16
 SPARE_SLOTS_MAX = 2000
@@ -139,6 +140,9 @@ class TantivyIndex:
     async def update_estimate(self) -> None:
         await self._run(self._estimate_commit)
 
+    async def size_bytes(self) -> int:
+        return await self._run(lambda: _file_bytes(self._path))
+
     async def is_merging(self) -> bool:
         return await self._run(lambda: has_merge(self._path))
 
@@ -221,7 +225,8 @@ class TantivyIndex:
             for each in metadata.segments
         ]
         slots = dict(self._state.slots)
-        return TantivySnapshot(index, scorer, slots, self._state.watermark, segments, _position_bytes(self._path))
+        position_bytes = _file_bytes(self._path, POSITIONS_SUFFIX)
+        return TantivySnapshot(index, scorer, slots, self._state.watermark, segments, position_bytes)
 
     def _reload(self, index: tantivy.Index) -> tuple[Metadata, Scorer]:
         """Loads the last commit, and returns its metadata and its scorer."""
@@ -359,11 +364,11 @@ def _remove_unlisted_segments(path: str) -> None:
                 os.unlink(os.path.join(path, name))
 
 
-def _position_bytes(path: str) -> int:
-    """Returns the size of an index's term positions, including the output of a running merge."""
+def _file_bytes(path: str, suffix: str = "") -> int:
+    """Returns the size of an index's files that end with `suffix`, including the output of a running merge."""
     total = 0
     for name in os.listdir(path):
-        if name.endswith(".pos"):
+        if name.endswith(suffix):
             with suppress(FileNotFoundError):  # A merge has just finished.
                 total += os.path.getsize(os.path.join(path, name))
     return total
