@@ -249,6 +249,9 @@ tables-java-reader: setup ## read mirrored and compacted tables with Iceberg's J
 tables-mirror-chaos: setup ## check that mirrors deliver each record once while nodes and workers are killed (ROUNDS=10)
 	@$(PYTEST) -raP tests/chaos/tables_mirror_suite.py
 
+disk-space: setup ## measure the disk space that each idle service frees after deletions and expiry
+	@$(PYTEST) -s tests/chaos/disk_space_suite.py
+
 gateway-restarts: setup ## restart both gateways and all upstreams under load; no request may fail
 	@$(BIN)/python -m bench.gateway_restarts
 
