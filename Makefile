@@ -203,6 +203,10 @@ shop-test: setup ## explore examples/shop with its bugs and with their fixes, an
 	@$(MAKE) --no-print-directory --silent NAME=shop build/examples/shop/.stamp
 	@SHOP_RUNS=$(RUNS) $(PYTEST) -raP --timeout 900 tests/shop
 
+release-programs: setup clients build/programs/.stamp ## run the examples, documented commands and client tests of 0.4 and 0.5 against this checkout (FROM=0.4; needs the tools of conformance)
+	@UPGRADE_FROM=$(FROM) $(PYTEST) tests/upgrade/test_manual.py tests/upgrade/test_settings.py
+	@$(BIN)/python -m tests.upgrade.release_programs $(FROM) $(PYTEST_ARGUMENTS)
+
 aws-sdk-tests: setup clients ## test the AWS APIs with the AWS CLI, boto3, the JavaScript and Java SDKs and Spring Cloud AWS (needs npm, java, mvn)
 	@$(PYTEST) --timeout 900 tests/conformance/aws_sdks/*_suite.py
 
@@ -264,6 +268,9 @@ deployments-test: setup ## run the containers of compose and Kubernetes with use
 
 sim-determinism: setup ## check that 50 kv seeds give equal traces in two processes with different hash seeds
 	@$(BIN)/orrery sim determinism --scenario kv --seeds $(DETERMINISM_SEEDS)
+
+sim-safeguards: setup ## disable each safeguard in turn, and search for a seed that fails without it
+	@$(BIN)/orrery sim safeguards
 
 soak-storage: setup ## compare the engines with a dict under random operations on a million keys (takes minutes)
 	@$(BIN)/python -m bench.soak_storage

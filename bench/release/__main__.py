@@ -1,4 +1,4 @@
-"""Compares the speed of this checkout with a release: `python -m bench.release [--from 0.4] [--rounds N] [NAME ...]`.
+"""Compares the speed of this checkout with a release: `python -m bench.release [--from 0.5] [--rounds N] [NAME ...]`.
 
 Each round starts new servers of both versions for each benchmark, because identical processes differ in speed. After a
 warm-up, the versions run each workload in short turns in the order ABBA, which cancels a drift of the machine's speed.

@@ -26,8 +26,8 @@ RELEASED_TARGETS = """
     compose-file compose-test conformance dashboards deployments-test down dynalite-peer dynamodb-tests elasticmq-peer
     example format gateway-restarts help iceberg-peer iceberg-tests image installed jaeger-peer kafka-peer
     kubernetes-files lint lock opensearch-peer peers programs proto pynamodb-tests s3-tests scheduler-operations
-    search-peer search-tests seaweedfs-peer settings-page setup sim sim-determinism soak-storage sqs-celery sqs-tests
-    tables-mirror-chaos tables-operations test types up upgrade wheels
+    search-peer search-tests seaweedfs-peer settings-page setup sim sim-determinism sim-safeguards soak-storage
+    sqs-celery sqs-tests tables-mirror-chaos tables-operations test types up upgrade wheels
 """
 """The targets of earlier releases, which scripts may call."""
 

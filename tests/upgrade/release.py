@@ -19,10 +19,11 @@ COMMITS = {
     "0.2": "d5739eded62de9fae14bd87db48f28eb361fd9be",
     "0.3": "22bb1ed0681ebb875b6fe72cef93dbc770479114",
     "0.4": "dcfef0c4b98b8a50db77422870f5465bd2b13e23",
+    "0.5": "d3460e7620da6c84bbc1dbfe40521963c71cbeb4",
 }
 """The commit of each release, as in docs/upgrading.md."""
-DEFAULT_RELEASES = ("0.2", "0.4")
-"""The releases that the tests upgrade from by default: the oldest that allows a rolling upgrade, and the newest."""
+DEFAULT_RELEASES = ("0.2", "0.4", "0.5")
+"""The releases that the tests upgrade from by default: the oldest that allows a rolling upgrade, and the two newest."""
 CACHE_RELEASE = "0.3"
 """The first release that has the cache."""
 LAUNCHER = '#!/bin/sh\nunset PYTHONPATH\nexec {command} "$@"\n'
@@ -71,6 +72,16 @@ class Release:
         """Whether the release's broker has the SQS API, as in 0.4 and later."""
         return (self.root / "services/broker/api/sqs").is_dir()
 
+    @property
+    def has_postgres(self) -> bool:
+        """Whether the release can run PostgreSQL, as 0.5 and later can."""
+        return (self.root / "services/postgres").is_dir()
+
+    @property
+    def has_search_format_2(self) -> bool:
+        """Whether the release creates indexes in the second format, as 0.5 and later do."""
+        return self.version != "0.1.0"
+
 
 def release_skip_reason(name: str) -> str | None:
     """Returns a skip reason if the release, given by its number or commit, is not in this clone, otherwise None."""
@@ -94,13 +105,20 @@ def make_release(name: str) -> Release:
     with (releases / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not stamp.exists() or stamp.read_text() != inputs:
-            shutil.rmtree(root, ignore_errors=True)
-            root.mkdir()
-            archive = subprocess.run(("git", "archive", commit), cwd=ROOT, stdout=subprocess.PIPE, check=True)
-            subprocess.run(("tar", "-x"), cwd=root, input=archive.stdout, check=True)
-            _make_environment(Release(root))
+            build_release(commit, root)
             stamp.write_text(inputs)
     return Release(root)
+
+
+def build_release(commit: str, root: Path) -> Release:
+    """Replaces the directory `root` with a checkout of a commit and its environment."""
+    shutil.rmtree(root, ignore_errors=True)
+    root.mkdir(parents=True)
+    archive = subprocess.run(("git", "archive", commit), cwd=ROOT, stdout=subprocess.PIPE, check=True)
+    subprocess.run(("tar", "-x"), cwd=root, input=archive.stdout, check=True)
+    release = Release(root)
+    _make_environment(release)
+    return release
 
 
 def _make_environment(release: Release) -> None:

@@ -35,6 +35,14 @@ TEMPLATE = {
         },
     },
 }
+SECOND_FORMAT_ANALYZERS = ANALYSIS["analyzer"] | {"czech": {"type": "standard", "stopwords": ["_english_"]}}
+SECOND_FORMAT_TEMPLATE = TEMPLATE | {
+    "settings": {
+        "number_of_shards": 2,
+        "max_ngram_diff": 2,
+        "analysis": ANALYSIS | {"analyzer": SECOND_FORMAT_ANALYZERS},
+    }
+}
 TEXTS = ("generously dying skies", "a <b>TV</b> ale", "/usr/local/bin", ["general", "television set"])
 DAYS = ("2024-01-31T23:00:00-02:00", 1_700_000_000_000, "2024-03-01T00:00:00UTC", ["2023-12-01", "2024-02-29"])
 DOCUMENTS = [
@@ -122,14 +130,19 @@ class SearchNode:
 class SearchData:
     """The data of a cluster whose three search nodes are upgraded in order."""
 
-    def __init__(self, cluster: OrreryCluster, token: str) -> None:
-        """Writes two templates and an index with the old release, and records its results."""
+    def __init__(self, cluster: OrreryCluster, token: str, *, first_format: bool) -> None:
+        """Writes two templates and an index with the old release, and records its results.
+
+        `first_format` is whether that release has only the first index format.
+        """
         self._cluster = cluster
+        self._first_format = first_format
+        template = TEMPLATE if first_format else SECOND_FORMAT_TEMPLATE
         rows = sorted((row for row in cluster.status() if row["service"] == "search"), key=lambda row: row["node"])
         self._nodes = [SearchNode(row["endpoints"]["opensearch"], token) for row in rows]
         node = self._nodes[0]
-        node.request("PUT", "/_template/legacy", {"index_patterns": ["legacy-*"], **TEMPLATE})
-        node.request("PUT", "/_index_template/composable", {"index_patterns": ["composable-*"], "template": TEMPLATE})
+        node.request("PUT", "/_template/legacy", {"index_patterns": ["legacy-*"], **template})
+        node.request("PUT", "/_index_template/composable", {"index_patterns": ["composable-*"], "template": template})
         assert set(node.load("legacy-old", DOCUMENTS)) == {201}
         self._expected = node.results("legacy-old")
 
@@ -141,10 +154,11 @@ class SearchData:
         """Writes through the first node, which is the only upgraded one, and checks all nodes."""
         node = self._nodes[0]
         node.request("PUT", "/stems", ENGLISH)
-        for path, body in NEW_FEATURES:
-            assert "all search nodes are upgraded" in node.request("PUT", path, body, status=400)["error"]["reason"]
+        if self._first_format:
+            for path, body in NEW_FEATURES:
+                assert "all search nodes are upgraded" in node.request("PUT", path, body, status=400)["error"]["reason"]
+            assert node.load("legacy-places", [{"place": "1,2"}, {"other": 1}]) == [400, 201]
         assert node.load("stems", [{"text": "generously"}]) == [201]
-        assert node.load("legacy-places", [{"place": "1,2"}, {"other": 1}]) == [400, 201]
         assert set(node.load("composable-mixed", DOCUMENTS)) == {201}
         self._assert_unchanged("legacy-old", "composable-mixed")
 
@@ -165,7 +179,8 @@ class SearchData:
         assert node.results("legacy-old") == node.results("composable-restored") == self._expected
 
     def _assert_unchanged(self, *indexes: str) -> None:
+        stem = "generous" if self._first_format else "gener"
         for node in self._nodes:
-            assert node.count_stem("stems", "generous") == 1
+            assert node.count_stem("stems", stem) == 1
             for index in indexes:
                 assert node.results(index) == self._expected, index

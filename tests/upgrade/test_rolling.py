@@ -22,6 +22,7 @@ from cluster.version import VERSION
 from orrery.chaos.plan import stop_nodes
 from orrery.chaos.runner import ChaosOutcome
 from plugin.local.state import ClusterDirectory
+from services.postgres.server.installation import find_installation
 from tests.conformance.backup.commands import environment, orrery
 from tests.conformance.clusters import ORRERY, OrreryCluster, free_block, wait_for
 from tests.upgrade.extra_traffic import GatewayTraffic, SqsTraffic
@@ -31,11 +32,12 @@ from tests.upgrade.rolling_replace import TrafficFactory, replace_nodes
 from tests.upgrade.search_data import SearchData, SearchNode
 
 STEPS = (
-    "kv-1 lock-1 registry-1 broker-1 objects-1 cache-1 gateway-1 telemetry-1 scheduler-1 search-1 documents-1 tables-1",
-    "kv-2 broker-2 objects-2 cache-2 telemetry-2 search-2 documents-2",
+    "kv-1 lock-1 registry-1 broker-1 objects-1 cache-1 gateway-1 telemetry-1 scheduler-1 search-1 documents-1 tables-1 "
+    "notifications-1 postgres-1",
+    "kv-2 broker-2 objects-2 cache-2 telemetry-2 search-2 documents-2 notifications-2",
     # From here on, some old services depend on fully upgraded ones.
-    "kv-3 broker-3 objects-3 cache-3 telemetry-3 search-3 documents-3 scheduler-2 tables-2",
-    "registry-2 registry-3 lock-2 gateway-2 scheduler-3 tables-3",
+    "kv-3 broker-3 objects-3 cache-3 telemetry-3 search-3 documents-3 scheduler-2 tables-2 postgres-2",
+    "registry-2 registry-3 lock-2 gateway-2 scheduler-3 tables-3 notifications-3 postgres-3",
 )
 """The nodes that are upgraded together. Those of services that the old release lacks are skipped."""
 UNSERVED_S_MAX = 15.0
@@ -45,7 +47,7 @@ PROGRAM_S_MAX = 120.0
 COMMANDS = ("broker topic list", "objects drives", "gateway routes")
 """Commands that query the processes, not just the state file."""
 
-pytestmark = pytest.mark.timeout(900)  # The first test includes the upgrade of 34 processes.
+pytestmark = pytest.mark.timeout(900)  # The first test includes the upgrade of up to 40 processes.
 
 
 @dataclass(frozen=True)
@@ -68,6 +70,8 @@ def upgraded(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Iter
     folder = tmp_path_factory.mktemp("cluster")
     # `--services all` is as old as `--users`.
     services, options = ("all", ["--users"]) if release.has_users else (",".join(release.services), [])
+    if runs_postgres(release):
+        services += ",postgres"
     cluster = OrreryCluster(folder, services=services, options=options, orrery=release.orrery)
     try:
         old_versions = versions(cluster)
@@ -79,7 +83,8 @@ def upgraded(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Iter
             extra_traffic["sqs"] = partial(SqsTraffic, user=user)
         search = None
         if "search" in release.services:
-            search = SearchData(cluster, environment(folder, release.orrery).get("ORRERY_TOKEN", ""))
+            token = environment(folder, release.orrery).get("ORRERY_TOKEN", "")
+            search = SearchData(cluster, token, first_format=not release.has_search_format_2)
             search.back_up(tmp_path_factory.mktemp("backup") / "repository")
 
         def stop(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
@@ -92,6 +97,15 @@ def upgraded(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Iter
         yield Upgraded(folder, cluster, replace_nodes(folder, release, steps, extra_traffic), series, user, search)
     finally:
         cluster.close()
+
+
+def runs_postgres(release: Release) -> bool:
+    """Returns whether the release supports PostgreSQL, and PostgreSQL is installed."""
+    try:
+        find_installation()
+    except ValueError:
+        return False
+    return release.has_postgres
 
 
 def versions(cluster: OrreryCluster) -> dict[str, str]:
@@ -120,7 +134,12 @@ def metric_names(cluster: OrreryCluster) -> dict[str, set[str]]:
 def test_upgrade_keeps_data_and_availability(upgraded: Upgraded, release: Release) -> None:
     outcome = upgraded.outcome
     assert outcome.verdict == "yes", outcome
-    assert set(outcome.services) == {*release.services, *(["sqs"] if release.has_sqs else [])}
+    expected = set(release.services)
+    if release.has_sqs:
+        expected.add("sqs")
+    if runs_postgres(release):
+        expected.add("postgres")
+    assert set(outcome.services) == expected
     assert set(versions(upgraded.cluster).values()) == {VERSION}
     assert all(max(each.unserved_s.values()) < UNSERVED_S_MAX for each in outcome.episodes), outcome.episodes
 
