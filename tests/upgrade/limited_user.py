@@ -24,7 +24,7 @@ DENIED_PREFIX = "secret"
 ALLOWED = "allowed"
 DENIED = "denied"
 TIMEOUT_S = 30
-SERVICES_WITHOUT_NAMED_RESOURCES = ("gateway", "telemetry")
+SERVICES_WITHOUT_NAMED_RESOURCES = ("gateway", "telemetry", "postgres")
 
 
 class LimitedUser:
@@ -76,7 +76,8 @@ class LimitedUser:
                 try:
                     getattr(client, operation)(**parameters)
                 except ClientError as error:
-                    return DENIED if "AccessDenied" in error.response["Error"]["Code"] else str(error)
+                    code = error.response["Error"]["Code"]
+                    return DENIED if "AccessDenied" in code or code == "AuthorizationError" else str(error)
             return ALLOWED
 
         def put(endpoint: str, name: str) -> str:
@@ -116,6 +117,8 @@ class LimitedUser:
             "search": {"OpenSearch": lambda name: http("opensearch", "PUT", f"/{name}", {})},
             "documents": {"DynamoDB": create_table},
             "tables": {"Iceberg": lambda name: http("iceberg", "POST", "/v1/namespaces", {"namespace": [name]})},
+            "notifications": {"SNS": lambda name: aws("sns", "sns", "create_topic", Name=name)},
+            "postgres": {},  # PostgreSQL has its own roles.
         }
 
     def _http(self, endpoint: str, method: str, path: str, body: object) -> str:

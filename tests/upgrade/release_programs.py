@@ -38,6 +38,15 @@ CONFORMANCE_TESTS = (
     *("aws_endpoint", "dev_mode", "notifications", "postgres/test_drivers.py"),
 )
 """Paths under `tests/conformance`. A release runs those that it has."""
+OUTDATED_TESTS = {
+    "0.4": (
+        # It expects the words of an error message.
+        "tests/conformance/backup/test_backup_commands.py::test_last_backup_metric_survives_restart",
+        # It sends malformed requests without permission, and expects status 403 instead of 400.
+        "tests/conformance/users/test_s3.py::test_every_operation_denies_clients_without_grants",
+    )
+}
+"""The tests that pin how an invalid request fails. Release 0.5 has both with other expectations."""
 APPLICATION_TESTS = ("test_cart.py", "test_crawler.py", "test_notes.py", "test_systems.py", "test_thumbnails.py")
 """The tests of the example applications, under `tests/programs`."""
 PYTEST = (sys.executable, "-m", "pytest", "-q")
@@ -92,6 +101,7 @@ def run_sample_project(project: Path, command: Sequence[str | Path]) -> bool:
 def failed_parts(name: str, options: list[str]) -> list[str]:
     """Runs all programs of a release, and returns the parts that failed."""
     release = prepare(name)
+    options = [*options, *(f"--deselect={test}" for test in OUTDATED_TESTS.get(name, ()))]
     failed = []
     for folder, names in (("tests/conformance", CONFORMANCE_TESTS), ("tests/programs", APPLICATION_TESTS)):
         print(f"=== {name}: {folder}", flush=True)
