@@ -43,7 +43,7 @@ SECOND_FORMAT_TEMPLATE = TEMPLATE | {
         "analysis": ANALYSIS | {"analyzer": SECOND_FORMAT_ANALYZERS},
     }
 }
-TEXTS = ("generously dying skies", "a <b>TV</b> ale", "/usr/local/bin", ["general", "television set"])
+TEXTS = ("generously dying skies", "a <b>TV</b> ale sky", "/usr/local/bin", ["general", "television set"])
 DAYS = ("2024-01-31T23:00:00-02:00", 1_700_000_000_000, "2024-03-01T00:00:00UTC", ["2023-12-01", "2024-02-29"])
 DOCUMENTS = [
     {
