@@ -1,7 +1,9 @@
-"""Runs the commands of docs/first-hour.md and of the README's quick start, and checks the tutorial's output."""
+"""Runs the commands of the README and then those of docs/first-hour.md, and checks the tutorial's output."""
 
+import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import textwrap
@@ -74,9 +76,12 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
         pytest.skip(reason)
     if missing := [tool for tool in ("curl", "etcdctl", "redis-cli") if shutil.which(tool) is None]:
         pytest.skip(f"{', '.join(missing)} not found: apt-get install curl etcd-client redis-tools")
-    shell = Shell(tmp_path)
+    checkout = tmp_path / "my checkout"
+    checkout.mkdir()
+    shell = Shell(checkout)
     yield shell
-    shell.run("orrery down || true")
+    for cluster in checkout.rglob(".orrery"):
+        shell.run(f"orrery down --data-dir {shlex.quote(str(cluster))}")
 
 
 def code_blocks(text: str) -> list[str]:
@@ -93,7 +98,20 @@ def assert_shows(output: str, documented: str) -> None:
             assert any(re.fullmatch(pattern, each) for each in lines), f"the output has no line `{line}`"
 
 
-def test_tutorial_commands_print_the_documented_output(shell: Shell) -> None:
+def follow_readme(shell: Shell) -> None:
+    readme = (ROOT / "README.md").read_text()
+    assert code_blocks(readme)[0].startswith("make up")
+    shell.run(f"orrery up --detach --port-base {free_block()}")
+    quick_start = code_blocks(readme.partition("## Quick start")[2])[0]
+    rules, nodes = code_blocks(readme.partition("## Inject faults")[2])[:2]
+    skipped = (*INSTALLATION, "orrery chaos")  # The tutorial has a shorter chaos run.
+    commands = [line for line in f"{quick_start}\n{rules}\n{nodes}".splitlines() if line]
+    outputs = {command: shell.run(command) for command in commands if not command.startswith(skipped)}
+    assert "hello" in outputs["orrery broker consume greetings"].splitlines()
+    assert "redis:INCR*#1 drop-response" in outputs["orrery fault list"]
+
+
+def follow_tutorial(shell: Shell) -> None:
     page = (ROOT / "docs/first-hour.md").read_text()
     for old, new in {"--port-base 27000": f"--port-base {free_block()}", "--duration 15": "--duration 5"}.items():
         assert old in page
@@ -111,20 +129,8 @@ def test_tutorial_commands_print_the_documented_output(shell: Shell) -> None:
         assert_shows(output, documented)
 
 
-def test_quick_start_commands_succeed(shell: Shell) -> None:
-    readme = (ROOT / "README.md").read_text()
-    assert code_blocks(readme)[0].startswith("make up")
-    commands = code_blocks(readme.partition("## Quick start")[2])[0].splitlines()
-    shell.run(f"orrery up --detach --profile small --port-base {free_block()}")
-    outputs = [shell.run(command) for command in commands if command and not command.startswith(INSTALLATION)]
-    assert any("hello" in output.splitlines() for output in outputs)
-
-
-def test_the_fault_commands_of_the_readme_succeed(shell: Shell) -> None:
-    rules, nodes = code_blocks((ROOT / "README.md").read_text().partition("## Inject faults")[2])[:2]
-    shell.run(f"orrery up --detach --services kv,cache,objects --port-base {free_block()}")
-    outputs = {command: shell.run(command) for command in rules.splitlines()}
-    assert "redis:INCR*#1 drop-response" in outputs["orrery fault list"]
-    # The tutorial runs `orrery chaos`.
-    for command in (each for each in nodes.splitlines() if not each.startswith("orrery chaos")):
-        shell.run(command)
+def test_the_readme_and_then_the_tutorial_work_in_one_directory(shell: Shell) -> None:
+    follow_readme(shell)
+    follow_tutorial(shell)
+    nodes = json.loads(shell.run("cd .. && orrery status --json"))
+    assert {node["state"] for node in nodes} == {"running"}, "the tutorial has changed the README's cluster"
