@@ -41,7 +41,7 @@ OPERATOR_COMMANDS = ("users", "requests", "fault", "backup", "restore", "recover
 """The commands that read or change a cluster's data with its key, regardless of ORRERY_TOKEN."""
 READING_COMMANDS = ("env", "status", "logs")
 """The cluster commands that root runs as itself. It runs the others as the user who owns the cluster."""
-STOPPING_COMMANDS = ("down", "stop", "kill", "reset")
+SIGNALING_COMMANDS = ("down", "stop", "kill", "pause", "resume", "reset")
 """The cluster commands that also work if the cluster's owner cannot read root's installation of Orrery."""
 SERVICE_GROUP = "Use the services"
 GROUPS = {
@@ -168,8 +168,9 @@ def _load_cluster_command(command: str, data_dir: str, options: dict[str, object
 
         return partial(up_in_subdirectory, directory)
     function = getattr(import_module(f"orrery.{MODULES.get(command, 'commands')}"), command)
-    if command not in READING_COMMANDS:
-        directory.become_owner(imports_modules=command not in STOPPING_COMMANDS)
+    if command not in READING_COMMANDS and directory.other_owner():
+        import_module("runtime.real.keeper_process")  # The only module that SIGNALING_COMMANDS import later.
+        directory.become_owner(imports_modules=command not in SIGNALING_COMMANDS)
     return partial(function, directory)
 
 

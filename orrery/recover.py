@@ -38,6 +38,7 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     from runtime.terminal import Progress
 
     directory = ClusterDirectory(data_dir)
+    directory.become_owner()
     supervisor = Supervisor(directory)
     state = directory.require_state()
     spec = resolve_node(state, node).service

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -31,12 +32,18 @@ def is_process_suspended(pid: int) -> bool:
     return _read_state_and_start_time(pid)[0] == "T"
 
 
-def is_process_of_root(pid: int | None) -> bool:
-    """Returns whether a process runs as root. Without /proc, it returns False."""
+def is_process_of_root(pid: int | None, directory: Path) -> bool:
+    """Returns whether a process runs as root and has a file below `directory` open. Without /proc, it returns False."""
+    process = _PROC / str(pid)
     try:
-        return (_PROC / str(pid)).stat().st_uid == 0
+        descriptors = list((process / "fd").iterdir()) if process.stat().st_uid == 0 else []
     except OSError:
         return False
+    for descriptor in descriptors:
+        with suppress(OSError):  # The process has just closed it.
+            if descriptor.readlink().is_relative_to(directory):
+                return True
+    return False
 
 
 def _read_state_and_start_time(pid: int) -> tuple[str, str]:

@@ -237,8 +237,9 @@ class ClusterDirectory:
             return None
         if owner.uid == 0 or _owner_of_new_files(self.root) == owner.uid:
             return None
-        nodes = self.require_state().nodes.values()
-        runs_as_root = any(is_alive(node.pid, node.start) and is_process_of_root(node.pid) for node in nodes)
+        # Root may have started the cluster before a `chown -R`. The user can edit the IDs, so they prove nothing alone.
+        pids = [node.pid for node in self.require_state().nodes.values() if is_alive(node.pid, node.start)]
+        runs_as_root = any(is_process_of_root(pid, self.root.resolve()) for pid in pids)
         return None if runs_as_root else owner
 
     def become_owner(self, *, imports_modules: bool = True) -> None:

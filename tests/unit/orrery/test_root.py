@@ -11,7 +11,8 @@ import pytest
 
 from plugin.errors import OperatorError
 from plugin.local import accounts
-from plugin.local.state import ClusterDirectory, ClusterState
+from plugin.local.liveness import process_start_time
+from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from tests.unit.free_ports import free_block
 
 USER = 54321
@@ -66,3 +67,11 @@ def test_root_starts_nothing_from_an_installation_that_the_user_cannot_read(home
     monkeypatch.setattr(accounts, "__file__", str(tmp_path / "accounts.py"))
     with pytest.raises(OperatorError, match="run this command as that user"):
         directory.become_owner()
+
+
+def test_a_state_file_that_names_an_unrelated_process_of_root_is_still_the_users(home):
+    directory = ClusterDirectory(str(home))
+    node = NodeState("kv", "running", os.getpid(), process_start_time(os.getpid()))
+    directory.save(ClusterState("127.0.0.1", 20000, "small", "token", {"kv-1": node}))
+    os.chown(directory.state_file, USER, USER)
+    assert directory.other_owner().uid == USER

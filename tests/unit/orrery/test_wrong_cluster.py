@@ -144,10 +144,11 @@ def test_root_stops_its_own_processes_in_another_users_directory(cluster, monkey
     assert cluster.up("--profile", "small") == 0
     if os.geteuid() == 0:
         os.chown(cluster.directory.state_file, 10379, -1)
+        assert cluster.directory.other_owner() is None
     else:
         monkeypatch.setattr("plugin.local.state._owner_of_new_files", lambda _: 0)
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr("plugin.local.state.is_process_of_root", lambda _: True)
+        monkeypatch.setattr("plugin.local.state.is_process_of_root", lambda *_: True)
+        monkeypatch.setattr(os, "geteuid", lambda: 0)
     owner = cluster.directory.state_file.stat().st_uid
     assert cluster.run("down") == 0
     assert cluster.directory.state_file.stat().st_uid == owner
