@@ -14,6 +14,7 @@ LIST = Path(__file__).with_name("reserved_names.txt")
 VARIABLE_SOURCES = (
     "plugin/local/environment.py",
     "services/*/operations/environment.py",
+    "orrery/project/aws_files.py",
     "orrery/project/environment.py",
 )
 """The modules that set the variables of `orrery env` and `orrery run`, besides those in the services' specs."""
