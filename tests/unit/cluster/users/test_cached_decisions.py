@@ -39,6 +39,7 @@ class RepeatedCall:
     """The context of calls that share one header block."""
 
     principal = client_request = None
+    warning = ""
 
     def __init__(self, token: str) -> None:
         fields = (b"content-type", b"application/grpc"), (b"token", token.encode())
