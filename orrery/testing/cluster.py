@@ -237,8 +237,12 @@ class Cluster:
             self._read_log(False)
         self._after_reset()
 
+    @property
+    def _has_postgres(self) -> bool:
+        return any("postgres" in endpoints for endpoints in self.endpoints.values())
+
     def _after_reset(self) -> None:
-        if any("postgres" in endpoints for endpoints in self.endpoints.values()):
+        if self._has_postgres:
             discard_database_connections()
 
     def leader(self, service: str) -> str:

@@ -46,3 +46,11 @@ def discard_database_connections() -> None:
                 connection.close()
                 if getattr(connection, "pool", None):
                     connection.close_pool()
+
+
+def is_django_database_test(test_class: Any) -> bool:
+    """Returns whether the `setUpClass` of a class can leave a transaction or fixtures in PostgreSQL."""
+    django = sys.modules.get("django.test")
+    if django is None or test_class is None or not issubclass(test_class, django.TransactionTestCase):
+        return False
+    return any(connection.vendor == "postgresql" for connection in sys.modules["django.db"].connections.all())

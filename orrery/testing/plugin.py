@@ -155,7 +155,7 @@ def _prepare_orrery(request: pytest.FixtureRequest) -> Iterator[None]:
     is_ours = _takes_clean_orrery(request.node)
     with pytest.MonkeyPatch.context() as private:
         if is_ours:
-            _prepare_test(request.getfixturevalue("orrery_cluster"), request.session)
+            _prepare_test(request.getfixturevalue("orrery_cluster"), request)
         if is_ours or {"clean_orrery", "orrery_cluster"}.issubset(request.fixturenames):
             _set_variables(request.getfixturevalue("orrery_cluster"), private)
         yield
@@ -166,7 +166,7 @@ def clean_orrery(
     orrery_cluster: Cluster, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Cluster]:
     """The session's cluster after a reset, with the variables of `orrery env` set in os.environ."""
-    _prepare_test(orrery_cluster, request.session)
+    _prepare_test(orrery_cluster, request)
     # The test's own `monkeypatch` keeps the variables during the teardown of every fixture that uses it.
     _set_variables(orrery_cluster, monkeypatch)
     undo = monkeypatch.undo
@@ -199,9 +199,23 @@ def _is_own_fixture(item: pytest.Item, name: str) -> bool:
     return definition is None or _module_of(definition) == __name__
 
 
-def _prepare_test(cluster: Cluster, session: pytest.Session) -> None:
+def _prepare_test(cluster: Cluster, request: pytest.FixtureRequest) -> None:
+    from orrery.testing.connections import is_django_database_test
+
+    session = request.session
+    if session.stash.get(_IS_PREPARED, False):
+        return
+    # A reset would end the transaction in which Django keeps the data of a test class.
+    repeats_class_setup = is_django_database_test(request.cls) and cluster._has_postgres
+    if repeats_class_setup:
+        request.cls.tearDownClass()
+        request.cls.doClassCleanups()
     _reset_if_used(cluster, session)
     session.stash[_IS_PREPARED] = True
+    if repeats_class_setup:
+        if _SESSION_FIXTURES in session.stash:
+            session.stash[_SESSION_FIXTURES].before_use()
+        request.cls.setUpClass()
 
 
 def _reset_if_used(cluster: Cluster, session: pytest.Session) -> None:

@@ -78,7 +78,8 @@ class SessionData:
         state = self._directory.require_state()
         services = set(state.services if saves_all else with_stored_dependencies(written))
         if used := services & self._used:
-            cause = f"earlier tests may have used {', '.join(sorted(used))}; make that fixture autouse"
+            names = ", ".join(sorted(used))
+            cause = f"it ran after tests or fixtures that may have used {names}; make that fixture autouse"
         elif not self._save(state, services):
             cause = "it cannot be copied, for example because of an unlogged table or a tablespace"
         else:

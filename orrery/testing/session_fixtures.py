@@ -5,8 +5,10 @@ This module is also part of the package in clients/pytest, so it must run on Pyt
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -62,7 +64,7 @@ class SessionFixtures:
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_call(self) -> Iterator[None]:
-        self._before_use()
+        self.before_use()
         yield
 
     @pytest.hookimpl(tryfirst=True)
@@ -82,7 +84,7 @@ class SessionFixtures:
             request.addfinalizer(self._begin)
             return
         if fixturedef.scope != "session" and _may_use_cluster(fixturedef):
-            self._before_use()
+            self.before_use()
         yield
         if self._depth:  # A session fixture may just have started the cluster.
             self._watch()
@@ -121,26 +123,49 @@ class SessionFixtures:
         if not self._request(cluster, "end_session_fixture"):
             self._is_unused = False
 
-    def _before_use(self) -> None:
-        """Starts to record the requests if a test without a reset may set up a session fixture."""
+    def before_use(self) -> None:
+        """Starts to record the requests if a session fixture may be set up before the next reset.
+
+        Recording starts all services, which would make the resets of other tests several times slower.
+        """
         if not self._is_unused or self._item is None:
             return
-        if self._next_item is not None and not all(map(self._takes_reset, (self._item, self._next_item))):
-            cluster = self._find_cluster()
-            if cluster is not None:
-                self._request(cluster, "record_requests")
+        if self._next_item is not None:
+            have_resets = self._takes_reset(self._item) and self._takes_reset(self._next_item)
+            if not have_resets or _requests_fixtures_dynamically(self._item):
+                cluster = self._find_cluster()
+                if cluster is not None:
+                    self._request(cluster, "record_requests")
         self._is_unused = False
+
+
+def _requests_fixtures_dynamically(item: pytest.Item) -> bool:
+    """Returns whether a test, or one of the application's fixtures that it takes, calls `getfixturevalue`."""
+    functions = [getattr(item, "function", None)]
+    if info := getattr(item, "_fixtureinfo", None):  # pytest has no public interface for this.
+        definitions = chain.from_iterable(info.name2fixturedefs.values())
+        functions += [each.func for each in definitions if _belongs_to_application(each)]
+    codes = (getattr(inspect.unwrap(function), "__code__", None) for function in functions if function)
+    return any(map(_calls_getfixturevalue, codes))
+
+
+def _calls_getfixturevalue(code: object) -> bool:
+    if not inspect.iscode(code):
+        return False
+    return "getfixturevalue" in code.co_names or any(map(_calls_getfixturevalue, code.co_consts))
 
 
 def _may_use_cluster(definition: pytest.FixtureDef[Any]) -> bool:
     """Returns False for most fixtures of pytest, Orrery and installed plugins. `setup_class` belongs to its class."""
-    name = _module_of(definition)
-    if "setup" in definition.argname.lower():
+    if "setup" in definition.argname.lower() or _belongs_to_application(definition):
         return True
-    if name.startswith(_OWN_MODULES):
-        return False
+    return "orrery_cluster" in definition.argnames and not _module_of(definition).startswith(_OWN_MODULES)
+
+
+def _belongs_to_application(definition: pytest.FixtureDef[Any]) -> bool:
+    name = _module_of(definition)
     is_installed = "-packages/" in str(getattr(sys.modules.get(name), "__file__", ""))
-    return not is_installed or "orrery_cluster" in definition.argnames
+    return not is_installed and not name.startswith(_OWN_MODULES)
 
 
 def _module_of(definition: pytest.FixtureDef[Any]) -> str:

@@ -40,10 +40,21 @@ INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
 DJANGO_TESTS = """
 import pytest
 from django.contrib.auth.models import Group
+from django.test import TestCase, TransactionTestCase
 def test_before_the_database_exists(clean_orrery): pass
 def test_without_reset(db): assert Group.objects.count() == 0
 @pytest.mark.parametrize("attempt", range(2))
 def test_with_reset(db, clean_orrery, attempt): assert Group.objects.create(name="staff").id == 1
+@pytest.mark.usefixtures("clean_orrery")
+class TestClassData(TestCase):
+    @classmethod
+    def setUpTestData(cls): cls.group = Group.objects.create(name="staff")
+    def test_first(self): assert Group.objects.get() == self.group and Group.objects.create(name="new").id == 2
+    test_second = test_first
+@pytest.mark.usefixtures("clean_orrery")
+class TestFixtureFile(TransactionTestCase):
+    fixtures = ["groups.json"]
+    def test_it(self): assert Group.objects.get().name == "staff"
 """
 SQLALCHEMY_TESTS = """
 import pytest, sqlalchemy
@@ -134,11 +145,12 @@ def test_pytest_djangos_database_and_a_default_pool_of_sqlalchemy_survive_a_rese
     python = create_environment(tmp_path / "venv", wheel, "django", "pytest-django", "sqlalchemy", "psycopg[binary]")
     (tmp_path / "orrery.toml").write_text('services = ["postgres", "redis"]')
     (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
+    (tmp_path / "groups.json").write_text('[{"model": "auth.group", "fields": {"name": "staff"}}]')
     (tmp_path / "test_django.py").write_text(DJANGO_TESTS)
     (tmp_path / "test_sqlalchemy.py").write_text(SQLALCHEMY_TESTS)
     orrery = Path(sys.executable).with_name("orrery")
     command = (orrery, "run", "--", python, "-m", "pytest", "-q", "--ds=settings")
-    assert "7 passed" in run(*command, "test_django.py", "test_sqlalchemy.py", cwd=tmp_path, ORRERY_COMMAND=str(orrery))
+    assert "10 passed" in run(*command, cwd=tmp_path, ORRERY_COMMAND=str(orrery))
 
 
 @pytest.mark.skipif(not shutil.which("micromamba"), reason="micromamba not found: Python 3.8 is not tested")

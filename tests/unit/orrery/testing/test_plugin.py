@@ -194,7 +194,22 @@ def test_last(too_late, clean_orrery):
 def test_a_reset_keeps_what_session_fixtures_wrote_and_nothing_else(run):
     output = run(SESSION_TESTS, *PYTEST, "-rP")
     assert "5 passed" in output
-    assert "each reset deletes what a session fixture wrote to cache: earlier tests may have used cache" in output
+    assert "each reset deletes what a session fixture wrote to cache: it ran after tests or fixtures" in output
+
+
+@pytest.mark.slow
+def test_a_reset_keeps_the_data_of_a_session_fixture_that_a_function_fixture_requests(run):
+    tests = """
+import pytest
+from application import command
+@pytest.fixture(scope="session")
+def counter(orrery_cluster): command(orrery_cluster.env["REDIS_URL"], "SET counter 100")
+@pytest.fixture
+def backend(clean_orrery, request): request.getfixturevalue("counter")
+@pytest.mark.parametrize("attempt", range(2))
+def test_it(backend, clean_orrery, attempt): assert command(clean_orrery.env["REDIS_URL"], "INCR counter") == ":101"
+"""
+    assert "2 passed" in run(tests, *PYTEST)
 
 
 @pytest.mark.slow
