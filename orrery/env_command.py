@@ -3,15 +3,13 @@
 import json
 import os
 import shlex
-from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, all_services
 from orrery.aws_overrides import AWS_OVERRIDES
 from orrery.project.binding import project_of_cluster
-from orrery.project.database_url import warn_about_database_url
 from orrery.project.environment import application_variables, omitted_variables
-from orrery.project.file import Project
-from plugin.local.discovery import PROJECT_FILE
+from orrery.project.overridden_tests import warn_about_overridden_tests
+from orrery.testing.command import RUN_MARKER
 from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
 from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory
@@ -33,16 +31,22 @@ def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
         if os.environ.get(name, "") not in ("", "allow", "prefer", "disable") and name not in found:
             print_error(f"{name} is set, so PostgreSQL clients may not use this cluster; run `unset {name}`")
     project = project_of_cluster(directory)
-    warn_about_database_url(project or Project(Path(PROJECT_FILE), ""), state.services)
     console_url = found.get(CONSOLE_VARIABLE)
     found = application_variables(directory, state, project, found)
+    if not (directory.root / RUN_MARKER).exists():
+        warn_about_overridden_tests(project, found)
+    unset = []
+    if project is not None and not as_json:
+        unset = [name for name in project.unset if name in os.environ and name not in found]
     printable = {variable.name for name in all_services() for variable in SERVICES[name].environment}
-    missing = {*printable, "AWS_ENDPOINT_URL", *omitted_variables(project, found)} - found.keys()
+    missing = {*printable, "AWS_ENDPOINT_URL", *omitted_variables(project, found)} - {*found, *unset}
     if stale := " ".join(sorted(name for name in missing if ":" in os.environ.get(name, ""))):
         print_error(f"warning: these variables keep the addresses of other servers: {stale}")
     if as_json:
         print(json.dumps(found, indent=2))
         return 0
+    for name in unset:
+        print(f"unset {name}")
     for name, value in found.items():
         # A path can contain spaces. `#` starts a comment only at the beginning of a word.
         is_console = name == CONSOLE_VARIABLE and value == console_url

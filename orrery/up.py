@@ -4,7 +4,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from types import FrameType
 from typing import Literal
 
@@ -13,8 +13,10 @@ from orrery.dev_mode import require_insecure_for_dev_mode
 from orrery.owned_files import find_conflicts, hide_from_git
 from orrery.port_ranges import reserve_ports
 from orrery.project.binding import load_record, project_for_start, record_new_cluster
+from orrery.project.environment import application_variables
 from orrery.project.file import Project
 from orrery.project.options import combine_options, parse_ports_option, require_safe_host
+from orrery.project.overridden_tests import warn_about_overridden_tests
 from orrery.project.port_guard import reject_other_servers
 from orrery.project.seed import apply_create
 from orrery.rolling import rolling_restart
@@ -25,6 +27,7 @@ from orrery.status import StatusReport, collect_status
 from orrery.summary import StartProgress, format_summary
 from orrery.supervisor import POLL_S, NodeFailed, Supervisor
 from plugin.errors import OperatorError
+from plugin.local.environment import client_variables_with_secrets
 from plugin.local.state import ClusterDirectory, ClusterState
 from plugin.resources import PartlyAppliedError
 from runtime.terminal import colourize, print_error
@@ -133,6 +136,7 @@ def up(
             found = wait_until_registered(directory, state, REGISTERED_S_MAX if started or restarted else 0.0)
             if project is not None:
                 _apply_create(supervisor, state, project, keeps_running=detach or bool(running))
+                _check_variables(directory, state, project)
             print(
                 format_summary(directory, state, found, console, f"The cluster in {directory.root} {headline}"),
                 flush=True,
@@ -210,6 +214,13 @@ def _apply_create(supervisor: Supervisor, state: ClusterState, project: Project,
         if isinstance(error.__cause__, PartlyAppliedError):
             advice = "The file may be partly applied, so run `orrery reset`, which deletes all data, and `orrery up`."
         raise OperatorError(f"{error}\nThe cluster {outcome}. {advice}") from error
+
+
+def _check_variables(directory: ClusterDirectory, state: ClusterState, project: Project) -> None:
+    """Warns if the variables of `orrery env` would make the tests use this cluster's development data."""
+    with suppress(OperatorError):  # The commands that need an invalid value of `[env]` report it.
+        cluster = client_variables_with_secrets(directory, state)
+        warn_about_overridden_tests(project, application_variables(directory, state, project, cluster))
 
 
 def _start_console(supervisor: Supervisor, state: ClusterState) -> str:

@@ -6,10 +6,9 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from orrery.init.compose import ComposeProject, read_compose
+from orrery.init.database_choice import keep_database_choice
 from orrery.init.draft import Replacement, to_template
 from orrery.init.plan import Plan, make_plan
-from orrery.init.postgres import SERVICE
-from orrery.project.database_url import DATABASE_VARIABLES, describe_override
 from orrery.project.file import parse_project, validate_resources
 from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_FILE
@@ -56,6 +55,7 @@ def run(compose_files: list[str], prints: bool) -> int:
     if compose_files:
         project = read_compose([Path(each) for each in compose_files], os.environ)
         plan = make_plan(project)
+        keep_database_choice(plan.total)
         report = "\n".join(map(escape_unprintable, _report_lines(project, plan)))
         if not plan.total.services:
             raise OperatorError(f"Orrery replaces none of the containers, so no file was written.\n{report}")
@@ -90,8 +90,8 @@ def format_project(total: Replacement) -> str:
     """Returns the text of the project file, with paths relative to the working directory."""
     ports = {name: numbers[0] if len(numbers) == 1 else numbers or False for name, numbers in total.ports.items()}
     options = {"services": total.services, "profile": total.profile, "dev": True, "ports": ports or "standard"}
-    if unset := _unset_variables(total):
-        options["unset"] = unset
+    if total.unset:
+        options["unset"] = total.unset
     create: dict[str, object] = {
         kind: [{"name": name, **each} if each else name for name, each in named.items()]
         for kind, named in total.resources.items()
@@ -123,21 +123,6 @@ def _report_lines(project: ComposeProject, plan: Plan) -> Iterator[str]:
         what = "built from source" if container.is_built else container.image.partition("@")[0]
         yield f"  {name:<{width}}  {': '.join(filter(None, (what, reason)))}"
     yield from (f"Note: {note}" for note in plan.total.notes)
-    if unset := _unset_variables(plan.total):
-        yield (
-            f"Note: `unset` lists {', '.join(unset)}, which would override the application's choice of database; "
-            "remove a name if the application needs Orrery's value"
-        )
-    url = plan.total.environment.get("DATABASE_URL")
-    if url and (problem := describe_override(Path(), url)):
-        yield f"Note: {problem}"
-
-
-def _unset_variables(total: Replacement) -> list[str]:
-    """Returns the cluster's variables that name a database, except those that the application has in compose."""
-    if SERVICE not in total.services:
-        return []
-    return [name for name in DATABASE_VARIABLES if name not in total.environment]
 
 
 def _describe(part: Replacement) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 
-from orrery.init.variables import interpolate, parse_env_file, parse_raw_env_file
+from orrery.project.env_file import interpolate, parse_env_file, parse_raw_env_file
 from plugin.errors import OperatorError
 from runtime.real.text_file import decode_text, read_bytes_blocking
 from runtime.yaml_nodes import FILE_BYTES_MAX, LineError, Node, read_document

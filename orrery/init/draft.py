@@ -41,6 +41,7 @@ class Replacement:
     """The container's variables and keys that are not omissions, although the result does not have their values."""
     init: list[Path] = field(default_factory=list)
     environment: dict[str, str] = field(default_factory=dict)
+    unset: list[str] = field(default_factory=list)
     settings: dict[str, Value] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     """The differences from the container that the user should know."""

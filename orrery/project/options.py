@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from cluster.deployment.catalog import SERVICES, default_services, implied_settings, service_name
 from net.http.address import is_wildcard_address
 from orrery import layout
-from orrery.project.database_url import warn_about_database_url
 from orrery.project.environment import require_defined_variables
 from orrery.project.file import Project, setting_with_service_name, validate_resources
 from orrery.project.init_scripts import find_init_entries
@@ -90,7 +89,6 @@ def check_project(project: Project) -> None:
     validate_resources(project)
     find_init_entries(project)
     require_defined_variables(project)
-    warn_about_database_url(project, project.services or ())
 
 
 def parse_ports_option(value: str | dict[str, object] | None) -> PortChoice | None:

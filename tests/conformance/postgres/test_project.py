@@ -141,6 +141,23 @@ def test_unset_variables_reach_the_application_from_neither_the_cluster_nor_the_
     assert not re.search(r"(?m)^(export )?DATABASE_URL=", done.stdout)
 
 
+def test_the_remedy_for_an_overridden_test_database_also_clears_the_shell(tmp_path, orrery, monkeypatch):
+    project = 'services = ["redis"]\nprofile = "small"\nports = "auto"\n'
+    (tmp_path / "orrery.toml").write_text(project)
+    (tmp_path / ".env.test").write_text("REDIS_URL=redis://localhost/1")
+    remedy = 'unset = ["REDIS_URL"]'
+    assert remedy in orrery(*UP).stderr
+    assert remedy in orrery("env").stderr
+    (tmp_path / "orrery.toml").write_text(project + remedy)
+    monkeypatch.delenv("REDIS_URL", raising=False)
+    assert "REDIS_URL" not in orrery("env").stdout
+    monkeypatch.setenv("REDIS_URL", "redis://localhost:6379")
+    done = orrery("env")
+    assert "unset REDIS_URL" in done.stdout.splitlines()
+    assert "REDIS_URL" not in done.stderr
+    assert "REDIS_URL" not in json.loads(orrery("env", "--json").stdout)
+
+
 def test_a_later_start_neither_unlocks_a_role_nor_runs_a_users_function(tmp_path, orrery):
     write_project(tmp_path, {"a.sql": b"SELECT 1"})
     assert orrery(*UP).returncode == 0

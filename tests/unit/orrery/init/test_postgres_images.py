@@ -56,10 +56,20 @@ def test_the_application_gets_only_its_own_variables_that_name_a_database(variab
     assert {name: value for name, value in project["env"].items() if name in names} == kept
 
 
+def test_the_variables_with_which_the_tests_choose_another_database_are_not_exported(capsys):
+    write(".env.test", "DB_HOST=other\nDATABASE_URL=postgres://localhost/test\nREDIS_URL=redis://localhost:6379/1\n")
+    write("phpunit.xml", '<phpunit><php><env name="DB_DATABASE" value="testing"/></php></phpunit>')
+    variables = {"DATABASE_URL": "postgres://db/shop", "DB_HOST": "db", "DB_DATABASE": "shop"}
+    project = convert(server() + "  cache: {image: redis}\n" + application(variables))
+    assert list(project["env"]) == ["DB_HOST"]
+    assert {"DATABASE_URL", "DB_DATABASE", "REDIS_URL"} <= set(project["unset"])
+    assert "DB_DATABASE, which would override phpunit.xml" in capsys.readouterr().out
+
+
 def test_a_copied_url_that_overrides_the_database_of_the_tests_gets_a_note(capsys):
-    write(".env.test", "A=1\nexport DATABASE_URL=postgres://localhost/test\n")
+    write("config/database.yml", "test:\n  database: shop_test\n")
     convert(server() + application({"DATABASE_URL": "postgres://db/shop"}))
-    assert "Note: DATABASE_URL overrides .env.test" in capsys.readouterr().out
+    assert "Note: DATABASE_URL overrides config/database.yml" in capsys.readouterr().out
 
 
 def test_bitnamis_variables_and_a_secret(capsys):

@@ -8,6 +8,7 @@ from orrery.project.environment import local_ports, require_defined_variables
 from orrery.project.file import parse_project
 from orrery.project.inherited import without_redirections
 from orrery.project.options import check_project
+from orrery.project.overridden_tests import describe_overrides
 from orrery.project.port_guard import reject_other_servers
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory, ClusterState
@@ -79,30 +80,46 @@ def test_tests_do_not_start_while_another_server_has_the_port(tmp_path):
 
 
 RAILS = "default: &default\n  adapter: postgresql\ntest:\n  <<: *default\n\n  {}\nproduction:\n  url: other\n"
-SHOP_URL = '[env]\nDATABASE_URL = "postgres://localhost/shop"'
+PHPUNIT = '<?xml version="1.0" encoding="UTF-8"?>\n<phpunit><php>{}</php></phpunit>'
+VARIABLES = {
+    "DATABASE_URL": "postgresql://user:secret@127.0.0.1:15432/shop?sslmode=disable",
+    "DB_DATABASE": "shop",
+    "DB_HOST": "127.0.0.1",
+    "REDIS_URL": "redis://127.0.0.1:16379",
+}
 
 
 @pytest.mark.parametrize(
-    ("lines", "name", "content", "warns"),
+    ("name", "content", "variable"),
     [
-        ("", "config/database.yml", RAILS.format("database: shop_test"), True),
-        ("", "backend/config/database.yml", RAILS.format("database: shop_test").replace("\n", "\r\n"), True),
-        ("", "config/database.yml", RAILS.format("url: <%= ENV['DATABASE_URL'] %>"), True),
-        ("", "config/database.yml", RAILS.format("url: <%= ENV['TEST_DATABASE_URL'] %>"), False),
-        ('unset = ["DATABASE_URL"]', "config/database.yml", RAILS.format("database: shop_test"), False),
-        (SHOP_URL, "config/database.yml", RAILS.format("database: shop_test"), True),
-        (SHOP_URL.replace("/shop", ""), "config/database.yml", RAILS.format("database: shop_test"), False),
-        ("", "config/database.php", "'url' => env('DATABASE_URL'),", True),
-        ("", ".test.env", "DATABASE_URL = x", True),
-        (SHOP_URL, ".env.test", "DATABASE_URL=postgres://localhost/shop", False),
-        ("", ".env.test", "# DATABASE_URL=x\nOLD_DATABASE_URL=x", False),
+        ("config/database.yml", RAILS.format("database: shop_test"), "DATABASE_URL"),
+        ("backend/config/database.yml", RAILS.format("database: shop_test").replace("\n", "\r\n"), "DATABASE_URL"),
+        ("config/database.yml", RAILS.format("url: <%= ENV['DATABASE_URL'] %>"), "DATABASE_URL"),
+        ("config/database.yml", RAILS.format("url: <%= ENV['TEST_DATABASE_URL'] %>"), None),
+        ("config/database.php", "'url' => env('DATABASE_URL'),", "DATABASE_URL"),
+        ("phpunit.xml.dist", PHPUNIT.format('<env name="DB_DATABASE" value="testing"/>'), "DB_DATABASE"),
+        ("phpunit.xml", PHPUNIT.format('<!-- <env name="DB_DATABASE" value="testing"/> -->'), None),
+        (".test.env", "DATABASE_URL = sqlite://", "DATABASE_URL"),
+        (".env.testing", "export DB_DATABASE='testing'", "DB_DATABASE"),
+        (".env.test", "REDIS_URL=redis://localhost:6379/1", "REDIS_URL"),
+        (".env.test", "REDIS_URL=redis://localhost:6380", "REDIS_URL"),
+        (".env.test", "REDIS_URL=redis://localhost:6379/0\nDATABASE_URL=postgres://localhost/shop", None),
+        (".env.test", "# DATABASE_URL=x\nOLD_DATABASE_URL=x\nDB_HOST=localhost\nDB_DATABASE=shop", None),
     ],
 )
-def test_a_url_that_overrides_the_database_of_the_tests_gets_a_warning(lines, name, content, warns, tmp_path, capsys):
+def test_a_variable_that_overrides_the_database_of_the_tests_is_reported(name, content, variable, tmp_path):
     (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / name).write_bytes(content.encode())
-    check_project(parse_project(f'services = ["postgres"]\n{lines}', tmp_path / "orrery.toml"))
-    assert (f"DATABASE_URL overrides {name}" in capsys.readouterr().err) == warns
+    project = parse_project("", tmp_path / "orrery.toml")
+    cause = describe_overrides(project, VARIABLES).partition(",")[0]
+    assert cause == (f"{variable} overrides {name}" if variable else "")
+    assert describe_overrides(project, {}) == ""
+
+
+def test_a_url_without_a_database_leaves_the_choice_to_rails(tmp_path):
+    (tmp_path / "config").mkdir()
+    (tmp_path / "config/database.yml").write_text(RAILS.format("database: shop_test"))
+    assert describe_overrides(parse_project("", tmp_path / "orrery.toml"), {"DATABASE_URL": "postgres://db"}) == ""
 
 
 def test_a_variable_can_be_named_unset():

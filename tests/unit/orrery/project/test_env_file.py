@@ -2,7 +2,7 @@
 
 import pytest
 
-from orrery.init.variables import interpolate, parse_env_file
+from orrery.project.env_file import interpolate, parse_env_file
 
 
 @pytest.mark.parametrize(

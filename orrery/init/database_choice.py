@@ -1,0 +1,34 @@
+"""Withholds the variables that would change the database of an application or of its tests."""
+
+from pathlib import Path
+
+from orrery.init.draft import Replacement
+from orrery.init.postgres import SERVICE
+from orrery.project.file import Project
+from orrery.project.overridden_tests import DATABASE_VARIABLES, describe_overrides, find_overridden_assignments
+from orrery.standard_ports import DEFAULT_PORTS
+from plugin.local.discovery import PROJECT_FILE
+
+
+def keep_database_choice(total: Replacement) -> None:
+    """Lists these variables in `unset`, removes them from `[env]`, and adds notes."""
+    if SERVICE in total.services:
+        total.unset = [name for name in DATABASE_VARIABLES if name not in total.environment]
+    if total.unset:
+        total.notes.append(
+            f"`unset` lists {', '.join(total.unset)}, which would override the application's choice of database; "
+            "remove a name if the application needs Orrery's value"
+        )
+    variables = dict(total.environment)
+    if "redis" in total.services:
+        ports = total.ports.get("redis") or [DEFAULT_PORTS["redis"]]
+        variables.setdefault("REDIS_URL", f"redis://localhost:{ports[0]}")
+    for name, file in find_overridden_assignments(Path(), variables).items():
+        total.environment.pop(name, None)
+        total.unset.append(name)
+        total.notes.append(
+            f"`unset` lists {name}, which would override {file}; set its development value in a file such as .env"
+        )
+    project = Project(Path(PROJECT_FILE), "", unset=total.unset, env=total.environment)
+    if problem := describe_overrides(project, total.environment):
+        total.notes.append(problem)
