@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
 from types import CodeType, FrameType
 from typing import TypeVar
@@ -69,7 +70,18 @@ def _finish(thread: int, step: _Step) -> None:
     with _lock:
         _steps.pop(thread, None)
         if step.was_interrupted:
-            _set_pending_exception(thread, None)
+            _receive_pending_interruption(thread)
+
+
+def _receive_pending_interruption(thread: int) -> None:
+    """Ensures that the calling thread has no pending interruption.
+
+    Cancelling it would leave Python 3.11 checking for exceptions at every call, and looping forever in a traced one.
+    """
+    with suppress(_Interrupted):
+        _interrupt(thread)
+        while True:
+            pass
 
 
 def interrupt_overdue_steps() -> None:
@@ -91,7 +103,7 @@ def interrupt_overdue_steps() -> None:
                 step.overdue_pulses, is_own_step_due = 0, True
             else:
                 step.overdue_pulses, step.was_interrupted = 0, True
-                _set_pending_exception(thread, _Interrupted)
+                _interrupt(thread)
     if is_own_step_due:
         raise _Interrupted
 
@@ -104,7 +116,7 @@ def _must_finish(frame: FrameType | None) -> bool:
     return False
 
 
-def _set_pending_exception(thread: int, exception: type[BaseException] | None) -> None:
+def _interrupt(thread: int) -> None:
     import ctypes  # Imported lazily: it costs a megabyte.
 
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), exception and ctypes.py_object(exception))
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(_Interrupted))

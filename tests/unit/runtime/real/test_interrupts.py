@@ -1,6 +1,8 @@
 """Tests that steps are interrupted after their limits, in any thread, and that nothing else is."""
 
 import importlib
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
@@ -69,3 +71,26 @@ def test_an_interruption_never_reaches_the_code_after_its_step():
             interrupt_overdue_steps()
             assert isinstance(future.exception(), TimeoutError | None)
             assert pool.submit(lambda: sum(each for each in range(100))).result() == 4950
+
+
+TRACED_AFTER_INTERRUPTION = """
+import sys
+from concurrent.futures import ThreadPoolExecutor, wait
+from runtime.real import interrupts
+
+def spin():
+    while True:
+        pass
+
+with ThreadPoolExecutor(1) as pool:
+    future = pool.submit(interrupts.run_interruptibly, spin, 0, TimeoutError)
+    while not wait([future], 0.001).done:
+        interrupts.interrupt_overdue_steps()
+sys.settrace(lambda *_: None)
+print((lambda: type(future.exception()).__name__)())
+"""
+
+
+def test_a_debugger_can_trace_calls_after_an_interruption():
+    command = [sys.executable, "-c", TRACED_AFTER_INTERRUPTION]
+    assert subprocess.run(command, capture_output=True, text=True, timeout=30).stdout == "TimeoutError\n"
