@@ -103,13 +103,13 @@ async def test_lone_new_member_reports_missing_join_quorum(tmp_path: Path) -> No
     stop = StopSignal()
     serving = asyncio.create_task(run(KvService, config, stop))
     try:
-        checks: list[dict[str, Any]] = []
+        checks: dict[str, Any] = {}
         async with asyncio.timeout(READY_S_MAX):
-            while not checks:  # it reports only startup until the log is read
+            while "takes part" not in checks or "started" in checks:  # "started" is listed until the start has ended.
                 status, ready = await first_response(f"{admin}/readyz?format=json")
                 assert status == 503
-                checks = [check for check in ready["checks"] if check["name"] == "takes part"]
-        (check,) = checks
+                checks = {check["name"]: check for check in ready["checks"]}
+        check = checks["takes part"]
         assert not check["ok"]
         assert "0 of 2 responded, 2 required" in check["detail"]
         assert (await asyncio.to_thread(get, f"{admin}/info"))[1]["role"] == "joining"
