@@ -1,7 +1,7 @@
 """Runs the examples, documented commands and client tests of releases against today's code: `make release-programs`.
 
 Each release's own tests run in a checkout of that release, in which the `orrery` command and the client library are
-today's. Its sample projects run with today's pytest plugin. Options after the releases are passed to pytest.
+today's. Its sample projects run with today's pytest plugin. Other arguments are passed to pytest.
 """
 
 import argparse
@@ -117,17 +117,18 @@ def failed_parts(name: str, options: list[str]) -> list[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.upgrade.release_programs", description=__doc__)
-    parser.add_argument("releases", nargs="*", default=RELEASES, metavar="RELEASE", help="a release number or commit")
+    parser.add_argument("--from", dest="release", help=f"a release number or commit (default: {', '.join(RELEASES)})")
     arguments, options = parser.parse_known_args()
+    releases = [arguments.release] if arguments.release else RELEASES
     os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
     failed = []
-    for name in arguments.releases:
+    for name in releases:
         if reason := release_skip_reason(name):
             sys.exit(reason)
         failed += failed_parts(name, options)
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
-    print(f"The programs of {' and '.join(arguments.releases)} pass.")
+    print(f"The programs of {' and '.join(releases)} pass.")
 
 
 if __name__ == "__main__":
