@@ -121,8 +121,12 @@ class _Parser:
             if clauses and clauses[-1][0] != "-" and (is_and or (is_or and default_and)):
                 clauses[-1] = ("+" if is_and else "", clauses[-1][1])
             required = not is_or if default_and else modifier == "+" or is_and
-            if query is not None:
-                clauses.append(("-" if is_negated else "+" if required else "", query))
+            if query is None:
+                continue
+            if is_negated:
+                clauses.append(("-", query))
+            else:
+                clauses.append(("+" if required else "", query))
         if not clauses:
             return None
         must, should, must_not = (tuple(each for own, each in clauses if own == sign) for sign in ("+", "", "-"))
