@@ -298,3 +298,4 @@ async def test_with_immediate_delivery_a_write_waits_for_its_event_for_a_limited
             assert len(sender.received) == (0 if is_queue_deleted else count)
     finally:
         task.cancel()
+        await asyncio.wait([task])
