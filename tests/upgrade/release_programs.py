@@ -32,7 +32,7 @@ CONFORMANCE_TESTS = (
         "registry_dns/test_cluster.py",
     ),
     *("kafka/test_clients.py", "kafka/test_kcat.py", "sqs", "s3/test_commands.py", "s3/test_libraries.py"),
-    *("cache/test_any_node.py", "cache/test_differential.py", "cache/test_failover.py"),
+    *("cache/test_any_node.py", "cache/differential", "cache/test_failover.py"),
     *("gateway/test_apis.py", "gateway/test_gateway.py", "documents", "scheduler", "tables/test_pyiceberg.py"),
     *("telemetry/test_exporters.py", "telemetry/test_traces_and_logs.py", "users", "secure"),
     *("aws_endpoint", "dev_mode", "notifications", "postgres/test_drivers.py"),
