@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from orrery.init.draft import Replacement
+from orrery.init.draft import Replacement, to_template
 from orrery.init.postgres import SERVICE
 from orrery.project.file import Project
 from orrery.project.overridden_tests import DATABASE_VARIABLES, describe_overrides, find_overridden_assignments
@@ -26,8 +26,10 @@ def keep_database_choice(total: Replacement) -> None:
     for name, file in find_overridden_assignments(Path(), variables).items():
         total.environment.pop(name, None)
         total.unset.append(name)
+        total.notes = [note for note in total.notes if not note.startswith(f"the value of {name} ")]
         total.notes.append(
-            f"`unset` lists {name}, which would override {file}; set its development value in a file such as .env"
+            f"`unset` lists {name}, which would override {file}; "
+            f"for development, set it to {to_template(variables[name])} in a file such as .env"
         )
     project = Project(Path(PROJECT_FILE), "", unset=total.unset, env=total.environment)
     if problem := describe_overrides(project, total.environment):

@@ -6,6 +6,7 @@ Most loaders of `.env` files, and PHPUnit, keep a variable that is already set.
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -22,6 +23,9 @@ _DATA_NAME = re.compile(r"(?:DB|DATABASE|BUCKET)(?:_?NAME)?$", re.IGNORECASE)
 _DATABASE_URL = re.compile(
     r"(?:jdbc:)?(?P<scheme>postg|redis)[\w+]*+://[^/?]*?(?::(?P<port>[0-9]++))?(?:/(?P<database>[^?]*+))?(?:\?.*+)?"
 )
+_PORT_NAME = re.compile(r"(?:DB|DATABASE|PG|POSTGRES|REDIS)_?PORT$")
+_SCHEMA = re.compile(r"[?&](?:schema|currentSchema)=([^&]*+)")
+_TEMPLATE_SUFFIXES = (".example", ".sample", ".template")
 _DEFAULT_PORTS = (None, "5432", "6379")
 _PREFERRED_URLS = (
     # Rails merges the URL over every environment that has no `url` of its own.
@@ -70,6 +74,10 @@ def find_overridden_assignments(root: Path, variables: Mapping[str, str]) -> dic
 
 def _selects_other_data(name: str, exported: str, for_tests: str) -> bool:
     """Ignores hosts and logins, which the cluster's values are meant to replace."""
+    if not for_tests:
+        return False
+    if _PORT_NAME.search(name):
+        return for_tests not in (exported, *_DEFAULT_PORTS)
     url = _DATABASE_URL.fullmatch(exported)
     if url is None:
         return bool(_DATA_NAME.search(name)) and for_tests != exported
@@ -80,9 +88,11 @@ def _selects_other_data(name: str, exported: str, for_tests: str) -> bool:
     return has_own_server or _database_of(test_url) != _database_of(url)
 
 
-def _database_of(url: re.Match[str]) -> str:
+def _database_of(url: re.Match[str]) -> tuple[str, str]:
+    """Returns the database and the schema that a URL selects."""
     default = "0" if url["scheme"] == "redis" else ""
-    return url["database"] or default
+    schema = _SCHEMA.search(url.string)
+    return url["database"] or default, schema[1] if schema else "public"
 
 
 def _read_test_assignments(root: Path, variables: Mapping[str, str]) -> Iterator[tuple[Path, dict[str, str]]]:
@@ -107,9 +117,9 @@ def _find_preferred_urls(root: Path, variables: Mapping[str, str]) -> dict[str, 
 
 
 def _read_files(root: Path, *patterns: str) -> Iterator[tuple[Path, str]]:
-    """Yields the relative path and text of each file in the project's directory or a subdirectory such as `backend`."""
-    for pattern in patterns:
+    """Yields the relative path and text of each file in `root`, or in a directory such as `backend` or `apps/web`."""
+    for pattern, directory in product(patterns, ("", "*/", "apps/*/")):
         with suppress(OSError):
-            for path in sorted([*root.glob(pattern), *root.glob(f"*/{pattern}")]):
-                if path.is_file():
+            for path in sorted(root.glob(directory + pattern)):
+                if path.is_file() and path.suffix not in _TEMPLATE_SUFFIXES:
                     yield path.relative_to(root), path.read_text("utf-8-sig", "replace")

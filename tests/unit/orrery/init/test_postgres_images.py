@@ -63,7 +63,7 @@ def test_the_variables_with_which_the_tests_choose_another_database_are_not_expo
     project = convert(server() + "  cache: {image: redis}\n" + application(variables))
     assert list(project["env"]) == ["DB_HOST"]
     assert {"DATABASE_URL", "DB_DATABASE", "REDIS_URL"} <= set(project["unset"])
-    assert "DB_DATABASE, which would override phpunit.xml" in capsys.readouterr().out
+    assert "DB_DATABASE, which would override phpunit.xml; for development, set it to " in capsys.readouterr().out
 
 
 def test_a_copied_url_that_overrides_the_database_of_the_tests_gets_a_note(capsys):

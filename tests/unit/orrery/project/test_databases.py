@@ -85,6 +85,7 @@ VARIABLES = {
     "DATABASE_URL": "postgresql://user:secret@127.0.0.1:15432/shop?sslmode=disable",
     "DB_DATABASE": "shop",
     "DB_HOST": "127.0.0.1",
+    "DB_PORT": "15432",
     "REDIS_URL": "redis://127.0.0.1:16379",
 }
 
@@ -104,6 +105,11 @@ VARIABLES = {
         (".env.test", "REDIS_URL=redis://localhost:6379/1", "REDIS_URL"),
         (".env.test", "REDIS_URL=redis://localhost:6380", "REDIS_URL"),
         (".env.test", "REDIS_URL=redis://localhost:6379/0\nDATABASE_URL=postgres://localhost/shop", None),
+        (".env.test", "DATABASE_URL=postgres://localhost/shop?schema=test", "DATABASE_URL"),
+        (".env.test", "DATABASE_URL=postgres://localhost/shop?schema=public\nDB_PORT=5432\nDB_DATABASE=", None),
+        (".env.testing", "DB_PORT=5433", "DB_PORT"),
+        ("apps/web/.env.test", "DB_DATABASE=testing", "DB_DATABASE"),
+        (".env.test.example", "REDIS_URL=redis://localhost:6379/1", None),
         (".env.test", "# DATABASE_URL=x\nOLD_DATABASE_URL=x\nDB_HOST=localhost\nDB_DATABASE=shop", None),
     ],
 )
