@@ -35,7 +35,7 @@ CONFORMANCE_TESTS = (
     *("cache/test_any_node.py", "cache/differential", "cache/test_failover.py"),
     *("gateway/test_apis.py", "gateway/test_gateway.py", "documents", "scheduler", "tables/test_pyiceberg.py"),
     *("telemetry/test_exporters.py", "telemetry/test_traces_and_logs.py", "users", "secure"),
-    *("aws_endpoint", "dev_mode", "notifications", "postgres/test_drivers.py"),
+    *("aws_endpoint", "dev_mode", "notifications", "postgres/test_drivers.py", "search/clients_suite.py"),
 )
 """Paths under `tests/conformance`. A release runs those that it has."""
 OUTDATED_TESTS = {
