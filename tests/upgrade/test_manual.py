@@ -9,11 +9,12 @@ from tests.upgrade.release import Release
 pytestmark = pytest.mark.timeout(600)  # The first test may have to build the release.
 
 
-def test_documented_commands_parse(release: Release) -> None:
+def test_documented_commands_parse(release: Release, capsys: pytest.CaptureFixture[str]) -> None:
     parser = command_parser()
     for page in manual_pages(release.root):
         check_commands(page, parser)
         check_inline_commands(page, parser)
+        capsys.readouterr()  # `make upgrade` would print the help texts.
 
 
 def test_documented_make_targets_exist(release: Release) -> None:

@@ -11,6 +11,7 @@ import re
 import shlex
 import subprocess
 import urllib.request
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -122,12 +123,16 @@ def assert_permissions_hold(user: LimitedUser) -> None:
 
 
 def metric_names(cluster: OrreryCluster) -> dict[str, set[str]]:
-    """Returns the metric names of each node, except for the `_created` timestamps."""
-    found = {}
+    """Returns the metric names of each node, except for the `_created` timestamps.
+
+    The postgres nodes count as one, because some metrics move with the primary.
+    """
+    found = defaultdict(set)
     for row in cluster.status():
         with urllib.request.urlopen(f"{row['endpoints']['admin']}/metrics", timeout=10) as response:
             names = re.findall(r"^# TYPE (\S+)", response.read().decode(), re.MULTILINE)
-        found[row["node"]] = {name for name in names if not name.endswith("_created")}
+        owner = "postgres" if row["service"] == "postgres" else row["node"]
+        found[owner].update(name for name in names if not name.endswith("_created"))
     return found
 
 
