@@ -197,13 +197,17 @@ class OrreryCluster:
         services: str = "kv",
         options: Sequence[str] = (),
         orrery: Path = ORRERY,
+        later_services: str = "",
     ) -> None:
-        """Passes `options` to `orrery up`. `orrery` is the executable, which may belong to another checkout."""
+        """Passes `options` to `orrery up`. `orrery` is the executable, which may belong to another checkout.
+
+        The port base also suits `later_services`, which the test starts itself.
+        """
         self.name = name
         self.orrery = orrery
         self._services = services
         self._folder = folder
-        self._base = free_block(port_offsets(services))
+        self._base = free_block(port_offsets(f"{services},{later_services}"))
         folder.mkdir(parents=True, exist_ok=True)
         try:
             self.command("up", "--services", self._services, "--port-base", str(self._base), "--detach", *options)

@@ -28,6 +28,7 @@ pytestmark = [
 
 DEPLOYED = Path(__file__).parents[3] / "deploy/prometheus"
 DEFAULT_SERVICES = "kv,lock,registry,broker,objects,cache,gateway"
+ALL_SERVICES = "all,postgres"
 HOST_ALERTS = {"SlowDisk", "BusyProcess", "DiskNearlyFull"}
 """The alerts that correctly report an overloaded or nearly full test machine."""
 WAIT_S = 60
@@ -101,7 +102,8 @@ def write_config(cluster: OrreryCluster, folder: Path) -> Path:
 @contextmanager
 def watched_cluster(folder: Path, *options: str) -> Iterator[tuple[OrreryCluster, Prometheus]]:
     """Yields a cluster with the default services, and its Prometheus."""
-    with closing(OrreryCluster(folder / "cluster", services=DEFAULT_SERVICES, options=options)) as cluster:
+    cluster = OrreryCluster(folder / "cluster", services=DEFAULT_SERVICES, options=options, later_services=ALL_SERVICES)
+    with closing(cluster):
         address = f"127.0.0.1:{free_port()}"
         command = [
             "prometheus",
@@ -123,7 +125,7 @@ def start_optional_services(cluster: OrreryCluster) -> None:
         find_installation()
     except ValueError as error:
         pytest.skip(str(error))
-    cluster.command("up", "--detach", "--services", "all,postgres")
+    cluster.command("up", "--detach", "--services", ALL_SERVICES)
 
 
 def test_default_cluster_alerts_only_for_a_service_that_is_down(tmp_path: Path) -> None:

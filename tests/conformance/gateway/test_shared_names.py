@@ -27,7 +27,11 @@ def port():
 
 
 def test_an_application_and_a_service_share_a_name(data_dir, port):
-    with closing(OrreryCluster(data_dir, services="gateway", options=("--profile", "small", "--users"))) as cluster:
+    with closing(
+        OrreryCluster(
+            data_dir, later_services="notifications", services="gateway", options=("--profile", "small", "--users")
+        )
+    ) as cluster:
         variables = json.loads(cluster.command("env", "--json"))
 
         def get(path: str) -> str:
