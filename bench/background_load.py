@@ -72,14 +72,16 @@ class BackgroundLoad:
             self._exited_cpu_s += self._previous[pid].cpu_s + self._previous[pid].children_cpu_s
         others = self._other_pids(processes)
         for pid in others:
-            stat, before = processes[pid], self._previous.get(pid)
+            stat = processes[pid]
+            before = self._previous.get(pid)
             if before is None or before.start_ticks != stat.start_ticks:
                 before = stat._replace(cpu_s=0.0, children_cpu_s=0.0)
             reaped_s = stat.children_cpu_s - before.children_cpu_s
             counted_s = min(reaped_s, self._exited_cpu_s)
             self._exited_cpu_s -= counted_s
             self._cpu_s_by_name[stat.name] += stat.cpu_s - before.cpu_s + reaped_s - counted_s
-        self._previous, self._previous_others = processes, others
+        self._previous = processes
+        self._previous_others = others
         self._samples.append((now_s, sum(self._cpu_s_by_name.values())))
 
     def _share(self, first: tuple[float, float], last: tuple[float, float]) -> float:

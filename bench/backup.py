@@ -33,10 +33,13 @@ from net.http import HttpClient, parse_url
 from plugin.backup.concurrency import run_concurrently
 from runtime.real import EventLoopNet, SystemClock
 
-FACTOR, TIME_RATIO_MAX = 10, 12
+FACTOR = 10
+TIME_RATIO_MAX = 12
 MEMORY_RATIO_MAX = 1.15
 """Peak memory varies by about this much between runs, depending on how many buffers are full at the same time."""
-RECORDS, RECORD_BYTES, BATCH = 4000, 1000, 100
+RECORDS = 4000
+RECORD_BYTES = 1000
+BATCH = 100
 """One unit of data in each of kv, the broker and the cache."""
 OBJECTS = {500: 200, 17_000: 200, 3 << 20: 4}
 """The number of objects of each size in one unit. The first size is stored inline, and the others as blobs."""
@@ -51,7 +54,8 @@ sys.exit(code)
 
 def run_orrery(*arguments: object) -> dict[str, float]:
     """Runs a command and returns its peak memory, CPU time and elapsed time."""
-    before, start_s = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic()
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    start_s = time.monotonic()
     command = [sys.executable, "-c", MEASURING_SCRIPT, *map(str, arguments)]
     output = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -64,7 +68,8 @@ def run_orrery(*arguments: object) -> dict[str, float]:
 
 def fill(env: dict[str, str], units: range) -> None:
     """Writes these units of incompressible data to all services."""
-    rng, redis = random.Random(units.start), urlsplit(env["REDIS_URL"])
+    rng = random.Random(units.start)
+    redis = urlsplit(env["REDIS_URL"])
     producer = KafkaProducer(bootstrap_servers=env["ORRERY_KAFKA_BOOTSTRAP"], batch_size=1 << 19, linger_ms=20)
     with (
         grpc.insecure_channel(env["ETCDCTL_ENDPOINTS"].split(",")[0].removeprefix("http://")) as channel,
@@ -122,7 +127,8 @@ def main() -> int:
     options = parser.parse_args()
     os.environ["BACKUP_PASSPHRASE"] = "a passphrase" if options.encrypt else ""
     with tempfile.TemporaryDirectory(prefix="orrery-bench-") as name:
-        folder, cluster = Path(name), Path(name, "cluster")
+        folder = Path(name)
+        cluster = Path(name, "cluster")
         services = ("--services", "kv,broker,objects,cache", "--profile", "small")
         try:
             run_orrery("up", "--detach", *services, "--port-base", options.port_base, "--data-dir", cluster)

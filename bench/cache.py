@@ -161,7 +161,9 @@ class ClosedLoopClient(asyncio.Protocol):
 async def measure_raw(server: Server, request: bytes, reply_bytes: int, requests: int) -> Rate:
     """Measures a request of several commands, which redis-benchmark cannot send."""
     latencies_s: list[float] = []
-    loop, begin_s, before_s = asyncio.get_running_loop(), time.perf_counter(), _cpu_s(server)
+    loop = asyncio.get_running_loop()
+    begin_s = time.perf_counter()
+    before_s = _cpu_s(server)
     create_client = partial(ClosedLoopClient, request, reply_bytes, latencies_s, requests)
     clients = [
         (await loop.create_connection(create_client, "127.0.0.1", int(server.port)))[1] for _ in range(CONNECTIONS)
@@ -188,7 +190,8 @@ def run_round(orrery: Server, redis: Server, requests: int) -> Iterator[tuple[st
 
 def print_throughput(results: dict[str, list[tuple[Rate, Rate]]]) -> None:
     """Prints the medians of both servers and the range of the ratios within a round, and records the headlines."""
-    rows, medians = [], {}
+    rows = []
+    medians = {}
     for title in sorted(results, key=lambda title: title not in COMMANDS):
         ratios = [orrery.per_s / redis.per_s for orrery, redis in results[title]]
         medians[title] = [Rate(*map(median, zip(*rates, strict=True))) for rates in zip(*results[title], strict=True)]

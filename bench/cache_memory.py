@@ -71,7 +71,8 @@ def _orrery_bytes(build_command: Callable[[int], list[bytes]], keys: int) -> int
     with tempfile.TemporaryDirectory() as folder:
         runtime = real_runtime(folder, "")
         node = Node(runtime.clock, runtime.random, databases=1)
-        session, before = Session(node, 1), _resident_bytes()
+        session = Session(node, 1)
+        before = _resident_bytes()
         for number in range(keys):
             node.run(session, build_command(number))
         return _resident_bytes() - before
@@ -98,8 +99,6 @@ def compare_memory(port: str, keys: int) -> Iterator[tuple[str, int, int]]:
     # Use a new process each time: reuse of freed memory would hide the growth.
     with ProcessPoolExecutor(1, get_context("spawn"), max_tasks_per_child=1) as pool:
         for name, (commands, build_command) in VALUE_TYPES.items():
-            orrery_bytes, redis_bytes = (
-                pool.submit(_orrery_bytes, build_command, keys).result(),
-                _redis_bytes(port, build_command, keys),
-            )
+            orrery_bytes = pool.submit(_orrery_bytes, build_command, keys).result()
+            redis_bytes = _redis_bytes(port, build_command, keys)
             yield name, orrery_bytes * commands // keys, redis_bytes * commands // keys

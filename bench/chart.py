@@ -6,7 +6,11 @@ from xml.sax.saxutils import escape
 
 from bench.report import Headline, format_ratio
 
-WIDTH, LABEL_WIDTH, VALUE_WIDTH, TOP, ROW_HEIGHT = 860, 430, 48, 48, 22
+WIDTH = 860
+LABEL_WIDTH = 430
+VALUE_WIDTH = 48
+TOP = 48
+ROW_HEIGHT = 22
 # The background is opaque, so the chart is readable even if the page's theme differs from the browser's.
 STYLE = (
     "text{font:12px sans-serif;fill:#1f2328}.background{fill:#fff}line{stroke:#d0d7de}.parity{stroke:#656d76}"
@@ -19,8 +23,11 @@ STYLE = (
 def render_chart(headlines: Sequence[Headline]) -> str:
     """Draws one bar per headline, from parity to its ratio, on a logarithmic axis."""
     exponents = [math.log2(headline.ratio) for headline in headlines]
-    low, high = math.floor(min([-1, *exponents])), math.ceil(max([1, *exponents]))
-    left, right, bottom = LABEL_WIDTH + VALUE_WIDTH, WIDTH - VALUE_WIDTH, TOP + ROW_HEIGHT * len(headlines)
+    low = math.floor(min([-1, *exponents]))
+    high = math.ceil(max([1, *exponents]))
+    left = LABEL_WIDTH + VALUE_WIDTH
+    right = WIDTH - VALUE_WIDTH
+    bottom = TOP + ROW_HEIGHT * len(headlines)
 
     def x_of(exponent: float) -> float:
         return left + (right - left) * (exponent - low) / (high - low)
@@ -37,11 +44,14 @@ def render_chart(headlines: Sequence[Headline]) -> str:
         text(parity + 8, 18, "start", "Orrery is faster →"),
     ]
     for tick in range(low, high + 1):
-        x, style = x_of(tick), ' class="parity"' if tick == 0 else ""
+        x = x_of(tick)
+        style = ' class="parity"' if tick == 0 else ""
         parts.append(f'<line{style} x1="{x:.0f}" x2="{x:.0f}" y1="{TOP - 4}" y2="{bottom}"/>')
         parts.append(text(x, TOP - 10, "middle", f"{2**tick}x" if tick >= 0 else f"1/{2**-tick}"))
     for row, (headline, exponent) in enumerate(zip(headlines, exponents, strict=True)):
-        x, y, is_better = x_of(exponent), TOP + row * ROW_HEIGHT, exponent >= 0
+        x = x_of(exponent)
+        y = TOP + row * ROW_HEIGHT
+        is_better = exponent >= 0
         parts += [
             text(LABEL_WIDTH, y + 15, "end", f"{headline.workload} (vs. {headline.peer_name})"),
             f'<rect class="{"better" if is_better else "worse"}" x="{min(x, parity):.0f}" y="{y + 4}" '

@@ -42,7 +42,8 @@ async def main() -> None:
     parser.add_argument("--updates", type=int, default=10)
     parser.add_argument("--compression", choices=[each.name.lower() for each in Compression], default="none")
     options = parser.parse_args()
-    compression, rng = Compression[options.compression.upper()], random.Random(1)
+    compression = Compression[options.compression.upper()]
+    rng = random.Random(1)
     with tempfile.TemporaryDirectory() as directory:
         runtime = real_runtime(directory)
         store = await LogStore.open(runtime.disk, "logs", RecordBatchFraming(), {})

@@ -34,7 +34,8 @@ from tests.unit.orrery.console.browser import browser
 
 VISITS = 5
 OBJECT_WRITERS = 64
-KV_BATCH, CACHE_BATCH = 128, 1000
+KV_BATCH = 128
+CACHE_BATCH = 1000
 TIMEOUT_S = 120
 FIRST_PAGE_MS = f"""new Promise(done => {{
     const check = () => document.querySelectorAll(".data-list tbody tr").length >= {PAGE_ROWS}
@@ -86,7 +87,8 @@ async def load_cache(variables: Mapping[str, str], count: int) -> None:
 
 async def load_objects(variables: Mapping[str, str], count: int) -> None:
     with closing(create_http_client(variables, EventLoopNet())) as http:
-        s3, numbers = s3_client(variables, http, SystemClock()), iter(range(count))
+        s3 = s3_client(variables, http, SystemClock())
+        numbers = iter(range(count))
 
         async def write() -> None:
             for number in numbers:
@@ -113,7 +115,9 @@ async def time_visits(console_url: str, pages: Mapping[str, Page], profile: Path
 def time_search(console_url: str, page: Page) -> float:
     """Returns the seconds that a search of all items takes, with the calls that the page sends."""
     url, _, key = console_url.partition("#")
-    start_s, cursor, found = time.monotonic(), "", 0
+    start_s = time.monotonic()
+    cursor = ""
+    found = 0
     while True:
         part = post(f"{url}api/calls/{page.call}", page.search | {"cursor": cursor}, {"x-orrery-key": key})
         found += len(part["rows"])
@@ -129,8 +133,10 @@ def main() -> None:
     parser.add_argument("--items", type=int, default=1_000_000, help="the keys and records; objects are a tenth")
     items = parser.parse_args().items
     needs.require(needs.CHROMIUM)
-    objects, last = items // 10, key_name(items - 1)
-    record, last_object = base64(f'"id": {items - 1},'), key_name(objects - 1)
+    objects = items // 10
+    last = key_name(items - 1)
+    record = base64(f'"id": {items - 1},')
+    last_object = key_name(objects - 1)
     pages = {
         "kv": Page(items, "page=kv/keys", "kv/list", {"contains": base64(last)}),
         "cache": Page(items, "page=cache/keys", "cache/list", {"pattern": base64(f"*{last}")}),

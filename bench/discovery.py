@@ -58,7 +58,8 @@ def measure_picks(iterations: int) -> list[tuple[str, float, float]]:
         for number, target in enumerate(targets):
             target.in_flight = number % 3
         balancer.update(targets, targets)
-        pick, excluded = balancer.pick, ()
+        pick = balancer.pick
+        excluded = ()
         pick_us = best_us(lambda pick=pick, key=key, excluded=excluded: pick(key, excluded, 100), iterations)
         start_ns = time.process_time_ns()
         balancer.update(targets, targets[1:])
@@ -75,8 +76,10 @@ class Echo(grpc.GenericRpcHandler):
 
 
 async def measure_calls(iterations: int) -> list[tuple[str, float]]:
-    net, random = EventLoopNet(), SystemRandomness()
-    servers, addresses = [], []
+    net = EventLoopNet()
+    random = SystemRandomness()
+    servers = []
+    addresses = []
     for _ in range(3):
         server = create_server(net=net)
         server.add_generic_rpc_handlers([Echo()])

@@ -76,7 +76,8 @@ def run_benchmark(benchmark: Benchmark, arguments: str, timeout_s: float) -> Run
         headlines_file.touch()
         os.chmod(directory, 0o711)  # A peer that refuses to run as root must reach its own subdirectory.
         environment = {**os.environ, HEADLINES_VARIABLE: str(headlines_file), "TMPDIR": directory}
-        processes, start_s = all_processes(), time.monotonic()
+        processes = all_processes()
+        start_s = time.monotonic()
         with stdout.open("wb") as out, stderr.open("wb") as err:
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=err, env=environment)
         try:
@@ -127,7 +128,8 @@ def measure(benchmark: Benchmark, deadline_s: float) -> Result:
 
 def run_all(benchmarks: Mapping[str, Benchmark], names: list[str], *, smoke: bool) -> list[str]:
     """Runs the named benchmarks, saves each valid result immediately, and returns the names of the failed ones."""
-    results, deadline_s = load_results(), time.monotonic() + TOTAL_S_MAX
+    results = load_results()
+    deadline_s = time.monotonic() + TOTAL_S_MAX
     # Missing peers are reported first, so that the user does not learn about them minutes later.
     missing = {name: message for name in names if (message := describe_missing(*benchmarks[name].prerequisites))}
     for name, message in missing.items():
@@ -135,7 +137,8 @@ def run_all(benchmarks: Mapping[str, Benchmark], names: list[str], *, smoke: boo
     failed = list(missing)
     for name in (name for name in names if name not in missing):
         print(f"{name}: running", flush=True)
-        benchmark, start_s = benchmarks[name], time.monotonic()
+        benchmark = benchmarks[name]
+        start_s = time.monotonic()
         try:
             if smoke:
                 run = run_benchmark(benchmark, benchmark.smoke_arguments, TOTAL_S_MAX)

@@ -102,9 +102,11 @@ def main() -> int:
     parser.add_argument("--report-only", action="store_true", help="exit with 0 even if a goal is missed")
     options = parser.parse_args()
     measure(options.services, 1)  # Fills the bytecode cache and the page cache.
-    missed, rows = False, []
+    missed = False
+    rows = []
     for name, values in measure(options.services, options.rounds).items():
-        median, goal = statistics.median(values), GOALS_S.get(name)
+        median = statistics.median(values)
+        goal = GOALS_S.get(name)
         missed |= goal is not None and median > goal
         rows.append((name, median, min(values), max(values), goal))
     print_table(("operation", "median, s", "minimum, s", "maximum, s", "goal, s"), rows)

@@ -34,7 +34,8 @@ from tests.unit.free_ports import free_port
 
 SECRET = b"0123456789abcdef" * 2
 ROOT = Path(__file__).resolve().parents[1]
-LATENCY_CONNECTIONS, LATENCY_RATE_PER_S = 16, 125
+LATENCY_CONNECTIONS = 16
+LATENCY_RATE_PER_S = 125
 """Latency test parameters: connections, and requests per second per connection."""
 NGINX = """worker_processes 1; daemon off; master_process off; pid {folder}/{name}.pid; error_log {folder}/{name}.log;
 events {{ worker_connections 4096; }}
@@ -159,17 +160,20 @@ def start_proxies(folder: Path, origin: int, stack: contextlib.ExitStack) -> lis
 
     port = free_port()
     add("nginx", run_nginx(folder, "proxy", PROXY.format(port=port, origin=origin), port), port)
-    port, file = free_port(), folder / "haproxy.cfg"
+    port = free_port()
+    file = folder / "haproxy.cfg"
     file.write_text(HAPROXY.format(port=port, origin=origin))
     add("haproxy", run_server(port, "/", "haproxy", "-db", "-f", str(file)), port)
-    port, python = free_port(), ROOT / prerequisites.CLIENTS.location
+    port = free_port()
+    python = ROOT / prerequisites.CLIENTS.location
     add("aiohttp", run_server(port, "/", str(python), "-m", "bench.gateway_aiohttp", str(port), str(origin)), port)
     port = free_port()
     add("gateway", run_gateway(folder, "gateway", ROUTES.format(origin=origin), port), port)
     script = folder / "varied.lua"
     script.write_text(UNIQUE_REQUESTS_SCRIPT)
     proxies.append(Proxy("gateway, unique URLs and headers", port, proxies[-1].pid, str(script)))
-    port, keys = free_port(), folder / "keys.json"
+    port = free_port()
+    keys = folder / "keys.json"
     keys.write_text(json.dumps({"keys": [{"kty": "oct", "kid": "1", "alg": "HS256", "k": base64url(SECRET)}]}))
     add(
         "gateway, JWT and rate limit",
@@ -231,7 +235,8 @@ def main() -> None:
         prerequisites.NGINX, prerequisites.HAPROXY, prerequisites.WRK, prerequisites.H2LOAD, prerequisites.CLIENTS
     )
     with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stack:
-        folder, origin = Path(name), free_port()
+        folder = Path(name)
+        origin = free_port()
         stack.enter_context(run_nginx(folder, "origin", ORIGIN.format(port=origin), origin))
         measured = start_proxies(folder, origin, stack)
         for _ in range(options.rounds):
@@ -239,7 +244,8 @@ def main() -> None:
                 proxy.samples.append(
                     run_wrk(proxy.port, options.seconds, "/", proxy.pid, script=proxy.script, token=proxy.token)
                 )
-        rows, rates = [], {}
+        rows = []
+        rates = {}
         for proxy in measured:
             rate, cpu_us = (statistics.median(each) for each in zip(*proxy.samples, strict=True))
             rates[proxy.name] = rate

@@ -39,7 +39,8 @@ path = "/unguarded"
 upstream = "unguarded"
 """
 STEP_S = 0.5
-FAULT_S, RECOVERY_S = 8.0, 6.0
+FAULT_S = 8.0
+RECOVERY_S = 6.0
 SERVICE_S = 0.005
 """A server's normal response time."""
 UNGUARDED = "all, no breaker"
@@ -177,7 +178,8 @@ def summarize(samples: Sequence[Sample]) -> list[Phase]:
     for number, fault in enumerate(FAULTS):
         begin = round((RECOVERY_S + number * (RECOVERY_S + FAULT_S)) / STEP_S)
         end = begin + round(FAULT_S / STEP_S)
-        during, after = samples[begin:end], samples[end : end + round(RECOVERY_S / STEP_S)]
+        during = samples[begin:end]
+        after = samples[end : end + round(RECOVERY_S / STEP_S)]
         sent = sum(sample.sent for sample in during)
         phases.append(
             Phase(
@@ -196,7 +198,10 @@ def summarize(samples: Sequence[Sample]) -> list[Phase]:
     return phases
 
 
-WIDTH, LEFT, PANEL, GAP = 1000, 150, 110, 34
+WIDTH = 1000
+LEFT = 150
+PANEL = 110
+GAP = 34
 COLORS = ("#2f6fb0", "#4a9a5b", "#c98b2b", "#b03a3a")
 
 

@@ -59,7 +59,11 @@ def main() -> None:
     options = parser.parse_args()
     prerequisites.require(prerequisites.NGINX, prerequisites.H2LOAD)
     with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stack:
-        folder, origin, nginx_port, gateway_port, ready = Path(name), free_port(), free_port(), free_port(), free_port()
+        folder = Path(name)
+        origin = free_port()
+        nginx_port = free_port()
+        gateway_port = free_port()
+        ready = free_port()
         stack.enter_context(run_nginx(folder, "origin", ORIGIN.format(port=origin), origin))
         _, calls = stack.enter_context(run_server("orrery"))
         variables = {"origin": origin, "calls": calls, "service": SERVICE}

@@ -61,7 +61,8 @@ async def restart_all(cluster: OrreryCluster) -> Counter[str]:
     """Restarts each node under load and returns the request counts by outcome."""
     variables = dict(re.findall(r"^export (\w+)=(.*)$", cluster.command("env"), re.MULTILINE))
     credentials = Credentials(variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
-    http, clock = HttpClient(EventLoopNet()), SystemClock()
+    http = HttpClient(EventLoopNet())
+    clock = SystemClock()
     urls = [parse_url(f"http://{address}") for address in cluster.gateway_addresses]
     retrying_client = S3Client(http, urls[0], credentials, clock)
     await retrying_client("PUT", "bucket")

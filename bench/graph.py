@@ -18,7 +18,8 @@ QUERIES = 500
 
 def load(graph: Graph, nodes: int) -> float:
     """Gives each node `DEGREE` edges to random nodes, and returns the edges per second."""
-    draw, started_s = random.Random(0), time.perf_counter()
+    draw = random.Random(0)
+    started_s = time.perf_counter()
     graph.load(Node(each, "person", {"name": f"person {each}"}) for each in range(nodes))
     graph.load(Edge(each, "knows", other) for each in range(nodes) for other in draw.sample(range(nodes), DEGREE))
     return nodes * DEGREE / (time.perf_counter() - started_s)
@@ -36,11 +37,13 @@ def main() -> None:
     parser.add_argument("--edges", type=int, nargs="+", default=[20_000, 200_000], help="the sizes of the graphs")
     sizes = [each // DEGREE for each in parser.parse_args().edges]
     with ExitStack() as stack:
-        folder, graphs = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="orrery-bench-"))), []
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="orrery-bench-")))
+        graphs = []
         for number in range(len(sizes)):
             cluster = stack.enter_context(closing(OrreryCluster(folder / str(number))))
             graphs.append(stack.enter_context(Kv(",".join(cluster.client_addresses))).graph("people"))
-        rates, draw = [*map(load, graphs, sizes)], random.Random(1)
+        rates = [*map(load, graphs, sizes)]
+        draw = random.Random(1)
         turns = [[*map(time_query_ms, graphs, map(draw.randrange, sizes))] for _ in range(QUERIES)]
     times = [statistics.quantiles(each, n=10) for each in zip(*turns, strict=True)]
     print_table(

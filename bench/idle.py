@@ -53,7 +53,8 @@ def running_cluster(services: str, up_arguments: Sequence[str]) -> Iterator[tupl
 
 def pids_by_service(directory: ClusterDirectory) -> dict[str, set[int]]:
     """Returns the processes of each service and of the console, including their children."""
-    state, processes = directory.require_state(), procfs.all_processes()
+    state = directory.require_state()
+    processes = procfs.all_processes()
     roots = {node.pid: node.service for node in state.nodes.values()} | {state.console_pid: "console"}
     pids: dict[str, set[int]] = {}
     for pid, service in roots.items():
@@ -71,9 +72,11 @@ def measure(pids: Mapping[str, set[int]], seconds: float) -> dict[str, Usage]:
             for name, each in pids.items()
         }
 
-    start_s, before = time.perf_counter(), read_counters()
+    start_s = time.perf_counter()
+    before = read_counters()
     time.sleep(seconds)
-    elapsed_s, after = time.perf_counter() - start_s, read_counters()
+    elapsed_s = time.perf_counter() - start_s
+    after = read_counters()
     usage = {}
     for name, each in pids.items():
         memory = [procfs.memory(pid) for pid in each]
@@ -95,7 +98,8 @@ def main() -> None:
     parser.add_argument("--users", action="store_true", help="start the clusters with --users")
     options = parser.parse_args()
     columns = ("processes", "CPU, % of a core", "wakeups/s", "PSS, MB", "RSS, MB")
-    totals, details = [], []
+    totals = []
+    details = []
     for services in options.clusters:
         with running_cluster(services, ["--users"] if options.users else []) as (directory, ready_s):
             time.sleep(options.settle_seconds)

@@ -80,7 +80,8 @@ def measure_blocks(keys: list[bytes], values: list[bytes]) -> None:
 
     report("noop call", 1_000_000, calls)
     count = 35
-    block_keys, block_values = keys[:count], values[:count]
+    block_keys = keys[:count]
+    block_values = values[:count]
     iterations = range(2000)
     data = encode_block(BlockKind.DATA, block_keys, block_values, plain=True, table_id=1, offset=0)
 

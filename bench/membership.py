@@ -91,7 +91,8 @@ def traffic(cluster: Cluster) -> tuple[int, int, int]:
 
 
 def measure_traffic(cluster: Cluster, work: Callable[[], object]) -> dict[str, float | None]:
-    before, start = traffic(cluster), cluster.now
+    before = traffic(cluster)
+    start = cluster.now
     work()
     after = traffic(cluster)
     seconds = (cluster.now - start) / TICKS_PER_S
@@ -104,7 +105,8 @@ def measure_traffic(cluster: Cluster, work: Callable[[], object]) -> dict[str, f
 
 def false_positives(cluster: Cluster, dead: Iterable[str], slow_members: Iterable[str] = ()) -> tuple[int, int, int]:
     """Counts false failures, those of them that involve no slow member, and false suspicions."""
-    dead, slow_members = set(dead), set(slow_members)
+    dead = set(dead)
+    slow_members = set(slow_members)
     false_events = [event for event in cluster.events if event.subject not in dead]
     failed = [event for event in false_events if event.kind is EventKind.FAILED]
     healthy = [event for event in failed if event.listener not in slow_members and event.subject not in slow_members]
@@ -152,7 +154,10 @@ def measure_crashes_once(members: int, variant: str, loss: float, seed: int, cra
     seconds = (cluster.now - start_tick) / TICKS_PER_S
     busy = traffic(cluster)
     living = {node.name for node in cluster.running()}
-    first_suspected, first_failed, all_failed, spread = [], [], [], []
+    first_suspected = []
+    first_failed = []
+    all_failed = []
+    spread = []
     missed = 0
     for name, crash_tick in crash_ticks.items():
         events = [item for item in cluster.events if item.subject == name and item.tick >= crash_tick]

@@ -37,9 +37,11 @@ QUEUES = 5
 CONNECTIONS = 16
 BODY_BYTES = 256
 BATCH_SIZES = (1, 10)
-MAILS, MAIL_BYTES = 100, 10_000
+MAILS = 100
+MAIL_BYTES = 10_000
 POLL_S = 0.005
-START_S_MAX, DELIVERY_S_MAX = 60.0, 120.0
+START_S_MAX = 60.0
+DELIVERY_S_MAX = 120.0
 READ_BYTES = 1 << 16
 
 
@@ -73,7 +75,8 @@ class Server(NamedTuple):
         return SignedRequest(self.sns_address, {"content-type": "application/x-www-form-urlencoded", **headers}, body)
 
     async def send(self, request: SignedRequest) -> bytes:
-        url, content = parse_url(f"http://{request.address}/"), b""
+        url = parse_url(f"http://{request.address}/")
+        content = b""
         async with await self.http.request("POST", url, [*request.headers.items()], request.body) as response:
             while chunk := await response.stream.read(READ_BYTES):
                 content += chunk
@@ -95,7 +98,8 @@ class Server(NamedTuple):
 
 async def create_topic(server: Server, *, is_raw: bool) -> tuple[str, list[str]]:
     """Returns the ARN of a new topic, and the URLs of its subscribed queues."""
-    name, urls = uuid.uuid4().hex, []
+    name = uuid.uuid4().hex
+    urls = []
     (topic,) = re.findall(r"<TopicArn>([^<]+)", await server.sns("CreateTopic", Name=name))
     raw = {"Attributes.entry.1.key": "RawMessageDelivery", "Attributes.entry.1.value": str(is_raw).lower()}
     for number in range(QUEUES):
@@ -145,10 +149,12 @@ async def measure_round(server: Server, messages: int, batch: int, *, is_raw: bo
         for request in requests:
             await server.send(request)
 
-    cpu_before_s, started_s = sum(map(precise_cpu_seconds, server.pids)), time.perf_counter()
+    cpu_before_s = sum(map(precise_cpu_seconds, server.pids))
+    started_s = time.perf_counter()
     await asyncio.gather(*(publish() for _ in range(CONNECTIONS)))
     await wait_for_delivery(server, urls, 1 + messages)
-    elapsed_s, cpu_s = time.perf_counter() - started_s, sum(map(precise_cpu_seconds, server.pids)) - cpu_before_s
+    elapsed_s = time.perf_counter() - started_s
+    cpu_s = sum(map(precise_cpu_seconds, server.pids)) - cpu_before_s
     await asyncio.gather(*(check_queue(server, url, ["first", *texts], is_raw=is_raw) for url in urls))
     await server.sns("DeleteTopic", TopicArn=topic)
     for url in urls:
@@ -174,7 +180,8 @@ async def compare(servers: Sequence[Server], messages: int, rounds: int) -> None
 
 
 def send_mail(smtp_url: str) -> None:
-    address, line = urlsplit(smtp_url), "x" * 78 + "\r\n"
+    address = urlsplit(smtp_url)
+    line = "x" * 78 + "\r\n"
     with smtplib.SMTP(str(address.hostname), address.port or 0, local_hostname="localhost") as smtp:
         for number in range(MAILS):
             text = f"Subject: Order {number}\r\n\r\n{line * (MAIL_BYTES // len(line))}"
@@ -195,7 +202,8 @@ def moto(http: HttpClient) -> Iterator[Server]:
 
 
 async def run(cluster: OrreryCluster, messages: int, rounds: int, settle_s: float) -> None:
-    variables, nodes = json.decode(cluster.command("env", "--json")), cluster.status()
+    variables = json.decode(cluster.command("env", "--json"))
+    nodes = cluster.status()
     sns, sqs = (urlsplit(variables[f"AWS_ENDPOINT_URL_{api}"]).netloc for api in ("SNS", "SQS"))
     credentials = Credentials(variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
     pids = [each["pid"] for each in nodes if each["service"] in ("notifications", "broker")]

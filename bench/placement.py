@@ -28,9 +28,12 @@ CONNECTIONS = 96
 """The connections of the client, which are divided evenly among the nodes."""
 PARTS = 5
 """The data is written in parts. The first precedes the growth, and the last is timed."""
-BUCKETS, OBJECT_BYTES = 24, 1024
-BULK_DOCUMENTS, SEARCH_SHARDS = 100, 4
-SETTLED_S, SETTLE_S_MAX = 5.0, 600.0
+BUCKETS = 24
+OBJECT_BYTES = 1024
+BULK_DOCUMENTS = 100
+SEARCH_SHARDS = 4
+SETTLED_S = 5.0
+SETTLE_S_MAX = 600.0
 IDLE_CPU_SHARE = 0.1
 
 
@@ -87,7 +90,8 @@ def _texts() -> list[str]:
 
 
 def _bulk(target: Target, number: int) -> bytes:
-    numbers, texts = range(number * BULK_DOCUMENTS, (number + 1) * BULK_DOCUMENTS), _texts()
+    numbers = range(number * BULK_DOCUMENTS, (number + 1) * BULK_DOCUMENTS)
+    texts = _texts()
     lines = "".join(f'{{"index":{{"_id":"{each}"}}}}\n{texts[each % len(texts)]}\n' for each in numbers)
     return target.encode("POST", "/texts/_bulk", lines.encode())
 
@@ -143,7 +147,9 @@ class Run:
 
     def write(self, part: int) -> list[float]:
         """Writes a part, and returns each node's CPU time until all are idle."""
-        targets, pids, count = self.targets(), [row["pid"] for row in self.rows()], self._requests_per_part
+        targets = self.targets()
+        pids = [row["pid"] for row in self.rows()]
+        count = self._requests_per_part
         numbers = range(part * count, (part + 1) * count)
         requests = [
             [self._workload.write(each, n) for n in numbers[at :: len(targets)]] for at, each in enumerate(targets)
@@ -206,7 +212,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("prefixes", nargs="*", default=[""], help="run the workloads whose names start with these")
     parser.add_argument("--scale", type=float, default=1.0, help="a factor for the number of requests")
-    arguments, rows = parser.parse_args(), []
+    arguments = parser.parse_args()
+    rows = []
     for name, workload in WORKLOADS.items():
         if name.startswith(tuple(arguments.prefixes)):
             (cpu_3, bytes_3), (cpu_6, bytes_6) = (measure(workload, nodes, arguments.scale) for nodes in (3, 6))

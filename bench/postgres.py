@@ -48,7 +48,8 @@ def server_parameter(cluster: Cluster, name: str) -> str:
 @contextmanager
 def pgbouncer(cluster: Cluster, socket_dir: str, server_port: int) -> Iterator[int]:
     """Runs PgBouncer as the server's user, which has access to the socket, and yields its port."""
-    port, owner = free_port(), Path(socket_dir).stat()
+    port = free_port()
+    owner = Path(socket_dir).stat()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         os.chown(folder, owner.st_uid, -1)
@@ -101,7 +102,8 @@ def report(results: Mapping[str, Mapping[str, Sequence[float]]]) -> None:
         ratios = [ours / theirs for ours, theirs in zip(rates["orrery"], rates["PgBouncer"], strict=True)]
         rows.append((workload, *map(median_and_range, rates.values()), median_and_range(ratios, "{:.2f}".format)))
         if workload in WORKLOADS:
-            ours, theirs = statistics.median(rates["orrery"]), statistics.median(rates["PgBouncer"])
+            ours = statistics.median(rates["orrery"])
+            theirs = statistics.median(rates["PgBouncer"])
             record_headline(Headline(f"postgres: {workload}", ours, "PgBouncer", theirs))
     print_table(("transactions per second", "orrery", "PgBouncer", "direct", "ratio to PgBouncer"), rows)
 

@@ -15,7 +15,9 @@ import msgspec
 from services.broker.queues.queue import Queue
 from services.broker.queues.records import QueueRecord, QueueSettings, SendOptions
 
-MESSAGES, BATCH, LEASED = 1_000_000, 100, 20_000
+MESSAGES = 1_000_000
+BATCH = 100
+LEASED = 20_000
 LATER_MS = 10**8
 KINDS: dict[str, Callable[[int], Sequence[SendOptions]]] = {
     "plain": lambda _: [],
@@ -32,19 +34,24 @@ def resident_bytes() -> int:
 
 def measure(kind: str) -> str:
     """Benchmarks one kind of message and returns its table row."""
-    before, start_s = resident_bytes(), time.process_time()
+    before = resident_bytes()
+    start_s = time.process_time()
     queue = Queue(QueueRecord(b"q" * 16, QueueSettings(), 0))
     for first in range(0, MESSAGES, BATCH):
         queue.send(first, BATCH, KINDS[kind](first), first // 10)
-    sent_s, rss_growth = time.process_time() - start_s, resident_bytes() - before
+    sent_s = time.process_time() - start_s
+    rss_growth = resident_bytes() - before
     start_s = time.process_time()
     saved = msgspec.msgpack.encode(queue.record)
-    saved_s, start_s = time.process_time() - start_s, time.process_time()
+    saved_s = time.process_time() - start_s
+    start_s = time.process_time()
     queue = Queue(msgspec.msgpack.decode(saved, type=QueueRecord))
-    loaded_s, start_s = time.process_time() - start_s, time.process_time()
+    loaded_s = time.process_time() - start_s
+    start_s = time.process_time()
     while (deadline := queue.next_deadline()) is not None and deadline <= LATER_MS:
         queue.tick(LATER_MS, 1000)
-    tick_s, start_s = time.process_time() - start_s, time.process_time()
+    tick_s = time.process_time() - start_s
+    start_s = time.process_time()
     acknowledged = 0
     while acknowledged < LEASED:
         for each in queue.lease_messages(10, 0, LATER_MS):

@@ -50,7 +50,8 @@ def measure(batch: int, seconds: float) -> float:
     run_until_idle(nodes)
     assert nodes[1].raft.role is Role.LEADER
     commands = [b"x" * 100] * batch
-    applied_before, start_s = nodes[3].applied, time.perf_counter()
+    applied_before = nodes[3].applied
+    start_s = time.perf_counter()
     while time.perf_counter() - start_s < seconds:
         nodes[1].raft.propose(commands)
         run_until_idle(nodes)

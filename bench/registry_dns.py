@@ -119,7 +119,8 @@ def measure(name: str, command: list[str], port: int, seconds: float) -> dict[st
             ).stdout  # fmt: skip
             used_s = cpu_seconds(process.pid) - before_s
             statistics = {key: float(value) for key, value in re.findall(DNSPERF_STATISTICS, output)}
-            rate, lost = statistics["Queries per second"], statistics["Queries lost"]
+            rate = statistics["Queries per second"]
+            lost = statistics["Queries lost"]
             per_cpu_s = statistics["Queries completed"] / max(used_s, 0.01)
             results[workload] = {"per_cpu_s": per_cpu_s, "per_s": rate, "lost": lost}
             print(

@@ -132,7 +132,8 @@ def main() -> int:
     parser.add_argument("--serve", nargs=2, metavar=("NODE", "PORTS"), help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve:
-        CounterService.sizes, CounterService.seconds = options.sizes, options.seconds
+        CounterService.sizes = options.sizes
+        CounterService.seconds = options.seconds
         serve(options.serve[0], options.directory, int(options.serve[1]))
         return 0
     with tempfile.TemporaryDirectory(prefix="orrery-bench-", dir=options.directory) as folder:

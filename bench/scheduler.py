@@ -38,9 +38,11 @@ def peak_memory_mb(pid: int) -> float:
 
 async def measure(nodes: list[dict[str, Any]], schedules: int, rate: int, seconds: int) -> None:
     """Creates the schedules, and prints the results of the runs that are due in the following `seconds`."""
-    runtime, utc = real_runtime(""), load_zone("UTC")
+    runtime = real_runtime("")
+    utc = load_zone("UTC")
     delays_ms: dict[str, float] = {}
-    window_ms, arrivals = range(0), 0
+    window_ms = range(0)
+    arrivals = 0
 
     async def receive(request: Request) -> Response:
         nonlocal arrivals
@@ -68,7 +70,8 @@ async def measure(nodes: list[dict[str, Any]], schedules: int, rate: int, second
 
     async def create_schedules(numbers: range, start_s: float) -> float:
         """Returns the number of schedules created per second."""
-        remaining, began_s = iter(numbers), time.time()
+        remaining = iter(numbers)
+        began_s = time.time()
         await asyncio.gather(*(write_schedules(remaining, start_s) for _ in range(WRITERS)))
         return len(numbers) / (time.time() - began_s)
 

@@ -37,7 +37,8 @@ from tests.upgrade.release import make_release, release_skip_reason
 OBJECT_BYTES = 256 << 10
 CONNECTIONS = (1, 16)
 RELEASE = "0.4"
-PEER, FIXTURE = "MiniStack", "test fixture"
+PEER = "MiniStack"
+FIXTURE = "test fixture"
 PAUSE_S = 0.2
 """The pause after a turn, in which a server finishes its background work."""
 _HOLD_FIXTURE = """
@@ -69,7 +70,8 @@ def s3_server(variables: Mapping[str, str], pids: list[int]) -> Server:
 @contextmanager
 def run_fixture(python: str, folder: Path) -> Iterator[Server]:
     """Runs the `orrery.testing.Cluster` of an environment."""
-    command, environment = [python, "-P", "-c", _HOLD_FIXTURE], os.environ | {"TMPDIR": str(folder)}
+    command = [python, "-P", "-c", _HOLD_FIXTURE]
+    environment = os.environ | {"TMPDIR": str(folder)}
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as process:
         assert process.stdout is not None
         variables = json.loads(process.stdout.readline())
@@ -87,7 +89,8 @@ async def put_objects(server: Server, bucket: str, bodies: list[bytes], connecti
     requests = [encode(server, "PUT", f"/{bucket}/{number}", body) for number, body in enumerate(bodies)]
     async with server.connect(connection_count) as connections:
         await exchange(connections, [encode(server, "PUT", f"/{bucket}")])
-        cpu_before_s, start_s = sum(map(precise_cpu_seconds, server.pids)), time.perf_counter()
+        cpu_before_s = sum(map(precise_cpu_seconds, server.pids))
+        start_s = time.perf_counter()
         await exchange(connections, requests)
         elapsed_s = time.perf_counter() - start_s
         await asyncio.sleep(PAUSE_S)

@@ -121,7 +121,8 @@ def compare_caches() -> None:
     print("\n| workload | cache | hit ratio | ns per lookup |\n|---|---|--:|--:|")
     for name, keys in workloads():
         for cache in (LruCache[int, int](CAPACITY), LfuCache[int, int](CAPACITY)):
-            hits, started_s = 0, time.process_time()
+            hits = 0
+            started_s = time.process_time()
             for key in keys:
                 if cache.get(key) is None:
                     cache.put(key, key, 1)
@@ -140,7 +141,8 @@ def compare_ranked_sets() -> None:
     for ranked in (RankedKeys([]), SkipList([], source.random)):
         costs = []
         for method, calls in (("add", keys), ("rank", keys), ("slice_by_rank", ranges), ("remove", keys)):
-            operation, started_s = getattr(ranked, method), time.process_time()
+            operation = getattr(ranked, method)
+            started_s = time.process_time()
             for arguments in calls:
                 operation(*arguments)
             costs.append(f"{(time.process_time() - started_s) / len(calls) * 1e9:,.0f}")

@@ -151,9 +151,11 @@ def main() -> None:
         needs.IP,
         *(each for name in names for each in (SUITES[name].peer, *SUITES[name].tools)),
     )
-    rows, failures = [], []
+    rows = []
+    failures = []
     for name in names:
-        peer, runs = SUITES[name].peer.name, defaultdict[bool, list[Run]](list)
+        peer = SUITES[name].peer.name
+        runs = defaultdict[bool, list[Run]](list)
         for number in range(options.rounds):
             for on_orrery in (True, False)[:: -1 if number % 2 else 1]:
                 runs[on_orrery].append(run_suite(name, on_orrery=on_orrery))

@@ -23,9 +23,11 @@ COLUMNS = {"id": "long", "customer": "string", "country": "string", "amount": "d
 
 def produce(settings: dict[str, object], records: int) -> None:
     """Writes JSON records of about 100 bytes."""
-    producer, generator = Producer(settings | {"enable.idempotence": True, "linger.ms": 50}), random.Random(1)
+    producer = Producer(settings | {"enable.idempotence": True, "linger.ms": 50})
+    generator = random.Random(1)
     for number in range(records):
-        customer, cents = generator.getrandbits(20), generator.getrandbits(16)
+        customer = generator.getrandbits(20)
+        cents = generator.getrandbits(16)
         fields = (number, customer, (b"DE", b"FR", b"JP", b"US")[customer % 4], cents / 100)
         value = b'{"id": %d, "customer": "customer-%d", "country": "%b", "amount": %.2f, "paid": true}' % fields
         producer.produce("orders", value, b"%d" % customer, partition=number % PARTITIONS)
@@ -50,7 +52,8 @@ def main() -> None:
         mirrors.retry_request(Path(folder), MIRRORS_PATH, {"topic": "orders", "columns": columns})
         mirrors.wait_for_mirror(Path(folder), "topics.orders", lambda status: status["rows"] >= records)
         (pid,) = mirrors.worker_pids(cluster)
-        cpu_s, memory_mb = cpu_seconds(pid), peak_memory_mb(pid)
+        cpu_s = cpu_seconds(pid)
+        memory_mb = peak_memory_mb(pid)
         sql = "SELECT count(*) AS rows, count(DISTINCT id) AS ids FROM topics.orders"
         if (counts := json.loads(cluster.command("tables", "query", "--json", sql))) != [
             {"rows": records, "ids": records}

@@ -43,8 +43,10 @@ def best_us(*functions: Callable[[], object]) -> list[float]:
 
 
 def measure_new_token(algorithm: str) -> list[float]:
-    options, now_s = issuer(), time.time()
-    text, public = token(algorithm, "k"), cast("Any", private_key(algorithm).public_key())
+    options = issuer()
+    now_s = time.time()
+    text = token(algorithm, "k")
+    public = cast("Any", private_key(algorithm).public_key())
     keys = parse_key_set(public_key_set({"k": algorithm}), options.algorithms)
 
     def gateway() -> None:

@@ -44,7 +44,8 @@ from services.gateway.routing.route import UpstreamSpec
 ROUND_REQUESTS = 20
 WARM_UP_ROUNDS = 20
 PAIRS_MIN = 10
-SAMPLED_FLAGS, UNSAMPLED_FLAGS = "01", "00"
+SAMPLED_FLAGS = "01"
+UNSAMPLED_FLAGS = "00"
 ROUTES = '[upstreams.origin]\naddresses = ["{address}"]\n[[routes]]\npath = "/*"\nupstream = "origin"\n'
 BODY = b"hello, world\n"
 
@@ -62,7 +63,9 @@ class RoundReport(NamedTuple):
 
 async def start_proxy(tracer: Tracer, upstream_address: str) -> Proxy:
     """Starts a proxy with one route, request IDs and the default sample ratio of 0."""
-    net, clock, random = EventLoopNet(), SystemClock(), SystemRandomness()
+    net = EventLoopNet()
+    clock = SystemClock()
+    random = SystemRandomness()
     proxy = Proxy(net, clock, f"{HOST}:0", HttpLimits())
     proxy.request_ids = RequestIds(clock, random)
     proxy.sampler = RequestSampler(tracer, 0.0)
@@ -87,7 +90,8 @@ async def serve(control: Connection, upstream_address: str) -> None:
     servicer: Any = AsyncServicer()
     stubs.add_TestServiceServicer_to_server(servicer, server)
     control.send((int(proxy.address.rpartition(":")[2]), await server.listen(HOST, 0)))
-    readable, start_s = asyncio.Event(), 0.0
+    readable = asyncio.Event()
+    start_s = 0.0
     asyncio.get_running_loop().add_reader(control.fileno(), readable.set)
     with contextlib.suppress(EOFError):
         while await readable.wait():
@@ -155,7 +159,8 @@ async def measure(control: Connection, send: Send, flags: str, duration_s: float
         await run_round(control, send, flags, is_enabled=False)
     disabled_us: list[float] = []
     enabled_us: list[float] = []
-    random, deadline_s = SystemRandomness(), time.monotonic() + duration_s
+    random = SystemRandomness()
+    deadline_s = time.monotonic() + duration_s
     while len(enabled_us) < PAIRS_MIN or time.monotonic() < deadline_s:
         # A random order prevents periodic work, such as garbage collection, from always falling on the same state.
         for is_enabled in random.sample((False, True), 2):

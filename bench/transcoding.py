@@ -43,7 +43,8 @@ def rate(work: Callable[[], object]) -> float:
     """Returns calls per second, best of three."""
     best = 0.0
     for _ in range(3):
-        done, start = 0, time.perf_counter()
+        done = 0
+        start = time.perf_counter()
         while (elapsed_s := time.perf_counter() - start) < SECONDS:
             for _ in range(50):
                 work()
@@ -88,7 +89,8 @@ async def measure_requests() -> float:
     request = Request("POST", "/v3/kv/txn", Headers((("host", "a"),)), TXN.encode(), "1.1", "127.0.0.1:9")
     best = 0.0
     for _ in range(3):
-        done, start = 0, time.perf_counter()
+        done = 0
+        start = time.perf_counter()
         while (elapsed_s := time.perf_counter() - start) < SECONDS:
             for _ in range(50):
                 await transcoder(request)

@@ -54,7 +54,8 @@ SERVICE_OF = {"kv": "kv", "cache": "cache", "Kafka": "broker", "S3": "objects"}
 """The service that a workload measures, by the first word of its name."""
 PREFIX = "bench-"
 NAME = f"{PREFIX}data"
-KEY, VALUE = NAME.encode(), b"v" * 100
+KEY = NAME.encode()
+VALUE = b"v" * 100
 
 Request = Callable[[], Awaitable[int]]
 """Sends requests, checks the responses, and returns their number."""
@@ -79,7 +80,8 @@ class Target:
         self._variables: dict[str, str] = json.loads(cluster.command("env", "--json"))
         self._token = ""
         rows = cluster.status()
-        self._kv, self._broker = cluster.client_addresses[0], cluster.broker_addresses[0]
+        self._kv = cluster.client_addresses[0]
+        self._broker = cluster.broker_addresses[0]
         self._pids = {name: {row["pid"] for row in rows if row["service"] == name} for name in SERVICE_OF.values()}
         cluster.command("broker", "topic", "create", NAME, "--partitions", "1")
         if has_users:
@@ -136,7 +138,8 @@ class Target:
 
         def command(words: tuple[bytes, ...], reply: bytes, count: int = 1) -> Request:
             packed = hiredis.pack_command(words)  # type: ignore[arg-type]  # the stub allows only one word
-            data, expected = packed * count, reply * count
+            data = packed * count
+            expected = reply * count
 
             async def send() -> int:
                 writer.write(data)
@@ -172,7 +175,9 @@ class Target:
 async def measure_round(target: Target, service: str, requests: list[Request], seconds: float) -> float:
     """Returns the CPU microseconds per request. The clients send in lockstep, so that batch sizes do not drift."""
     await asyncio.gather(*(request() for request in requests))  # The previous round has displaced the CPU's caches.
-    end_s, cpu_before_s, count = time.monotonic() + seconds, target.cpu_s(service), 0
+    end_s = time.monotonic() + seconds
+    cpu_before_s = target.cpu_s(service)
+    count = 0
     while not count or time.monotonic() < end_s:
         count += sum(await asyncio.gather(*(request() for request in requests)))
     return (target.cpu_s(service) - cpu_before_s) * 1e6 / count

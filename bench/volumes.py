@@ -48,7 +48,8 @@ async def rate(work: Callable[[], Awaitable[object]], seconds: float = SECONDS) 
             await work()
             count += 1
 
-    begin, cpu = time.perf_counter(), time.process_time()
+    begin = time.perf_counter()
+    cpu = time.process_time()
     await asyncio.gather(*(worker() for _ in range(WRITERS)))
     elapsed_s = time.perf_counter() - begin
     return Rate(count / elapsed_s, (time.process_time() - cpu) / elapsed_s)
@@ -92,7 +93,8 @@ async def measure_opening(root: str, count: int = 1_000_000) -> None:
         await asyncio.gather(*(store.put(rng.randbytes(KEY_BYTES), 0, [b"x" * 100]) for _ in range(10_000)))
     await store.close()
     for name in ("with index files", "by reading headers"):
-        begin, cpu = time.perf_counter(), time.process_time()
+        begin = time.perf_counter()
+        cpu = time.process_time()
         store = await open_store(root)
         print(
             f"open {len(store)} needles {name}: {time.perf_counter() - begin:.2f} s,"

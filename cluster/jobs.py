@@ -116,7 +116,9 @@ async def run_job(name: str, work: Work, item: str = "") -> None:
 
     `name` is a metric label, so it must not contain user input. `item` names the job's queue or shard in the log.
     """
-    loop, task, failures = asyncio.get_running_loop(), asyncio.current_task(), 0
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
+    failures = 0
     assert task is not None
     while True:
         began_s = loop.time()

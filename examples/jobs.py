@@ -4,7 +4,8 @@ import os
 
 import redis
 
-STREAM, GROUP = "jobs", "workers"
+STREAM = "jobs"
+GROUP = "workers"
 CLAIM_AFTER_MS = 500
 """A worker that has not finished a job after this long is considered failed."""
 

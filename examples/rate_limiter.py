@@ -8,7 +8,8 @@ import time
 
 import redis
 
-QUOTA, WINDOW_S = 5, 10
+QUOTA = 5
+WINDOW_S = 10
 ALLOW = """
 redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, ARGV[1] - ARGV[3])
 if redis.call('ZCARD', KEYS[1]) >= tonumber(ARGV[2]) then

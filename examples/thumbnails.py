@@ -17,7 +17,8 @@ from urllib.parse import unquote_plus
 import boto3
 from PIL import Image
 
-BUCKET, SIZE = "album", (128, 128)
+BUCKET = "album"
+SIZE = (128, 128)
 
 # The gateway serves all AWS APIs at one address.
 s3, sqs, scheduler = (

@@ -26,7 +26,9 @@ ROOT = Path(__file__).resolve().parents[1]
 TIMEOUT_S = 30.0
 RUN = secrets.token_hex(2)
 """A suffix that keeps the records of this run apart from those of earlier runs."""
-ANN, BOB, EVE = f"ann-{RUN}", f"bob-{RUN}", f"eve-{RUN}"
+ANN = f"ann-{RUN}"
+BOB = f"bob-{RUN}"
+EVE = f"eve-{RUN}"
 
 
 @contextmanager
@@ -126,7 +128,8 @@ def notes() -> None:
             connection.send(encode_operations([RGA().insert(name, 0, text)]).decode())
             print(f"{name} types {text!r} into the empty note")
         for name, connection, _ in edits:
-            note, deadline_s = RGA(), time.monotonic() + TIMEOUT_S
+            note = RGA()
+            deadline_s = time.monotonic() + TIMEOUT_S
             while len(note) < len("tea milk "):
                 if time.monotonic() > deadline_s:
                     raise SystemExit(f"{name} did not receive both edits")

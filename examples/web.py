@@ -94,21 +94,26 @@ def make_handler(
         timeout = 60.0
 
         def handle_request(self) -> None:
-            status, body, head = 200, b"", {"content-type": "application/json"}
+            status = 200
+            body = b""
+            head = {"content-type": "application/json"}
             try:
                 given = self.read_json_body()
                 url = urlsplit(self.path)
                 method = "GET" if self.command == "HEAD" else self.command
                 if page is not None and (method, url.path) == ("GET", "/"):
-                    body, head = page.read_bytes(), {"content-type": "text/html; charset=utf-8"}
+                    body = page.read_bytes()
+                    head = {"content-type": "text/html; charset=utf-8"}
                 elif page is not None and (method, url.path) == ("GET", "/style.css"):
-                    body, head = STYLESHEET.read_bytes(), {"content-type": "text/css"}
+                    body = STYLESHEET.read_bytes()
+                    head = {"content-type": "text/css"}
                 else:
                     given = dict(parse_qsl(url.query)) | given
                     body = json.dumps(self.dispatch(f"{method} {unquote(url.path)}", given)).encode()
             except Redirect as target:
                 # Percent-encode the characters that a header cannot carry.
-                status, head = 302, {"location": quote(str(target), safe=string.punctuation)}
+                head = {"location": quote(str(target), safe=string.punctuation)}
+                status = 302
             except (RequestError, ValueError, TypeError, RecursionError, ClientError) as error:
                 status, body = _http_status(error), json.dumps({"error": str(error)}).encode()
             self.send_response(status)

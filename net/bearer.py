@@ -12,7 +12,9 @@ class BearerNet:
     def __init__(self, net: Net, authorization: str, *, is_internal: bool) -> None:
         self.authorization = authorization
         self.is_internal = is_internal
-        self.connect, self.listen, self.datagram = net.connect, net.listen, net.datagram
+        self.connect = net.connect
+        self.listen = net.listen
+        self.datagram = net.datagram
 
 
 def with_token(net: Net, token: str) -> Net:

@@ -32,5 +32,6 @@ class IdleTimer:
     def idle_s(self, now_s: float, sent_bytes: int, *, has_unsent: bool) -> float:
         """Records a sample and returns the idle time. A connection whose client reads slowly is not idle."""
         if has_unsent or sent_bytes != self._sent_bytes:
-            self._since_s, self._sent_bytes = now_s, sent_bytes
+            self._since_s = now_s
+            self._sent_bytes = sent_bytes
         return now_s - self._since_s

@@ -129,7 +129,8 @@ class RelayEnd(asyncio.Protocol):
         other._other = self
         if other._is_full:
             self.pause("flow control")
-        self._on_data, self._on_end = on_data, on_end
+        self._on_data = on_data
+        self._on_end = on_end
         if self.tls is None and not self.transport.is_closing():
             self.data_received = on_data  # type: ignore[method-assign,assignment]  # Saves a call for each read.
             self.transport.set_protocol(self)  # uvloop caches the method.

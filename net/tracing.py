@@ -77,7 +77,8 @@ class Span:
         """Records the span, as failed if `error` names a type of failure. Later calls do nothing."""
         if not self.has_ended:
             self.has_ended = True
-            tracer, context = self._tracer, self.context
+            tracer = self._tracer
+            context = self.context
             ids = context.trace_id, context.parent_id, self._parent_id
             end_s = tracer.clock.monotonic_s()
             tracer.record_span(FinishedSpan(*ids, self.name, self.kind, self.start_s, end_s, self.attributes, error))
@@ -114,7 +115,8 @@ class Tracer:
             return None
         now_s = self.clock.monotonic_s()
         if now_s >= self._window_end_s:
-            self._window_end_s, self._window_requests = now_s + 1, 0
+            self._window_end_s = now_s + 1
+            self._window_requests = 0
         if self._window_requests >= REQUESTS_PER_SECOND_MAX:
             self.rate_limited_requests += 1
             return None

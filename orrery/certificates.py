@@ -93,7 +93,8 @@ class CertificateAuthority:
     def _write(
         self, made: Certificate, name: str, usages: list[x509.ObjectIdentifier], wanted: list[x509.GeneralName]
     ) -> None:
-        authority, authority_key = _read_certificate(self.certificate), _read_key(self._key_file)
+        authority = _read_certificate(self.certificate)
+        authority_key = _read_key(self._key_file)
         # Verification fails unless this equals the CA's own identifier, which need not be derived from its key.
         own = _key_identifier(authority) or x509.SubjectKeyIdentifier.from_public_key(authority_key.public_key())
         identifier = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
@@ -114,7 +115,8 @@ class CertificateAuthority:
     def write_pkcs12_bundle(self, name: str) -> Path:
         """Writes the certificate and key of `name` as a PKCS #12 file for browsers, and returns its path."""
         certificate = _read_certificate(self.directory / f"{name}.crt")
-        key, authority = _read_key(self.directory / f"{name}.key"), _read_certificate(self.certificate)
+        key = _read_key(self.directory / f"{name}.key")
+        authority = _read_certificate(self.certificate)
         # Older systems support no newer algorithms.
         encryption = (
             serialization.PrivateFormat.PKCS12.encryption_builder()

@@ -17,7 +17,8 @@ class LazyCommandParser(argparse.ArgumentParser):
 
     def load(self) -> None:
         if self.module:
-            module, self.module = import_project_module(self.module), ""
+            module = import_project_module(self.module)
+            self.module = ""
             # Services written for earlier releases name the function `declare`.
             (getattr(module, "add_arguments", None) or module.declare)(self)
             self.set_defaults(run=module.run)

@@ -219,7 +219,8 @@ def _resolve_nodes(
     supervisor: Supervisor, state: ClusterState, nodes: Sequence[str]
 ) -> tuple[_NodeErrorReporter, list[str]]:
     """Returns an error reporter and `nodes` reduced to one per process. Prints an error for each unknown name."""
-    errors, known = _NodeErrorReporter(), []
+    errors = _NodeErrorReporter()
+    known = []
     for node in dict.fromkeys(nodes):
         with errors:
             resolve_node(state, node)

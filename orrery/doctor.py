@@ -29,10 +29,13 @@ from runtime.platform import sync_file
 from runtime.terminal import colourize
 
 PYTHON_MIN = (3, 11)
-FILES_MIN, FILES_GOOD = 256, 4096
+FILES_MIN = 256
+FILES_GOOD = 4096
 """The minimum open-file limit to start a process, and the recommended limit for a thousand clients."""
-FREE_BYTES_MIN, FREE_BYTES_GOOD = 256 << 20, 2 << 30
-FREE_INODES_MIN, FREE_INODES_GOOD = 1_000, 10_000
+FREE_BYTES_MIN = 256 << 20
+FREE_BYTES_GOOD = 2 << 30
+FREE_INODES_MIN = 1_000
+FREE_INODES_GOOD = 10_000
 """The minimum and recommended free inodes. A node uses a few dozen files and keeps creating new ones."""
 SYNC_COUNT = 20
 SYNC_MS_GOOD = 20.0
@@ -58,7 +61,8 @@ class Finding:
 
 def doctor(directory: ClusterDirectory, *, as_json: bool) -> int:
     """Prints the findings. Returns 1 if any of them is a failure."""
-    state, findings = None, list[Finding]()
+    state = None
+    findings = list[Finding]()
     try:
         state = directory.load()
     except OperatorError as error:
@@ -88,7 +92,9 @@ def _check_ports(directory: ClusterDirectory, state: ClusterState | None) -> Ite
         names = [(name, service) for service in default_services() for name in node_names(service, "standard")]
         nodes = {name: NodeState(service) for name, service in names}
         state = ClusterState("127.0.0.1", PORT_BASE, "standard", "", nodes)
-    ours, problems, free = 0, [], 0
+    ours = 0
+    problems = []
+    free = 0
     for node in cluster_nodes(state):
         known = state.nodes[node.name]
         for name, port in node.service.ports.items():
@@ -162,7 +168,8 @@ def _unwritable_reason(place: Path) -> str | None:
 
 def _check_file_system(place: Path) -> Iterator[Finding]:
     usage = shutil.disk_usage(place)
-    free, kept = usage.free, DiskSection().reserved_bytes(usage.total)
+    free = usage.free
+    kept = DiskSection().reserved_bytes(usage.total)
     text = f"{free / (1 << 30):.1f} GiB free on {place}"
     if free < max(kept, FREE_BYTES_GOOD):
         text += f"; writes are refused below {kept / (1 << 30):.1f} GiB (see the [disk] settings)"

@@ -187,7 +187,8 @@ def run(routes: Sequence[str], host: str, admin_port: int, insecure: bool) -> in
     failures: list[OSError] = []
 
     async def serve(stop: StopSignal) -> None:
-        serving, stopping = asyncio.create_task(forwarder.run(host)), asyncio.ensure_future(stop.wait())
+        serving = asyncio.create_task(forwarder.run(host))
+        stopping = asyncio.ensure_future(stop.wait())
         await asyncio.wait([serving, stopping], return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
         serving.cancel()

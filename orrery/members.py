@@ -77,7 +77,8 @@ def remove(directory: ClusterDirectory, *, node: str, registry: str | None) -> i
         changes.deregister(node)
         print(f"{node} is no longer a member: stop its process.")
         return 0
-    supervisor, state = Supervisor(directory), directory.require_state()
+    supervisor = Supervisor(directory)
+    state = directory.require_state()
     spec = resolve_node(state, node).service
     _require_resizable(state, spec.name)
     if _count_nodes(state, spec.name) == 1:

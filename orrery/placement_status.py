@@ -68,7 +68,8 @@ class PlacementStatus:
 
     def with_live_nodes(self, live: Collection[str]) -> "PlacementStatus":
         """Returns a copy in which the other nodes are unavailable. The allocator notices that only at its next poll."""
-        wanted, shards = min(self.replicas, len(self.zones)), []
+        wanted = min(self.replicas, len(self.zones))
+        shards = []
         for shard in self.shards:
             unavailable = [node for node in shard.nodes if node in shard.unavailable or node not in live]
             missing = max(shard.missing, wanted - len(shard.nodes) + len(unavailable))
@@ -97,7 +98,8 @@ class PlacementStatus:
         loads = []
         for node, zone in sorted(self.zones.items()):
             held = [shard for shard in self.shards if node in shard.nodes]
-            leaders, size_bytes = sum(each.leader == node for each in held), sum(each.size_bytes for each in held)
+            leaders = sum(each.leader == node for each in held)
+            size_bytes = sum(each.size_bytes for each in held)
             arriving = sum(shard.moving_to == node for shard in self.shards)
             leaving = sum(node in shard.moving_from for shard in held)
             loads.append(NodeLoad(node, zone, len(held), leaders, size_bytes, arriving, leaving))

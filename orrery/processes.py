@@ -82,7 +82,8 @@ class ChildProcess:
             try:
                 ended, status = os.waitpid(self.pid, options)
             except ChildProcessError:
-                ended, status = self.pid, 0
+                ended = self.pid
+                status = 0
             if ended:
                 self.returncode = os.waitstatus_to_exitcode(status)
         return self.returncode

@@ -41,7 +41,8 @@ def recover_shards(supervisor: Supervisor, service: str, *, yes: bool, wait_s: f
 
     If it changes nothing, it starts the nodes again that it has stopped.
     """
-    directory, state = supervisor.directory, supervisor.directory.require_state()
+    directory = supervisor.directory
+    state = supervisor.directory.require_state()
     nodes = [name for name, each in state.nodes.items() if each.service == service]
     if any(row.majority for row in collect_status(directory, state).rows if row.service == service):
         raise OperatorError(f"every shard of {service} has a majority, so there is nothing to recover", code=2)
@@ -73,7 +74,9 @@ async def _recover(
     directory: ClusterDirectory, state: ClusterState, service: str, written: Mapping[str, str], *, yes: bool
 ) -> RecoveryPlan | None:
     """Rewrites the logs of the stopped nodes, unless the operator declines. `written` has `last_write` of each."""
-    members, survivors, backup = {}, [], service_backup(service)
+    members = {}
+    survivors = []
+    backup = service_backup(service)
     for name in written:
         member = int(state.member_ids.get(name, "0"), 16) or member_id(state.cluster_token, name)
         members[member] = MemberEntry(name, str(resolve_node(state, name).address("peer")))

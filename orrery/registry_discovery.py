@@ -113,7 +113,8 @@ class RegistryDiscovery:
         raise OperatorError(f"no registry responds: {'; '.join(problems)}{hint}")
 
     def _to_node(self, spec: ServiceSpec, instance: Mapping[str, Any]) -> Node:
-        host, port = str(instance["Address"]), int(instance["Port"])
+        host = str(instance["Address"])
+        port = int(instance["Port"])
         addresses = {name: Address(value) for name, value in instance["Meta"].items() if name in spec.ports}
         ports = {"client": port} | {name: address.port for name, address in addresses.items()}
         for name in ("admin", PEER) if spec.has_members else ("admin",):

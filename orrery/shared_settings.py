@@ -14,8 +14,10 @@ from plugin.local.environment import ROOT_ACCESS_KEY_SETTINGS, root_access_key, 
 from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
 from runtime.toml_writer import Value
 
-AWS, DEV = "aws", "dev"
-ACCESS_KEY, SECRET_KEY = "aws.root_access_key", "aws.root_secret_key"
+AWS = "aws"
+DEV = "dev"
+ACCESS_KEY = "aws.root_access_key"
+SECRET_KEY = "aws.root_secret_key"  # noqa: S105
 ACCESS_KEY_SERVICE = "service"
 """Accompanies ACCESS_KEY in parsed settings: the service, or `aws`, for which `--set` has named it."""
 REVOKED_KEYS = "objects.revoked_access_keys"
@@ -56,9 +58,11 @@ def merge_shared_settings(
     """Adds the shared settings in `changes` to the state, and stores a root secret key. Raises OperatorError."""
     if DEV in changes:
         state.settings[DEV] = {**state.settings.get(DEV, {}), **changes[DEV]}
-    keys, secret_file = changes.get(AWS, {}), directory.secrets / AWS_ROOT_SECRET
+    keys = changes.get(AWS, {})
+    secret_file = directory.secrets / AWS_ROOT_SECRET
     current_secret = secret_file.read_text(encoding="utf-8").strip() if keys and secret_file.exists() else ""
-    new_id, new_secret = str(keys.get(ACCESS_KEY, "")), str(keys.get(SECRET_KEY, current_secret))
+    new_id = str(keys.get(ACCESS_KEY, ""))
+    new_secret = str(keys.get(SECRET_KEY, current_secret))
     if (service := str(keys.get(ACCESS_KEY_SERVICE, AWS))) != AWS and new_id == root_access_key(state, service):
         new_id = ""  # A script that repeats its setting of release 0.4 must not change the other services.
     changes_id = bool(new_id and root_access_keys(state) - {new_id})

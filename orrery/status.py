@@ -169,10 +169,12 @@ def _status_row(directory: ClusterDirectory, state: ClusterState, node: Node) ->
     known = state.nodes[node.name]
     alive = is_alive(known.pid, known.start)
     paused = alive and known.pid is not None and is_process_suspended(known.pid)
-    problem, info = "", ProcessInfo()
+    problem = ""
+    info = ProcessInfo()
     if paused:
         # A request to a paused process would only time out.
-        shown, problem = "unready", f"it is paused; `orrery resume {node.name}` resumes it"
+        shown = "unready"
+        problem = f"it is paused; `orrery resume {node.name}` resumes it"
     elif alive:
         problem = unready_reason(node) or ""
         shown = "unready" if problem else "running"
@@ -303,7 +305,8 @@ def _has_unplaced_quorum(service: str, rows: list[StatusRow]) -> bool:
 
 def _no_majority_message(service: str, rows: list[StatusRow]) -> str:
     roles = _replica_roles(service, rows)
-    there, needed = _count_participating_members(roles), len(roles) // 2 + 1
+    there = _count_participating_members(roles)
+    needed = len(roles) // 2 + 1
     if _has_unplaced_quorum(service, rows):
         placement = _service_placement(service, rows)
         if placement is not None and (message := unavailable_message(service, placement)):

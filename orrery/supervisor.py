@@ -146,7 +146,8 @@ class Supervisor:
         state = known or ClusterState(layout.HOST, 0, "", secrets.token_hex(8))
         if state.host == "localhost":  # Release 0.4 stored this name, with which no node could start.
             state.host = layout.HOST
-        there, earlier_names = {}, {*state.nodes, *state.left}
+        there = {}
+        earlier_names = {*state.nodes, *state.left}
         if known is not None and self.is_running_or_has_data(known):
             there = known.nodes
             if port_base is not None and self.can_move_ports(known):
@@ -172,7 +173,8 @@ class Supervisor:
             state.host, state.port_base = host or layout.HOST, port_base or state.port_base or layout.PORT_BASE
             state.profile = profile or state.profile or "standard"
             state.certificates = str(self.directory.certificates) if secure else ""
-            state.member_ids, state.left = {}, []
+            state.member_ids = {}
+            state.left = []
         is_running = known is not None and bool(self.running_nodes(known))
         if users and not state.users_keys_file:
             if is_running:
@@ -181,7 +183,8 @@ class Supervisor:
         choose_dev_mode(state, dev, is_running=is_running)
         choose_ports(state, ports, is_running=is_running)
         state.ports_are_public &= is_running  # A container's volume may be started on the host.
-        wanted, state.nodes = [*(["kv"] if state.users_keys_file else []), *state.services, *services], {}
+        wanted = [*(["kv"] if state.users_keys_file else []), *state.services, *services]
+        state.nodes = {}
         for service in layout.services_with_dependencies(wanted, state.profile):
             try:
                 require_installed(SERVICES[service], is_alone=state.profile == "small")
@@ -356,7 +359,8 @@ class Supervisor:
 
     def stop_console(self, state: ClusterState) -> bool:
         """Stops the console and waits for it to exit. Returns False if it was not running."""
-        pid, start = state.console_pid, state.console_start
+        pid = state.console_pid
+        start = state.console_start
         if not processes.send_signal(pid, start, signal.SIGTERM):
             return False
         # A paused process handles SIGTERM only after SIGCONT.
@@ -402,7 +406,8 @@ class Supervisor:
                     waiting[name] = why
                     for step, digits in _STEP_POSITION.findall(why) if give_up else ():
                         if (position := int(digits.replace(",", ""))) > positions.setdefault((name, step), position):
-                            positions[name, step], deadline_s = position, time.monotonic() + seconds
+                            deadline_s = time.monotonic() + seconds
+                            positions[name, step] = position
                     report(name, why if why.startswith(WAITING_DETAIL_PREFIX) else f"waiting: {why}", "")
                     if len(state.colocated_nodes(name)) > 1:
                         break  # Every request takes CPU time from the one process that is starting.

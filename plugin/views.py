@@ -135,10 +135,12 @@ class ApiView(View):
         answer = await api.request(target)
         found = reduce(getitem, self.field.split("."), answer)
         if self.next:
-            next_start, note = answer[self.next], ""
+            next_start = answer[self.next]
+            note = ""
         else:
             found = [each for each in found if self._row_name(each).startswith(asked.prefix)]
-            note, start = f"{len(found):,}", int(asked.start or 0)
+            note = f"{len(found):,}"
+            start = int(asked.start or 0)
             next_start = str(start + PAGE) if len(found) > start + PAGE else ""
             found = found[start : start + PAGE]
         if self.each:

@@ -123,9 +123,12 @@ def describe_settings(config: type[msgspec.Struct]) -> Iterator[Setting]:
 
 
 def _describe_section(defaults: msgspec.Struct, prefix: str) -> Iterator[Setting]:
-    hints, descriptions = _type_hints(type(defaults)), _field_docstrings(type(defaults))
+    hints = _type_hints(type(defaults))
+    descriptions = _field_docstrings(type(defaults))
     for field in msgspec.structs.fields(defaults):
-        kind, default, key = hints[field.name], getattr(defaults, field.name), f"{prefix}{field.name}"
+        kind = hints[field.name]
+        default = getattr(defaults, field.name)
+        key = f"{prefix}{field.name}"
         if isinstance(default, msgspec.Struct):
             yield from _describe_section(default, f"{key}.")
             continue

@@ -39,7 +39,8 @@ class _Scanner:
     def __init__(self, text: str) -> None:
         self.lines: dict[KeyPath, int] = {}
         self._tokens = _tokens(text)
-        self._current, self._line = "\n", 1
+        self._current = "\n"
+        self._line = 1
         self._array_lengths = Counter[KeyPath]()
 
     def _advance(self) -> None:

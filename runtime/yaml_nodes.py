@@ -83,7 +83,8 @@ class _Composer:
             node, nodes, characters = self._anchors[event.anchor]
             self._count_toward_limits(line, nodes, characters)
             return node
-        nodes, characters = self._nodes, self._characters
+        nodes = self._nodes
+        characters = self._characters
         self._count_toward_limits(line, 1, len(event.value) if isinstance(event, yaml.ScalarEvent) else 0)
         if isinstance(event, yaml.ScalarEvent):
             is_null = not event.style and event.value in ("", "~", "null")

@@ -341,7 +341,8 @@ class BTree(Generic[KeyT, ValueT]):
 
     def _split_oversized(self, node: _Node[KeyT, ValueT], path: _Path[KeyT, ValueT]) -> None:
         """Splits `node` and its ancestors in `path` into as many nodes as needed to fit the size limit."""
-        owner, width = self._owner, BULK_LOAD_NODE_KEYS
+        owner = self._owner
+        width = BULK_LOAD_NODE_KEYS
         siblings: list[_Node[KeyT, ValueT]]
         while len(node.keys) > NODE_KEYS_MAX:
             if isinstance(node, _Branch):
@@ -490,13 +491,16 @@ class BTreeBuilder(Generic[KeyT, ValueT]):
 
     def add(self, keys: list[KeyT], values: list[ValueT]) -> None:
         """Appends keys and their values, given as parallel lists."""
-        owner, width = self._tree._owner, BULK_LOAD_NODE_KEYS
-        keys, values = self._keys + keys, self._values + values
+        owner = self._tree._owner
+        width = BULK_LOAD_NODE_KEYS
+        keys = self._keys + keys
+        values = self._values + values
         whole = len(keys) - len(keys) % width
         self._leaves += [
             _Leaf(owner, keys[start : start + width], values[start : start + width]) for start in range(0, whole, width)
         ]
-        self._keys, self._values = keys[whole:], values[whole:]
+        self._keys = keys[whole:]
+        self._values = values[whole:]
 
     def add_packed(self, packed: PackedPairs[KeyT, ValueT]) -> None:
         """Appends a packed leaf. Do not mix with `add` on the same builder."""
@@ -506,7 +510,8 @@ class BTreeBuilder(Generic[KeyT, ValueT]):
 
     def finish(self) -> BTree[KeyT, ValueT]:
         """Returns the built tree. The builder must not be used afterwards."""
-        tree, width = self._tree, BULK_LOAD_NODE_KEYS
+        tree = self._tree
+        width = BULK_LOAD_NODE_KEYS
         if self._keys:
             self._leaves.append(_Leaf(tree._owner, self._keys, self._values))
         firsts = [leaf.first for leaf in self._leaves]

@@ -25,7 +25,9 @@ class FrequencySketch:
 
     def add(self, key: bytes) -> None:
         """Counts an access to `key`. O(1), plus a periodic pass in C that halves all counters."""
-        digest, mask, counts = xxh3_64_intdigest(key), self._mask, self._counts
+        digest = xxh3_64_intdigest(key)
+        mask = self._mask
+        counts = self._counts
         for position in (digest & mask, digest >> _ROW_BITS & mask, digest >> 2 * _ROW_BITS & mask):
             if counts[position] < COUNT_MAX:
                 counts[position] += 1
@@ -36,5 +38,7 @@ class FrequencySketch:
 
     def count(self, key: bytes) -> int:
         """Returns the estimated count: at least the true count since the last halving, capped at COUNT_MAX."""
-        digest, mask, counts = xxh3_64_intdigest(key), self._mask, self._counts
+        digest = xxh3_64_intdigest(key)
+        mask = self._mask
+        counts = self._counts
         return min(counts[digest & mask], counts[digest >> _ROW_BITS & mask], counts[digest >> 2 * _ROW_BITS & mask])

@@ -118,7 +118,8 @@ class HashRing:
 
     def _insert_points(self, fresh: list[tuple[int, str]]) -> None:
         # Equal points are ordered by name, so the ring does not depend on insertion order.
-        positions, owners = self._positions, self._owners
+        positions = self._positions
+        owners = self._owners
         if len(fresh) * INSERTED_SHARE_MIN < len(owners):
             for position, node in fresh:
                 at = bisect_left(positions, position)
@@ -133,7 +134,8 @@ class HashRing:
         self._owners = [owner for _, owner in merged]
 
     def _remove_points(self, node: str, removed: Iterable[int]) -> None:
-        positions, owners = self._positions, self._owners
+        positions = self._positions
+        owners = self._owners
         for position in removed:
             at = bisect_left(positions, position)
             while owners[at] != node:

@@ -9,7 +9,8 @@ from heapq import heapify, heappop, heappush
 
 WORD_BITS = 64
 """Number of bits per bitmap word. A word fits the unsigned integer type of any serialization format."""
-_SHIFT, _MASK = 6, 63
+_SHIFT = 6
+_MASK = 63
 _FULL = (1 << WORD_BITS) - 1
 REBUILD_AT_ENTRIES = 64
 """The heap size above which the heap may be rebuilt to remove stale entries."""
@@ -46,7 +47,8 @@ class IdSet:
         """Adds the ID `first` or, if `end` is given, all IDs in the range [first, end)."""
         end = first + 1 if end is None else end
         while first < end:
-            word_index, bit = first >> _SHIFT, first & _MASK
+            word_index = first >> _SHIFT
+            bit = first & _MASK
             bits = min(end - first, WORD_BITS - bit)
             old = self.words.get(word_index)
             if old is None:
@@ -61,7 +63,8 @@ class IdSet:
 
     def discard(self, number: int) -> bool:
         """Removes a number and returns whether it was present."""
-        word_index, bit = number >> _SHIFT, 1 << (number & _MASK)
+        word_index = number >> _SHIFT
+        bit = 1 << (number & _MASK)
         word = self.words.get(word_index, 0)
         if not word & bit:
             return False

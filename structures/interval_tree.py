@@ -138,7 +138,8 @@ class IntervalTree(Generic[ItemT]):
             while successor.left is not None:
                 successor = successor.left
             node.right = self._remove_node(node.right, successor.low, successor.high)
-            successor.left, successor.right = node.left, node.right
+            successor.left = node.left
+            successor.right = node.right
             return _rebalance(successor)
         if _sorts_before(low, high, node.low, node.high):
             node.left = self._remove_node(node.left, low, high)

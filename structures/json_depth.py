@@ -24,5 +24,6 @@ def exceeds_depth(data: bytes, depth_max: int) -> bool:
         depths = [*accumulate(array("b", b"".join(parts[in_string::2])), initial=depth)]
         if max(depths) > depth_max:
             return True
-        depth, in_string = depths[-1], (in_string + len(parts) - 1) % 2
+        depth = depths[-1]
+        in_string = (in_string + len(parts) - 1) % 2
     return False

@@ -108,7 +108,8 @@ class LfuCache(Generic[KeyT, ValueT]):
         target = bucket.next
         if target.count != bucket.count + 1:
             target = _Bucket(bucket.count + 1)
-            target.previous, target.next = bucket, bucket.next
+            target.previous = bucket
+            target.next = bucket.next
             bucket.next.previous = target
             bucket.next = target
         target.keys[key] = None
@@ -119,7 +120,8 @@ class LfuCache(Generic[KeyT, ValueT]):
     def _unlink(self, key: KeyT, bucket: _Bucket[KeyT]) -> None:
         del bucket.keys[key]
         if not bucket.keys:
-            bucket.previous.next, bucket.next.previous = bucket.next, bucket.previous
+            bucket.previous.next = bucket.next
+            bucket.next.previous = bucket.previous
 
     def _select_victims(self, key: KeyT, weight: int) -> list[KeyT] | None:
         """Returns the other keys to evict for an entry, or None if the entry is not admitted."""

@@ -62,7 +62,8 @@ def memoize(
 def retained_bytes(*roots: object) -> int:
     """Returns the size of the objects reachable from `roots`, without classes, modules, enum members and code."""
     seen: set[int] = set()
-    pending, total = list(roots), 0
+    pending = list(roots)
+    total = 0
     while pending:
         each = pending.pop()
         if id(each) in seen:

@@ -137,7 +137,8 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
             key = escape_delimiters(key)
         buckets = self._buckets
         if isinstance(buckets, bytes):
-            index, bucket = 0, buckets
+            index = 0
+            bucket = buckets
         else:
             index = hash(key) & buckets.mask  # `_Buckets.bucket_index`, inlined.
             if index >= len(buckets):
@@ -247,7 +248,8 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
             index = int(f"{cursor >> (CURSOR_BITS - bits):0{bits}b}"[::-1], 2)
             low = index & (buckets.mask >> 1)
             if low + (buckets.mask + 1 >> 1) >= len(buckets):
-                index, bits = low, bits - 1
+                index = low
+                bits = bits - 1
             found.append(buckets[index][1:])
             missing -= buckets[index].count(b"\xfe")
             cursor = ((cursor >> (CURSOR_BITS - bits)) + 1) << (CURSOR_BITS - bits)
@@ -260,7 +262,8 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
         """Returns a uniformly random key and its value. `below(n)` must return a random integer in [0, n)."""
         buckets = self._buckets
         if isinstance(buckets, bytes):
-            bucket, number = buckets, below(len(self))
+            bucket = buckets
+            number = below(len(self))
         else:
             # Rejection sampling: pick a bucket and an index below a generous bound, and accept if that entry exists.
             most = 4 * buckets.entries // len(buckets) + 4
@@ -307,7 +310,8 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
     def _decode_entries(self, entries: bytes) -> tuple[list[bytes], list[bytes]]:
         """Decodes concatenated entries, each terminated by 0xFF, into keys and values."""
         cells = entries.replace(b"\xfe", b"\xff").split(b"\xff")
-        keys, values = cells[:-1:2], cells[1::2]
+        keys = cells[:-1:2]
+        values = cells[1::2]
         if _OVERFLOW_MARKER in entries:
             values = list(map(self._decode_value, keys, values))
             keys = list(map(unescape_delimiters, keys))
@@ -319,7 +323,8 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
             buckets.mask = 2 * buckets.mask + 1
         bit = buckets.mask + 1 >> 1
         index = len(buckets) - bit
-        kept, moved = [b""], [b""]
+        kept = [b""]
+        moved = [b""]
         for entry in buckets[index].split(b"\xff")[1:-1]:
             if hash(entry.partition(b"\xfe")[0]) & bit:
                 moved.append(entry)

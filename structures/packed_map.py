@@ -59,7 +59,8 @@ class PackedMap:
         leaf_index = bisect_right(self._bounds, key) - 1
         leaf = self._leaves[leaf_index]
         position = self._lower_bound(leaf, key)
-        start, end = position + self._key_bytes, position + self._entry_bytes
+        start = position + self._key_bytes
+        end = position + self._entry_bytes
         if leaf[position:start] != key:
             return None
         value = leaf[start:end]
@@ -125,8 +126,10 @@ class PackedMap:
 
     def _lower_bound(self, entries: bytes, key: bytes, start: int = 0) -> int:
         """Returns the byte offset of the first entry at or after `start` whose key is not less than `key`."""
-        size, key_bytes = self._entry_bytes, self._key_bytes
-        low, high = start // size, len(entries) // size
+        size = self._entry_bytes
+        key_bytes = self._key_bytes
+        low = start // size
+        high = len(entries) // size
         while low < high:
             middle = (low + high) >> 1
             position = middle * size

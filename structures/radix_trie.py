@@ -97,7 +97,8 @@ class RadixTrie(MutableMapping[str, ValueT]):
 
     def _descend(self, text: str) -> tuple[list[_Node[ValueT]], int]:
         """Returns the nodes whose keys are prefixes of `text`, from the root down, and the length of the last key."""
-        node, at = self._root, 0
+        node = self._root
+        at = 0
         path = [node]
         while (child := node.children.get(text[at : at + 1])) is not None and text.startswith(child.label, at):
             node = child

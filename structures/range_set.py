@@ -37,7 +37,8 @@ class RangeSet:
         kept: list[tuple[int, int]] = []
         if start >= end:
             return kept
-        lows, highs = self._lows, self._highs
+        lows = self._lows
+        highs = self._highs
         # Find the first range that ends after the first key.
         position = bisect_right(highs, keys[start])
         last = keys[end - 1]

@@ -81,14 +81,16 @@ class RankedKeys:
         if start >= stop:
             return
         first, offset = self._locate_rank(start)
-        block_index, missing = first, stop - start
+        block_index = first
+        missing = stop - start
         self._count -= missing
         while missing:
             block = self._blocks[block_index]
             before = len(block)
             del block[offset : offset + missing]
             missing -= before - len(block)
-            block_index, offset = block_index + 1, 0
+            block_index = block_index + 1
+            offset = 0
         self._merge_small_blocks(first, block_index)
 
     def copy(self) -> "RankedKeys":
@@ -112,7 +114,8 @@ class RankedKeys:
 
     def _merge_small_blocks(self, first: int, end: int) -> None:
         """Merges small blocks with their neighbors after keys were removed from blocks [first, end)."""
-        blocks, firsts = self._blocks, self._firsts
+        blocks = self._blocks
+        firsts = self._firsts
         if end - first > 2:
             del blocks[first + 1 : end - 1], firsts[first + 1 : end - 1]
             end = first + 2

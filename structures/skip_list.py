@@ -62,8 +62,10 @@ class SkipList:
         added = _Node(key, height)
         for level, (node, position) in enumerate(path):
             if level < height:
-                added.links[level], added.spans[level] = node.links[level], node.spans[level] - (rank - position)
-                node.links[level], node.spans[level] = added, rank - position + 1
+                added.links[level] = node.links[level]
+                added.spans[level] = node.spans[level] - (rank - position)
+                node.links[level] = added
+                node.spans[level] = rank - position + 1
             else:
                 node.spans[level] += 1
         self._count += 1
@@ -97,7 +99,8 @@ class SkipList:
 
     def remove_by_rank(self, start: int, stop: int) -> None:
         """Removes the keys with start <= rank < stop."""
-        start, stop = max(0, start), min(stop, self._count)
+        start = max(0, start)
+        stop = min(stop, self._count)
         if start >= stop:
             return
         paths = zip(self._path_to_rank(start), self._path_to_rank(stop), strict=True)
@@ -113,7 +116,8 @@ class SkipList:
     def _path_to_key(self, key: bytes) -> list[tuple[_Node, int]]:
         """Returns the last node before `key` on each level, with its position. The head has position 0."""
         path = []
-        node, position = self._head, 0
+        node = self._head
+        position = 0
         for level in range(self._levels - 1, -1, -1):
             while (following := node.links[level]) is not None and following.key < key:
                 position += node.spans[level]
@@ -124,7 +128,8 @@ class SkipList:
     def _path_to_rank(self, rank: int) -> list[tuple[_Node, int]]:
         """Returns the last node before `rank` on each level, with its position."""
         path = []
-        node, position = self._head, 0
+        node = self._head
+        position = 0
         for level in range(self._levels - 1, -1, -1):
             while (following := node.links[level]) is not None and position + node.spans[level] <= rank:
                 position += node.spans[level]

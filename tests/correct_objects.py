@@ -123,7 +123,9 @@ class VersionedStore:
         return self._txn(value)
 
     def _txn(self, request: dict[str, Json]) -> Json:
-        guards, then, otherwise = request["compare"], request["then"], request["else"]
+        guards = request["compare"]
+        then = request["then"]
+        otherwise = request["else"]
         assert isinstance(guards, list)
         assert isinstance(then, list)
         assert isinstance(otherwise, list)
@@ -131,7 +133,8 @@ class VersionedStore:
         for guard in guards:
             assert isinstance(guard, list)
             assert isinstance(guard[0], str)
-            held, operand = self.cells.get(guard[0], {}).get("mod_revision", 0), guard[3]
+            held = self.cells.get(guard[0], {}).get("mod_revision", 0)
+            operand = guard[3]
             assert isinstance(held, int)
             assert isinstance(operand, int)
             succeeded &= {"=": held == operand, "<": held < operand, ">": held > operand}[str(guard[2])]
@@ -166,7 +169,9 @@ class VersionedStore:
         return 1
 
     def _watch(self, request: dict[str, Json]) -> Json:
-        start, key, prefix = request["from"], request.get("key"), request.get("prefix", "")
+        start = request["from"]
+        key = request.get("key")
+        prefix = request.get("prefix", "")
         assert isinstance(start, int)
         assert isinstance(prefix, str)
         matching: list[Json] = []
@@ -319,7 +324,8 @@ def make_history(
                 fate = "lost" if chance < lost else "fail" if chance < lost + failed else "ok"
                 clients[process] = _PendingOperation(recorder.invoke(process, *ask), ask, fate)
         elif client.fate == "ok" and not client.applied:
-            client.applied, client.answer = True, subject.apply(*client.ask)
+            client.answer = subject.apply(*client.ask)
+            client.applied = True
         else:
             del clients[process]
             if client.fate == "lost":

@@ -197,10 +197,12 @@ def _image_lines(spec: ServiceSpec) -> str:
 
 def _forwarder_container(container: str, specs: list[ServiceSpec], nodes: list[Node]) -> str:
     """Returns the forwarder container, whose addresses stay valid while any one node is down."""
-    routes, ports = [], ""
+    routes = []
+    ports = ""
     for spec in specs:
         for name, offset in spec.shared_ports.items():
-            port, purpose = PORT_BASE + offset, "" if name == "client" else f"{name.upper()}_"
+            port = PORT_BASE + offset
+            purpose = "" if name == "client" else f"{name.upper()}_"
             targets = ",".join(node.address(name) for node in nodes if node.service is spec)
             for protocol in ("", "/udp") if spec.ports[name].has_datagrams else ("",):
                 routes.append(f"{port}{protocol}={targets}")

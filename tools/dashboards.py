@@ -9,7 +9,9 @@ from plugin.panels import Panel, RequestMetricSpec
 
 FOLDER = Path(__file__).resolve().parent.parent / "deploy" / "grafana" / "dashboards"
 DATASOURCE = {"type": "prometheus", "uid": "prometheus"}
-PANEL_WIDTH, PANEL_HEIGHT, COLUMNS = 8, 7, 3
+PANEL_WIDTH = 8
+PANEL_HEIGHT = 7
+COLUMNS = 3
 SATURATION = (
     Panel("CPU", "rate(process_cpu_seconds_total{SELECTED}[$__rate_interval])", unit="percentunit"),
     Panel(
@@ -60,7 +62,8 @@ def _request_panels(requests: RequestMetricSpec | None) -> tuple[Panel, ...]:
     """Returns the panels for request rate, errors and latency."""
     if requests is None:
         return ()
-    histogram, kind = requests.histogram, requests.kind
+    histogram = requests.histogram
+    kind = requests.kind
     took = f"sum by (le) (rate({histogram}_bucket{{SELECTED}}[$__rate_interval]))"
     counted = f"sum by ({kind}) (rate({histogram}_count{{SELECTED}}[$__rate_interval]))"
     return (

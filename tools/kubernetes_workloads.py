@@ -32,7 +32,8 @@ _BACKUP_VARIABLES = [{"secretRef": {"name": "orrery-backup"}}, _TLS_VARIABLES]
 
 def service_resources(spec: ServiceSpec, nodes: Sequence[Node]) -> list[Manifest]:
     """Returns a service's StatefulSet, Services, disruption budget and network policy."""
-    name, labels = spec.name, _labels(spec.name)
+    name = spec.name
+    labels = _labels(spec.name)
     node = next(node for node in nodes if node.service is spec)
     ports = _ports(node, "port", internal=False)
     # Pods must resolve each other's names before they are ready.
@@ -60,7 +61,8 @@ def restore_patch(spec: ServiceSpec, nodes: Sequence[Node]) -> Manifest:
 
 def console_resources() -> list[Manifest]:
     """Returns the console's Deployment, and a network policy that denies all ingress."""
-    volumes, labels = ["tls", "scratch"], _labels("console")
+    volumes = ["tls", "scratch"]
+    labels = _labels("console")
     container = _container(
         "console",
         ["console", "--registry", "registry:8500", "--listen", "0.0.0.0:23980", "--insecure"],
@@ -118,7 +120,8 @@ def users_patches(kv_peers: Manifest) -> list[Manifest]:
 
 
 def _stateful_set(spec: ServiceSpec, nodes: Sequence[Node]) -> Manifest:
-    name, labels = spec.name, _labels(spec.name)
+    name = spec.name
+    labels = _labels(spec.name)
     own = [node for node in nodes if node.service is spec]
     health = {"httpGet": {"path": "/healthz", "port": "admin"}}
     container = _container(

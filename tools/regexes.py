@@ -87,7 +87,8 @@ class Automaton:
 
 def _character_mask(items: Any, flags: int) -> int:
     """Returns the bit mask of a character class or literal."""
-    found, is_negated = 0, False
+    found = 0
+    is_negated = False
     for kind, value in items:
         name = str(kind)
         if name == "NEGATE":
@@ -220,7 +221,8 @@ def _find_ambiguous_text(graph: Automaton, one: int, other: int, closed: set[int
     """Returns a text that leads from `one` to both itself and `other`, and from `other` to itself,
     avoiding `closed`.
     """
-    begin, end = (one, one, other), (one, other, other)
+    begin = (one, one, other)
+    end = (one, other, other)
     came: dict[tuple[int, int, int], tuple[tuple[int, int, int], int]] = {}
     left = deque([begin])
     while left and end not in came:
@@ -233,7 +235,8 @@ def _find_ambiguous_text(graph: Automaton, one: int, other: int, closed: set[int
                     if common and (a, b, c) not in came:
                         came[a, b, c] = at, common
                         left.append((a, b, c))
-    text, node = "", end
+    text = ""
+    node = end
     while node in came and (node != begin or not text):
         node, common = came[node]
         text = _sample_character(common) + text

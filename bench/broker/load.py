@@ -55,7 +55,9 @@ def produce(options: argparse.Namespace) -> dict[str, float]:
             "queue.buffering.max.messages": 200_000,
         }
     )
-    value, acknowledged, failed = os.urandom(options.size), 0, 0
+    value = os.urandom(options.size)
+    acknowledged = 0
+    failed = 0
 
     def on_delivery(error: object, _: object) -> None:
         nonlocal acknowledged, failed
@@ -64,7 +66,8 @@ def produce(options: argparse.Namespace) -> dict[str, float]:
         else:
             failed += 1
 
-    start_s, sent = time.monotonic(), 0
+    start_s = time.monotonic()
+    sent = 0
     while sent < options.messages and time.monotonic() - start_s < options.seconds:
         try:
             producer.produce(options.topic, value, partition=sent % options.partitions, on_delivery=on_delivery)
@@ -114,7 +117,8 @@ def wait_for_delivery(producer: Producer, consumer: Consumer, options: argparse.
     """Sends a message through each partition, so that both clients are connected before the measurement starts."""
     for partition in range(options.partitions):
         producer.produce(options.topic, b"", partition=partition)
-    received, deadline_s = 0, time.monotonic() + READY_S_MAX
+    received = 0
+    deadline_s = time.monotonic() + READY_S_MAX
     while received < options.partitions:
         if time.monotonic() > deadline_s:
             raise SystemExit(f"the consumer did not receive the first messages of {options.topic}")

@@ -157,12 +157,14 @@ def peak_memory_mb(pid: int) -> float:
 
 async def measure_memory(cluster: OrreryCluster, items: int) -> None:
     """Loads one table, and prints the peak memory of each process."""
-    server, started_s = stable_endpoint(cluster), time.perf_counter()
+    server = stable_endpoint(cluster)
+    started_s = time.perf_counter()
     await create_table(server, "items")
     for start in range(0, items, load.LOAD_STEP_ITEMS):
         end = min(start + load.LOAD_STEP_ITEMS, items)
         await load.load_items(server, "items", range(start, end))
-        elapsed_s, peak_mb = time.perf_counter() - started_s, max(map(peak_memory_mb, server.pids))
+        elapsed_s = time.perf_counter() - started_s
+        peak_mb = max(map(peak_memory_mb, server.pids))
         print(f"{end:,} items after {elapsed_s:.0f} s, peak memory {peak_mb:.0f} MB", file=sys.stderr)
     rate = items / (time.perf_counter() - started_s)
     cpu_us = sum(map(cpu_seconds, server.pids)) * 1e6 / items

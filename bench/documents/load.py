@@ -98,7 +98,8 @@ async def create_table(server: Server, table: str) -> None:
 async def measure_round(server: Server, table: str, requests: int) -> dict[str, Sample]:
     """Writes items to a new table, reads each of them, and queries the partitions."""
     await create_table(server, table)
-    numbers, samples = range(requests - requests % PARTITION_ITEMS), {}
+    numbers = range(requests - requests % PARTITION_ITEMS)
+    samples = {}
     async with server.connect(CONNECTIONS) as connections:
 
         async def timed(action: str, documents: Sequence[dict[str, Any]]) -> list[Any]:

@@ -190,7 +190,8 @@ async def run(seconds: float) -> list[Result]:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="orrery-bench-")))
         cluster = await stack.enter_async_context(run_orrery(folder / "orrery"))
         peer = await stack.enter_async_context(run_etcd(folder / "etcd"))
-        kv, etcd = await leader_first(cluster.client_addresses), await leader_first(peer.client_addresses)
+        kv = await leader_first(cluster.client_addresses)
+        etcd = await leader_first(peer.client_addresses)
         systems: dict[str, ServiceSessions | RecipeSessions] = {
             "orrery": ServiceSessions(stack, cluster),
             "recipe on Orrery's kv": RecipeSessions(stack, kv, orrery_engine=True),
@@ -224,7 +225,8 @@ def main() -> int:
         ),
         [(r.system, r.pairs_per_s, r.latency_ms, r.handovers_per_s, r.events_per_handover) for r in results],
     )
-    service, recipe = results[0], results[-1]
+    service = results[0]
+    recipe = results[-1]
     record_headline(Headline("lock: uncontended acquire and release", service.pairs_per_s, "etcd", recipe.pairs_per_s))
     record_headline(
         Headline("lock: handovers among 64 sessions", service.handovers_per_s, "etcd", recipe.handovers_per_s)

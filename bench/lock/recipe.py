@@ -30,7 +30,9 @@ class RecipeLock:
     """One contender, which acquires locks with its lease."""
 
     def __init__(self, channel: grpc.aio.Channel, on_event: Callable[[int], None]) -> None:
-        self._kv, self._lease, self._watch = KVStub(channel), LeaseStub(channel), WatchStub(channel)
+        self._kv = KVStub(channel)
+        self._lease = LeaseStub(channel)
+        self._watch = WatchStub(channel)
         self._on_event = on_event
         self._id = 0
 

@@ -117,7 +117,8 @@ class StoreDriver:
 
     def run(self, case: Case, seconds: float, prefix: str = "written") -> Result:
         """Runs one workload. PUT requests write keys that start with `prefix`."""
-        size, folder = SIZES[case.size], case.size.replace(" ", "")
+        size = SIZES[case.size]
+        folder = case.size.replace(" ", "")
         if case.method == "GET":
             names = [f"read/{folder}/{number}" for number in range(READ_OBJECTS)]
         else:
@@ -142,7 +143,8 @@ class StoreDriver:
         }
         command = ["wrk", f"-t{threads}", f"-c{clients}", f"-d{seconds or LOAD_S_MAX:.0f}s", "--timeout=60s"]
         script = ["-s", str(Path(__file__).with_name("load.lua")), self._store.urls[0]]
-        last, finished = "", 0
+        last = ""
+        finished = 0
         os.sync()  # Otherwise this workload would pay for the writeback of the previous one.
         with subprocess.Popen(
             [*command, *script], stdout=subprocess.PIPE, text=True, env={**os.environ, **environment}
@@ -170,7 +172,9 @@ class StoreDriver:
 
     def list_all(self) -> Result:
         """Lists all keys with the prefix `small/`, 1,000 per request."""
-        keys, token, start_s = 0, "", time.monotonic()
+        keys = 0
+        token = ""
+        start_s = time.monotonic()
         while True:
             query = f"{token and f'continuation-token={token}&'}list-type=2&max-keys=1000&prefix=small%2F"
             page = self.request("GET", "", query=query).decode()
@@ -182,7 +186,8 @@ class StoreDriver:
 
 
 def measure(store: Store, folder: Path, options: argparse.Namespace) -> dict[str, Result]:
-    driver, results = StoreDriver(store, folder), {}
+    driver = StoreDriver(store, folder)
+    results = {}
 
     def record(name: str, result: Result) -> None:
         results[name] = result

@@ -53,11 +53,14 @@ async def main(count: int) -> None:
             state.write_batch()
     for drive in store.drives.values():
         await drive.digests()
-    prefixes, span, healthy = range(256), INITIAL_GROUPS_PER_COMPARISON, 0
+    prefixes = range(256)
+    span = INITIAL_GROUPS_PER_COMPARISON
+    healthy = 0
     start_s = time.process_time()
     while prefixes:
         comparison = await compare_metadata_with_drives(store.metadata, store.set, prefixes[:span], 0)
-        prefixes, span = prefixes[span:], next_prefix_batch_size(span, comparison)
+        prefixes = prefixes[span:]
+        span = next_prefix_batch_size(span, comparison)
         planner = PlacementPlanner(store.set, DEFAULT_REDUNDANCY)
         healthy += sum(planner.plan(known.blob) == IN_PLACE for known in comparison.blobs)
         assert not comparison.lacking

@@ -72,7 +72,8 @@ def cpu_s() -> float:
 
 async def measure(options: argparse.Namespace, directory: str, pipes: list[Connection]) -> None:
     drives = DriveSet()
-    fragment_drives, disk = await open_drives(directory, 0), real_runtime(f"{directory}/0").disk
+    fragment_drives = await open_drives(directory, 0)
+    disk = real_runtime(f"{directory}/0").disk
     for node, pipe in enumerate(pipes, start=1):
         port = pipe.recv()
         for number in range(DRIVES * node, DRIVES * node + DRIVES):
@@ -122,8 +123,10 @@ async def measure(options: argparse.Namespace, directory: str, pipes: list[Conne
     written: list[Blob] = []
     read_counter = itertools.count()
     for name, work in (("write", write), ("read", read), ("read", read))[: options.phases]:
-        remaining, latencies_ms = iter(range(options.count)), list[float]()
-        cpu_before, start = used(), time.perf_counter()
+        remaining = iter(range(options.count))
+        latencies_ms = list[float]()
+        cpu_before = used()
+        start = time.perf_counter()
         await asyncio.gather(*(worker(work, remaining, latencies_ms) for _ in range(options.concurrency)))
         elapsed = time.perf_counter() - start
         cpu = used() - cpu_before

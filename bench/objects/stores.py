@@ -88,7 +88,8 @@ class SeaweedFs(SingleProcess):
     """The master, volume server, filer and S3 gateway in one process. By default it keeps one copy, without fsync."""
 
     def __init__(self, folder: Path) -> None:
-        port, config = free_block(), folder / "s3.json"
+        port = free_block()
+        config = folder / "s3.json"
         folder.mkdir(parents=True)
         keys = [{"accessKey": CREDENTIALS.id, "secretKey": CREDENTIALS.secret}]
         config.write_text(json.dumps({"identities": [{"name": "bench", "credentials": keys, "actions": ["Admin"]}]}))
@@ -99,7 +100,8 @@ class SeaweedFs(SingleProcess):
         command += [f"-{server}.localSocket={folder}/{server}.sock" for server in ("s3", "filer")]
         self._sockets = []
         for index, server in enumerate(("s3", "master", "volume", "filer")):
-            http_port, grpc_port = port + 2 * index, port + 2 * index + 1
+            http_port = port + 2 * index
+            grpc_port = port + 2 * index + 1
             command += [f"-{server}.port={http_port}", f"-{server}.port.grpc={grpc_port}"]
             self._sockets.append(Path(f"/tmp/seaweedfs-{server}-grpc-{grpc_port}.sock"))  # Not configurable.
         super().__init__(folder, command, port)
@@ -134,7 +136,8 @@ class Nginx(SingleProcess):
     """A static file server: the upper bound for GET on this machine."""
 
     def __init__(self, folder: Path) -> None:
-        port, config = free_block(), folder / "nginx.conf"
+        port = free_block()
+        config = folder / "nginx.conf"
         (folder / "files").mkdir(parents=True)
         # When started as root, the workers would switch to a user that cannot read the temporary directory.
         user = "user root; " if os.geteuid() == 0 else ""

@@ -191,7 +191,9 @@ def query_http(address: str, services: Sequence[str], queries: int) -> list[floa
 
 
 async def measure_delivery(system: RegistryClients | RecipeClients, service: str, instance: str) -> list[float]:
-    sent_s, latencies_s, remaining = 0.0, [], WATCHERS
+    sent_s = 0.0
+    latencies_s = []
+    remaining = WATCHERS
     all_notified = asyncio.Event()
 
     def count() -> None:
@@ -313,7 +315,8 @@ def main() -> int:
         [(title, *(getattr(result, field) or None for result in results)) for field, title in METRICS.items()],
     )
     if not options.only_orrery:
-        registry, recipe = results[0], results[-1]
+        registry = results[0]
+        recipe = results[-1]
         rates = registry.registrations_per_s, recipe.registrations_per_s
         record_headline(Headline("registry: registrations", rates[0], "etcd", rates[1]))
         p50_ms = registry.query_p50_ms, recipe.query_p50_ms

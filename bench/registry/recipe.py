@@ -25,7 +25,9 @@ class Recipe:
     """A client on one channel."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
-        self._kv, self._lease, self._watch = KVStub(channel), LeaseStub(channel), WatchStub(channel)
+        self._kv = KVStub(channel)
+        self._lease = LeaseStub(channel)
+        self._watch = WatchStub(channel)
         self.leases: list[int] = []
 
     async def register(self, service: str, instance: str, health: str = "passing") -> None:

@@ -33,7 +33,8 @@ from tests.conformance.clusters import ORRERY
 from tests.upgrade.release import COMMITS, ROOT, make_release, release_skip_reason, write_launcher
 
 THIS_CHECKOUT = "."
-BASELINE, CURRENT = 0, 1
+BASELINE = 0
+CURRENT = 1
 ROUNDS_MIN = 2
 DEFAULT_ROUNDS_MAX = 10
 DEFAULT_RUN_S_MAX = 690.0

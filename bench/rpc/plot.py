@@ -4,7 +4,10 @@ from xml.sax.saxutils import escape
 
 COLORS = {"orrery": "#2f6fb0", "btree": "#2f6fb0", "lsm": "#4a9a5b", "grpc.aio": "#c98b2b"}
 """Colors of Orrery's engines and the baseline. All others are gray."""
-ROW_HEIGHT, BAR_HEIGHT, LEFT, WIDTH = 20, 15, 250, 900
+ROW_HEIGHT = 20
+BAR_HEIGHT = 15
+LEFT = 250
+WIDTH = 900
 
 
 def render_bars(title: str, values: list[tuple[str, str, float]]) -> str:

@@ -89,7 +89,8 @@ def serve_grpc_threads(port: int) -> None:
 
 
 def main() -> None:
-    engine, port = sys.argv[1], int(sys.argv[2])
+    engine = sys.argv[1]
+    port = int(sys.argv[2])
     if engine == "orrery":
         uvloop.run(serve_orrery(port))
     elif engine == "grpc.aio":

@@ -37,8 +37,11 @@ RATE_TARGETS = {
 IDLE_MEMORY_RATIO_MAX = 0.2
 NDCG_DIFFERENCE_MAX = 0.005
 WARM_UP_DOCUMENTS = 10_000
-IDLE_MEMORY, LOADED_MEMORY, NDCG = "idle memory, no index (MiB)", "idle memory after the workloads (MiB)", "nDCG@10"
-COMPILER_BEFORE, COMPILER_AFTER = "JIT time before the measurement (s)", "JIT time after the measurement (s)"
+IDLE_MEMORY = "idle memory, no index (MiB)"
+LOADED_MEMORY = "idle memory after the workloads (MiB)"
+NDCG = "nDCG@10"
+COMPILER_BEFORE = "JIT time before the measurement (s)"
+COMPILER_AFTER = "JIT time after the measurement (s)"
 SCAN_METHOD = (
     "The last four workloads each repeat one request on an unchanged index, after the memory measurement.\n"
     "Caches are warm: Orrery has its columns in memory. OpenSearch's request cache is off, and Orrery has none."
@@ -60,7 +63,8 @@ def warm_up(server: Server, documents: Documents, queries: int, rounds: int) -> 
 
 def measure_scans(ours: Server, peer: Server, arguments: argparse.Namespace) -> list[Rates]:
     """Returns both systems' rates of the searches that match a whole index, with warm caches."""
-    documents, queries = generate_scan_documents(arguments.scan_documents), arguments.scan_queries
+    documents = generate_scan_documents(arguments.scan_documents)
+    queries = arguments.scan_queries
     for server in (ours, peer):
         index_documents(server, "scanned", SCAN_PROPERTIES, documents)
     measure_queries([peer], "scanned", documents, queries, arguments.warm_up_rounds, SCAN_WORKLOADS)
@@ -101,7 +105,8 @@ def report(ours: dict[str, float], peer: dict[str, float]) -> None:
     """Prints each measure with its target, and records the summary rows."""
     rows: list[tuple[object, ...]] = []
     for name in (INDEXING, *QUERY_WORKLOADS, *SCAN_WORKLOADS):
-        ratio, target = ours[name] / peer[name], RATE_TARGETS.get(name)
+        ratio = ours[name] / peer[name]
+        target = RATE_TARGETS.get(name)
         verdict = _verdict(f"at least {target}", ratio >= target) if target else None
         rows.append((f"{name} (per CPU second)", ours[name], peer[name], format_ratio(ratio), verdict))
         if target:
@@ -117,7 +122,8 @@ def report(ours: dict[str, float], peer: dict[str, float]) -> None:
         verdict = _verdict(f"within {NDCG_DIFFERENCE_MAX}", abs(ours[NDCG] - peer[NDCG]) <= NDCG_DIFFERENCE_MAX)
         rows.append((f"{NDCG} on Cranfield", f"{ours[NDCG]:.4f}", f"{peer[NDCG]:.4f}", None, verdict))
     print_table(("measure", "Orrery", "OpenSearch", "ratio", "target"), rows)
-    before_s, after_s = peer[COMPILER_BEFORE], peer[COMPILER_AFTER]
+    before_s = peer[COMPILER_BEFORE]
+    after_s = peer[COMPILER_AFTER]
     print(
         f"JIT compilation took {before_s:.0f} CPU seconds before and {after_s - before_s:.0f} during the measurement."
     )

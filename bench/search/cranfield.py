@@ -40,7 +40,8 @@ def ndcg(server: Server, checkout: Path) -> float:
     # The judgments refer to the position of a query in the file, not to its <num> element.
     for position, query in enumerate(_elements("title", (checkout / "cran.qry.xml").read_text()), 1):
         body = {"query": {"match": {"text": query}}, "size": DEPTH, "_source": False}
-        hits, gains = server.request("POST", "/cranfield/_search", body)["hits"]["hits"], judgments[position]
+        hits = server.request("POST", "/cranfield/_search", body)["hits"]["hits"]
+        gains = judgments[position]
         ideal = _discounted_gain(sorted(gains.values(), reverse=True))
         scores.append(_discounted_gain([gains.get(hit["_id"], 0) for hit in hits]) / ideal)
     return mean(scores)

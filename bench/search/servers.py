@@ -92,7 +92,9 @@ def orrery(parent: Path | None = None, executable: Path = ORRERY) -> Iterator[Se
 @contextmanager
 def opensearch() -> Iterator[Server]:
     """Runs one node of conda-forge's OpenSearch with its default heap of 1 GiB. That build has no plugins."""
-    home, port, is_root = Path(needs.OPENSEARCH.find() or "").resolve().parents[1], free_port(), os.geteuid() == 0
+    home = Path(needs.OPENSEARCH.find() or "").resolve().parents[1]
+    port = free_port()
+    is_root = os.geteuid() == 0
     (home / "plugins").mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)

@@ -33,7 +33,9 @@ LOGBACK_CONFIG = '<configuration><root level="OFF"/></configuration>'
 @contextmanager
 def elasticmq(folder: Path) -> Iterator[Server]:
     """Runs ElasticMQ on loopback, without persistence and without logging."""
-    port, config, logback = free_port(), folder / "elasticmq.conf", folder / "logback.xml"
+    port = free_port()
+    config = folder / "elasticmq.conf"
+    logback = folder / "logback.xml"
     config.write_text(ELASTICMQ_CONFIG.format(port=port))
     logback.write_text(LOGBACK_CONFIG)
     options = ["-Xmx1G", f"-Dconfig.file={config}", f"-Dlogback.configurationFile={logback}"]

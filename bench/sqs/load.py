@@ -48,7 +48,8 @@ class Sample(NamedTuple):
 
 async def exchange(connections: Sequence[Connection], requests: Sequence[bytes]) -> list[bytes]:
     """Sends the requests, one at a time per connection, and returns the response bodies in any order."""
-    remaining, bodies = iter(requests), []
+    remaining = iter(requests)
+    bodies = []
 
     async def run_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         for request in remaining:
@@ -67,12 +68,15 @@ async def measure_round(server: Server, requests: int, batch: int) -> dict[str, 
     """Sends, receives and then deletes `requests * batch` messages in a new standard queue."""
     samples: dict[str, Sample] = {}
     connections: list[Connection] = []
-    body, total = "x" * BODY_BYTES, requests * batch
+    body = "x" * BODY_BYTES
+    total = requests * batch
 
     async def timed(operation: str, encoded: Sequence[bytes]) -> list[Any]:
-        cpu_before_s, started_s = sum(map(cpu_seconds, server.pids)), time.perf_counter()
+        cpu_before_s = sum(map(cpu_seconds, server.pids))
+        started_s = time.perf_counter()
         bodies = await exchange(connections, encoded)
-        elapsed_s, cpu_s = time.perf_counter() - started_s, sum(map(cpu_seconds, server.pids)) - cpu_before_s
+        elapsed_s = time.perf_counter() - started_s
+        cpu_s = sum(map(cpu_seconds, server.pids)) - cpu_before_s
         samples[operation] = Sample(total / elapsed_s, cpu_s * 1e6 / total)
         documents = [json.decode(each or b"{}") for each in bodies]
         if failed := [each for each in documents if each and each.get("Failed")]:

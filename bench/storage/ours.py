@@ -132,7 +132,8 @@ class DictDriver(Driver):
     def scan(self, low: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         if len(self._keys) != len(self._map):
             self._keys = sorted(self._map)
-        keys, values = self._keys, self._map
+        keys = self._keys
+        values = self._map
         start = 0 if low is None else bisect_left(keys, low)
         return ((keys[number], values[keys[number]]) for number in range(start, len(keys)))
 

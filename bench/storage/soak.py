@@ -59,7 +59,8 @@ class Soak:
 
     def change(self, batch: WriteBatch) -> int:
         """Adds a random change to a batch and to the model. Returns the number of operations."""
-        rng, model = self._random, self.model
+        rng = self._random
+        model = self.model
         number = rng.randrange(self._keys)
         choice = rng.random()
         if choice < 0.70:

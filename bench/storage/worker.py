@@ -18,7 +18,8 @@ from pathlib import Path
 from bench.storage.driver import Driver, Pairs
 
 PEERS = ("rocksdb", "rocksdb+wal", "lmdb")
-KEY_BYTES, VALUE_BYTES = 16, 100
+KEY_BYTES = 16
+VALUE_BYTES = 100
 PAIR_BYTES = KEY_BYTES + VALUE_BYTES
 BATCH = 1000
 THROTTLE_EVERY = 100
@@ -117,7 +118,8 @@ class Meter:
 
     def record(self, name: str, count: int) -> None:
         """Records the rate and CPU time of `count` operations since the start."""
-        elapsed, cpu = time.perf_counter() - self._begin, time.process_time() - self._cpu
+        elapsed = time.perf_counter() - self._begin
+        cpu = time.process_time() - self._cpu
         self._metrics[name] = count / elapsed
         self._metrics[f"{name}{CPU_SUFFIX}"] = cpu * 1e6 / count
 
@@ -127,7 +129,8 @@ async def puts(driver: Driver, directory: str, count: int) -> Metrics:
     metrics: Metrics = {}
     await driver.open(directory)
     written = written_bytes()
-    put, throttle = driver.put, driver.throttle
+    put = driver.put
+    throttle = driver.throttle
     meter = Meter(metrics)
     for start in range(0, count, THROTTLE_EVERY):
         for each, value in pairs[start : start + THROTTLE_EVERY]:
@@ -193,7 +196,9 @@ async def latencies(driver: Driver, directory: str, count: int) -> Metrics:
     pairs += random.Random(1).sample(pairs, count // 2)
     await driver.open(directory)
     gc.collect()
-    put, throttle, clock = driver.put, driver.throttle, time.perf_counter
+    put = driver.put
+    throttle = driver.throttle
+    clock = time.perf_counter
     elapsed = []
     for number, (each, value) in enumerate(pairs):
         begin = clock()

@@ -63,7 +63,8 @@ def reference_server(folder: Path, variables: Mapping[str, str]) -> Iterator[Ser
     }
     source = str(Path(__file__).with_name("ReferenceServer.java"))
     command = ["java", "-Xmx1G", "-cp", "build/iceberg/lib/*", source, str(port), *map("=".join, properties.items())]
-    address, environment = f"127.0.0.1:{port}", {**os.environ, **variables, "AWS_EC2_METADATA_DISABLED": "true"}
+    address = f"127.0.0.1:{port}"
+    environment = {**os.environ, **variables, "AWS_EC2_METADATA_DISABLED": "true"}
     with subprocess.Popen(command, env=environment, stdout=sys.stderr) as process:
         try:
             wait_for(
@@ -111,7 +112,8 @@ def append(location: str, number: int) -> dict[str, Any]:
 
 async def measure_round(http: HttpClient, server: Server, requests: int) -> dict[str, tuple[float, float]]:
     """Lets each client commit to a new table and then load it. Returns the rates, and CPU milliseconds per request."""
-    base, tables = f"{server.url}/v1/namespaces/bench/tables", {}
+    base = f"{server.url}/v1/namespaces/bench/tables"
+    tables = {}
     for name in [f"t{next(_table_numbers)}" for _ in range(CLIENTS)]:
         created = json.loads(await send(http, base, {"name": name, "schema": SCHEMA}))
         tables[f"{base}/{name}"] = created["metadata"]["location"]
@@ -122,11 +124,14 @@ async def measure_round(http: HttpClient, server: Server, requests: int) -> dict
             body = await send(http, url, append(tables[url], number) if operation == "commit" else None)
         return body
 
-    samples, total = {}, CLIENTS * requests
+    samples = {}
+    total = CLIENTS * requests
     for operation in ("commit", "load"):
-        cpu_before_s, started_s = server.cpu_s(), time.perf_counter()
+        cpu_before_s = server.cpu_s()
+        started_s = time.perf_counter()
         bodies = await asyncio.gather(*(run_client(url, operation) for url in tables))
-        elapsed_s, cpu_s = time.perf_counter() - started_s, server.cpu_s() - cpu_before_s
+        elapsed_s = time.perf_counter() - started_s
+        cpu_s = server.cpu_s() - cpu_before_s
         samples[operation] = total / elapsed_s, cpu_s * 1000 / total
         if any(len(json.loads(body)["metadata"]["snapshots"]) != requests for body in bodies):
             raise SystemExit(f"{server.url} lost a snapshot")

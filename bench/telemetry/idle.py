@@ -42,7 +42,8 @@ def _scrape(url: str) -> dict[str, float]:
 
 def _to_dataset(recordings: Mapping[str, Sequence[Mapping[str, float]]]) -> Dataset:
     """Converts the series that appear in every scrape of their process."""
-    labels, columns = [], []
+    labels = []
+    columns = []
     for node, scrapes in recordings.items():
         for series in scrapes[0]:
             if all(series in scrape for scrape in scrapes):
@@ -71,7 +72,8 @@ def measure_idle(folder: Path, seconds: float, scrapes: int) -> tuple[list[IdleC
                 every=0.25,
             )
             systems = (orrery, prometheus, jaeger)
-            meters, start_s = [CpuMeter(system) for system in systems], time.monotonic()
+            meters = [CpuMeter(system) for system in systems]
+            start_s = time.monotonic()
             for number in range(1, scrapes + 1):
                 for node, url in recorded.items():
                     recordings[node].append(_scrape(url))

@@ -82,7 +82,8 @@ def _encode_requests(dataset: Dataset, start_s: int) -> list[list[bytes]]:
     prefixes = [encode_series(labels) for labels in dataset.labels]
     senders: list[list[bytes]] = [[] for _ in range(0, len(prefixes), REQUEST_SAMPLES)]
     for number, row in enumerate(dataset.values):
-        values, time_ms = row.tolist(), (start_s + number * INTERVAL_S) * 1000
+        values = row.tolist()
+        time_ms = (start_s + number * INTERVAL_S) * 1000
         encoded = {value: pb.Sample(value=value, timestamp=time_ms).SerializeToString() for value in set(values)}
         fields = {value: b"\x12%c%b" % (len(sample), sample) for value, sample in encoded.items()}
         series = [prefix + fields[value] for prefix, value in zip(prefixes, values, strict=True)]
@@ -111,7 +112,8 @@ def _write(system: System, senders: Sequence[Sequence[bytes]]) -> None:
 def _measure_query(system: System, parameters: dict[str, int], repeats: int) -> tuple[QueryCost, Samples]:
     """Returns the mean CPU time, the median latency and the result. The first run is not measured."""
     result = query(system.urls[0], EXPRESSION, **parameters)
-    meter, latencies_ms = CpuMeter(system), []
+    meter = CpuMeter(system)
+    latencies_ms = []
     for _ in range(repeats):
         start_s = time.perf_counter()
         query(system.urls[0], EXPRESSION, **parameters)
@@ -145,7 +147,8 @@ def _chunk_bytes(prometheus: Prometheus, samples: int) -> int:
 
 def measure_metrics(folder: Path, dataset: Dataset, query_repeats: int = 0) -> MetricsResult:
     """Writes a dataset to new instances of both systems, and runs `EXPRESSION` unless `query_repeats` is 0."""
-    samples, duration_s = dataset.values.size, len(dataset.values) * INTERVAL_S
+    samples = dataset.values.size
+    duration_s = len(dataset.values) * INTERVAL_S
     start_s = int(time.time()) - duration_s
     senders = _encode_requests(dataset, start_s)
     # Queries run between samples, because only Prometheus 2 includes a sample on the left edge of a window.

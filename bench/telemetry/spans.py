@@ -40,9 +40,11 @@ class Batch(NamedTuple):
 
 
 def _random_trace(generator: random.Random, now_s: float) -> Iterable[FinishedSpan]:
-    trace_id, parent_id = generator.randbytes(16).hex(), ""
+    trace_id = generator.randbytes(16).hex()
+    parent_id = ""
     for _ in range(TRACE_SPANS):
-        route, span_id = f"/api/v1/resource-{generator.randrange(20)}", generator.randbytes(8).hex()
+        route = f"/api/v1/resource-{generator.randrange(20)}"
+        span_id = generator.randbytes(8).hex()
         attributes = {
             "http.request.method": "GET",
             "http.route": route,
@@ -95,7 +97,9 @@ def _jaeger_span(span: FinishedSpan) -> bytes:
 
 
 def _random_batch(number: int) -> Batch:
-    generator, service, now_s = random.Random(number), f"service-{number % 10}", time.time()
+    generator = random.Random(number)
+    service = f"service-{number % 10}"
+    now_s = time.time()
     spans = [span for _ in range(REQUEST_SPANS // TRACE_SPANS) for span in _random_trace(generator, now_s)]
     jaeger = _field(1, b"".join(map(_jaeger_span, spans)) + _field(2, _field(1, service.encode())))
     return Batch(encode_export_request({"service.name": service}, spans, 0), jaeger, spans[-1].trace_id)
@@ -123,7 +127,8 @@ def _check_trace(url: str, trace_id: str) -> None:
 
 def measure_spans(folder: Path, requests: int) -> Comparison:
     """Returns the number of spans that each system stores per CPU second."""
-    batches, spans = [_random_batch(number) for number in range(requests)], requests * REQUEST_SPANS
+    batches = [_random_batch(number) for number in range(requests)]
+    spans = requests * REQUEST_SPANS
     with closing(Orrery(folder / "orrery")) as orrery:
         meter = CpuMeter(orrery)
         _export(orrery.grpc_addresses, OTLP_METHOD, [batch.otlp for batch in batches])

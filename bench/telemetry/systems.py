@@ -75,7 +75,8 @@ class Jaeger(SingleProcess):
         command += [f"--{server}host-port=127.0.0.1:{port}" for server, port in ports.items()]
         # Jaeger acknowledges spans when it queues them, and drops spans if its default queue of 2,000 is full.
         command.append("--collector.queue-size=1000000")
-        self.admin_url, self.grpc_addresses = f"http://127.0.0.1:{ports['admin.http.']}", [collector]
+        self.admin_url = f"http://127.0.0.1:{ports['admin.http.']}"
+        self.grpc_addresses = [collector]
         super().__init__(folder, command, ports["query.http-server."], JAEGER_DISABLED="true")
         try:
             wait_for("Jaeger's collector accepts connections", partial(accepts_connections, collector), START_S_MAX)

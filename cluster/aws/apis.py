@@ -4,7 +4,9 @@ from typing import NamedTuple
 
 from cluster.deployment.catalog import SERVICES
 
-S3, STS, SCHEDULER = "s3", "sts", "scheduler"
+S3 = "s3"
+STS = "sts"
+SCHEDULER = "scheduler"
 CONNECTIONS_MAX = 16_384
 """The connection limit of every AWS port. Each long poll holds a connection."""
 

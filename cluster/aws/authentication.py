@@ -53,7 +53,8 @@ class AwsAuthenticator:
         root = self.root_access
         try:
             if root is not None and root.accepts_any_credentials:
-                principal, request.root_session = None, self._accept_unverified(root, request.http)
+                request.root_session = self._accept_unverified(root, request.http)
+                principal = None
             else:
                 _, principal, request.root_session = self._verify_with_template(request.http) or self._verify(request)
         except sigv4.SignatureError as error:
@@ -88,7 +89,8 @@ class AwsAuthenticator:
         headers = request.headers.first_values
         if request.target != "/" or request.method != "POST" or len(headers) != len(request.headers.fields):
             return None
-        authorization, time = headers.get("authorization", ""), headers.get("x-amz-date", "")
+        authorization = headers.get("authorization", "")
+        time = headers.get("x-amz-date", "")
         if len(authorization) + len(time) > PREFIX_CHARACTERS_MAX:
             return None
         template = find_template(authorization[:-SIGNATURE_CHARACTERS], time)

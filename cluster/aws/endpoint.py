@@ -97,7 +97,9 @@ class AwsEndpoint:
             connections_max=CONNECTIONS_MAX,
             ends_at_half_close=self._may_be_foreign,
         )
-        process, net, guard = self._process, self._process.signed_request_net, self._process.dev.web_guard()
+        process = self._process
+        net = self._process.signed_request_net
+        guard = self._process.dev.web_guard()
         handler: Handler = self.handle if guard is None else DevAwsPort(process, guard, self._api, self.handle)
         process.http_port(
             net,
@@ -174,7 +176,8 @@ class AwsEndpoint:
         return await self._handler(http)
 
     async def _serve_foreign(self, api: str, http: Request) -> Response:
-        started_s, held_bytes = self._unrouted.pipeline.now_s(), 0
+        started_s = self._unrouted.pipeline.now_s()
+        held_bytes = 0
         try:
             is_query = is_query_request(http.method, http.target, http.headers.get)
             if not is_query and await self._is_own_operation(api, http):

@@ -24,7 +24,8 @@ FORWARDED_HEADER = "x-orrery-forwarded"
 NO_BUCKET_HEADER = "x-orrery-no-bucket"
 """Marks the response to a request with `Hop.IF_BUCKET` that names no existing bucket."""
 FAULT_HEADER = "x-orrery-fault"
-DROPPED, INJECTED = "dropped", "injected"
+DROPPED = "dropped"
+INJECTED = "injected"
 """The values of FAULT_HEADER."""
 
 

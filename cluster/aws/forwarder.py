@@ -143,7 +143,8 @@ class Forwarder:
 
     async def _discover(self, api: str) -> list[_Node]:
         """Returns the owner's live nodes, of which there is at least one. Raises AwsError."""
-        owner, membership = OWNERS[api], self._presence.membership
+        owner = OWNERS[api]
+        membership = self._presence.membership
         if membership is None:
             raise service_not_enabled(api)
         await self._presence.wait_for_service(owner.service, owner.endpoint)
@@ -198,12 +199,14 @@ class Forwarder:
                     with suppress(RuntimeError):  # It has already expired.
                         timeout.reschedule(node.failed_s)
         else:
-            node.probed_s, node.is_ready = self._loop.time(), reply.status == 200
+            node.probed_s = self._loop.time()
+            node.is_ready = reply.status == 200
 
 
 def _encode_request(request: Request, forwarded: str) -> tuple[bytes, bytes]:
     """Returns the head and the body. Even hop-by-hop headers are kept, because some SDKs sign them."""
-    headers, body = request.headers, request.body
+    headers = request.headers
+    body = request.body
     lines = [f"{name}: {value}\r\n" for name, value in headers.fields]
     if headers.get("host") is None:  # HTTP/1.0 does not require it.
         lines.append("host: localhost\r\n")

@@ -16,7 +16,9 @@ from net.s3.signature import ALGORITHM, signing_key
 
 SIGNATURE_CHARACTERS = 64
 PREFIX_CHARACTERS_MAX = 1024
-_BLOCK_BYTES, _INNER_PAD, _OUTER_PAD = 64, 0x36, 0x5C
+_BLOCK_BYTES = 64
+_INNER_PAD = 0x36
+_OUTER_PAD = 0x5C
 
 
 class SignatureTemplate:
@@ -42,7 +44,8 @@ class SignatureTemplate:
             canonical = self._format % self._values(headers) + sha256(body).hexdigest()
         except KeyError:
             return False
-        inner, outer = self._inner.copy(), self._outer.copy()
+        inner = self._inner.copy()
+        outer = self._outer.copy()
         inner.update(sha256(canonical.encode()).hexdigest().encode())
         outer.update(inner.digest())
         is_current = abs(now_s - self._sent_s) <= sigv4.SKEW_S_MAX

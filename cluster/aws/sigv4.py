@@ -183,7 +183,8 @@ def _parse_authorization_prefix(head: str) -> tuple[str, CredentialScope, str]:
             raise SignatureError("InvalidRequest", _OTHER_MECHANISM)
         raise SignatureError("InvalidArgument", "Unsupported Authorization Type", ArgumentName="Authorization")
     fields = dict(field.strip().partition("=")[::2] for field in rest.split(","))
-    credential, signed_names = fields.get("Credential"), fields.get("SignedHeaders")
+    credential = fields.get("Credential")
+    signed_names = fields.get("SignedHeaders")
     if not credential or not signed_names:
         raise _malformed_header_error("it must have a Credential and SignedHeaders.")
     found = parse_credential(credential)

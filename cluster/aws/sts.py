@@ -77,7 +77,8 @@ def root_sts_result(parameters: Mapping[str, str], root: RootAccess, session: Ro
             expires_s = min(expires_s, session.claims.expires_s)
     if action == "GetSessionToken":
         return _credentials(root.issue_session(ROOT, "", expires_s), expires_s)
-    role, name = role_name(parameters).rpartition("/")[2], parameters.get("RoleSessionName", "")
+    role = role_name(parameters).rpartition("/")[2]
+    name = parameters.get("RoleSessionName", "")
     if not _is_name(role):
         raise AwsError("ValidationError", f"RoleArn must be the ARN of a role: arn:aws:iam::{ACCOUNT_ID}:role/NAME.")
     if not _is_name(name):

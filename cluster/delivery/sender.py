@@ -119,12 +119,16 @@ class TargetSender:
         need `presence`, which finds the notifications service on the same network. `is_colocated` says that
         other services share the operating system process.
         """
-        self._runtime, self._brokers, self._broker_net, self._ca_file = runtime, brokers, broker_net, ca_file
+        self._runtime = runtime
+        self._brokers = brokers
+        self._broker_net = broker_net
+        self._ca_file = ca_file
         self._webhook_net = EgressFilterNet(runtime.net, denied)
         self._http_clients: dict[str, HttpClient] = {}
         # The small profile has three senders in one process, beside a listener with half of the descriptors.
         requests_max = min(_LIMITS.connections_max, connection_limit() // (6 if is_colocated else 2))
-        self._slots, self._limits = RequestSlots(requests_max), replace(_LIMITS, total_idle_max=requests_max // 4)
+        self._slots = RequestSlots(requests_max)
+        self._limits = replace(_LIMITS, total_idle_max=requests_max // 4)
         self._channel: BalancedChannel | None = None
         self._presence = presence
         self._pauses = PauseDetector()
@@ -153,7 +157,8 @@ class TargetSender:
         A pause of this process can cause a retryable failure, which must not use up one of the caller's attempts, so
         the request is then repeated. A longer timeout would not suffice, because the target may have disconnected.
         """
-        fields, deduplication_id = [(ID_HEADER, message_id), *headers], deduplication_id or message_id
+        fields = [(ID_HEADER, message_id), *headers]
+        deduplication_id = deduplication_id or message_id
         if self._presence is not None and self._presence.before_discovery is not None:
             await self._presence.before_discovery()
 
@@ -220,7 +225,8 @@ class TargetSender:
         self, target: HttpTarget, message_id: str, body: bytes, public: list[tuple[str, str]], timeout: asyncio.Timeout
     ) -> None:
         loop = asyncio.get_running_loop()
-        url, private = parse_url(target.url), [*target.headers]
+        url = parse_url(target.url)
+        private = [*target.headers]
         if target.secret:
             private.append((SIGNATURE_HEADER, sign(target.secret, int(self._runtime.clock.wall_s()), message_id, body)))
         for _ in range(REDIRECTS_MAX + 1):
@@ -228,7 +234,9 @@ class TargetSender:
             async with await client.request(
                 target.method, url, [*public, *private], body, is_idempotent=True
             ) as response:
-                status, location, remaining = response.status, response.headers.get("location"), RESPONSE_BYTES_MAX
+                status = response.status
+                location = response.headers.get("location")
+                remaining = RESPONSE_BYTES_MAX
                 deadline_s = loop.time() + RESPONSE_BODY_S_MAX
                 if 200 <= status < 300 and not timeout.expired():
                     if len(body) > KERNEL_BUFFER_BYTES_MIN:  # An abort would discard the part that is still unsent.
@@ -288,7 +296,8 @@ class TargetSender:
         return self._sns
 
     def _open_channel(self, source: EndpointSource) -> BalancedChannel:
-        random, clock = self._runtime.random, self._runtime.clock
+        random = self._runtime.random
+        clock = self._runtime.clock
         return balanced_channel(source, RoundRobin(random), net=self._broker_net, random=random, clock=clock)
 
     async def _send_to_broker(

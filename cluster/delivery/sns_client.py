@@ -14,7 +14,8 @@ class SnsClient:
     """Looks up SNS topics and publishes to them. The methods raise AioRpcError."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
-        self._channel, self._stub = channel, NotificationsStub(channel)
+        self._channel = channel
+        self._stub = NotificationsStub(channel)
 
     async def has_topic(self, name: str) -> bool:
         try:

@@ -16,7 +16,8 @@ FIELD_CHARACTERS_MAX = 128
 SUBJECT_CHARACTERS_MAX = 100
 NOTIFICATIONS = "notifications"
 """The name of the optional service that has the SNS topics, and of its gRPC endpoint."""
-ID_HEADER, SIGNATURE_HEADER = "Idempotency-Key", "Orrery-Signature"
+ID_HEADER = "Idempotency-Key"
+SIGNATURE_HEADER = "Orrery-Signature"
 
 _BROKER_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 is_sns_topic_name = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo").fullmatch

@@ -73,7 +73,8 @@ class DnsCachingNet:
     """A `Net` that resolves names for each connection, and uses the last result if the resolver is down or slow."""
 
     def __init__(self, net: Net, look_up: LookUp | None = None) -> None:
-        self.listen, self.datagram = net.listen, net.datagram
+        self.listen = net.listen
+        self.datagram = net.datagram
         self._net = net
         self._look_up = look_up or resolve_all_addresses
         self._cache: dict[str, Sequence[str]] = {}

@@ -157,7 +157,8 @@ class CompositeSource(EndpointSource):
         self.publish(self._merge_endpoints())
 
     def _merge_endpoints(self) -> EndpointSet:
-        fallback, better = self._fallback.current, self._preferred.current
+        fallback = self._fallback.current
+        better = self._preferred.current
         is_usable = any(endpoint.health is not EndpointHealth.UNHEALTHY for endpoint in better.endpoints)
         if not is_usable:
             # The preferred set is empty or entirely unhealthy, so the configured addresses may be more accurate.

@@ -173,7 +173,8 @@ class BalancedUnaryCall(grpc.aio.UnaryUnaryCall):  # type: ignore[type-arg]
 
     async def _retry(self, error: grpc.aio.AioRpcError) -> None:
         """Retries a failed attempt. Raises `error` if the call cannot be retried."""
-        pool, target = self._pool, self._target
+        pool = self._pool
+        target = self._target
         self._end_attempt(error.code())
         if target is None or not self._is_retriable(error):
             raise error

@@ -12,7 +12,8 @@ from cluster.membership.core import SwimConfig
 from cluster.membership.envelope import KEY_BYTES
 from net.http.address import split_address
 
-COARSE_TICK_MS, FINE_TICK_MS = 250, 100
+COARSE_TICK_MS = 250
+FINE_TICK_MS = 100
 """The default coarse and fine tick lengths in milliseconds. Ticks cause most wakeups of an idle process."""
 NACK_SHARE = 0.8
 """Fraction of the probe timeout after which an indirect prober sends a nack (Lifeguard, section IV.A)."""

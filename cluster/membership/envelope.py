@@ -78,7 +78,8 @@ class KeyRing:
         """Decrypts a gossip message and returns the plaintext. Raises DecryptionFailed."""
         if len(sealed) < SEAL_BYTES:
             raise DecryptionFailed("truncated packet")
-        nonce, body = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
+        nonce = sealed[:NONCE_BYTES]
+        body = sealed[NONCE_BYTES:]
         for cipher in self._ciphers:
             try:
                 return cipher.decrypt(nonce, body, associated)

@@ -60,7 +60,8 @@ class CookieCipher:
             data = decode_base64url(value) if len(value) <= bytes_max else b""
         except ValueError:
             return None
-        header, ciphertext = data[: 1 + _SALT_BYTES], data[1 + _SALT_BYTES :]
+        header = data[: 1 + _SALT_BYTES]
+        ciphertext = data[1 + _SALT_BYTES :]
         for key in self._keys:
             try:
                 return AESGCM(hmac.digest(key, header, "sha256")).decrypt(_NONCE, ciphertext, name.encode())

@@ -70,7 +70,8 @@ def parse_key_set(data: bytes, algorithms: Iterable[str]) -> KeySet:
         raise BadKeySet(f"invalid key set: {error}") from error
     if not isinstance(keys, list) or len(keys) > KEYS_MAX:
         raise BadKeySet(f"invalid key set: `keys` must be a list of at most {KEYS_MAX} keys")
-    allowed, usable = frozenset(algorithms), []
+    allowed = frozenset(algorithms)
+    usable = []
     for each in keys:
         try:
             key = msgspec.convert(each, _Jwk)

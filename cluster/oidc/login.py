@@ -157,7 +157,8 @@ class RelyingParty:
 
     def _expire_oldest_attempts(self, cookies: str) -> list[tuple[str, str]]:
         """Returns headers that delete attempts beyond the limits. Browsers send the oldest cookie first."""
-        headers, size = [], 0
+        headers = []
+        size = 0
         attempts = [
             (name, value)
             for name, value in find_cookies(cookies, self._cookie_name)

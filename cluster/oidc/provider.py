@@ -62,7 +62,8 @@ class ProviderClient:
                     self._metadata = msgspec.convert(await discover(self._options.issuer, self._net), ProviderMetadata)
                     ttl_s = KEY_TTL_S
                 except (FetchFailed, ValueError) as error:
-                    self._error, ttl_s = str(error), RETRY_S
+                    self._error = str(error)
+                    ttl_s = RETRY_S
                 self._refresh_at_s = self._clock.monotonic_s() + ttl_s
         if self._metadata is None:
             raise FetchFailed(self._error)
@@ -109,14 +110,16 @@ class ProviderClient:
 
     async def _verify_id_token(self, metadata: ProviderMetadata, text: str, nonce: str) -> dict[str, object]:
         """Returns the claims of an ID token that is valid according to OpenID Connect Core, 3.1.3.7."""
-        options, token = self._options, parse_token(text.encode())
+        options = self._options
+        token = parse_token(text.encode())
         expected = IssuerOptions(issuer=options.issuer, audiences=(options.client_id,), leeway_s=options.leeway_s)
         check_claims(token, expected, self._clock.wall_s())
         key_set = (await http_request(metadata.jwks_uri, self._net)).body
         keys = await asyncio.get_running_loop().run_in_executor(None, parse_key_set, key_set, ASYMMETRIC)
         if not verify_signature(token, keys):
             raise BadToken("the ID token is not signed by any current key of its issuer")
-        claims, subject = token.claims, token.claims.get("sub")
+        claims = token.claims
+        subject = token.claims.get("sub")
         if claims.get("nonce") != nonce:
             raise BadToken("the ID token has another nonce")
         has_one_audience = claims["aud"] in (options.client_id, [options.client_id])

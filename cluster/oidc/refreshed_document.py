@@ -80,7 +80,8 @@ class RefreshedDocument(Generic[T]):
                 _log.error(
                     "load failed; keeping the last valid version", extra={"document": self.name, "reason": str(error)}
                 )
-            self.fault, ttl_s = str(error), RETRY_S
+            self.fault = str(error)
+            ttl_s = RETRY_S
         finally:
             self.is_loading = False
             self._notify_waiters()

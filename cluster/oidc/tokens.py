@@ -44,7 +44,9 @@ def parse_token(token: bytes) -> Token:
         sealed = decode_base64url(signature)
     except ValueError as error:
         raise BadToken("the token is malformed") from error
-    algorithm, kid, kind = header.get("alg"), header.get("kid"), header.get("typ", "")
+    algorithm = header.get("alg")
+    kid = header.get("kid")
+    kind = header.get("typ", "")
     if not isinstance(algorithm, str) or not isinstance(kid, str | None) or not isinstance(kind, str):
         raise BadToken("the token is malformed")
     if "crit" in header:
@@ -76,7 +78,8 @@ def check_claims(token: Token, issuer: IssuerOptions, now_s: float) -> float:
     audiences = audience if isinstance(audience, list) else [audience]
     if (audiences or issuer.audiences) and not any(each in issuer.audiences for each in audiences):
         raise BadToken("the token is for another audience")
-    until_s, from_s = claims.get("exp"), claims.get("nbf", 0)
+    until_s = claims.get("exp")
+    from_s = claims.get("nbf", 0)
     if not _is_number(until_s) or not _is_number(from_s):
         raise BadToken("the token has no expiration time")
     if now_s >= until_s + issuer.leeway_s:

@@ -11,7 +11,8 @@ from cluster.users.records import ALL
 
 def permits(principal: Principal, permission: Permission | None, subject: object) -> bool:
     """Returns whether a client has a permission for a request message or for path parameters."""
-    access, policy = principal.access, principal.policy
+    access = principal.access
+    policy = principal.policy
     if permission is None:
         return not access.is_required or (principal.holds_cluster_key and policy is not None)
     if policy is None:
@@ -39,7 +40,8 @@ class Authorization(Interceptor):
     """Checks the declared permission of each operation. A request without a principal has all permissions."""
 
     def on_admission(self, request: ClientRequest, subject: object) -> None:
-        principal, permission = request.principal, request.operation.permission
+        principal = request.principal
+        permission = request.operation.permission
         if principal is None or request.operation.is_public or permits(principal, permission, subject):
             return
         if permission is None:

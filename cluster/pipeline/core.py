@@ -164,7 +164,8 @@ class ClientRequest(Caller):
                 self.resources += (resource,)
 
     def clear_resources(self) -> None:
-        self.resources, self.has_more_resources = (), False
+        self.resources = ()
+        self.has_more_resources = False
 
     def describe(self, subject: object) -> None:
         """Records the resources that the operation's permission finds in a request message or in path parameters."""

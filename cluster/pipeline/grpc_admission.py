@@ -43,7 +43,8 @@ class GrpcAdmission:
 
     def behavior_of(self, method: Method) -> Behavior:
         """Returns the function that a method's calls run until `Pipeline.is_active` changes."""
-        operation, is_active = self._operation_of(method.path), self._pipeline.is_active
+        operation = self._operation_of(method.path)
+        is_active = self._pipeline.is_active
         permission = operation.permission
         if self._pipeline.authenticator is None or operation.is_public:
             return self._admit_and_start if is_active else method.servicer
@@ -56,7 +57,9 @@ class GrpcAdmission:
     def _with_cached_admission(self, method: Method, permission: Permission | None) -> Behavior:
         """Returns a behavior that reuses the decision for equal headers on a connection, until the users change."""
         assert self._pipeline.authenticator is not None
-        access, servicer, admit_and_start = self._pipeline.authenticator.access, method.servicer, self._admit_and_start
+        access = self._pipeline.authenticator.access
+        servicer = method.servicer
+        admit_and_start = self._admit_and_start
         resource_of = cast(Callable[[object], Resource], permission and permission.resource)
 
         def start(message: object, context: Any) -> object:
@@ -106,9 +109,11 @@ class GrpcAdmission:
         return None
 
     def _start(self, request: GrpcRequest, message: object, context: CallContext) -> object:
-        method, operation = context.method, request.operation
+        method = context.method
+        operation = request.operation
         if self._pipeline.is_active:
-            injector, support = self._pipeline.fault_injector, operation.protocol.fault_support
+            injector = self._pipeline.fault_injector
+            support = operation.protocol.fault_support
             if injector is not None and isinstance(support, GrpcFaultSupport) and not request.is_internal:
                 return self._execute_with_fault(injector, request, message, context)
             if is_long_lived(method, operation.permission):
@@ -124,7 +129,9 @@ class GrpcAdmission:
             return await context.abort(*self._status_of(error))
 
     def _admit(self, request: GrpcRequest, message: object, context: CallContext) -> None:
-        method, permission, principal = context.method, request.operation.permission, request.principal
+        method = context.method
+        permission = request.operation.permission
+        principal = request.principal
         subject = None if method.streams_requests else message
         request.admit(subject)
         context.principal = principal
@@ -146,7 +153,8 @@ class GrpcAdmission:
     def _end_when_revoked(self, request: GrpcRequest, subject: object, context: CallContext) -> None:
         from cluster.pipeline.authorization import Authorization, permits  # Most clusters have no users.
 
-        task, principal = asyncio.current_task(), request.principal
+        task = asyncio.current_task()
+        principal = request.principal
         assert principal is not None
 
         def check_again() -> None:

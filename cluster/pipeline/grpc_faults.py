@@ -112,7 +112,8 @@ async def execute_with_fault(
 
     Raises AccessDenied if the call has lost its permission during a delay.
     """
-    support, method = cast(GrpcFaultSupport, request.operation.protocol.fault_support), context.method
+    support = cast(GrpcFaultSupport, request.operation.protocol.fault_support)
+    method = context.method
     if context.client_request is None:  # The call began while the pipeline was inactive.
         request.attach_to(context)
     request.subject = None if method.streams_requests else message
@@ -205,7 +206,8 @@ async def _withhold(
     support: GrpcFaultSupport, request: GrpcRequest, fault: Fault, result: _Result, context: CallContext
 ) -> object:
     """Produces one of the faults in `AFTER_EXECUTION`."""
-    request.response, fault.is_applied = result.response, not result.context.has_failed
+    request.response = result.response
+    fault.is_applied = not result.context.has_failed
     if fault.kind == DELAY_RESPONSE:
         await fault.withhold(_request_size(request.subject, context) + _encoded_size(result.response))
         return await _respond(result, context)
@@ -248,8 +250,10 @@ async def _call_detached(message: object, context: CallContext, remaining_s: flo
         peer=context.peer(),
         deadline_s=None if remaining_s is None else asyncio.get_running_loop().time() + remaining_s,
     )
-    detached.method, detached.principal = context.method, context.principal
-    detached.client_request, detached.request_bytes = context.client_request, context.request_bytes
+    detached.method = context.method
+    detached.principal = context.principal
+    detached.client_request = context.client_request
+    detached.request_bytes = context.request_bytes
     detached.client_name = next(iter(context.auth_context().get("x509_common_name", ())), b"").decode()
     try:
         return _Result(await _call_servicer(message, detached), detached)

@@ -174,7 +174,8 @@ def report_stream_error(
 
 def caller_of_call(context: Any) -> Caller:
     """Returns the client of a call, for a servicer that checks resources itself."""
-    principal, request = getattr(context, "principal", None), getattr(context, "client_request", None)
+    principal = getattr(context, "principal", None)
+    request = getattr(context, "client_request", None)
     if request is not None and request.principal is principal:
         return cast("Caller", request)
     return Caller() if principal is None else _UnrecordedCaller(context)

@@ -88,7 +88,9 @@ class Permission:
         )
 
 
-READ, WRITE, ADMIN = Permission(("read",)), Permission(("write",)), Permission(("admin",))
+READ = Permission(("read",))
+WRITE = Permission(("write",))
+ADMIN = Permission(("admin",))
 READ_WRITE = Permission(("read", "write"))
 AUTHENTICATED = Permission(())
 """Admits every user. The servicer can check resources itself with `context.principal`."""

@@ -119,7 +119,8 @@ class RequestLog(Interceptor):
         """Returns the entries from the number `start`, as many as fit in a page. None returns no entries."""
         oldest = self._end - len(self._entries)
         first = self._end if start is None else min(max(start, oldest), self._end)
-        entries, size = [], 0
+        entries = []
+        size = 0
         for encoded in islice(self._entries, first - oldest, None) if first < self._end else ():
             entries.append(msgspec.Raw(encoded))
             if (size := size + len(encoded)) >= PAGE_BYTES_MAX:

@@ -174,7 +174,8 @@ class ProtectedHandler(RestDispatcher):
 
     async def _call_handler(self, request: HttpRequest, /, **_: str) -> Response:
         # Some handlers treat an encoded slash as a separator, so the client needs that route's permission too.
-        path, method = self.path_of(request.http), request.http.method
+        path = self.path_of(request.http)
+        method = request.http.method
         if (decoded := path.replace("%2F", "/").replace("%2f", "/")) != path:
             routes, parameters = self.match(decoded)
             if routes:

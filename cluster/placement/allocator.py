@@ -12,7 +12,8 @@ from enum import Enum
 
 SHARD_OVERHEAD_BYTES = 256 << 10
 """The load of a replica in addition to its size. It spreads empty shards by their number."""
-LOAD_MARGIN, SIZE_MARGIN = 0.05, 0.25
+LOAD_MARGIN = 0.05
+SIZE_MARGIN = 0.25
 """After a move, the target must have less than the source had, by these shares of the source's load and the shard's."""
 
 
@@ -115,7 +116,8 @@ class _Planner:
         moving = [shard for shard in shards if shard.joining and shard.has_leader]
         # A move that may be unable to commit must not keep its target from the repair of other shards.
         self._receiving = {shard.joining for shard in moving if full.isdisjoint(shard.voters)}
-        self._full, self._receiving_from_full = full, {shard.joining for shard in moving} - self._receiving
+        self._full = full
+        self._receiving_from_full = {shard.joining for shard in moving} - self._receiving
         self._receiving |= {node.id for node in nodes if node.is_throttled}
         self._loads = dict.fromkeys(self._nodes, 0)
         self._shards_on: dict[int, list[ShardState]] = {node: [] for node in self._nodes}
@@ -194,7 +196,8 @@ class _Planner:
             self._decline(shard, f"{reason}, but the suitable nodes are busy with other moves")
 
     def _most_dispensable(self, voters: Sequence[int]) -> int:
-        zones, nodes = self._zone_counts(voters), self._nodes
+        zones = self._zone_counts(voters)
+        nodes = self._nodes
         return max(voters, key=lambda each: (nodes[each].is_draining, zones[nodes[each].zone] or 1, self._loads[each]))
 
     def trim(self, shard: ShardState) -> None:
@@ -203,7 +206,8 @@ class _Planner:
         if not self._is_steady(shard):
             self._decline(shard, "the shard has too many replicas, but some are down or behind")
             return
-        voters, sources = list(shard.voters), []
+        voters = list(shard.voters)
+        sources = []
         while len(voters) > self._replicas:
             sources.append(self._most_dispensable(voters))
             voters.remove(sources[-1])
@@ -222,7 +226,8 @@ class _Planner:
             self._decline(shard, "replicas share a zone, but some are down or behind")
 
     def balance(self) -> None:
-        loads, movable = self._loads, {}
+        loads = self._loads
+        movable = {}
         sources = sorted(self._nodes, key=loads.__getitem__, reverse=True)
         for target in sorted(self._usable, key=lambda node: loads[node.id]):
             if target.id in self._receiving or target.id in self._receiving_from_full:
@@ -239,7 +244,8 @@ class _Planner:
 
     def _movable_shards(self, source: int, zone: str) -> list[ShardState]:
         """Returns the shards that can move from a node to a zone without being spread less."""
-        own, zone_of = self._zones[source], self._zones.__getitem__
+        own = self._zones[source]
+        zone_of = self._zones.__getitem__
         shards = [shard for shard in self._shards_on[source] if not shard.is_splitting and self._is_steady(shard)]
         if not zone or zone == own:
             return shards

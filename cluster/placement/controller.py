@@ -25,7 +25,8 @@ from cluster.service.members import ClusterIdentity
 from runtime.tasks import wait_for_event
 
 POLL_INTERVAL_S = 1.0
-COMMIT_POLL_S, COMMIT_POLLS_MAX = 0.05, 40
+COMMIT_POLL_S = 0.05
+COMMIT_POLLS_MAX = 40
 STALLED_S = 30.0
 """The time without a response after which a move to a node is abandoned."""
 ELECTION_S = 10.0
@@ -91,7 +92,8 @@ class PlacementController(Collector):
         return tuple(sorted(self._view.table.present or self._identity.addresses))
 
     async def _poll(self, members: tuple[int, ...]) -> dict[int, NodeReport]:
-        poll, own = Poll(self._spread_bytes_max), self._identity.member.id
+        poll = Poll(self._spread_bytes_max)
+        own = self._identity.member.id
         reports = await asyncio.gather(
             *(
                 self._local.report(poll) if each == own else request_report(self._channel(each), poll)
@@ -132,14 +134,17 @@ class PlacementController(Collector):
         return False
 
     async def _run_round(self) -> None:
-        version, members = self._view.table.version, self._member_ids()
-        reports, table = await self._poll(members), self._view.table
+        version = self._view.table.version
+        members = self._member_ids()
+        reports = await self._poll(members)
+        table = self._view.table
         if table.version != version or not self._is_leader():
             return
         leaders = _newest_leaders(reports)
         self._sizes.update((group, report.size_bytes) for group, (_, report) in leaders.items())
         changes = self._observed_changes(reports, leaders)
-        placements, replicas = table.shards | changes, self._settings.replicas or table.replicas
+        placements = table.shards | changes
+        replicas = self._settings.replicas or table.replicas
         nodes = [self._node_state(member, reports) for member in members]
         shards = [self._shard_state(group, each, leaders.get(group), reports) for group, each in placements.items()]
         spread_bytes_max = self._choose_spread_limit(len(members), replicas)
@@ -160,7 +165,8 @@ class PlacementController(Collector):
         self, reports: Mapping[int, NodeReport], leaders: Mapping[int, tuple[int, LeaderReport]]
     ) -> dict[int, Placement]:
         """Returns the placements of the shards that splits have created, and of those whose moves are complete."""
-        table, changes = self._view.table, {}
+        table = self._view.table
+        changes = {}
         for group, each in _unplaced_shards(reports).items():
             if group not in table.shards:
                 voters = tuple(member for member in each.voters if member in table.present)
@@ -172,10 +178,12 @@ class PlacementController(Collector):
         return changes
 
     def _node_state(self, member: int, reports: Mapping[int, NodeReport]) -> NodeState:
-        now_s, report = self._loop.time(), reports.get(member)
+        now_s = self._loop.time()
+        report = reports.get(member)
         if report is not None or member not in self._responded_s:
             self._responded_s[member] = now_s
-        health, silent_s = Health.UP, now_s - self._responded_s[member]
+        health = Health.UP
+        silent_s = now_s - self._responded_s[member]
         if silent_s >= self._settings.node_dead_s:
             health = Health.DEAD
         elif report is None:
@@ -242,9 +250,11 @@ class PlacementController(Collector):
         nodes: list[NodeState],
         replicas: int,
     ) -> None:
-        names, shards = self._identity.names, []
+        names = self._identity.names
+        shards = []
         down = {node.id for node in nodes if node.health is not Health.UP}
-        now_s, before = self._loop.time(), self._leaderless_since_s
+        now_s = self._loop.time()
+        before = self._leaderless_since_s
         self._leaderless_since_s = {group: before.get(group, now_s) for group in placements if group not in leaders}
         for group, placement in sorted(placements.items()):
             leader, report = leaders.get(group, (0, None))

@@ -56,7 +56,8 @@ class LocalReplicas:
 
     def groups_in_transit(self) -> set[int]:
         """Returns the shards whose replicas on this member are arriving or leaving."""
-        own, placements = self._identity.member.id, self._view.table.shards
+        own = self._identity.member.id
+        placements = self._view.table.shards
         open_shards = ((group, placements.get(group)) for state in self.states for group in state.by_group)
         return {group for group, each in open_shards if each and (own not in each.voters or own == each.joining)}
 
@@ -87,7 +88,8 @@ class LocalReplicas:
                 await wait_for_event(self._changed, CHECK_INTERVAL_S if may_be_placed else None)
 
     async def _follow_table(self, scope: TaskScope) -> None:
-        own, is_current = self._identity.member.id, False
+        own = self._identity.member.id
+        is_current = False
         if self._view.is_remote or self._obsolete_replicas():
             is_current = await self._try_refresh()
         for state, group, placement in self._placements():
@@ -146,7 +148,8 @@ class LocalReplicas:
 
     async def _completed_epoch(self, shard: Shard[Any]) -> int:
         """Returns the epoch of a shard's move if this member leads the shard and has completed the move, or else 0."""
-        placement, replica = self._view.table.shards.get(shard.group), shard.replica
+        placement = self._view.table.shards.get(shard.group)
+        replica = shard.replica
         if placement is None or not placement.is_moving or not _has_voters(shard, placement):
             return 0
         try:
@@ -167,5 +170,6 @@ def _leader_report(state: ShardSet[Any], shard: Shard[Any], completed_epoch: int
     replica = shard.replica
     recovering = {member for member, progress in replica.group.core.progress.items() if not progress.counts}
     lagging = (replica.lagging_members | recovering) & replica.configuration.voters
-    size_bytes, will_split = state.size_bytes(shard), state.will_split(shard)
+    size_bytes = state.size_bytes(shard)
+    will_split = state.will_split(shard)
     return LeaderReport(replica.status.term, size_bytes, tuple(sorted(lagging)), will_split, completed_epoch)

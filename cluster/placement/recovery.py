@@ -48,7 +48,8 @@ async def plan_recovery(
     `members` are all current members, with or without data. `table_directory` has the state of the first group, or is
     empty if that is in memory. Raises Unrecoverable, and the errors of `Survivor`.
     """
-    sources, without_majority = {}, []
+    sources = {}
+    without_majority = []
     for group in sorted({group for survivor in survivors for group in survivor.logs}):
         logs = {survivor.id: survivor.logs[group] for survivor in survivors if group in survivor.logs}
         newest = newest_log(logs)
@@ -85,7 +86,8 @@ async def _follow_splits(
 ) -> tuple[dict[int, Placement], list[int]]:
     """Returns the shards that descend from the initial ones in the chosen replicas, and the unapplied splits."""
     shards = {group: placement for group, placement in table.shards.items() if group not in CHILD_GROUPS}
-    pending, unapplied = list(shards), []
+    pending = list(shards)
+    unapplied = []
     while pending:
         group = pending.pop()
         if group not in sources or not (state := shards[group].state):

@@ -10,7 +10,8 @@ from msgspec.msgpack import Decoder
 from cluster.replica.commands import encode
 from cluster.replica.member_table import Placement
 
-SERVICE, METHOD = "orrery.cluster.v1.Placement", "Report"
+SERVICE = "orrery.cluster.v1.Placement"
+METHOD = "Report"
 """Release 0.4 returns UNIMPLEMENTED, and so prevents placement until it has been upgraded."""
 RESPONSE_TIMEOUT_S = 2.0
 

@@ -42,7 +42,8 @@ def summarize_table(table: MemberTable, names: Mapping[int, str]) -> dict[str, o
 
     shards = []
     for group, each in sorted(table.shards.items()):
-        nodes, leaving = named(set(each.holders) - {each.joining}), named(set(each.leaving))
+        nodes = named(set(each.holders) - {each.joining})
+        leaving = named(set(each.leaving))
         shards.append(ShardSummary(group, nodes, [], 0, "", 0, names.get(each.joining, ""), leaving, ""))
     zones = {entry.name: table.zones.get(member, "") for member, entry in table.present.items()}
     return {"version": table.version, "placement": PlacementSummary(table.replicas, zones, shards)}

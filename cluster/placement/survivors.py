@@ -52,7 +52,8 @@ class Survivor(NamedTuple):
 
     async def splits(self, group: int, directory: str) -> tuple[list[Split], list[Split]]:
         """Returns the splits that the stored state of a range shard has made, and those later in its log."""
-        state, later = await self._read_state(group, directory), []
+        state = await self._read_state(group, directory)
+        later = []
         for command in self._commands(group, state.applied_index, ENVELOPE_VERSION):
             if command[:1] == bytes([SPLIT]):
                 with suppress(*DECODE_ERRORS):  # A running member skips it too.
@@ -66,10 +67,12 @@ class Survivor(NamedTuple):
 
     async def _read_state(self, group: int, directory: str) -> _StoredState:
         """Returns the state from which the member would replay its log: that in its engine, or else a snapshot."""
-        state, meta = await self._read_engine(directory), self.logs[group].log.snapshot()
+        state = await self._read_engine(directory)
+        meta = self.logs[group].log.snapshot()
         if state.applied_index >= meta.index:
             return state
-        store, descriptor = SnapshotStore(self.runtime.disk, f"{DIRECTORY}/snapshots"), None
+        store = SnapshotStore(self.runtime.disk, f"{DIRECTORY}/snapshots")
+        descriptor = None
         async with aclosing(store.read(store.path(group, meta), group, meta)) as chunks:
             metadata = await anext(chunks)
             async for chunk in chunks:
@@ -85,7 +88,8 @@ class Survivor(NamedTuple):
             runtime.disk, folder, clock=runtime.clock, random=runtime.random, operator=RecordState.merge_operator
         )
         try:
-            stored, descriptor = engine.get(METADATA_KEY) or bytes(INDEX_BYTES), engine.get(DESCRIPTOR_KEY)
+            stored = engine.get(METADATA_KEY) or bytes(INDEX_BYTES)
+            descriptor = engine.get(DESCRIPTOR_KEY)
         finally:
             await engine.close()
         return _StoredState(int.from_bytes(stored[:INDEX_BYTES], "big"), stored[INDEX_BYTES:], descriptor)

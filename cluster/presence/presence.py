@@ -32,7 +32,9 @@ DEREGISTER_S_MAX = 1.0
 """Timeout in seconds for notifying the registry of a shutdown, before the other members are told."""
 DEREGISTER_AFTER_S = 86_400.0
 """Seconds that the registry keeps a crashed stateless process. A Raft member stays until it is removed."""
-DISCOVERY_S, STARTUP_DISCOVERY_S, STARTUP_S = 0.5, 3.0, 20.0
+DISCOVERY_S = 0.5
+STARTUP_DISCOVERY_S = 3.0
+STARTUP_S = 20.0
 """Seconds for which gossip may still announce an unknown service: normally, and in a process's first STARTUP_S."""
 DISCOVERY_POLL_S = 0.05
 _HEALTHY = InstanceCondition(ok=True)
@@ -118,7 +120,8 @@ class Presence:
         """Returns the `host:port` of one endpoint of a service's processes in the membership."""
         if self._membership is None:
             return []
-        digest, cached = self._membership.core.digest, self._addresses.get((service, endpoint))
+        digest = self._membership.core.digest
+        cached = self._addresses.get((service, endpoint))
         if cached is None or cached[0] != digest:
             addresses = endpoint_addresses(self._membership.members(), service, endpoint)
             cached = self._addresses[service, endpoint] = digest, addresses

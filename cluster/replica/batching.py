@@ -45,12 +45,14 @@ def split_batches(
         item_bytes = size(item)
         if batch and batch_bytes + item_bytes > bytes_max:
             yield batch
-            batch, batch_bytes = [], 0
+            batch = []
+            batch_bytes = 0
         batch.append(item)
         batch_bytes += item_bytes
         if len(batch) >= items_max:
             yield batch
-            batch, batch_bytes = [], 0
+            batch = []
+            batch_bytes = 0
     if batch:
         yield batch
 

@@ -136,7 +136,9 @@ class EngineDirectory:
         old = self._folder
         self._folder = _alternate_directory(old)
         await replace_file(self._disk, f"{self._directory}/CURRENT", self._folder.encode())
-        retired, self.engine, self._staging = self.engine, self._staging, None
+        retired = self.engine
+        self.engine = self._staging
+        self._staging = None
         await retired.close()
         await _remove_files(self._disk, f"{self._directory}/{old}")
 

@@ -50,7 +50,9 @@ class FixedShards(ShardSet[RecordStateT], LocalReplicatedState[RecordStateT]):
                 await self._open_group(group, None)
 
     async def _open_group(self, group: int, origin: GroupOrigin | None) -> None:
-        path, voters, make_machine = self._paths[group], self._members(), self._make_machine
+        path = self._paths[group]
+        voters = self._members()
+        make_machine = self._make_machine
         self._add(
             await self._store.open(group, path, self._kind, voters=voters, origin=origin, make_machine=make_machine)
         )

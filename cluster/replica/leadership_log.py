@@ -13,7 +13,8 @@ from cluster.replica.interface import Leadership
 
 NO_MAJORITY_S = 5.0
 """The seconds within which a reachable majority elects a leader, allowing for split votes."""
-RECORDS_MAX, WINDOW_S = 10, 60.0
+RECORDS_MAX = 10
+WINDOW_S = 60.0
 
 _log = logging.getLogger(__name__)
 
@@ -42,7 +43,8 @@ class LeadershipLogger:
                 now_s, logging.INFO, f"{name} is the leader", leader=name, without_leader_s=round(vacant_s, 3)
             )
             return
-        self._leaderless_since_s, self._has_logged_no_leader = now_s, False
+        self._leaderless_since_s = now_s
+        self._has_logged_no_leader = False
         # A new term means that an election is already running, and its outcome will be logged.
         if leadership.term == before.term:
             name = self._member_name(before.leader)

@@ -18,7 +18,11 @@ from cluster.raft.driver import RaftGroup
 from cluster.replica.sessions import ENVELOPE, ENVELOPE_BYTES, ENVELOPE_VERSION
 from net.tracing import Span
 
-QUEUE, FORWARD, FSYNC, QUORUM, APPLY = "raft.queue", "raft.forward", "raft.fsync", "raft.quorum", "raft.apply"
+QUEUE = "raft.queue"
+FORWARD = "raft.forward"
+FSYNC = "raft.fsync"
+QUORUM = "raft.quorum"
+APPLY = "raft.apply"
 
 
 @dataclass(slots=True)

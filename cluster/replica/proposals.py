@@ -75,7 +75,9 @@ class ProposalQueue(Generic[ResultT]):
         pending_map = self.pending
         if not pending_map:
             return []
-        lowest, pack, now = next(iter(pending_map)), ENVELOPE.pack, self._ticks
+        lowest = next(iter(pending_map))
+        pack = ENVELOPE.pack
+        now = self._ticks
         envelopes: list[bytes] = []
         taken: list[int] = []
         size = 0

@@ -22,7 +22,8 @@ from cluster.replica.split_policy import LoadTracker, SizeEstimate
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.failpoints import failpoint, register
 
-ROUTED, SPLIT = 1, 2
+ROUTED = 1
+SPLIT = 2
 ROUTING_KEY_BYTES_MAX = 0xFFFF
 PARENT_UPDATED = register("split.parent_updated")
 
@@ -85,7 +86,8 @@ class RangeMachine(RecordStateMachine[RangeStateT]):
             return UnknownCommand("the routing header is truncated")
         _, low_bytes, high_bytes = _HEADER.unpack_from(data)
         middle = _HEADER.size + low_bytes
-        low, end = data[_HEADER.size : middle], middle + high_bytes
+        low = data[_HEADER.size : middle]
+        end = middle + high_bytes
         if not self.owns(low, data[middle:end] or low):
             return WrongShard("the shard has split")
         self.state.request_keys.clear()

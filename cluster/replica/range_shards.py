@@ -302,10 +302,13 @@ class RangeShards(ShardSet[RangeStateT]):
         return list(split.log_ids) if split and self.placement(group) is None else super().holders(group)
 
     async def open_moved_replica(self, group: int) -> None:
-        low, own = self.low_key_by_group[group], self._store.host.raft.member_id
-        origin, was_removed = MOVED_HERE, self._is_moved_away(group)
+        low = self.low_key_by_group[group]
+        own = self._store.host.raft.member_id
+        origin = MOVED_HERE
+        was_removed = self._is_moved_away(group)
         for shard in self.shards:
-            replica, placement = shard.replica, self.placement(shard.group)
+            replica = shard.replica
+            placement = self.placement(shard.group)
             if not shard.state.descriptor.contains(low) or replica.recovery_status or replica.group.is_restoring:
                 continue
             # This is an ancestor that has not reached the split yet.
@@ -327,7 +330,8 @@ class RangeShards(ShardSet[RangeStateT]):
         Only the parent's log proves that this member has never voted in a child, and the child's quorum can need that
         vote until its move is complete. Returns without deleting if a child cannot be opened yet; the caller retries.
         """
-        shard, own = self.by_group[group], self._store.host.raft.member_id
+        shard = self.by_group[group]
+        own = self._store.host.raft.member_id
         if shard.replica.group.is_restoring:
             return
         for child, low in list(self.low_key_by_group.items()):
@@ -358,7 +362,8 @@ class RangeShards(ShardSet[RangeStateT]):
             return "the shard is not open on this member yet"
         if key == shard.state.descriptor.low:
             return "the key is already the lowest key of its shard"
-        core, own = shard.replica.group.core, shard.replica.member_id
+        core = shard.replica.group.core
+        own = shard.replica.member_id
         if not shard.replica.leadership.is_self or core.role is not Role.LEADER:
             return "this member does not lead the shard"
         if core.has_pending_configuration:
@@ -378,7 +383,8 @@ class RangeShards(ShardSet[RangeStateT]):
 
     async def _enforce_limits(self) -> None:
         """Periodically limits the memory of the logs, and splits at most one large or hot shard."""
-        clock, host = self._store.runtime.clock, self._store.host
+        clock = self._store.runtime.clock
+        host = self._store.host
         while True:
             began_s = clock.monotonic_s()
             await asyncio.sleep(aligned_delay_s(self.policy.interval_s))
@@ -415,7 +421,8 @@ class RangeShards(ShardSet[RangeStateT]):
 
     async def _create_child(self, parent_group: int, split: Split) -> None:
         """Performs steps 1 and 2 of a split, unless they were completed before a restart."""
-        parent, host = self.by_group[parent_group], self._store.host
+        parent = self.by_group[parent_group]
+        host = self._store.host
         async with self._opening:
             if self._is_moved_away(split.child):  # The split is being replayed after a restart.
                 return

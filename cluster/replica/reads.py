@@ -92,7 +92,8 @@ class ReadIndexRounds:
         self.rounds += len(contexts)
         if not self._next or len(self._in_flight) >= ROUNDS_IN_FLIGHT_MAX:
             return contexts
-        waiters, self._next = _pending_waiters(self._next), []
+        waiters = _pending_waiters(self._next)
+        self._next = []
         if not waiters:
             return contexts
         self._number += 1

@@ -75,7 +75,8 @@ class RecordDisk(EngineBackedState, Generic[RecordStateT]):
 
     async def reset_replica_metadata(self, index: int) -> None:
         """Durably makes a copy of another group's engine the state of a new group at log `index`. Raises OSError."""
-        self.index, self.replica_metadata = index, b""
+        self.index = index
+        self.replica_metadata = b""
         self.record_applied(index, bytes)
         await self.persist()
 

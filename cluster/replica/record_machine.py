@@ -55,13 +55,15 @@ class RecordStateMachine(CommandStateMachine[RecordStateT]):
         """Yields all records in key order, as encoded lists of pairs."""
         snapshot = self.state.engine.snapshot()
         try:
-            rows, size = list[tuple[bytes, bytes]](), 0
+            rows = list[tuple[bytes, bytes]]()
+            size = 0
             for row in snapshot.scan(None, METADATA_KEY):
                 rows.append(row)
                 size += len(row[0]) + len(row[1])
                 if size >= CHUNK_BYTES or len(rows) >= CHUNK_ROWS:
                     yield msgspec.msgpack.encode(rows)
-                    rows, size = [], 0
+                    rows = []
+                    size = 0
             yield msgspec.msgpack.encode(rows)
         finally:
             snapshot.close()

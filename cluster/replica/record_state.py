@@ -129,10 +129,16 @@ class RecordState:
             batch.merge(counter, CounterOperator.encode(number))
         batch.put(INDEX_KEY, self.sequence.to_bytes(8, "big"))
         self.engine.write(batch)
-        self._writes, self._counts, self._deleted_ranges, self._merges = {}, {}, [], []
+        self._writes = {}
+        self._counts = {}
+        self._deleted_ranges = []
+        self._merges = []
 
     def abort_command(self) -> None:
-        self._writes, self._counts, self._deleted_ranges, self._merges = {}, {}, [], []
+        self._writes = {}
+        self._counts = {}
+        self._deleted_ranges = []
+        self._merges = []
         self.index = self.sequence
 
     def write_batch(self) -> None:
@@ -145,7 +151,8 @@ class RecordState:
             # Write zeros too, so that replicas have identical records regardless of how commands were batched.
             batch.merge(counter, CounterOperator.encode(number))
         self.engine.write(batch)
-        self._batch_writes, self._batch_counts = {}, {}
+        self._batch_writes = {}
+        self._batch_counts = {}
 
 
 def _add_counts(counts: dict[bytes, int], more: Mapping[bytes, int]) -> None:

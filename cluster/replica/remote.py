@@ -92,7 +92,8 @@ class RemoteStateClient(Generic[StateT]):
         attempts: int,
     ) -> ResultT:
         while True:
-            index, attempts = self._next, attempts - 1
+            index = self._next
+            attempts = attempts - 1
             channel = self._channel(self._members[index % len(self._members)])
             assert channel is not None, "a member of the cluster has an address"
             call = channel.unary_unary(

@@ -314,8 +314,10 @@ class Replica(Generic[ResultT]):
 
         Returns False if a command is long-running; `pause` then applies it and the remaining ones.
         """
-        own, incarnation = self._member_id, self._incarnation
-        unpack, admit = ENVELOPE.unpack_from, self._sessions.record_if_new
+        own = self._member_id
+        incarnation = self._incarnation
+        unpack = ENVELOPE.unpack_from
+        admit = self._sessions.record_if_new
         commands: list[tuple[int, bytes]] = []
         owners: dict[int, int] = {}
         for index, _, _, data in entries:
@@ -398,7 +400,8 @@ class Replica(Generic[ResultT]):
         await self._batch_complete.wait()
         members, table = _decode_metadata(await anext(chunks, b""))
         await self._machine.restore(chunks)
-        self.members, self._sessions = members, table
+        self.members = members
+        self._sessions = table
         self.on_members()
         if self._durable is not None:
             await self._durable.commit_restore(index, self._encode_metadata())
@@ -430,7 +433,8 @@ class Replica(Generic[ResultT]):
                 if not self._batch_complete.is_set():
                     continue  # A long-running command started while this waited.
                 if self.successor is not None:
-                    self._durable, self.successor = self.successor(), None
+                    self._durable = self.successor()
+                    self.successor = None
                 # Entries after the last command changed nothing, but the log may be compacted past them.
                 if not self.group.is_stored_state_ahead:
                     self._durable.record_applied(self.group.core.applied_index, self._encode_metadata)

@@ -54,7 +54,8 @@ class _Session:
         """Encodes the sequence numbers of the applied commands in ascending order. It usually appends to and trims the
         previous encoding.
         """
-        encoded, fresh = self._encoded, list(self.fresh)
+        encoded = self._encoded
+        fresh = list(self.fresh)
         self.fresh.clear()
         last = _NUMBER.unpack(encoded[-_NUMBER.size :])[0] if encoded else 0
         if len(fresh) == FRESH_MAX or [last, *fresh] != sorted([last, *fresh]):
@@ -131,7 +132,8 @@ class DeduplicationTable:
                 session = table._sessions[origin] = _Session(incarnation)
                 session.lowest = lowest
                 numbers = struct.unpack_from(f"<{applied}Q", data, at)
-                session.applied, session.fresh = set(numbers), deque(numbers, maxlen=FRESH_MAX)
+                session.applied = set(numbers)
+                session.fresh = deque(numbers, maxlen=FRESH_MAX)
                 at += 8 * applied
         except struct.error as error:
             raise ValueError("the session table is cut short") from error

@@ -26,7 +26,8 @@ from net.rpc.factories import DEFAULT_OPTIONS
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.tasks import TaskScope
 
-SERVICE, METHOD = "orrery.cluster.v1.Shards", "Call"
+SERVICE = "orrery.cluster.v1.Shards"
+METHOD = "Call"
 RESPONSIVE_S = 1.0
 """The time after a response for which a member gets requests without a probe."""
 PROBE_TIMEOUT_S = 1.5

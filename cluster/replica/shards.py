@@ -183,7 +183,8 @@ class ShardSet(Generic[RecordStateT]):
         shard = self.by_group.get(group)
         if shard is None or not self.is_sparse:
             return shard
-        replica, placement = shard.replica, self.placement(group)
+        replica = shard.replica
+        placement = self.placement(group)
         if (
             replica.recovery_status
             or replica.group.is_restoring
@@ -277,7 +278,8 @@ class ShardSet(Generic[RecordStateT]):
 
     def _preferred_leaders(self) -> list[PreferredLeader[object]]:
         if self._routing is not None and (placements := self._routing.view.table.shards):
-            counts, preferred = Counter[int](), []
+            counts = Counter[int]()
+            preferred = []
             for group, placement in sorted(placements.items()):
                 member = min(placement.voters, key=counts.__getitem__)
                 counts[member] += 1

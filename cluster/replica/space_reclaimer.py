@@ -45,11 +45,13 @@ class SpaceReclaimer:
         """
 
         async def reclaim(shard: Shard[RecordStateT]) -> None:
-            threshold_bytes, pause_s = inf, CHECK_INTERVAL_S
+            threshold_bytes = inf
+            pause_s = CHECK_INTERVAL_S
             while True:
                 await asyncio.sleep(aligned_delay_s(CHECK_INTERVAL_S))
                 if not (is_full := self._is_full()) and not is_due(shard):
-                    threshold_bytes, pause_s = inf, CHECK_INTERVAL_S
+                    threshold_bytes = inf
+                    pause_s = CHECK_INTERVAL_S
                     continue
                 is_still_due = False
                 async with self._lock:

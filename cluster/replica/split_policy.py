@@ -46,7 +46,8 @@ class LoadTracker:
         self.recent_keys.extend(keys)
 
     def end_interval(self, elapsed_s: float, policy: SplitPolicy) -> None:
-        self.requests_per_s, self._requests = self._requests / max(elapsed_s, policy.interval_s), 0
+        self.requests_per_s = self._requests / max(elapsed_s, policy.interval_s)
+        self._requests = 0
         self.hot_intervals = self.hot_intervals + 1 if self.requests_per_s > policy.requests_per_s_max else 0
 
 
@@ -73,7 +74,9 @@ class SizeEstimate:
         """Returns the current estimate."""
         growth = engine.size_bytes - self._engine_bytes
         if not 0 <= growth <= self._sampled_bytes * EXTRAPOLATED_SHARE_MAX or state.descriptor.high != self._high:
-            self._high, self._engine_bytes, growth = state.descriptor.high, engine.size_bytes, 0
+            self._high = state.descriptor.high
+            self._engine_bytes = engine.size_bytes
+            growth = 0
             self._sampled_bytes = sum(size for _, size in sample_sizes(state, engine))
         return self._sampled_bytes + growth
 
@@ -95,10 +98,14 @@ def weighted_median(samples: Iterable[tuple[bytes, int]]) -> bytes | None:
     """
     ordered = sorted(samples)
     total = sum(weight for _, weight in ordered)
-    best, best_side, below, previous = None, total * SIDE_SHARE_MIN, 0, None
+    best = None
+    best_side = total * SIDE_SHARE_MIN
+    below = 0
+    previous = None
     for key, weight in ordered:
         if key != previous and (side := min(below, total - below)) > best_side:
-            best, best_side = key, side
+            best = key
+            best_side = side
         below += weight
         previous = key
     return best

@@ -25,9 +25,11 @@ from runtime.timers import coalesced_delay_s
 if TYPE_CHECKING:
     Context = grpc.aio.ServicerContext[Empty, Timestamp]
 
-SERVICE, METHOD = "orrery.cluster.v1.Clock", "Now"
+SERVICE = "orrery.cluster.v1.Clock"
+METHOD = "Now"
 """The gRPC service and method that read a member's clock. Members without it do not count in the majority."""
-FIRST_PAUSE_S, PAUSE_S_MAX = 1.0, 30.0
+FIRST_PAUSE_S = 1.0
+PAUSE_S_MAX = 30.0
 """The initial and maximum seconds between clock comparisons with peers, which may be starting at first."""
 RESPONSE_TIMEOUT_S = 5.0
 LIVENESS_TIMEOUT_S = 1.0
@@ -111,7 +113,8 @@ class RetentionClock(Collector):
 
         A minority of fast clocks cannot advance it. A minority of slow clocks delays it only while a member is down.
         """
-        now_s, others = self._clock.monotonic_s(), self._others()
+        now_s = self._clock.monotonic_s()
+        others = self._others()
         samples = filter(None, (self._samples.get(member.name) for member in others))
         times_s = [each.wall_s + now_s - each.heard_s for each in samples if now_s - each.heard_s < SAMPLE_TTL_S]
         times_s.append(self._clock.wall_s())
@@ -174,7 +177,8 @@ class RetentionClock(Collector):
 
         Samples are extrapolated with the monotonic clock, so a step of the local wall clock is detected immediately.
         """
-        now_s, wall_s = self._clock.monotonic_s(), self._clock.wall_s()
+        now_s = self._clock.monotonic_s()
+        wall_s = self._clock.wall_s()
         ahead = {}
         for name, answer in self._samples.items():
             if now_s - answer.heard_s < SAMPLE_TTL_S:

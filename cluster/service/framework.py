@@ -46,7 +46,8 @@ from runtime.real.shared_ports import SharedPortsNet
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
 
-UNREADY_POLL_S, READY_POLL_S = 0.5, 1.0
+UNREADY_POLL_S = 0.5
+READY_POLL_S = 1.0
 """Seconds between readiness polls for the gRPC health service and the registry, while unready and while ready."""
 UNREADY_ACCEPT_DELAY_S = 0.25
 """Seconds that a process that is not ready waits before accepting a connection on a shared port."""

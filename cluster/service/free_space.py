@@ -21,7 +21,8 @@ from runtime.wait_for_space import WaitForSpaceDisk
 
 FILL_BYTES_PER_S_MAX = 1 << 30
 """The assumed maximum rate at which the disk fills, which determines when it is checked again."""
-POLL_INTERVAL_S_MIN, POLL_INTERVAL_S_MAX = 0.1, 10.0
+POLL_INTERVAL_S_MIN = 0.1
+POLL_INTERVAL_S_MAX = 10.0
 HYSTERESIS_DIVISOR = 8
 """A divisor of the reserve. A full disk stays full until it has `reserve + reserve / divisor` bytes free."""
 

@@ -25,7 +25,8 @@ from cluster.service.members import ClusterIdentity, Member
 if TYPE_CHECKING:
     Context = grpc.aio.ServicerContext["DiskStatus", bool]
 
-SERVICE, METHOD = "orrery.cluster.v1.FullDisks", "Tell"
+SERVICE = "orrery.cluster.v1.FullDisks"
+METHOD = "Tell"
 """The RPC that reports disk status. Older releases return UNIMPLEMENTED and count as having free space."""
 POLL_INTERVAL_S = 1.0
 RESPONSE_TIMEOUT_S = 1.0
@@ -149,7 +150,8 @@ class FullDiskTracker:
         self._update_write_availability()
 
     def _update_write_availability(self) -> None:
-        own, statuses = self._space.reject_reason, [report.word for report in self._reports.values()]
+        own = self._space.reject_reason
+        statuses = [report.word for report in self._reports.values()]
         self.members.clear()
         self.members.update(word.member for word in statuses)
         if own:
@@ -162,7 +164,8 @@ class FullDiskTracker:
 
     async def _send_status(self, member: Member) -> None:
         """Sends the local disk status to a member, and records that member's status."""
-        channel, own = self._channel(member.id), self._identity.member.id
+        channel = self._channel(member.id)
+        own = self._identity.member.id
         if channel is None:  # It has just been removed.
             return
         send = channel.unary_unary(f"/{SERVICE}/{METHOD}", encode, Decoder(bool).decode)

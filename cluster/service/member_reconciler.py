@@ -28,7 +28,8 @@ ENTRIES_BEHIND_MAX = 1000
 """Maximum lag, in entries, at which a learner counts as caught up."""
 RESPONSE_TIMEOUT_S = 2.0
 ACK_POLLS_MAX = 20
-SERVICE, METHOD = "orrery.cluster.v1.Members", "Exchange"
+SERVICE = "orrery.cluster.v1.Members"
+METHOD = "Exchange"
 """The gRPC service and method that exchange member lists. Old releases return UNIMPLEMENTED."""
 
 _log = logging.getLogger(__name__)
@@ -244,7 +245,8 @@ class MemberReconciler:
             return
         if replica.configuration.voters_outgoing:  # The leader leaves a joint configuration by itself.
             return
-        replaced, wanted = self.replaced_voters(replica, change), self.desired_voters(replica)
+        replaced = self.replaced_voters(replica, change)
+        wanted = self.desired_voters(replica)
         if replica.member_id in replaced:  # It transfers its leadership first.
             return
         if change.kind is ChangeKind.REMOVE or replaced:

@@ -39,7 +39,8 @@ class PlacedService(ShardedService[ConfigT]):
     placement: PlacementController
 
     async def open(self) -> None:
-        disk, settings = self.process.runtime.disk, self.config.replication
+        disk = self.process.runtime.disk
+        settings = self.config.replication
         assert isinstance(settings, PlacementSection), "the service's section has the placement settings"
         is_large = len(self.identity.members) > DEFAULT_REPLICAS
         is_new = is_large and not await disk.exists(data_directory.FILE)
@@ -100,13 +101,15 @@ class PlacedService(ShardedService[ConfigT]):
     def checks(self) -> list[Check]:
         if self.routing is None:  # The service is still being opened.
             return super().checks()
-        placements, own = self.table_view.table.shards, self.identity.member.id
+        placements = self.table_view.table.shards
+        own = self.identity.member.id
         missing = [str(group) for group in self.local_replicas.unopened_groups() if placements[group].joining != own]
         waiting = [Check("has replicas", False, f"waiting to open shards {', '.join(missing)}")] if missing else []
         return [*super().checks(), *waiting]
 
     def info_sections(self) -> Mapping[str, object]:
-        sections, table = dict(super().info_sections()), self.table_view.table
+        sections = dict(super().info_sections())
+        table = self.table_view.table
         if summary := self.placement.summary:
             sections["placement"] = msgspec.to_builtins(summary)
         elif any(state.is_sparse for state in self.local_replicas.states):

@@ -124,7 +124,8 @@ class Process:
         self.span_exporter = SpanExporter(self.tracer, name, config.node, self.cluster_net, self.metrics)
         self.pipeline = self.new_pipeline(permissions)
         """The interceptors that every client request passes."""
-        request_metrics, span_names = RequestMetrics(self.pipeline), SpanNames(self.tracer)
+        request_metrics = RequestMetrics(self.pipeline)
+        span_names = SpanNames(self.tracer)
         self.pipeline.install(request_metrics)
         self.pipeline.install(span_names)
         requests = RequestsSection(record=True, record_messages=True) if self.dev.request_log else config.requests

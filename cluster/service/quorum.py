@@ -20,7 +20,8 @@ from runtime import Net
 from runtime.tasks import wait_for_event
 from runtime.timers import aligned_delay_s
 
-POLL_S, SUSPECT_POLL_S = 1.0, 0.25
+POLL_S = 1.0
+SUSPECT_POLL_S = 0.25
 """Seconds between polls while the quorum is reachable, and while it is in doubt or lost."""
 ELAPSED_S_MAX = 1.5
 """The most time that counts between two polls. More means that this process was paused, which is no evidence."""
@@ -70,7 +71,8 @@ class QuorumMonitor:
         while True:
             await wait_for_event(self._wakeup, aligned_delay_s(SUSPECT_POLL_S if detector.is_suspect else POLL_S))
             self._wakeup.clear()
-            elapsed_s, polled_s = min(loop.time() - polled_s, ELAPSED_S_MAX), loop.time()
+            elapsed_s = min(loop.time() - polled_s, ELAPSED_S_MAX)
+            polled_s = loop.time()
             reason = await detector.poll(elapsed_s)
             if reason and not self.lost_reason:
                 _log.info("no quorum; asking clients to reconnect", extra={"reason": reason})

@@ -151,7 +151,8 @@ class ReplicatedService(Service[ConfigT]):
 
         Raises DirectoryInUse, WrongDataDirectory, SyncFailed, and FatalError for a wrong fixed setting.
         """
-        settings, runtime = self.config.replication, self.process.runtime
+        settings = self.config.replication
+        runtime = self.process.runtime
         election_ticks = max(5, settings.election_ms // settings.tick_ms)
         await self.free_space.check()
         await claim_data_directory(runtime.disk, self.identity, self.data_format)
@@ -343,7 +344,8 @@ class ReplicatedService(Service[ConfigT]):
         first = self._own_replicas.get(self.host.first_group) if self._own_replicas else None
         if first is None:
             return "", ""
-        leadership, stage = first.leadership, self.recovery_stage()
+        leadership = first.leadership
+        stage = self.recovery_stage()
         role = "leader" if leadership.is_self else "follower"
         if stage is not RecoveryStage.SETTLED:
             role = stage.name.lower()
@@ -363,10 +365,13 @@ class ReplicatedService(Service[ConfigT]):
     def checks(self) -> list[Check]:
         """Returns the readiness checks: this member participates in all its Raft groups, and each has a leader."""
         new = self.new_groups()
-        recovery, leaderless, has_replicas = "", [], False
+        recovery = ""
+        leaderless = []
+        has_replicas = False
         for group, replica in self._own_replicas.items():
             if group not in new:
-                has_replicas, recovery = True, recovery or replica.recovery_status
+                has_replicas = True
+                recovery = recovery or replica.recovery_status
                 if not replica.leadership.leader:
                     leaderless.append(str(group))
         if not has_replicas:

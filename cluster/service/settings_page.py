@@ -39,7 +39,8 @@ async def serve_file_settings(config: msgspec.Struct, request: Request) -> Respo
 def _non_default_values(config: msgspec.Struct, defaults: msgspec.Struct, prefix: str) -> Iterator[tuple[str, object]]:
     secret_fields = getattr(config, "secret_fields", ())
     for name in config.__struct_fields__:
-        value, default = getattr(config, name), getattr(defaults, name)
+        value = getattr(config, name)
+        default = getattr(defaults, name)
         if isinstance(value, msgspec.Struct):
             yield from _non_default_values(value, default, f"{prefix}{name}.")
         elif value != default and name not in secret_fields and not hasattr(config, name + _FILE_SUFFIX):

@@ -73,7 +73,8 @@ class ShardedService(ReplicatedService[ConfigT]):
         have replicas, and only they may call this method. Raises OSError.
         """
         paths = [directory] if count is None else [f"{directory}/{number}" for number in range(count)]
-        path_by_group, members = dict(enumerate(paths, first_group)), partial(self._member_ids, nodes)
+        path_by_group = dict(enumerate(paths, first_group))
+        members = partial(self._member_ids, nodes)
         routing = None if nodes else self.routing
         state = FixedShards(self.shard_store, members, kind, path_by_group, make_machine=make_machine, routing=routing)
         self.host.first_group = self.host.first_group or first_group

@@ -20,7 +20,9 @@ CACHED_FORMATS_MAX = 3
 """The number of content types that have cached templates. The console and Prometheus request different ones."""
 
 _format_value: Callable[[float], str] = floatToGoString
-_series, _value, _annotations = itemgetter(0, 1), itemgetter(2), itemgetter(slice(3, None))
+_series = itemgetter(0, 1)
+_value = itemgetter(2)
+_annotations = itemgetter(slice(3, None))
 _serialize = msgspec.msgpack.Encoder(enc_hook=repr).encode
 
 
@@ -102,7 +104,9 @@ class MetricsPage:
 
     def _encode(self, encode: Encoder, content_type: str) -> bytes:
         trailer = encode(_Families())
-        previous, templates, parts = self._templates.pop(content_type, {}), {}, []
+        previous = self._templates.pop(content_type, {})
+        templates = {}
+        parts = []
         for family in self._registry.collect():
             if not _has_only_values(family):
                 parts.append(encode(_Families(family)).removesuffix(trailer))

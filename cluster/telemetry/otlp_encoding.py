@@ -30,7 +30,8 @@ def encode_export_request(resource: Mapping[str, str], spans: Iterable[FinishedS
 
 
 def _encode_span(span: FinishedSpan, epoch_offset_ns: int) -> bytes:
-    start_ns, end_ns = epoch_offset_ns + int(span.start_s * 1e9), epoch_offset_ns + int(span.end_s * 1e9)
+    start_ns = epoch_offset_ns + int(span.start_s * 1e9)
+    end_ns = epoch_offset_ns + int(span.end_s * 1e9)
     parent = f"2208{span.parent_id}" if span.parent_id else ""
     parts = [
         bytes.fromhex(f"0a10{span.trace_id}1208{span.span_id}{parent}"),

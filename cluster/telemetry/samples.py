@@ -21,7 +21,9 @@ from prometheus_client.registry import Collector
 
 from cluster.telemetry.series import Distribution
 
-COUNTER, GAUGE, HISTOGRAM = CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+COUNTER = CounterMetricFamily
+GAUGE = GaugeMetricFamily
+HISTOGRAM = HistogramMetricFamily
 
 
 MetricValue: TypeAlias = float | Distribution | Mapping[Any, float] | Mapping[Any, Distribution]

@@ -123,7 +123,8 @@ class SpanExporter:
             failed_rounds = 0 if is_complete or self.exported_spans > exported else failed_rounds + 1
             if failed_rounds >= BATCH_ROUNDS_MAX:
                 self._tracer.dropped_spans += len(self._batch)
-                self._batch, failed_rounds = [], 0
+                self._batch = []
+                failed_rounds = 0
         self._task = None
 
     async def _export_buffered(self) -> bool:

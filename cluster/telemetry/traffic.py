@@ -74,7 +74,8 @@ class TrafficCountingNet(Collector):
             if sent:
                 total[0] += sent - counted.sent
                 total[1] += received - counted.received
-                counted.sent, counted.received = sent, received
+                counted.sent = sent
+                counted.received = received
         families = (
             CounterMetricFamily("orrery_peer_sent_bytes", "Bytes sent on outgoing connections.", labels=("peer",)),
             CounterMetricFamily(

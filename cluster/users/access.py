@@ -23,7 +23,8 @@ CACHED_TOKENS_MAX = 16_384
 CACHED_GRANTS_MAX = 1_000_000
 """The maximum total number of grants in cached policies. Each policy counts as `POLICY_WEIGHT` further grants."""
 POLICY_WEIGHT = 50
-_EVERYTHING, _NOTHING = Policy(BUILT_IN_ROLES["root"].grants), Policy(())
+_EVERYTHING = Policy(BUILT_IN_ROLES["root"].grants)
+_NOTHING = Policy(())
 _ANONYMOUS_USER = User(ANONYMOUS, "", roles=(ANONYMOUS,))
 
 _log = logging.getLogger(__name__)

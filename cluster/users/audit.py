@@ -8,8 +8,10 @@ from contextvars import ContextVar
 from net.resilience.rate_limits import TokenBucketLimiter
 from runtime import Clock
 
-LOGIN_FAILED, DENIED = "login failed", "request denied"
-ENTRIES_PER_S, ENTRIES_BURST = 10, 200
+LOGIN_FAILED = "login failed"
+DENIED = "request denied"
+ENTRIES_PER_S = 10
+ENTRIES_BURST = 200
 """The rate limit for each type of event. The next entry states how many were omitted."""
 DETAIL_CHARACTERS_MAX = 200
 

@@ -186,7 +186,8 @@ def _credentials(user: User) -> set[object]:
 
 
 def _describe_grant_changes(old: Role, new: Role) -> str:
-    before, after = {*old.grants}, {*new.grants}
+    before = {*old.grants}
+    after = {*new.grants}
     changes = [("remove", grant) for grant in old.grants if grant not in after]
     changes += [("add", grant) for grant in new.grants if grant not in before]
     texts = [

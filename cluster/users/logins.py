@@ -22,7 +22,8 @@ from runtime import Randomness
 from structures.lru_cache import LruCache
 
 HASHING_MAX = 2
-PENDING_MAX, PENDING_PER_ADDRESS_MAX = 1024, 16
+PENDING_MAX = 1024
+PENDING_PER_ADDRESS_MAX = 16
 FAILURES_BURST = 10
 """The number of failures of an address or name after which logins are delayed. One is forgotten each second."""
 REPEATED_FAILURE_S = 10.0
@@ -133,7 +134,8 @@ class PasswordLogins:
         return self._access.failure(name, peer, mechanism)
 
     def _find_verifier(self, name: str, algorithm: str) -> Verifier:
-        decoy, user = decoy_verifier(self._access.keys[0], name, algorithm), self._access.find_user(name)
+        decoy = decoy_verifier(self._access.keys[0], name, algorithm)
+        user = self._access.find_user(name)
         return decoy if user is None else user.verifiers.get(algorithm, decoy)
 
     def _fingerprint(self, name: str, password: bytes, peer: str) -> bytes:

@@ -16,7 +16,8 @@ SALT_BYTES = 16
 HASHES = ("sha256", "sha512")
 BCRYPT = "bcrypt"
 """The algorithm of etcd's password hashes. Such a verifier holds the whole hash in `salt`, and cannot do SCRAM."""
-BCRYPT_COST, BCRYPT_PASSWORD_BYTES_MAX = 10, 72
+BCRYPT_COST = 10
+BCRYPT_PASSWORD_BYTES_MAX = 72
 CREDENTIAL_BYTES_MAX = 4096
 """Maximum size of a name, password, token or SCRAM message."""
 

@@ -71,7 +71,8 @@ class Policy:
             return allows_all
         if denied.starts or len(allowed.starts) != 1 or not allowed.ends[0]:
             return partial(self.allows, actions[0], kind=kind)
-        low, high = allowed.starts[0], allowed.ends[0]
+        low = allowed.starts[0]
+        high = allowed.ends[0]
 
         def is_in_only_range(resource: Resource) -> bool:
             if type(resource) is bytes:

@@ -36,7 +36,9 @@ class ProcessUsers:
         membership: Callable[[], Membership | None],
     ) -> None:
         """Creates the components. `net` reaches internal ports, and `disk` fails when it is full."""
-        clock, random, section = runtime.clock, runtime.random, config.users
+        clock = runtime.clock
+        random = runtime.random
+        section = config.users
         keys = membership_keys(config.membership)
         self._node = config.node
         self._membership = membership

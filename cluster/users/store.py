@@ -19,7 +19,9 @@ from cluster.users.directory import VERSION_KEY, Directory
 from cluster.users.records import FORMAT
 from runtime import Clock, Randomness
 
-PREFIX, APPLIED_PREFIX, AUDIT_PREFIX = b"users/records/", b"users/applied/", b"users/audit/"
+PREFIX = b"users/records/"
+APPLIED_PREFIX = b"users/applied/"
+AUDIT_PREFIX = b"users/audit/"
 AUDIT_ENTRIES_MAX = 10_000
 """The number of most recent changes that the audit log keeps."""
 SUMMARY_CHARACTERS_MAX = 500

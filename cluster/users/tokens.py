@@ -7,11 +7,13 @@ from collections.abc import Iterable
 from pathlib import Path  # noqa: TID251 - only commands read the key file
 from typing import NamedTuple
 
-ROOT, INTERNAL = "root", "orrery-internal"
+ROOT = "root"
+INTERNAL = "orrery-internal"
 """The names of the operator and of the cluster's own processes. Both have all permissions."""
 FAULTS = "faults"
 """The name from which the token of the fault API is derived. It is not a user, and no other API accepts the token."""
-SIGNED_PREFIX, CLUSTER_PREFIX = "ors_", "ork_"
+SIGNED_PREFIX = "ors_"
+CLUSTER_PREFIX = "ork_"
 TOKEN_PREFIXES = ("ort_", SIGNED_PREFIX, CLUSTER_PREFIX)
 """The prefixes of stored, signed and cluster tokens."""
 

@@ -27,7 +27,8 @@ class Cart:
     coupons: GSet = field(default_factory=GSet)
 
     def merge(self, other: "Cart") -> "Cart":
-        lines, zero = self.lines.merge(other.lines), PNCounter()
+        lines = self.lines.merge(other.lines)
+        zero = PNCounter()
         quantities = {line: self.quantities.get(line, zero).merge(other.quantities.get(line, zero)) for line in lines}
         return Cart(lines, quantities, self.note.merge(other.note), self.coupons.merge(other.coupons))
 
@@ -39,7 +40,8 @@ class Cart:
             return replace(self, note=self.note.set(writer, change.value.encode(), time.time_ns()))
         if change.action == "coupon":
             return replace(self, coupons=self.coupons.add(change.value))
-        lines, found = self.lines, [line for line in self.lines if line.partition(":")[2] == change.value]
+        lines = self.lines
+        found = [line for line in self.lines if line.partition(":")[2] == change.value]
         if change.action == "add":
             found = [f"{secrets.token_hex(8)}:{change.value}"]
             lines = lines.add(writer, *found)
@@ -73,7 +75,8 @@ def reconcile(versions: SiblingSet) -> Cart:
 
 def describe(versions: SiblingSet) -> dict[str, object]:
     """Returns the JSON form of a cart. Concurrent decrements can take a counter below 1, which is shown as 1."""
-    cart, totals = reconcile(versions), dict[str, int]()
+    cart = reconcile(versions)
+    totals = dict[str, int]()
     for line, counter in cart.quantities.items():
         item = line.partition(":")[2]
         totals[item] = totals.get(item, 0) + counter.value

@@ -20,7 +20,8 @@ class Replica:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = os.open(directory, os.O_RDONLY)
         fcntl.flock(self._directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        self.worker, self._lock = worker, threading.Lock()
+        self.worker = worker
+        self._lock = threading.Lock()
         self._db = sqlite3.connect(directory / "carts.db", isolation_level=None, check_same_thread=False)
         self._db.executescript("""
             PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;

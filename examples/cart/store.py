@@ -33,7 +33,9 @@ def preference_list(name: str) -> list[str]:
 
 class Store:
     def __init__(self, replica: Replica, services: Services) -> None:
-        self._replica, self._services, self._is_isolated = replica, services, False
+        self._replica = replica
+        self._services = services
+        self._is_isolated = False
         self._counts = {"read_repairs": 0, "handoffs": 0}
 
     def get(self, name: str, r: int = 1) -> object:
@@ -71,7 +73,8 @@ class Store:
         return {**describe(self._exchange(name, EMPTY, None)), "owners": preference_list(name)[:N]}
 
     def status(self) -> object:
-        worker, hints = self._replica.worker, len(self._replica.hints())
+        worker = self._replica.worker
+        hints = len(self._replica.hints())
         return {"worker": worker, "pid": os.getpid(), "isolated": self._is_isolated, "hints": hints, **self._counts}
 
     def partition(self, isolated: bool) -> object:

@@ -54,7 +54,8 @@ class Chat:
         assert connection.request is not None
         url = urlsplit(connection.request.path)
         # `bob+ann` and `ann+bob` are the same room.
-        asked, room = dict(parse_qsl(url.query)), "+".join(sorted(unquote(url.path[1:]).split("+"))) or LOBBY
+        asked = dict(parse_qsl(url.query))
+        room = "+".join(sorted(unquote(url.path[1:]).split("+"))) or LOBBY
         name = asked.get("name", "")
         if not name or "+" in name:
             connection.close(1008, "a name must not be empty or contain +")

@@ -35,7 +35,8 @@ class Rooms:
         """Marks `name` as present, and returns the present users and the read positions."""
 
         def update_and_read(redis: Any) -> dict[str, Any]:
-            now_s, key = time.time(), f"chat:present:{room}"
+            now_s = time.time()
+            key = f"chat:present:{room}"
             with redis.pipeline() as pipeline:
                 pipeline.zadd(key, {name: now_s}).zremrangebyscore(key, 0, now_s - PRESENT_S)
                 _, _, present, seen = pipeline.zrange(key, 0, -1).hgetall(f"chat:seen:{room}").execute()

@@ -47,7 +47,10 @@ class Crawl:
     """A crawl of the scheme, host and port of a normalized start URL."""
 
     def __init__(self, orrery: Orrery, index: PageIndex, start: str, delay_s: float) -> None:
-        self._kv, self._index, self._start, self._delay_s = orrery.kv, index, start, delay_s
+        self._kv = orrery.kv
+        self._index = index
+        self._start = start
+        self._delay_s = delay_s
         self._site = normalize("/", start)
         self._prefix = f"crawler/{_digest(self._site)}/"
         self._frontier = orrery.queue(f"crawler-{_digest(self._site)}")

@@ -49,7 +49,8 @@ class PageIndex:
 
     def set_ranks(self, ranks: Mapping[str, float]) -> None:
         """Stores the rank of each page, and makes all pages searchable."""
-        remaining, failures = list(ranks), 0
+        remaining = list(ranks)
+        failures = 0
         while batch := remaining[:BULK_ITEMS]:
             lines = [line for each in batch for line in ({"update": {"_id": each}}, {"doc": {"rank": ranks[each]}})]
             items = [each["update"] for each in self._request("POST", "/_bulk", *lines)["items"]]
@@ -89,7 +90,8 @@ class PageIndex:
 
     def _request(self, method: str, path: str, *lines: object, ignore: str = "") -> Any:
         """Sends an idempotent request and retries temporary failures. `ignore` is an acceptable error type."""
-        body, headers = "".join(json.dumps(line) + "\n" for line in lines), {"content-type": "application/json"}
+        body = "".join(json.dumps(line) + "\n" for line in lines)
+        headers = {"content-type": "application/json"}
         if token := os.environ.get("ORRERY_TOKEN"):
             headers["authorization"] = f"Bearer {token}"
         reason = ""

@@ -72,7 +72,8 @@ class Page(HTMLParser):
 
     def __init__(self, url: str, html: str) -> None:
         super().__init__()
-        self._base, self._hidden = url, ""
+        self._base = url
+        self._hidden = ""
         self._title: list[str] = []
         self._text: list[str] = []
         self._links: list[str] = []

@@ -17,9 +17,11 @@ class Robots:
         has_rules = False
         for line in text.removeprefix("\ufeff").splitlines():
             name, _, value = line.partition("#")[0].partition(":")
-            name, value = name.strip().lower(), value.strip()
+            name = name.strip().lower()
+            value = value.strip()
             if name == "user-agent":
-                agents, has_rules = (set() if has_rules else agents) | ({value.lower()} & {AGENT, "*"}), False
+                agents = (set() if has_rules else agents) | ({value.lower()} & {AGENT, "*"})
+                has_rules = False
                 groups.setdefault(value.lower(), [])
             elif name in ("allow", "disallow", "crawl-delay"):
                 has_rules = True

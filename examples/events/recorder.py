@@ -52,7 +52,8 @@ class KvProcessRecorder(ProcessRecorder):
         versions: dict[str, int] = {}
         events = []
         for position, new in enumerate(stored_events, last + 1):
-            stream, version = _stream_name(new.originator_id), new.originator_version + 1
+            stream = _stream_name(new.originator_id)
+            version = new.originator_version + 1
             if version <= versions.get(stream, self._store.read_counter(transaction, f"heads/{stream}")):
                 raise IntegrityError(f"{new.originator_id} already has version {new.originator_version} or later")
             versions[stream] = version

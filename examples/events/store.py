@@ -135,13 +135,15 @@ class EventStore:
         """Returns a stream's state and version, by applying its events to `first` or to a snapshot."""
         key = f"{self.name}/snapshots/{stream}"
         record = self.kv.get(key)
-        state, begun = first, 0
+        state = first
+        begun = 0
         if record is not None:
             kept, begun = msgspec.json.decode(record.value)
             state = msgspec.convert(kept, type(first))
         version = begun
         for event in self.read(stream, begun):
-            state, version = apply(state, event), event.version
+            state = apply(state, event)
+            version = event.version
         if version >= begun + SNAPSHOT_EVERY:
             self.kv.put(key, msgspec.json.encode((state, version)), repeat=True)
         return state, version

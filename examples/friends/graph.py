@@ -32,7 +32,9 @@ class Graph:
         """Moves the friendships of release 0.4 into the graph. Several workers can do this at once."""
         after = ""
         while records := kv.scan(OLD_PREFIX, after=after, limit=MOVED_KEYS):
-            elements, keys, condition = list[Node | Edge](), list[str](), Condition()
+            elements = list[Node | Edge]()
+            keys = list[str]()
+            condition = Condition()
             for record in records:
                 name, _, other = record.key.removeprefix(OLD_PREFIX).partition("/")
                 if not (_is_valid(name) and _is_valid(other)):

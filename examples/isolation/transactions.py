@@ -39,7 +39,8 @@ def interleave(url: str, level: IsolationLevel, read: str, write: Callable[[Conn
     name = level.name.replace("_", " ")
     with psycopg.connect(url) as ann, psycopg.connect(url) as bob:
         ann.isolation_level = bob.isolation_level = level
-        seen_by_ann, seen_by_bob = query(ann, read), query(bob, read)
+        seen_by_ann = query(ann, read)
+        seen_by_bob = query(bob, read)
         write(ann, "ann", seen_by_ann)
         ann.commit()
         try:

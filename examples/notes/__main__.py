@@ -81,7 +81,8 @@ class Notes:
         # A blocked send also blocks the keepalive, so only this timeout disconnects a client that stops reading.
         with suppress(OSError):  # The connection may be closed already.
             connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", SEND_TIMEOUT_S, 0))
-        position, is_current = 0, False
+        position = 0
+        is_current = False
         with suppress(ConnectionClosed), connection:
             while True:
                 edits, position = self._log.read(note, position, HEARTBEAT_S if is_current else 0)

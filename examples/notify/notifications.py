@@ -76,7 +76,8 @@ class Notifications:
                 self._deliver(message, msgspec.json.decode(message.body, type=Notification))
 
     def _deliver(self, message: Message, notification: Notification) -> None:
-        id_, person = notification.id, find(self._kv, notification.to)
+        id_ = notification.id
+        person = find(self._kv, notification.to)
         if notification.template in person.unwanted:
             self._record_outcome(id_, "all", "unwanted")
             return
@@ -88,7 +89,8 @@ class Notifications:
         record = self._kv.get(f"notify/templates/{notification.template}")
         words = msgspec.json.decode(record.value) if record else ["", ""]
         subject, text = (Template(each).safe_substitute(notification.data) for each in words)
-        done, again = self.delivery_status(id_), False
+        done = self.delivery_status(id_)
+        again = False
         ways = [channel for channel in CHANNELS if getattr(person, channel)]
         if not ways:
             self._record_outcome(id_, "all", "no address is known")

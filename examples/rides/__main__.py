@@ -10,7 +10,8 @@ from examples.web import serve
 from orrery_client import Orrery
 
 with Orrery() as orrery:
-    cache, positions = Cache(orrery), Topic("positions")
+    cache = Cache(orrery)
+    positions = Topic("positions")
     rides = Rides(cache, positions)
     serve(
         orrery,

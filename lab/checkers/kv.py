@@ -153,7 +153,8 @@ class KvModel:
             return step if known else replace(step, value=UNOBSERVED_VALUE)
 
         kv_call = _as_kv_call(call)
-        then, otherwise = tuple(map(anonymize, kv_call.then)), tuple(map(anonymize, kv_call.otherwise))
+        then = tuple(map(anonymize, kv_call.then))
+        otherwise = tuple(map(anonymize, kv_call.otherwise))
         return (replace(kv_call, then=then, otherwise=otherwise),)
 
     def written_value(self, call: Call) -> StateValue | None:
@@ -239,7 +240,8 @@ def _strip_metadata(call: KvCall, revisions: bool) -> KvCall:
         )
         return replace(step, seen=seen)
 
-    then, otherwise = tuple(map(strip_step, call.then)), tuple(map(strip_step, call.otherwise))
+    then = tuple(map(strip_step, call.then))
+    otherwise = tuple(map(strip_step, call.otherwise))
     return replace(call, then=then, otherwise=otherwise, revision=call.revision if revisions else None)
 
 

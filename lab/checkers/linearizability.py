@@ -145,15 +145,18 @@ class _LinearizationSearch:
             self._previous[right] = left
 
     def _unlink_operation(self, place: int) -> None:
-        following, previous = self._next, self._previous
+        following = self._next
+        previous = self._previous
         for node in (place, place + len(self._completed)):
-            left, right = previous[node], following[node]
+            left = previous[node]
+            right = following[node]
             following[left] = right
             previous[right] = left
         self._remaining -= 1
 
     def _relink_operation(self, place: int) -> None:
-        following, previous = self._next, self._previous
+        following = self._next
+        previous = self._previous
         for node in (place + len(self._completed), place):
             following[previous[node]] = node
             previous[following[node]] = node
@@ -175,8 +178,12 @@ class _LinearizationSearch:
 
     def _expand_frame(self, frame: _SearchFrame) -> None:
         """Linearizes the operations that need no branching, and lists the candidates for the next step."""
-        following, tables, completed, is_read_only = self._next, self._tables, self._completed, self._is_read_only
-        count, state = len(completed), frame.state
+        following = self._next
+        tables = self._tables
+        completed = self._completed
+        is_read_only = self._is_read_only
+        count = len(completed)
+        state = frame.state
         candidates: list[tuple[int, int]] = []
         lifted: list[int] = []
         same = (state,)

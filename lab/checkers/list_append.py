@@ -240,7 +240,8 @@ def _build_dependency_graph(analysis: _ListAppendAnalysis) -> DependencyGraph:
 def _add_write_edge(
     graph: DependencyGraph, analysis: _ListAppendAnalysis, key: str, before: Element, after: Element
 ) -> None:
-    first, second = analysis.writers.get((key, before)), analysis.writers.get((key, after))
+    first = analysis.writers.get((key, before))
+    second = analysis.writers.get((key, after))
     if first is not None and second is not None:
         why = f"{after} follows {before} in {key}"
         graph.add(first.operation.number, second.operation.number, "ww", why)

@@ -221,7 +221,8 @@ def _check_order_of_polls(partition: PartitionHistory) -> None:
                 )
                 partition.report_anomaly(name, text, operation, before)
             seen[process].add((offset, message))
-            position, before = max(position, offset), operation
+            position = max(position, offset)
+            before = operation
         if polled.messages and not polled.drained:
             last[process] = (position, operation)
 

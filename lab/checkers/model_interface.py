@@ -133,7 +133,8 @@ def indexes_of_unobserved_calls(items: Sequence[SearchItem], machine: Model) -> 
             others = [other for token in (written, ANY_VALUE) for other in observers[token] if other is not item]
             if others and newest[written] == item.operation.invoked and not item.pending:
                 continue
-            began, over = item.operation.invoked, NEVER if item.pending else item.operation.completed
+            began = item.operation.invoked
+            over = NEVER if item.pending else item.operation.completed
             barrier = barriers[written[0]].first_completion_after(over) if written[0] in barriers else NEVER
             if any(_may_follow_write(other, began, barrier) for other in others):
                 continue

@@ -27,7 +27,8 @@ STEPS_MAX = 200_000
 
 def shrink_subhistory(problem: SubHistory, budget: SearchBudget) -> tuple[SubHistory, Linearization]:
     """Reduces the non-linearizable sub-history `problem`; returns it and its longest partial linearization."""
-    limits, monotonic_s = budget.limits, budget.monotonic_s
+    limits = budget.limits
+    monotonic_s = budget.monotonic_s
     deadline_s = monotonic_s() + limits.shrink_seconds_max
 
     def is_non_linearizable(trial: SubHistory) -> bool:
@@ -58,7 +59,8 @@ def _shortest_failing_prefix(problem: SubHistory, fails: Callable[[SubHistory], 
     of a failing prefix also fails.
     """
     answered = sorted((item for item in problem.items if not item.pending), key=lambda item: item.completion_line)
-    low, high = 0, len(answered) - 1
+    low = 0
+    high = len(answered) - 1
     while low < high:
         middle = (low + high) // 2
         if fails(history_until_completion(problem, answered[middle])):
@@ -84,7 +86,8 @@ def _remove_irrelevant_calls(problem: SubHistory, stuck: Operation, fails: Calla
             items = tuple(item for index, item in enumerate(problem.items) if index not in out)
             smaller = drop_unneeded_pending_ops(SubHistory(problem.name, items, problem.machine))
             if fails(smaller):
-                problem, removed = smaller, True
+                problem = smaller
+                removed = True
                 break
         chunk = min(chunk, len(problem.items)) if removed else chunk // 2
     return problem

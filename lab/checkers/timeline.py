@@ -17,7 +17,11 @@ OPERATIONS_MAX = 200
 """The maximum number of operations that a timeline shows. The newest are kept."""
 STATES_MAX = 40
 """Maximum linearization points for which states are labelled. Beyond that they appear only in tooltips."""
-_UNIT, _ROW, _BAR, _LEFT, _TOP = 64.0, 40.0, 22.0, 110.0, 46.0
+_UNIT = 64.0
+_ROW = 40.0
+_BAR = 22.0
+_LEFT = 110.0
+_TOP = 46.0
 _CHARACTER = 6.6
 _STYLE = """
 svg{font:12px ui-monospace,Menlo,Consolas,monospace;background:#fff}
@@ -112,7 +116,8 @@ def render_svg(anomaly: Anomaly) -> str:
     layout = compute_layout(anomaly)
     widest = max((len(bar.label) * _CHARACTER / max(bar.right - bar.left, 1) for bar in layout.bars), default=0.0)
     unit = min(max(_UNIT, widest), 3 * _UNIT)
-    width, height = _LEFT + layout.width * unit + 20, _TOP + len(layout.rows) * _ROW + 20
+    width = _LEFT + layout.width * unit + 20
+    height = _TOP + len(layout.rows) * _ROW + 20
     head = f'<svg xmlns="http://www.w3.org/2000/svg" width="{width:.0f}" height="{height:.0f}" role="img">'
     parts = [head, f"<title>{escape(anomaly.name)}</title><style>{_STYLE}</style>"]
     parts.append(
@@ -134,7 +139,8 @@ def _x_coordinate(at: float, unit: float) -> float:
 
 
 def _draw_bar(bar: OperationBar, unit: float) -> str:
-    x, width = _x_coordinate(bar.left, unit), max((bar.right - bar.left) * unit, 4.0)
+    x = _x_coordinate(bar.left, unit)
+    width = max((bar.right - bar.left) * unit, 4.0)
     y = _TOP + bar.row * _ROW + (_ROW - _BAR) / 2
     kind = "culprit" if bar.culprit else "open" if bar.operation.completed == NEVER else "op"
     characters_max = int(width / _CHARACTER)
@@ -178,7 +184,8 @@ def _draw_dependency_arrows(anomaly: Anomaly, layout: TimelineLayout, unit: floa
             continue
         (x1, y1), (x2, y2) = (_operation_bar_center(bars[number], unit) for number in (edge.source, edge.target))
         bend = 0.18
-        mx, my = (x1 + x2) / 2 - (y2 - y1) * bend, (y1 + y2) / 2 + (x2 - x1) * bend
+        mx = (x1 + x2) / 2 - (y2 - y1) * bend
+        my = (y1 + y2) / 2 + (x2 - x1) * bend
         parts.append(
             f'<path class="edge" marker-end="url(#tip)" d="M{x1:.1f} {y1:.1f}Q{mx:.1f} {my:.1f} {x2:.1f} {y2:.1f}"/>'
             f'<text class="why" x="{(mx + (x1 + x2) / 2) / 2:.1f}" y="{(my + (y1 + y2) / 2) / 2 - 4:.1f}">'
@@ -232,7 +239,8 @@ def render_text(anomaly: Anomaly, columns: int = 40) -> Sequence[str]:
     wide = max(map(len, names), default=0)
     drawn = []
     for bar, name in zip(layout.bars, names, strict=True):
-        left, right = round(bar.left * scale), round(bar.right * scale)
+        left = round(bar.left * scale)
+        right = round(bar.right * scale)
         field = [" "] * columns
         field[left : right + 1] = ["-"] * (right + 1 - left)
         field[left] = "|"

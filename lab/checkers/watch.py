@@ -133,7 +133,8 @@ def _parse_watch(operation: Operation) -> Watch:
     start = get_integer_field(operation, request, "from")
     if not start and since is not None:
         start = since + 1
-    key, prefix = request.get("key"), request.get("prefix")
+    key = request.get("key")
+    prefix = request.get("prefix")
     if prefix is not None and not isinstance(prefix, str):
         raise ModelMismatch(operation, "a prefix must be a string")
     last = max((event.revision for event in events), default=-1)
@@ -157,7 +158,8 @@ def _parse_events(operation: Operation, value: Json) -> tuple[WatchEvent, ...]:
     events = []
     for each in value:
         fields = as_json_object(operation, each)
-        revision, key = get_integer_field(operation, fields, "revision"), fields.get("key")
+        revision = get_integer_field(operation, fields, "revision")
+        key = fields.get("key")
         if fields.get("type") not in ("put", "delete") or revision is None or not isinstance(key, str | int):
             raise ModelMismatch(operation, 'an event must be {"type": "put" or "delete", "key", "value", "revision"}')
         told = fields.get("value") if fields["type"] == "put" else None

@@ -116,7 +116,8 @@ class SimCluster:
         """Starts one process, and restarts it after a recoverable exit."""
         self.corrupted.pop(member, None)
         node = self.nodes[member.name]
-        services, on_open = self.services, self.on_open
+        services = self.services
+        on_open = self.on_open
         services.pop(node.name, None)
 
         class TrackedService(service_class(node.service)):  # type: ignore[misc]  # a class that is known when it runs

@@ -19,7 +19,8 @@ from lab.sim.membership_changes import MembershipOperator
 from lab.sim.scenario_config import GuaranteeViolation
 from runtime.sim import SimHost
 
-ZONES, NODES_MAX = ("a", "b", "c"), 6
+ZONES = ("a", "b", "c")
+NODES_MAX = 6
 NODE_DEAD_S = 2.0
 POLL_S = 0.25
 SETTLE_S_MAX = 120.0
@@ -145,7 +146,8 @@ class MoveSchedule:
             for shard in (shard for state in service.local_replicas.states for shard in state.shards):
                 replicas.setdefault(shard.group, []).append((host.name, shard.replica))
         for group, found in replicas.items():
-            placement, names = tables[0].shards.get(group), [name for name, _ in found]
+            placement = tables[0].shards.get(group)
+            names = [name for name, _ in found]
             if placement is None or placement.is_moving or sorted(map(zone_of, names)) != list(ZONES):
                 return f"group {group} is on {names}, and its placement is {placement}"
             if any(replica.configuration != Configuration(frozenset(placement.voters)) for _, replica in found):

@@ -60,7 +60,8 @@ def render_diagram(log: Sequence[TraceEvent], *, only: Collection[str] = ()) -> 
         if event_column(event) in across and (not event.peer or event.peer in across)
     ][-EVENTS_MAX:]
     down = {index: TOP + ROW * (row + 1) for row, index in enumerate(shown)}
-    width, height = LEFT + COLUMN * len(hosts), TOP + ROW * (len(shown) + 2)
+    width = LEFT + COLUMN * len(hosts)
+    height = TOP + ROW * (len(shown) + 2)
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}">',
         f"<style>{STYLE}</style>",

@@ -104,7 +104,8 @@ class BodyStream:
             self._chunks.appendleft(data)
 
     def _pop_buffered(self, size_max: int) -> bytes:
-        chunk, start = self._chunks[0], self._chunk_offset
+        chunk = self._chunks[0]
+        start = self._chunk_offset
         if len(chunk) - start > size_max:
             self._chunk_offset += size_max
         else:
@@ -120,7 +121,8 @@ class BodyStream:
             self.has_raised_error = True
             raise self._error
         loop = asyncio.get_running_loop()
-        self._waiter, self._target = loop.create_future(), target
+        self._waiter = loop.create_future()
+        self._target = target
         # Not `asyncio.timeout`: a read may span many `patience_s` periods, and a period many reads.
         begun_s = loop.time()
         self._timer = loop.call_later(self._period_left_s, self._on_progress_timeout, loop)

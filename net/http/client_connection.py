@@ -128,7 +128,8 @@ class HttpClientConnection(HttpProtocol):
             self._on_free(self)
             raise NoResponse("the connection was closed without a reply")
         self._reader.expect_response(method.encode())
-        self._has_response_started, self._status = False, 0
+        self._has_response_started = False
+        self._status = 0
         self._is_request_large = not isinstance(body, bytes) or len(head) + len(body) > KERNEL_BUFFER_BYTES_MIN
         reply: asyncio.Future[StreamedResponse] = self._loop.create_future()
         self._reply = reply
@@ -242,7 +243,9 @@ class HttpClientConnection(HttpProtocol):
     # Internals.
 
     def _release(self) -> None:
-        released, self._released, self._reply = self._released, None, None
+        released = self._released
+        self._released = None
+        self._reply = None
         if released is not None:
             released.set_result(None)
         self._on_free(self)

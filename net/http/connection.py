@@ -144,7 +144,8 @@ class HttpConnection(HttpProtocol):
         assert self._transport is not None
         if not self.is_busy or self._is_sending_unknown_length or not self._transport.can_write_eof():
             return False  # TLS does not support half-close
-        request, ends = self._current_request or self._next_request, self._limits.ends_at_half_close
+        request = self._current_request or self._next_request
+        ends = self._limits.ends_at_half_close
         if request is not None and ends is not None and ends(request):
             return False
         self._closing = True
@@ -497,7 +498,8 @@ class HttpConnection(HttpProtocol):
     async def _send_response(self, request: Request | None, response: Response, *, close: bool) -> bool:
         """Sends a response. Returns whether the connection can be reused."""
         assert self._outbound is not None
-        body, length = response.body, response.length
+        body = response.body
+        length = response.length
         head_only = request is not None and request.method == "HEAD"
         if isinstance(body, bytes) and (length is None or not head_only):
             length = len(body)

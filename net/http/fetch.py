@@ -123,7 +123,8 @@ async def fetch(
                 buffer = bytearray()
                 while (left := limits.body_bytes_max + 1 - len(buffer)) and (data := await reply.stream.read(left)):
                     buffer += data
-                size, body = len(buffer), bytes(memoryview(buffer)[: limits.body_bytes_max])
+                size = len(buffer)
+                body = bytes(memoryview(buffer)[: limits.body_bytes_max])
                 return FetchResponse(reply.status, reply.headers, body, is_cut=size > limits.body_bytes_max)
     except TimeoutError as error:
         raise FetchFailed(f"{connection.progress_description} within {within_s:g} s") from error

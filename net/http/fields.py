@@ -116,7 +116,9 @@ class CachingHeaderParser(Generic[ViewT]):
         """Parses a header block that ends with an empty line. Raises HttpError."""
         lines = block.split(b"\r\n")
         del lines[-2:]
-        plain, others, is_new = self._uninterpreted_lines, [], False
+        plain = self._uninterpreted_lines
+        others = []
+        is_new = False
         for line in [line for line in lines if line not in plain]:
             other = self._others.get(line)
             if other is None:

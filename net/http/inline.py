@@ -41,10 +41,12 @@ class SimplePostParser:
 
     def parse(self, data: bytes, peer: str = "", client_name: str = "") -> Request | None:
         """Returns the request if `data` is exactly one such request, and otherwise None."""
-        limits, end = self._limits, data.find(b"\r\n\r\n")
+        limits = self._limits
+        end = data.find(b"\r\n\r\n")
         if not 0 < end <= limits.header_bytes_max - 4 or not data.startswith(_REQUEST_LINE):
             return None
-        found, body = self._layouts.split(data[:end]), data[end + 4 :]
+        found = self._layouts.split(data[:end])
+        body = data[end + 4 :]
         if found is None or len(found[0]) > limits.headers_max or not 0 < len(body) <= limits.body_bytes_max:
             return None
         headers = decode_headers(*found)
@@ -94,7 +96,9 @@ class InlineConnection(HttpConnection):
                 return
             self._wait_for_request()
         else:
-            self._started, self._next_request, self._keep_alive = result, request, True
+            self._started = result
+            self._next_request = request
+            self._keep_alive = True
             self._reader.state = COMPLETE
             self._dispatch_or_wait()
 
@@ -105,7 +109,8 @@ class InlineConnection(HttpConnection):
         super().connection_lost(error)
 
     def _finish_response(self, request: Request) -> Awaitable[Response]:
-        result, self._started = self._started or self._inline_handler(request), None
+        result = self._started or self._inline_handler(request)
+        self._started = None
         return _completed(result) if isinstance(result, Response) else result
 
 

@@ -68,7 +68,8 @@ class LayoutCache(Generic[LayoutT]):
 
     def is_repeated(self, block: bytes) -> bool:
         """Records `block` and returns whether it was seen recently, in which case its parsed form is worth caching."""
-        hashes, block_hash = self._block_hashes, hash(block)
+        hashes = self._block_hashes
+        block_hash = hash(block)
         if block_hash in hashes:
             return True
         if len(hashes) >= CACHE_ENTRIES_MAX:

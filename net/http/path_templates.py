@@ -100,7 +100,9 @@ def _parse_template(template: str) -> tuple[list[str], list[str], bool]:
     `{name...}`. Raises ValueError.
     """
     parts = _PARAMETER.split(template)
-    texts, names, ellipses = parts[::3], parts[1::3], parts[2::3]
+    texts = parts[::3]
+    names = parts[1::3]
+    ellipses = parts[2::3]
     if not template.startswith("/"):
         raise ValueError(f"the template {template!r} must start with a slash")
     if any("{" in text or "}" in text for text in texts):

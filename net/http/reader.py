@@ -158,7 +158,8 @@ class MessageReader(ABC, Generic[ViewT]):
         if state is SWITCHED:
             return (data,)
         if self.unread:
-            data, self.unread = self.unread + data, b""
+            data = self.unread + data
+            self.unread = b""
         events: list[Any] = []
         try:
             if state is CHUNKS:
@@ -169,7 +170,8 @@ class MessageReader(ABC, Generic[ViewT]):
             else:
                 self._parse_head(data, events)
         except HttpError as error:
-            self.state, self.unread = TRANSITIONS[self.state]["fault"], data
+            self.state = TRANSITIONS[self.state]["fault"]
+            self.unread = data
             events.append(error)
         return events
 
@@ -202,7 +204,8 @@ class MessageReader(ABC, Generic[ViewT]):
         return data
 
     def discard_input(self) -> None:
-        self.state, self.unread = CLOSED, b""
+        self.state = CLOSED
+        self.unread = b""
 
     def receive_eof(self) -> None:
         """Records that the peer has closed its side. Raises InvalidTransition if the message is incomplete."""
@@ -227,7 +230,8 @@ class MessageReader(ABC, Generic[ViewT]):
         lines = data[max(fields_at, self._validated_head_end) : end].split(b"\r\n")[:-1]
         if b"\n" in data[end:] or not all(map(FIELD, lines)):
             raise HttpError(400, f"malformed {self.subject}: a header field is malformed")
-        self._validated_head_end, self.unread = end, data
+        self._validated_head_end = end
+        self.unread = data
         self.transition("part of a head")
 
     def _parse_fields(self, block: bytes, status: int = 0) -> MessageFields[ViewT]:
@@ -266,7 +270,8 @@ class MessageReader(ABC, Generic[ViewT]):
 
     def _parse_chunks(self, data: bytes, events: list[Any]) -> None:
         """Parses a chunked body. Each chunk, including the last, starts with the CRLF of the preceding line."""
-        at, limits = 0, self._limits
+        at = 0
+        limits = self._limits
         while True:
             if self.remaining_bytes:
                 chunk = data[at : at + self.remaining_bytes]
@@ -335,7 +340,8 @@ class RequestReader(MessageReader[ViewT]):
         return super().receive(data)
 
     def _parse_head(self, data: bytes, events: list[RequestEvent[ViewT]]) -> None:
-        limits, known = self._limits, self._header_parser
+        limits = self._limits
+        known = self._header_parser
         line = _REQUEST_LINE(data)
         if line is None:
             if data[:1] in (b"\r", b"\n"):  # Empty lines before a request are ignored (RFC 9112, 2.2).
@@ -426,7 +432,9 @@ class ResponseReader(MessageReader[ViewT]):
             end = data.find(b"\r\n\r\n") + 4
             head: IncomingResponse[ViewT] | None = self._header_parser.heads.get(data[:end])
             if head is not None and end + (head.fields.length or 0) == len(data) > end:
-                self.state, self.has_body, self._interim = COMPLETE, True, 0
+                self.state = COMPLETE
+                self.has_body = True
+                self._interim = 0
                 return head, data[end:], END
         return super().receive(data)
 

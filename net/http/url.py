@@ -47,7 +47,9 @@ def parse_url(text: str) -> Url:
     found = _URL_PATTERN.fullmatch(text)
     if found is None:
         raise ValueError("the URL must begin with http:// or https:// and a host")
-    scheme, authority, target = found[1].lower(), found[2], found[3]
+    scheme = found[1].lower()
+    authority = found[2]
+    target = found[3]
     if "@" in authority:
         raise ValueError("the URL has credentials in it: use an Authorization header")
     host, port = _split_authority(authority, _DEFAULT_PORTS[scheme])

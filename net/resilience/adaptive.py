@@ -49,7 +49,9 @@ class AdaptiveLimit:
     def _adjust_limit(self, took_s: float, now_s: float) -> None:
         limit = float(self.limit)
         if self._limit_before_probe:
-            self._no_load_latency_s, limit, self._limit_before_probe = took_s, self._limit_before_probe, 0.0
+            self._no_load_latency_s = took_s
+            limit = self._limit_before_probe
+            self._limit_before_probe = 0.0
         elif now_s >= self._probe_s:
             self._limit_before_probe, limit = limit, limit / 2
             self._probe_s = now_s + PROBE_S

@@ -205,7 +205,8 @@ class LeastRequest(Generic[TargetT]):
         second = int((drawn - first) * (count - 1))
         if second >= first:
             second += 1
-        one, other = targets[first], targets[second]
+        one = targets[first]
+        other = targets[second]
         return one if one.in_flight <= other.in_flight else other
 
     def _pick_weighted(self, targets: Sequence[TargetT], ends: Sequence[int]) -> TargetT:

@@ -74,7 +74,8 @@ class Bulkhead(Generic[CallT]):
         if len(self.running) < self.running_max and not self._flow_by_queued_call:
             self.running.add(call)
             return 0.0
-        options, queue = self._options, self._flows.get(flow)
+        options = self._options
+        queue = self._flows.get(flow)
         if (0 if queue is None else len(queue.calls)) >= options.waiting_max - len(self._flow_by_queued_call):
             return None
         if queue is None:

@@ -99,7 +99,8 @@ class PooledEndpoint(BalancerTarget):
     @property
     def is_healthy(self) -> bool:
         """Whether the endpoint is not ejected, failing health checks or reported unhealthy."""
-        record, reported = self.record, self.endpoint.health
+        record = self.record
+        reported = self.endpoint.health
         return record.ejected_until_s is None and self.health.is_healthy and reported is not EndpointHealth.UNHEALTHY
 
 

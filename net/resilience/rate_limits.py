@@ -79,7 +79,8 @@ class TokenBucketLimiter(RateLimiter[KeyT]):
         return self._due_ns.forgotten
 
     def try_acquire(self, key: KeyT, now_s: float) -> RateLimitVerdict:
-        now_ns, interval_ns = trunc(now_s * 1e9), self._interval_ns
+        now_ns = trunc(now_s * 1e9)
+        interval_ns = self._interval_ns
         due_ns = self._due_ns.get(key) or 0
         used_ns = due_ns - now_ns if due_ns > now_ns else 0
         left_ns = self._tolerance_ns - used_ns

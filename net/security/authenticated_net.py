@@ -123,7 +123,8 @@ class AuthenticatedNet:
                 "a connection within the cluster was refused: do all processes have the same keys?",
                 extra={"refusal": refusal, "refusals": self._refusals},
             )
-            self._refusals, self._warned_s = 0, now_s
+            self._refusals = 0
+            self._warned_s = now_s
 
 
 class _HandshakeProtocol(asyncio.Protocol):

@@ -38,7 +38,8 @@ class EgressFilterNet:
         self, net: Net, denied: Sequence[Network] = NETWORKS_DENIED, *, resolver: BoundedResolver | None = None
     ) -> None:
         self._net = net
-        self.listen, self.datagram = net.listen, net.datagram
+        self.listen = net.listen
+        self.datagram = net.datagram
         self._denied = denied
         self.resolver = resolver or BoundedResolver()
         self._unresponsive: dict[tuple[str, int], int] = {}

@@ -110,7 +110,8 @@ class BoundedResolver:
         return await asyncio.shield(self._under_way[host])
 
     async def _run(self, host: str, slot: AsyncExitStack) -> Sequence[str]:
-        loop, addresses = asyncio.get_running_loop(), tuple[str, ...]()
+        loop = asyncio.get_running_loop()
+        addresses = tuple[str, ...]()
         started_s = loop.time()
         is_definite = True
         try:
@@ -119,7 +120,8 @@ class BoundedResolver:
             is_definite = False
             raise
         finally:
-            is_slow, last = loop.time() - started_s >= SLOW_S, self._histories.pop(host, _History())
+            is_slow = loop.time() - started_s >= SLOW_S
+            last = self._histories.pop(host, _History())
             if addresses or (is_definite and not is_slow):
                 last = _History(addresses, loop.time() + STALE_S_MAX)
             self._histories[host] = last._replace(is_slow=is_slow)

@@ -8,7 +8,10 @@ from net.s3.client.errors import StoreError
 from orrery.backup.storage import PreconditionFailed, StoredFile
 
 RANGE_BYTES = 16 << 20
-_CONFLICT, _PRECONDITION_FAILED, _RANGE_NOT_SATISFIABLE, _NOT_IMPLEMENTED = 409, 412, 416, 501
+_CONFLICT = 409
+_PRECONDITION_FAILED = 412
+_RANGE_NOT_SATISFIABLE = 416
+_NOT_IMPLEMENTED = 501
 
 
 class S3Storage:
@@ -26,7 +29,9 @@ class S3Storage:
         await self._client.put(self.prefix + name, data, {})
 
     async def get(self, name: str) -> AsyncIterator[bytes]:
-        position, size, condition = 0, 1, dict[str, str]()
+        position = 0
+        size = 1
+        condition = dict[str, str]()
         while position < size:
             try:
                 part = await self._download(

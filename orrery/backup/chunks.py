@@ -59,7 +59,8 @@ class ChunkStore:
         """Yields the entries of a file index. Raises DamagedBackup."""
         rest = b""
         for chunk in index:
-            data, start = rest + await self.read(chunk), 0
+            data = rest + await self.read(chunk)
+            start = 0
             while (end := data.find(b"\n", start)) >= 0:
                 try:
                     entry = decode_entry(data[start:end])

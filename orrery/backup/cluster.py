@@ -75,7 +75,8 @@ def discover_cluster(registries: str) -> SourceCluster:
 
     Raises OperatorError if no registry responds or the cluster's keys cannot be read.
     """
-    section, registry = load_membership_keys(), RegistryDiscovery(parse_addresses(registries))
+    section = load_membership_keys()
+    registry = RegistryDiscovery(parse_addresses(registries))
     nodes = registry.nodes()
     services = services_with_dependencies([*(node.service.name for node in nodes), *registry.stopped_services()])
     client_net = create_client_net(registry.certificate or ())

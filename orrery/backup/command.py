@@ -142,7 +142,8 @@ def run(
             )
 
     while True:
-        began_s, wait_s = time.monotonic(), every or 0
+        began_s = time.monotonic()
+        wait_s = every or 0
         try:
             asyncio.run(back_up())
         except OperatorError as error:

@@ -74,7 +74,8 @@ async def create_backup(
         sources = {service: cluster.service_client(service) for service in _stateful_services(available, [])}
         for source in sources.values():
             stack.push_async_callback(source.close)
-        writer, disk = transaction.writer, RealDisk(str(scratch))
+        writer = transaction.writer
+        disk = RealDisk(str(scratch))
         writer.excluded = await _detect_in_cluster_repository(repository.storage, transaction.lock, sources, services)
         for service in services:
             source = sources[service]

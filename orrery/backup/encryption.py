@@ -15,8 +15,13 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-KEY_BYTES, NONCE_BYTES, TAG_BYTES, SALT_BYTES = 32, 12, 16, 16
-SCRYPT_LOG2_N, SCRYPT_R, SCRYPT_P = 15, 8, 3
+KEY_BYTES = 32
+NONCE_BYTES = 12
+TAG_BYTES = 16
+SALT_BYTES = 16
+SCRYPT_LOG2_N = 15
+SCRYPT_R = 8
+SCRYPT_P = 3
 """The scrypt cost parameters log2(N), r and p. One key derivation needs 32 MiB."""
 _MASTER_KEY = "master key"
 

@@ -186,7 +186,8 @@ class ChunkedWriter(ChunkedReader, BackupWriter):
 
 async def read_legacy_file(storage: Storage, path: str, expected: LegacyFile | None) -> AsyncGenerator[bytes, None]:
     """Yields a format 1 backup file in chunks. Raises DamagedBackup (at the end for a bad checksum), OSError."""
-    digest, size = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    size = 0
     try:
         async for piece in storage.get(path):
             digest.update(piece)

@@ -89,7 +89,8 @@ class RepositoryLock:
     async def renew(self) -> None:
         """Extends the lease on the backup repository's lock. Raises LockLost."""
         async with self._writing:
-            now_s, pid = self._now_s(), os.getpid()
+            now_s = self._now_s()
+            pid = os.getpid()
             await self._write_lease(
                 Lease(socket.gethostname(), pid, process_start_time(pid) or "", now_s, self._owner, _pid_namespace())
             )

@@ -12,7 +12,8 @@ from plugin.backup.files import DamagedBackup, GroupRecord
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.terminal import format_size
 
-FORMAT, LEGACY_FORMAT = 2, 1
+FORMAT = 2
+LEGACY_FORMAT = 1
 LEGACY_DATA_FOLDER = "orrery-data"
 _CONTEXT = "manifest"
 

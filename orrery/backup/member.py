@@ -55,7 +55,8 @@ async def restore_member(
     repository: Repository, name: str, service: str, config: ServiceConfig, *, exact: bool
 ) -> Manifest:
     """Restores backup `name` into a member's data directory that has no log. Raises OperatorError, OSError."""
-    root, handler = Path(config.data_dir), service_backup(service, is_exact=exact)
+    root = Path(config.data_dir)
+    handler = service_backup(service, is_exact=exact)
     if found := conflicting_file_names(root):
         # Such as the drives of a node that has only lost its log: the others still count on them.
         missing = "database" if SERVICES[service].runs_external_server else "log"
@@ -70,7 +71,8 @@ async def restore_member(
         with staged_directory(root, handler.restored_entry) as (data, scratch):
             manifest = await repository.find_manifest(name)
             _require_compatible_backup(manifest, service, config)
-            runtime, generation = real_runtime(str(data)), None
+            runtime = real_runtime(str(data))
+            generation = None
             members = [RestoredMember(config.node, 0, 0, runtime, data_dir=str(data), settings=_settings(config))]
             if isinstance(config, ReplicatedConfig):
                 identity = config.identity()
@@ -106,7 +108,8 @@ async def _choose_generation(manifest: Manifest, config: ReplicatedConfig, handl
         unskipped = compute_restore_generation(manifest, config, exact=False)
         has_leader, others = await _probe_members(handler.service, config, unskipped)
         if has_leader:
-            generation, rejecting = unskipped, others
+            generation = unskipped
+            rejecting = others
     for node in rejecting:
         print_error(
             f"warning: {node} is running and was not restored from this backup{' by this release' * bool(skipped)}, so"
@@ -132,7 +135,8 @@ async def _probe_members(service: str, config: ReplicatedConfig, generation: int
     if not config.membership.keys or not config.membership.seal_outgoing:
         return False, []
     rejecting: list[str] = []
-    own, random = RestoreGeneration(), SystemRandomness()
+    own = RestoreGeneration()
+    random = SystemRandomness()
     own.bind(generation)
     net: Net = EventLoopNet()
     if config.tls.certificate_file:

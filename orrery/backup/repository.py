@@ -130,7 +130,8 @@ class Repository:
 
     async def commit(self, manifest: Manifest, lock: RepositoryLock) -> None:
         """Durably publishes a backup whose chunks are all written. Raises OperatorError if the lock was lost."""
-        path, data = manifest_path(manifest.name), encode_manifest(manifest, self.chunk_store(manifest).cipher)
+        path = manifest_path(manifest.name)
+        data = encode_manifest(manifest, self.chunk_store(manifest).cipher)
         await self.storage.sync()
         await lock.renew()
         try:
@@ -203,7 +204,8 @@ def _sequence_number(name: str) -> int:
 
 def _sort_by_sequence(names: Iterable[str]) -> list[str]:
     """Sorts backup names by sequence number. Names without a sequence number are placed by their time."""
-    keys, latest = [], ""
+    keys = []
+    latest = ""
     for name in sorted(names, key=lambda name: (_sequence_number(name), name)):
         time = name.partition("-")[0]
         if _sequence_number(name):

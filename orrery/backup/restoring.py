@@ -127,7 +127,8 @@ def _restored_settings(manifest: Manifest, service: str) -> dict[str, Any]:
 
 
 def _members_to_restore(directory: ClusterDirectory, state: ClusterState, nodes: Sequence[str]) -> list[RestoredMember]:
-    token, paths = state.cluster_token, {node: str(directory.data_path(node)) for node in nodes}
+    token = state.cluster_token
+    paths = {node: str(directory.data_path(node)) for node in nodes}
     return [
         RestoredMember(
             node,

@@ -29,7 +29,9 @@ _COLLECTABLE = re.compile(rf"{CHUNKS_FOLDER}/[0-9a-f]{{2}}/[0-9a-f]{{64}}|{LEGAC
 
 def find_earlier_backups_of_cluster(earlier: Sequence[Manifest], new: Manifest) -> list[Manifest]:
     """Returns the backups in `earlier` that belong to the same cluster as `new`, oldest first."""
-    own, adopted, decided = [], set[str](), set[tuple[str, str]]()
+    own = []
+    adopted = set[str]()
+    decided = set[tuple[str, str]]()
     for old in reversed(earlier):
         services = {(old.cluster.token, service) for service in old.services}
         if old.cluster.identity:
@@ -69,7 +71,9 @@ async def find_expired(
 
     If `new` lacks one of a backup's services, the backup expires only if the newest backup of that service is intact.
     """
-    counts, newest, expired = Counter[str](), dict[str, Manifest](), []
+    counts = Counter[str]()
+    newest = dict[str, Manifest]()
+    expired = []
     is_intact = dict.fromkeys(new.services, True)
     with closing(BackupVerifier(repository, scratch)) as verifier:
         for manifest in (new, *reversed(predecessors)):

@@ -40,7 +40,9 @@ def read_settings(nodes: Sequence[Node]) -> dict[str, ReportedSettings]:
 
 
 def _service_settings(nodes: Sequence[Node]) -> ReportedSettings:
-    spec, problem, old_node = nodes[0].service, "", ""
+    spec = nodes[0].service
+    problem = ""
+    old_node = ""
     for node in nodes:
         try:
             page, files = (

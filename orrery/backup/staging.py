@@ -42,9 +42,11 @@ def staged_directory(root: Path, last: str) -> Iterator[tuple[Path, Path]]:
     with _lock_directory(root):
         if (root / last).exists():
             raise OperatorError(f"another process has filled {root}; nothing was restored")
-        unfinished, drives = root / STAGING_DIRECTORY, _drive_directories(root)
+        unfinished = root / STAGING_DIRECTORY
+        drives = _drive_directories(root)
         was_interrupted = unfinished.exists()
-        data, scratch = _staging_path(root), unfinished / "scratch"
+        data = _staging_path(root)
+        scratch = unfinished / "scratch"
         try:
             for directory in data, scratch, *map(_staging_path, drives):
                 shutil.rmtree(directory, ignore_errors=True)

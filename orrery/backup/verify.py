@@ -35,7 +35,8 @@ class BackupVerifier:
         self._results = DiskMap(scratch)
 
     async def check_backup(self, name: str) -> VerificationResult:
-        errors, count = list[str](), 0
+        errors = list[str]()
+        count = 0
 
         def report(error: str) -> None:
             nonlocal count

@@ -42,7 +42,9 @@ class BackupCheck:
         log: Callable[[str], None],
     ) -> None:
         """Prepares the check. `scratch` is an empty directory for the repository and the restored cluster."""
-        self._directory, self._site, self._log = directory, site, log
+        self._directory = directory
+        self._site = site
+        self._log = log
         self._repository = str(scratch / "repository")
         self._restored = ClusterDirectory(str(scratch / "restored"))
         self._checks: dict[str, RestoreCheck] = {

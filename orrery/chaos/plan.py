@@ -183,7 +183,8 @@ def fault_schedule(services: Sequence[str], names: Sequence[str], source: random
 
 def choose_targets(nodes: Sequence[str], leaders: Sequence[str], fault: Fault, source: random.Random) -> Sequence[str]:
     """Chooses the target nodes of a fault. Prefers a leader half of the time."""
-    drawn, prefers_leader = source.choice(nodes), source.random() < 0.5 or fault.hits == "leader"
+    drawn = source.choice(nodes)
+    prefers_leader = source.random() < 0.5 or fault.hits == "leader"
     if fault.hits in ("first", "all"):
         return nodes if fault.hits == "all" else nodes[:1]
     return [next((node for node in nodes if node in leaders), drawn) if prefers_leader else drawn]

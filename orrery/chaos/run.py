@@ -192,7 +192,8 @@ def _unhealthy_reason(directory: ClusterDirectory, state: ClusterState) -> str:
 
 def local_cluster_access(directory: ClusterDirectory, state: ClusterState, name: str) -> ClusterAccess:
     """Returns the addresses, secrets and network that workload clients need to reach a local cluster."""
-    runtime, http_net = real_runtime(""), None
+    runtime = real_runtime("")
+    http_net = None
     if (files := client_certificate(state.certificates)) is not None:
         tls = TlsFiles(TlsSection(files.certificate, files.key, files.ca))
         http_net = TlsNet(runtime.net, tls, certificates_required=False, protocol="http/1.1")

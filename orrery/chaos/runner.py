@@ -218,7 +218,8 @@ class ChaosRun:
         one node during each further fault.
         """
         source = random.Random(seed)
-        growing, shrinking = additions(resized, size), removals(resized, size, source)
+        growing = additions(resized, size)
+        shrinking = removals(resized, size, source)
         self.is_growing = bool(growing)
         kinds = {**FAULTS, **DESTRUCTIVE_FAULTS}
         end_s = time.monotonic() + duration_s
@@ -239,7 +240,8 @@ class ChaosRun:
             fault = replace(kinds[step.fault], hits="leader") if step.hits_leader else kinds[step.fault]
             if change is not None:
                 self.log_progress(str(change))
-                nodes, fault = [node for node in nodes if node != change.leaving], during_change(fault, change)
+                nodes = [node for node in nodes if node != change.leaving]
+                fault = during_change(fault, change)
             hit = list(choose_targets(nodes, leaders, fault, source))
             leads = hit[0] in leaders and len(hit) == 1
             self.log_progress(f"{step.fault} {' '.join(hit)}{' (leader)' if leads else ''}")
@@ -259,7 +261,8 @@ class ChaosRun:
     ) -> None:
         """Injects and heals one fault, then waits for recovery. Raises RecoveryFailed."""
         episode = FaultEpisode(name, nodes, self._now_s(), hits_leader=hits_leader)
-        began_ns, whom = time.monotonic_ns(), " ".join(nodes)
+        began_ns = time.monotonic_ns()
+        whom = " ".join(nodes)
         self.outcome.episodes.append(episode)
         try:
             self._record_nemesis_event(name, whom)
@@ -350,11 +353,13 @@ class ChaosRun:
             self.log_progress(f"checking the history of {each.service}")
             path = each.history.path
             found = check_history(each.model, read_history(path), CheckLimits(seconds_max=CHECK_S_MAX))
-            answer, summary = found.answer, found.summary
+            answer = found.answer
+            summary = found.summary
             if found.anomalies:
                 summary += f"; {found.anomalies[0].text}"
             if each.service in self._first_violations:
-                answer, summary = "no", self._first_violations[each.service]
+                answer = "no"
+                summary = self._first_violations[each.service]
             result = ServiceCheckResult(answer, summary, str(path), len(each.history.acknowledged_ns))
             self.outcome.services[each.service] = result
         for service, limit_s in self._failover_limits_s().items():

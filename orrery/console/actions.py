@@ -69,7 +69,8 @@ class ActionRunner:
 
     def _run_blocking(self, action: Action) -> str:
         """Runs an action. Returns the error message, or an empty string on success."""
-        directory, nodes = self._directory, action.nodes
+        directory = self._directory
+        nodes = action.nodes
         try:
             match action.command:
                 case "kill" | "stop":

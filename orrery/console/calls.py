@@ -67,7 +67,8 @@ class PageCalls:
     async def serve(self, request: Request, create_api: Callable[[str, HttpClient], ServiceApiClient]) -> Response:
         """Handles `POST /api/calls/SERVICE/NAME` for a client that has read access. Raises HttpError."""
         service, _, name = request.path.removeprefix(CALLS_PATH).partition("/")
-        call, access = _find_call(service, name), self._access
+        call = _find_call(service, name)
+        access = self._access
         user = access.require_editor(request) if call.changes_data else access.find_user(request)
         if call.needs_key and not access.has_operator_key:
             raise HttpError(403, f"this data needs the secret key of {service}, which `orrery console` does not have")

@@ -46,7 +46,8 @@ def run(registry: str, listen: str, *, insecure: bool, login: str = "") -> int:
     from runtime.process import StopSignal, run_process
     from runtime.tasks import TaskScope
 
-    addresses, (at, *_) = parse_addresses(registry), parse_addresses(listen)
+    addresses = parse_addresses(registry)
+    at, *_ = parse_addresses(listen)
     if not insecure and not is_loopback(at.host):
         raise OperatorError(f"{listen} can be reached from other machines; add --insecure if that is intended", code=2)
     kv_peers = parse_addresses(os.environ[USERS_KV_PEERS]) if os.environ.get(USERS_KV_PEERS) else []

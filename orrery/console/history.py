@@ -36,7 +36,8 @@ class HistoryWriter:
             self._lines = newer.read_bytes().count(b"\n") if newer.exists() else 0
         if self._lines >= LINES_MAX:
             newer.replace(older)
-            self._lines, self._condition = 0, None
+            self._lines = 0
+            self._condition = None
         line = {"moment": moment, **({} if condition == self._condition else condition)}
         with newer.open("a", encoding="utf-8") as file:
             file.write(f"{json.dumps(line, separators=(',', ':'))}\n")

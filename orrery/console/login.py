@@ -53,7 +53,8 @@ class LoginFile:
         if state != self._state:
             from cluster.oidc.login import RelyingParty  # Only a console with a login file needs this code.
 
-            self._state, self._party = state, None
+            self._state = state
+            self._party = None
             try:
                 options = read_login_options(self._path)
                 self._party = RelyingParty(

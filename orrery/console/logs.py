@@ -41,7 +41,8 @@ async def follow_log(directory: ClusterDirectory, node: str, level: str) -> Asyn
         return node_of_line(log, line) == node and _line_log_level(line) in wanted
 
     followed = LogFollower(directory.log_path(log))
-    lines, silent_s = last_lines(directory.log_path(log), LINES_MAX, is_wanted), HEARTBEAT_S
+    lines = last_lines(directory.log_path(log), LINES_MAX, is_wanted)
+    silent_s = HEARTBEAT_S
     try:
         while True:
             if lines or silent_s >= HEARTBEAT_S:

@@ -91,7 +91,8 @@ class ClusterObserver:
         self._began_s = time.monotonic()
         silent_s = self._began_s - self._measured_s
         if silent_s > SAMPLE_AGE_S_MAX:
-            self._samples, self._rates = {}, {}
+            self._samples = {}
+            self._rates = {}
         measures = not self._rates or silent_s > SCRAPE_INTERVAL_S_MIN
         nodes, found, samples = await asyncio.get_running_loop().run_in_executor(None, self._query_cluster, measures)
         if measures:
@@ -99,7 +100,8 @@ class ClusterObserver:
                 name: compute_rates(self._samples[name], new) for name, new in samples.items() if name in self._samples
             }
             self._rates = {name: each for name, each in found_rates.items() if each is not None}
-            self._samples, self._measured_s = samples, self._began_s
+            self._samples = samples
+            self._measured_s = self._began_s
         picture = build_snapshot(nodes, found, self._samples, self._rates, time.time())
         picture = msgspec.structs.replace(picture, applications=self._applications)
         self.moments.append(picture.moment)

@@ -87,7 +87,8 @@ class RequestStreams:
         lease = Lease(f"console:{details}", LEASE_S, details)
         read = partial(_read_latest, lease=lease, pattern=pattern, wanted=wanted)
         futures = {name: self._pool.submit(read, node) for name, node in cluster.nodes.items() if name in running}
-        latest, missing_nodes = list[LogEntry](), cluster.nodes.keys() - running
+        latest = list[LogEntry]()
+        missing_nodes = cluster.nodes.keys() - running
         matches = 0
         overwritten = 0
         for name, future in futures.items():

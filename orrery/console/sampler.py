@@ -34,10 +34,13 @@ class HistorySampler:
         state, asks = (json.loads(path.read_bytes()) for path in (self._state, self._asks))
         files = asks["certificate"]
         tls = cast("ClientCertificate", SimpleNamespace(**files)) if files else None
-        condition, samples, measured = [], {}, []
+        condition = []
+        samples = {}
+        measured = []
         for name, known in state["nodes"].items():
             pid = known["pid"] if is_alive(known["pid"], known["start"]) else None
-            shown, role = ("crashed" if known["desired"] == "running" else known["desired"]), ""
+            shown = "crashed" if known["desired"] == "running" else known["desired"]
+            role = ""
             if pid is not None and is_process_suspended(pid):
                 shown = "paused"
             elif pid is not None:

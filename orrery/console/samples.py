@@ -12,12 +12,17 @@ from plugin.admin_client import Unreachable, admin_request
 if TYPE_CHECKING:
     from cluster.deployment.topology import ClientCertificate
 
-_REQUESTS, _LATENCY = "orrery_requests_total", "orrery_request_seconds_bucket"
-_SENT, _RECEIVED = "orrery_peer_sent_bytes_total", "orrery_peer_received_bytes_total"
-_GROUPS, _CPU, _MEMORY = "orrery_raft_groups{", "process_cpu_seconds_total ", "process_resident_memory_bytes "
+_REQUESTS = "orrery_requests_total"
+_LATENCY = "orrery_request_seconds_bucket"
+_SENT = "orrery_peer_sent_bytes_total"
+_RECEIVED = "orrery_peer_received_bytes_total"
+_GROUPS = "orrery_raft_groups{"
+_CPU = "process_cpu_seconds_total "
+_MEMORY = "process_resident_memory_bytes "
 _DISK = "orrery_disk_"
 _WANTED = (_REQUESTS, _LATENCY, _SENT, _RECEIVED, _GROUPS, _CPU, _MEMORY, _DISK)
-FAILED, HEALTH = "failed", "health"
+FAILED = "failed"
+HEALTH = "health"
 """Labels of the request pipeline, whose import would add 4 MB to the idle console."""
 ANSWER_S_MAX = 1.0
 TAIL_QUANTILE = 0.95

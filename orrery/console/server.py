@@ -90,7 +90,9 @@ class Console(RestDispatcher):
         return msgspec.structs.replace(response, headers=(*response.headers, *headers))
 
     async def serve(self, request: HttpRequest) -> Response:
-        http, users, party = request.http, self._access.users, self._access.relying_party
+        http = request.http
+        users = self._access.users
+        party = self._access.relying_party
         self._access.require_same_origin(http)
         if users is not None:
             await users.wait_until_loaded(http)

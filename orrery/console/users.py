@@ -48,7 +48,8 @@ class ConsoleUsers:
 
     def __init__(self, keys_file: str, peers: Sequence[str], net: Net, *, cluster: str, has_tls: bool) -> None:
         """Creates an instance without users. `net` reaches kv's `peers`, and `cluster` distinguishes the cookie."""
-        clock, random = SystemClock(), SystemRandomness()
+        clock = SystemClock()
+        random = SystemRandomness()
         keys = membership_keys(MembershipSection(keys=tuple(_key_lines(keys_file))))
         self._access = AccessControl(SERVICE, keys, clock)
         self._logins = PasswordLogins(self._access, random)
@@ -103,7 +104,8 @@ class ConsoleUsers:
 
         Browsers send the cookie to all ports of the host, so a session also needs the edit token of its login.
         """
-        token, given = self._token(request), request.headers.get(EDIT_HEADER, "").encode("latin-1")
+        token = self._token(request)
+        given = request.headers.get(EDIT_HEADER, "").encode("latin-1")
         is_proven = not token.startswith(SIGNED_PREFIX) or any(
             hmac.compare_digest(given, _edit_token(key, token).encode()) for key in self._access.keys
         )

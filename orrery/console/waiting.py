@@ -15,7 +15,9 @@ EVERY_S = 30.0
 """The interval in seconds between two entries in the console's history file."""
 
 if __name__ == "__main__":
-    listening, files, console = int(sys.argv[1]), sys.argv[2:5], sys.argv[5:]
+    listening = int(sys.argv[1])
+    files = sys.argv[2:5]
+    console = sys.argv[5:]
     look = None
     directory = os.open(files[0].rpartition("/")[0], os.O_RDONLY)
     while not select.select([listening], [], [], EVERY_S)[0]:

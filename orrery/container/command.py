@@ -106,7 +106,8 @@ def _start(supervisor: Supervisor, project: Project, cleanup: ExitStack) -> tupl
     if conflicts := find_conflicts(directory.root):
         raise OperatorError(f"{conflicts[0]} has the name of one of Orrery's files; use an empty volume")
     with directory.locked(), ExitStack() as reservation:
-        known, base = directory.load(), None
+        known = directory.load()
+        base = None
         if known is not None and supervisor.running_nodes(known):
             raise OperatorError(f"the cluster in {directory.root} is already running")
         is_new = not supervisor.is_running_or_has_data(known)

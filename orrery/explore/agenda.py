@@ -101,7 +101,8 @@ class Agenda:
         return TrialTask(self._baselines[trial.test], trial, self._confirmations)
 
     def add_baseline(self, task: BaselineTask, baseline: Baseline) -> None:
-        target, run = task.target, baseline.run
+        target = task.target
+        run = baseline.run
         del self._running[target.name, ""]
         if run.status != "passed":
             self._skip(target, {"missing": MISSING, "skipped": SKIPPED}.get(run.status, NEEDS_OTHERS))

@@ -120,13 +120,15 @@ def _has_missed_event(rule: Rule, run: Observation, faulted: LogEntry) -> bool:
     """Returns whether a client has waited out a delay, during which an unrelated write arrived, such as a message
     that the test publishes after a fixed sleep.
     """
-    delay_end, during = faulted.time + rule.delay_s - CLOCK_MARGIN_S, _list_during_delay(rule, run, faulted)
+    delay_end = faulted.time + rule.delay_s - CLOCK_MARGIN_S
+    during = _list_during_delay(rule, run, faulted)
     has_waited = any(entry.connection == faulted.connection and entry.time > delay_end for entry in run.requests)
     return has_waited and any(map(is_applied_write, during)) and not _is_race(rule, run, faulted, during)
 
 
 def _list_during_delay(rule: Rule, run: Observation, faulted: LogEntry) -> list[LogEntry]:
-    start, end = faulted.time + CLOCK_MARGIN_S, faulted.time + rule.delay_s - CLOCK_MARGIN_S
+    start = faulted.time + CLOCK_MARGIN_S
+    end = faulted.time + rule.delay_s - CLOCK_MARGIN_S
     return [entry for entry in run.requests if start < entry.time < end and hints_of(entry).worthwhile_kinds]
 
 

@@ -42,7 +42,8 @@ def failure_of_command(output: str, fallback: str, usual_output: str = "") -> Fa
     message = next((line for pattern in _FAILURE_LINES for line in lines if pattern.search(line)), fallback)
     location = ""
     if found := _LOCATION.match(message):
-        location, message = found[1], message[found.end() :]
+        location = found[1]
+        message = message[found.end() :]
     return Failure(message=message, location=location, output=output[-OUTPUT_CHARACTERS_MAX:])
 
 

@@ -28,7 +28,8 @@ def choose_control(rule: Rule, run: Observation) -> Rule | None:
     matches = find_matches(rule.pattern, DELAY_RESPONSE, run.requests)
     if not PAUSE_S_MIN <= pause_s <= DELAY_S_MAX or position not in matches:
         return None
-    target, delay_s = rule.text.rpartition("#")[0], math.ceil(pause_s * PAUSE_FACTOR * 10) / 10
+    target = rule.text.rpartition("#")[0]
+    delay_s = math.ceil(pause_s * PAUSE_FACTOR * 10) / 10
     return Rule.parse(f"{target}#{matches.index(position) + 1} {DELAY_RESPONSE}={delay_s:g}s")
 
 

@@ -160,7 +160,8 @@ class Explorer:
                 self._progress.finding(rerun)
 
     def _describe(self) -> str:
-        done, elapsed = len(self._exploration.reruns), format_elapsed(time.monotonic() - self._start_s)
+        done = len(self._exploration.reruns)
+        elapsed = format_elapsed(time.monotonic() - self._start_s)
         if self._stop_reason:
             return "Stopping"
         if self._is_surveying and not done:

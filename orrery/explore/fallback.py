@@ -20,7 +20,9 @@ from orrery.explore.planning import (
 
 def is_logged_fallback(rule: Rule, run: Observation, baseline: Observation, position: int) -> bool:
     """Returns whether the faulted request at `position` is such a read."""
-    faulted, earlier, later = run.requests[position], run.requests[:position], run.requests[position + 1 :]
+    faulted = run.requests[position]
+    earlier = run.requests[:position]
+    later = run.requests[position + 1 :]
     if run.failure is None or not any(is_caused_by_fault(each, rule.kind, faulted) for each in run.failure.logged):
         return False
     # Only a script that has run shows whether it writes.
@@ -29,7 +31,8 @@ def is_logged_fallback(rule: Rule, run: Observation, baseline: Observation, posi
         return False
     if _is_repeated(faulted, later) or _may_store_fallback(faulted, later):
         return False
-    writes, usual_writes = _count_writes(run.requests), _count_writes(baseline.requests)
+    writes = _count_writes(run.requests)
+    usual_writes = _count_writes(baseline.requests)
     if writes - usual_writes:
         return False  # The application has failed open.
     return writes == usual_writes or not any(
@@ -46,7 +49,8 @@ def _is_repeated(faulted: LogEntry, later: Sequence[LogEntry]) -> bool:
 
 def _may_store_fallback(faulted: LogEntry, later: Sequence[LogEntry]) -> bool:
     """Returns whether a resource of the failed read is then written and read back, as in a lost update."""
-    unknown, written = set(faulted.resources), set[str]()
+    unknown = set(faulted.resources)
+    written = set[str]()
     for entry in later:
         if is_applied_write(entry):
             written |= unknown.intersection(entry.resources)

@@ -40,7 +40,8 @@ class Job:
 
         `on_count` gets the number of tests as soon as it is known.
         """
-        command, junit_path = self._settings.command, self._settings.tests_from
+        command = self._settings.command
+        junit_path = self._settings.tests_from
         if junit_path is not None:
             yield from self._survey_junit(junit_path, on_count)
             return
@@ -173,10 +174,13 @@ class Job:
         listener = self._listener = PluginListener(self.cluster.data_dir) if loads_plugin else None
         environment |= listener.variables(environment) if listener else {}
         self.cluster.start_recording(rule)
-        start_s, process, connection = time.monotonic(), CommandProcess(command, environment), None
+        start_s = time.monotonic()
+        process = CommandProcess(command, environment)
+        connection = None
         try:
             self.cluster.watch(process.pid)
-            code, is_late = None, False
+            code = None
+            is_late = False
             while code is None and not is_late:
                 self._on_wait()
                 self.cluster.poll()
@@ -191,10 +195,12 @@ class Job:
                 process.close()
         run.requests, run.hits = self.cluster.stop_recording()
         if code is None:
-            run.status, run.failure = "hang", failure_of_hang(limit_s, run.output)
+            run.failure = failure_of_hang(limit_s, run.output)
+            run.status = "hang"
         elif code:
             run.exit_message = f"the command {describe_exit(code)}"
-            run.status, run.failure = "failed", failure_of_command(run.output, run.exit_message)
+            run.failure = failure_of_command(run.output, run.exit_message)
+            run.status = "failed"
         return run
 
     def _end_forking(self) -> None:

@@ -100,7 +100,8 @@ class JobCluster:
 
     def start_recording(self, rule: str) -> None:
         """Records the requests from now on, and adds a rule unless it is empty."""
-        self._nodes, self._entries = local_nodes(self.data_dir), []
+        self._nodes = local_nodes(self.data_dir)
+        self._entries = []
         for node in self._nodes:
             with suppress(Unreachable):  # A fixture may have killed it.
                 node.skip(_LEASE)
@@ -146,7 +147,8 @@ class JobCluster:
                 msgspec.structs.replace(entry, fault="") if entry.fault and position not in faulted else entry
                 for position, entry in enumerate(entries)
             ]
-        self._nodes, self._rule_id = [], ""
+        self._nodes = []
+        self._rule_id = ""
         return entries, hits or len(faulted)  # A test that resets the cluster also resets the rule's counts.
 
     def interrupt(self) -> None:

@@ -70,10 +70,12 @@ class PytestProcess:
         self._set_time_limit(limit_s)
         with suppress(EOFError, TimeoutError):
             self._receive()
-            data_dir, stacks = self._cluster.environment["ORRERY_DATA_DIR"], str(self._stacks)
+            data_dir = self._cluster.environment["ORRERY_DATA_DIR"]
+            stacks = str(self._stacks)
             self._respond(mode="explore", data_dir=data_dir, temporary_dir=f"{data_dir}/pytest", stacks_path=stacks)
             collection = msgspec.convert(self._receive(), Collection)
-            self._root_dir, self.can_fork = collection.root_dir, collection.can_fork
+            self._root_dir = collection.root_dir
+            self.can_fork = collection.can_fork
             self.tests = frozenset(name for name, _ in collection.tests)
             self._lasting_processes = self._process.list_processes()
             return collection
@@ -98,7 +100,9 @@ class PytestProcess:
 
     def observe(self, rule: str, limit_s: float) -> Observation:
         """Follows the next test, with a rule for its body unless `rule` is empty."""
-        run, start_s, is_recording = Observation(), time.monotonic(), False
+        run = Observation()
+        start_s = time.monotonic()
+        is_recording = False
         self._set_time_limit(limit_s)
         try:
             while (message := self._receive())["event"] not in ("test-end", "exited"):
@@ -117,7 +121,8 @@ class PytestProcess:
             if run.failure is None:
                 if stacks := self._read_stacks():
                     stacks = self._receive_tasks(run) + stacks
-                run.status, run.failure = "hang", failure_of_hang(limit_s, stacks, self._root_dir)
+                run.failure = failure_of_hang(limit_s, stacks, self._root_dir)
+                run.status = "hang"
         except EOFError:
             self.is_usable = False
             code = self._process.wait(POLL_S)
@@ -131,7 +136,8 @@ class PytestProcess:
 
     def wait_for_command(self, listener: PluginListener, limit_s: float) -> str:
         """Waits for the command's steps after the last test. Returns the reason that they are a problem, if any."""
-        deadline_s, is_late = time.monotonic() + limit_s, False
+        deadline_s = time.monotonic() + limit_s
+        is_late = False
         while not is_late:
             self._on_wait()
             is_late = time.monotonic() > deadline_s
@@ -186,7 +192,8 @@ class PytestProcess:
                     if len(run.thread_errors) < THREAD_ERRORS_MAX and error not in run.thread_errors:
                         run.thread_errors.append(error)
             case "failure" if run.failure is None:
-                run.status, run.failure = "failed", msgspec.convert(message["failure"], Failure)
+                run.failure = msgspec.convert(message["failure"], Failure)
+                run.status = "failed"
             case "skip" if run.failure is None:
                 run.status = "skipped"
         return is_recording
@@ -202,7 +209,8 @@ class PytestProcess:
     def _fail(self, run: Observation, message: str) -> None:
         if run.failure is None:
             run.output = self._process.take_output()
-            run.status, run.failure = "failed", failure_of_command(run.output, message)
+            run.failure = failure_of_command(run.output, message)
+            run.status = "failed"
             run.failure.message = message
 
     def _set_time_limit(self, limit_s: float) -> None:
@@ -251,7 +259,8 @@ class PytestProcess:
 
     def _read_stacks(self) -> str:
         """Returns the stacks of the test's threads."""
-        text, deadline_s = "", time.monotonic() + STACKS_S_MAX
+        text = ""
+        deadline_s = time.monotonic() + STACKS_S_MAX
         with suppress(OSError):
             self._stacks.write_bytes(b"")
             if not self._test_pid or not self._may_signal:
@@ -283,7 +292,8 @@ def find_senders(requests: Sequence[LogEntry], origins: Sequence[_Origin]) -> tu
     changes = defaultdict[str, list[tuple[float, bool, bool]]](list)
     for port, changed, is_own, is_direct in origins:
         changes[str(port)].append((changed, is_own, is_direct))
-    own, direct = set(), set()
+    own = set()
+    direct = set()
     for position, entry in enumerate(requests):
         senders = changes[entry.connection.rpartition(":")[2]]
         if count := bisect_right(senders, (entry.time, True, True)):

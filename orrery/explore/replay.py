@@ -78,7 +78,8 @@ class Replay:
                     self._respond(connection, kill_command)
 
     def _respond(self, connection: PluginConnection, kill_command: Callable[[], None]) -> None:
-        self._kill_at_s, has_debugger = math.inf, False
+        self._kill_at_s = math.inf
+        has_debugger = False
         while not self._is_over.is_set():
             if time.monotonic() > self._kill_at_s and not has_debugger:
                 self._kill_at_s = math.inf

@@ -50,7 +50,8 @@ def run_baseline(runner: Runner, settings: Settings, target: Target, usual_s: fl
 
 def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Trial, confirmations: int = 1) -> Rerun:
     """Returns a trial's result. A finding has passed without the rule, and has repeated `confirmations` times."""
-    target, rule = baseline.target, Rule.parse(trial.rule)
+    target = baseline.target
+    rule = Rule.parse(trial.rule)
     limit_s = baseline.run.duration_s + trial.delay_s + settings.hang_after_s
     run = runner.run(target, trial.rule, limit_s, forks=baseline.forks)
     verdict = classify(rule, run, baseline.run)
@@ -75,7 +76,8 @@ def run_trial(runner: Runner, settings: Settings, baseline: Baseline, trial: Tri
     if failure := run.failure:
         if run.exit_message:
             failure = failure_of_command(run.output, run.exit_message, baseline.run.output)
-        rerun.message, rerun.location = failure.message, failure.location
+        rerun.message = failure.message
+        rerun.location = failure.location
         rerun.output = failure.output if rerun.is_finding else ""
     if rerun.is_finding or (rerun.was_applied_twice and rerun.outcome == "tolerated"):
         rerun.requests = _requests_around_fault(run.requests)

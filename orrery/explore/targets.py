@@ -82,7 +82,8 @@ def junit_targets(path: Path, template: Sequence[str]) -> list[tuple[Target, Obs
             values = {key: case.get(key, "") for key in PLACEHOLDERS}
             suite = outermost.get("name") or values["name"]
             values["name_regex"], values["suite_regex"] = _escape_regex(values["name"]), _escape_regex(suite)
-            command, result = tuple(_expand(word, values) for word in template), _result_of(case)
+            command = tuple(_expand(word, values) for word in template)
+            result = _result_of(case)
             if command in found:  # The template selects several tests at once.
                 if result.status == "failed" or found[command][1].status == "skipped":
                     found[command] = found[command][0], result

@@ -47,7 +47,8 @@ def find_port_variables(client: Container, part: Replacement) -> list[str]:
 
 def is_port_of(host_variable: str, port_variable: str) -> bool:
     """Returns whether two names differ only in the words for the host and the port, as PGHOST and PGPORT do."""
-    host, port = host_variable.upper(), port_variable.upper()
+    host = host_variable.upper()
+    port = port_variable.upper()
     return port in (_HOST_WORD.sub("PORT", host), _HOST_WORD.sub(r"\g<0>_PORT", host))
 
 
@@ -79,7 +80,8 @@ def _address_pattern(variable: str, server: Container) -> re.Pattern[str]:
 def _local_address(part: Replacement, published: Collection[int], address: re.Match[str]) -> str:
     names = list(part.container_ports)
     name = next((each for each in names if str(part.container_ports[each]) == address[1]), names[0])
-    inner, ports = part.container_ports[name], part.ports[name]
+    inner = part.container_ports[name]
+    ports = part.ports[name]
     if address[1] not in (None, str(inner)) and (name != "kafka" or is_http_port(int(address[1]))):
         return address[0]  # A port that Orrery does not serve, such as that of MinIO's console.
     port = ports[0] if ports and address[1] else inner

@@ -55,7 +55,8 @@ class MailCatcher:
         result = Replacement(["mail"], {"smtp": container.published(smtp)}, {"smtp": smtp})
         web_ports = [port for port in container.published(http) if port not in _PRIVILEGED_PORTS]
         if web_ports or self is MAILPIT:
-            result.ports["mail"], result.container_ports["mail"] = web_ports, http
+            result.ports["mail"] = web_ports
+            result.container_ports["mail"] = http
         if self is MAILPIT:
             _convert_mailpit(container, result)
         else:
@@ -120,10 +121,12 @@ def _describe_differences(container: Container, part: Replacement, name: str) ->
 def replace_sns_emulator(container: Container) -> Replacement:
     """Returns the replacement of GoAWS or of s12v/sns. Raises NotReplaceable."""
     if "goaws" in container.image:
-        services, port = ["sns", "sqs"], 4100
+        services = ["sns", "sqs"]
+        port = 4100
         note = "its configuration file is not read; list its queues and SNS topics in [create]"
     elif "s12v/" in container.image:
-        services, port = ["sns"], 9911
+        services = ["sns"]
+        port = 9911
         note = (
             "its db.json is not read, and subscriptions need AWS's endpoints, such as a queue's ARN, not Camel's URIs"
         )

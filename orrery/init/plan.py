@@ -92,7 +92,8 @@ def make_plan(project: ComposeProject) -> Plan:
 
 def _describe_access(plan: Plan) -> None:
     """States the access rules of the result, because a container can get its own from sources that are not read."""
-    settings, services = plan.total.settings, plan.total.services
+    settings = plan.total.settings
+    services = plan.total.services
     is_verified = settings.get("dev.any_credentials") is False
     checked = [*(["redis"] if "cache.password" in settings else []), *(_AWS_SERVICES if is_verified else [])]
     if unchecked := [name for name in services if name not in (*checked, postgres.SERVICE)]:
@@ -282,7 +283,9 @@ def _connect_application(plan: Plan, project: ComposeProject, client: Container)
         plan.kept[client.name] = f"it uses {', '.join(used)}, which it cannot reach from its container"
     if not client.is_application:
         return
-    published, environment, notes = _published_ports(plan, project), plan.total.environment, []
+    published = _published_ports(plan, project)
+    environment = plan.total.environment
+    notes = []
     services = [service_name(each) for each in plan.total.services]
     converted: dict[str, str] = {}
     for server, part in servers:

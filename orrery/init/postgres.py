@@ -88,7 +88,8 @@ def replace_postgres(container: Container) -> Replacement:
 
 def share_server(earlier: Mapping[str, Replacement], part: Replacement) -> None:
     """Moves the login of the first server to the settings, and adapts the others to it. Raises NotReplaceable."""
-    ((user, role),), ((name, database),) = part.roles.items(), part.databases.items()
+    ((user, role),) = part.roles.items()
+    ((name, database),) = part.databases.items()
     servers = {key: each for key, each in earlier.items() if SERVICE in each.services}
     if not servers:
         part.settings |= {"postgres.user": user, "postgres.database": name}
@@ -134,7 +135,8 @@ def _convert_login(container: Container, variables: Mapping[str, str], into: Rep
     is_bitnami = "bitnami" in container.image
     user = variables.get("POSTGRES_USER", "postgres")
     name = variables.get("POSTGRES_DB", "postgres" if is_bitnami else user)
-    into.roles[user], into.databases[name] = {"superuser": True}, {"owner": user}
+    into.roles[user] = {"superuser": True}
+    into.databases[name] = {"owner": user}
     if password := variables.get("POSTGRES_PASSWORD"):
         into.roles[user]["password"] = password
     if not password or variables.get("POSTGRES_HOST_AUTH_METHOD") == "trust":
@@ -182,7 +184,8 @@ def _convert_parameters(parameters: Mapping[str, str], into: Replacement) -> Non
 
 def _convert_initdb_arguments(text: str, into: Replacement) -> None:
     text = re.sub(r"""["']""", "", re.sub(r"(?<!\S)-E\s*", "--encoding=", text))
-    kept, dropped = [], []
+    kept = []
+    dropped = []
     for word in re.sub(r"(?<=\S)\s+(?=[^\s-])", "=", text).split():
         found = _INITDB_OPTION.fullmatch(word)
         if found and (not re.match("--locale=|--lc-", word) or _has_locale(found[2])):
@@ -204,7 +207,8 @@ def _convert_init(container: Container, into: Replacement) -> list[Path]:
     sort_key = import_service_module(SERVICE, "operations.init_files").sort_key
     init = []
     for target in sorted(container.mounts, key=sort_key):
-        source, name = container.mounts[target], PurePosixPath(target).name
+        source = container.mounts[target]
+        name = PurePosixPath(target).name
         if not PurePosixPath(target).is_relative_to(INIT_FOLDER):
             continue
         is_folder = os.path.isdir(source)  # noqa: PTH112 - it never raises

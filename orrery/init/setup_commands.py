@@ -138,7 +138,9 @@ def _convert_mc(words: Sequence[str], into: Replacement) -> bool:
 
 def _convert_rpk(arguments: Sequence[str], into: Replacement) -> bool:
     """Converts `rpk topic create`, whose topics and options can be in any order."""
-    names, partitions, config = [], "", []
+    names = []
+    partitions = ""
+    config = []
     remaining = iter(arguments)
     for word in remaining:
         if not word.startswith("-"):

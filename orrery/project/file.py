@@ -242,7 +242,8 @@ def _check_subscribed_queues(project: Project, at: KeyPath, topic: SnsTopic) -> 
     queues = {each.name for each in project.resources.values() if isinstance(each, Queue)}
     subscribed = set()
     for index, each in enumerate(topic.queue_subscriptions):
-        name, key = each.queue[:_SHOWN_CHARACTERS_MAX], (*at, "subscriptions", index)
+        name = each.queue[:_SHOWN_CHARACTERS_MAX]
+        key = (*at, "subscriptions", index)
         if each.queue not in queues:
             nearest = "".join(f"; did you mean {near!r}?" for near in get_close_matches(name, queues, n=1))
             raise project.error(key, f"the subscribed queue {name!r} is not in queues{nearest}")

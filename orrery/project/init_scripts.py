@@ -68,7 +68,8 @@ def find_init_entries(project: Project) -> dict[KeyPath, Path]:
     """Returns the folder or file of each entry. Raises OperatorError for one that does not exist."""
     entries: dict[KeyPath, Path] = {}
     for index, entry in enumerate(project.init):
-        path, key = project.path.parent / entry, ("create", "init", index)
+        path = project.path.parent / entry
+        key = ("create", "init", index)
         if os.path.isdir(path) and not os.access(path, os.R_OK | os.X_OK):  # noqa: PTH112 - it never raises
             raise project.error(key, f"init: cannot read {path}: Permission denied")
         if not path.is_dir() and not path.is_file():
@@ -240,7 +241,8 @@ def _corrected(text: bytes, folder: Path, environment: Mapping[str, str]) -> byt
 
 def script_command(script: InitScript, environment: Mapping[str, str]) -> list[str]:
     """Writes a script's corrected copy, and returns the command that runs it without an execute bit or shebang line."""
-    path, text = script.path, _corrected(script.original.read_bytes(), script.folder, environment)
+    path = script.path
+    text = _corrected(script.original.read_bytes(), script.folder, environment)
     path.parent.mkdir(parents=True, exist_ok=True)  # An earlier script may have removed it.
     path.write_bytes(text)
     search_path = environment.get("PATH", os.defpath)

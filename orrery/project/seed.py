@@ -259,7 +259,8 @@ class _Seeder:
         return ""
 
     def _wait(self, name: str, process: "subprocess.Popen[bytes]") -> int:
-        start_s, next_report_s = time.monotonic(), PROGRESS_S
+        start_s = time.monotonic()
+        next_report_s = PROGRESS_S
         try:
             while True:
                 with suppress(subprocess.TimeoutExpired):

@@ -30,7 +30,8 @@ def local_nodes(data_dir: str) -> list[NodeLog]:
 
 def cluster_logs(directory: ClusterDirectory, state: ClusterState) -> list[NodeLog]:
     """Returns the nodes of a local cluster's state."""
-    nodes, token = cluster_nodes(state), read_root_token(str(directory.membership_keys))
+    nodes = cluster_nodes(state)
+    token = read_root_token(str(directory.membership_keys))
     return [NodeLog(node.name, node.host, node.ports["admin"], node.client_certificate, token) for node in nodes]
 
 

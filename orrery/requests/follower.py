@@ -90,7 +90,8 @@ class Follower:
                 self._reads[name] = cluster.pool.submit(self._read_if_selected, node)
                 self._submitted_s[name] = polled_s
         wait(self._reads.values(), timeout=POLL_S)
-        oldest_s, names = polled_s - HOLD_S_MAX, [*self._reads]
+        oldest_s = polled_s - HOLD_S_MAX
+        names = [*self._reads]
         self._held += [(min(_finished_s(entry), time.time()), entry) for entry in self._take_finished_reads()]
         # A finished read has all of a node's entries up to its start. Later ones wait for the next read.
         complete_s = [oldest_s if name in self._reads else self._submitted_s[name] for name in names]

@@ -16,7 +16,8 @@ TIMEOUT_S = 3.0
 PAGES_PER_READ_MAX = 16
 """The number of pages after which a read returns, so that it ends even if the node logs faster than it is read."""
 
-_decode_page, _decode_entry = msgspec.json.Decoder(LogPage).decode, msgspec.json.Decoder(LogEntry).decode
+_decode_page = msgspec.json.Decoder(LogPage).decode
+_decode_entry = msgspec.json.Decoder(LogEntry).decode
 
 
 class Lease(NamedTuple):

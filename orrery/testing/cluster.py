@@ -73,7 +73,8 @@ class Cluster:
             "ports": dict(ports) if isinstance(ports, Mapping) else ports,
             "project_dir": None if project_dir is None else str(Path(project_dir).absolute()),
         }
-        self._command_name, self._timeout_s = command, timeout_s
+        self._command_name = command
+        self._timeout_s = timeout_s
         self._attached_dir = run_data_dir() if attach else None
         self._command: list[str] = []
         self._unset: list[str] = []
@@ -133,11 +134,14 @@ class Cluster:
         is_usable = other._command_name == self._command_name and other._owner_pid == os.getpid()
         if other._prepared is not None and is_usable and not self._attached_dir:
             self._prepared, other._prepared = other._prepared, None
-            self._command, self._owner_pid, self._request_id = other._command, other._owner_pid, other._request_id
+            self._command = other._command
+            self._owner_pid = other._owner_pid
+            self._request_id = other._request_id
 
     def _attach_lazily(self, data_dir: str, description: Mapping[str, Any]) -> Self:
         """Replaces `__enter__` for a cluster that its own controller has described. It starts no process."""
-        self.data_dir, self._owner_pid = data_dir, os.getpid()
+        self._owner_pid = os.getpid()
+        self.data_dir = data_dir
         self._deferred_environment = dict(os.environ)
         self._set_description(description)
         return self
@@ -156,7 +160,9 @@ class Cluster:
         )
 
     def _set_description(self, description: Mapping[str, Any]) -> None:
-        self.env, self.endpoints, self._unset = description["env"], description["endpoints"], description["unset"]
+        self.env = description["env"]
+        self.endpoints = description["endpoints"]
+        self._unset = description["unset"]
         if self._attached_dir:
             self.env["ORRERY_DATA_DIR"] = self.data_dir
 
@@ -170,7 +176,9 @@ class Cluster:
         self._deferred_environment = None
         if self._prepared is not None:
             self._prepared.kill()
-        controller, self._controller, self._prepared = self._controller or self._prepared, None, None
+        controller = self._controller or self._prepared
+        self._controller = None
+        self._prepared = None
         if controller is None:
             return
         controller.terminate()

@@ -145,7 +145,8 @@ class Controller:
             place = parent_dir or "the temporary directory"
             raise OperatorError(f"cannot create a data directory in {place}: {error.strerror}") from error
         self._cleanup.callback(shutil.rmtree, root, ignore_errors=True)
-        self._directory, self._timeout_s = ClusterDirectory(root), timeout_s
+        self._directory = ClusterDirectory(root)
+        self._timeout_s = timeout_s
         self._rules = OwnedRules(self._directory)
         self._session_data = SessionData(self._directory)
         self._directory.create()
@@ -191,7 +192,8 @@ class Controller:
         """Replaces `create` and `up` for the cluster of `orrery run`, whose own controller still deletes it."""
         if not Path(data_dir, RUN_MARKER).exists():
             raise OperatorError(f"{data_dir} is not a temporary cluster of `orrery run`")
-        self._directory, self._timeout_s = ClusterDirectory(data_dir), timeout_s
+        self._directory = ClusterDirectory(data_dir)
+        self._timeout_s = timeout_s
         self._supervisor = Supervisor(self._directory, timeout_s)
         self._initial = self._directory.require_state()
         self._project = project_of_cluster(self._directory)
@@ -352,7 +354,8 @@ class Controller:
 
     def leader(self, service: str) -> str:
         self._start_remaining_services()
-        service, deadline_s = service_name(service), time.monotonic() + self._timeout_s
+        service = service_name(service)
+        deadline_s = time.monotonic() + self._timeout_s
         while True:
             state = self._directory.require_state()
             nodes = [node for node in cluster_nodes(state) if node.service.name == service]

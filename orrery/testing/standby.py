@@ -40,7 +40,8 @@ class _Standby:
     """One process, before and after its takeover."""
 
     def __init__(self, supervisor: Supervisor, state: ClusterState, first: Collection[str]) -> None:
-        directory, nodes = supervisor.directory, cluster_nodes(state)
+        directory = supervisor.directory
+        nodes = cluster_nodes(state)
         parent = directory.root / "config" / STANDBY
         parent.mkdir(exist_ok=True)
         self.folder = folder = Path(tempfile.mkdtemp(prefix="", dir=parent))

@@ -19,9 +19,12 @@ from runtime.logs import configure_logs
 from runtime.process import StopSignal, run_process
 from runtime.real.standby_net import SocketPort, StandbyNet
 
-TAKE_OVER, START_ALL = "take over", "start all"
+TAKE_OVER = "take over"
+START_ALL = "start all"
 """The controller's commands."""
-SERVING, STARTED, SERVING_ALL = "serving", "started", "serving all"
+SERVING = "serving"
+STARTED = "started"
+SERVING_ALL = "serving all"
 """The standby's reports. `STARTED` also follows a timeout. Any other line names a service that has had a client."""
 ANY_SERVICE = "*"
 """The name that is reported for a request that needs all services."""
@@ -116,7 +119,8 @@ class StandbyProcess:
         await self.net.serve({number for number, service in self._users.items() if service in self._first})
         self._report(SERVING)
         await self.all_start.wait()
-        now_s, services = asyncio.get_running_loop().time, [node.service.name for node in self._nodes]
+        now_s = asyncio.get_running_loop().time
+        services = [node.service.name for node in self._nodes]
         began_s = now_s()
         while not all(map(colocation.is_ready, services)):
             if is_overdue := now_s() - began_s > WAIT_S_MAX:  # A test can partition a service before it is ready.
@@ -155,7 +159,8 @@ class StandbyProcess:
     def _take_over(self) -> None:
         self.net.bind()
         for node in self._nodes:
-            own, final = self._folder / node.name, self._directory.data_path(node.name)
+            own = self._folder / node.name
+            final = self._directory.data_path(node.name)
             if own.exists():
                 own.rename(final)
                 own.symlink_to(final)  # The node keeps using this path.

@@ -57,7 +57,8 @@ def edit(options: Namespace, change: Change) -> Row:
         case "roles":
             _edit_roles(options, change)
         case "grants":
-            grant, grants = _parse_grant(options), change.role(options.role).grants
+            grant = _parse_grant(options)
+            grants = change.role(options.role).grants
             if options.verb == "add":
                 validate_grant(grant)
             elif grant not in grants:
@@ -83,7 +84,8 @@ def _edit_roles(options: Namespace, change: Change) -> None:
 
 
 def _edit_credentials(options: Namespace, change: Change) -> Row:
-    name, field = options.name, CREDENTIAL_FIELDS[options.action]
+    name = options.name
+    field = CREDENTIAL_FIELDS[options.action]
     held = getattr(change.user(name), field)
     if options.verb == "remove":
         kept = tuple(each for each in held if getattr(each, "id", each) != options.id)

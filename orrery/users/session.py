@@ -45,13 +45,13 @@ def run_action(arguments: dict[str, Any]) -> int:
 
 
 async def _connect_and_run(options: Namespace) -> None:
-    directory, clock, random = ClusterDirectory(options.data_dir), SystemClock(), SystemRandomness()
+    directory = ClusterDirectory(options.data_dir)
+    clock = SystemClock()
+    random = SystemRandomness()
     state = None if options.kv_peers else directory.require_state()
     if state is None:
-        peers, files = (
-            options.kv_peers.split(","),
-            [os.environ[each] for each in CERTIFICATE_VARIABLES if each in os.environ],
-        )
+        peers = options.kv_peers.split(",")
+        files = [os.environ[each] for each in CERTIFICATE_VARIABLES if each in os.environ]
     else:
         peers = [node.address("peer") for node in cluster_nodes(state) if node.service.name == "kv"]
         files = list(client_certificate(state.certificates) or ())

@@ -22,7 +22,8 @@ async def run_concurrently(work: Iterable[Coroutine[object, object, None]]) -> N
 
 async def for_each_concurrently(items: AsyncIterable[ItemT], handle: Callable[[ItemT], Awaitable[None]]) -> None:
     """Calls `handle` for each item, CONCURRENT_TRANSFERS at a time. The first error cancels the rest and is raised."""
-    pending, reading = aiter(items), asyncio.Lock()
+    pending = aiter(items)
+    reading = asyncio.Lock()
 
     async def worker() -> None:
         while True:

@@ -106,7 +106,8 @@ async def write_stream_to_disk(pieces: AsyncIterator[bytes], disk: Disk, path: s
 
 async def read_stream_from_disk(disk: Disk, path: str) -> AsyncIterator[bytes]:
     """Yields the content of a file on `disk`."""
-    file, position = await disk.open(path), 0
+    file = await disk.open(path)
+    position = 0
     try:
         while piece := await file.pread(READ_BYTES, position):
             position += len(piece)

@@ -80,8 +80,10 @@ class PeerClient:
 
         It makes ROUNDS_MAX rounds, and further ones until `wait_s` seconds have passed since the end of the first.
         """
-        reason, report = "" if self.members else "all are stopped", WaitReporter(self.clock.monotonic_s)
-        rounds, end_s = 0, 0.0
+        reason = "" if self.members else "all are stopped"
+        report = WaitReporter(self.clock.monotonic_s)
+        rounds = 0
+        end_s = 0.0
         while rounds < ROUNDS_MAX or self.clock.monotonic_s() < end_s:
             for member in tuple(self.members):
                 try:

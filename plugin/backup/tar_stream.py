@@ -20,7 +20,8 @@ async def read_tar(pieces: AsyncIterator[bytes]) -> AsyncIterator[tuple[tarfile.
                 buffer = memoryview(await anext(pieces, b""))
             if not buffer:
                 raise DamagedBackup("the archive is truncated")
-            data, buffer = bytes(buffer[:size]), buffer[size:]
+            data = bytes(buffer[:size])
+            buffer = buffer[size:]
             size -= len(data)
             yield data
 

@@ -10,7 +10,8 @@ from net.http import ClientLimits, HttpClient, HttpError, parse_url
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from plugin.service_api import request_json
 
-CLIENTS, REGISTERS = 4, 4
+CLIENTS = 4
+REGISTERS = 4
 PAUSE_S_MAX = 0.1
 LIMITS = ClientLimits(connect_s_max=1.0, reply_s_max=2.0)
 

@@ -85,7 +85,9 @@ class RestoreCheck(ABC):
 
     async def verify(self, restored: ClusterAccess) -> tuple[Validity, str]:
         """Checks the restored cluster after the clients have ended. Returns the verdict and its summary."""
-        original, self.site, restored_ns = self.site, restored, self._now_ns()
+        original = self.site
+        restored_ns = self._now_ns()
+        self.site = restored
         try:
             async with asyncio.timeout(VERIFY_S_MAX):
                 end_s = restored.runtime.clock.monotonic_s() + EFFECTS_S_MAX

@@ -37,7 +37,8 @@ def is_own_address(state: ClusterState, address: str) -> bool:
     """Returns whether a URL, or the first of several addresses, belongs to the cluster."""
     if (found := _FIRST_ADDRESS.match(address.strip())) is None:
         return False
-    host, port = found[1].strip("[]"), int(found[2] or (_REDIS_PORT if address.startswith("redis") else 0))
+    host = found[1].strip("[]")
+    port = int(found[2] or (_REDIS_PORT if address.startswith("redis") else 0))
     ports = {each.number for service in state.services for each in standard_ports(state, service)}
     for node in cluster_nodes(state):
         ports.update(node.ports.values(), shared_ports(state, node).values())

@@ -58,7 +58,8 @@ def _read_state_and_start_time(pid: int) -> tuple[str, str]:
         state = "R" if fields[0] == b"Z" and int(fields[17]) > 1 else fields[0].decode()
         return state, f"{_boot_id_prefix()}:{fields[19].decode()}"
     # The start time identifies the process, so its text must not depend on the caller's time zone or language.
-    command, environment = ["ps", "-o", "stat=,lstart=", "-p", str(pid)], os.environ | {"TZ": "UTC", "LC_ALL": "C"}
+    command = ["ps", "-o", "stat=,lstart=", "-p", str(pid)]
+    environment = os.environ | {"TZ": "UTC", "LC_ALL": "C"}
     found = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     state, _, started = found.stdout.strip().partition(" ")
     return state[:1], started.strip()

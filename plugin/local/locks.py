@@ -22,7 +22,8 @@ def hold_command_lock(path: Path) -> Iterator[None]:
     """Holds the lock file of a cluster's directory. Raises OperatorError on timeout."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        deadline_s, report = time.monotonic() + LOCK_WAIT_S_MAX, WaitReporter()
+        deadline_s = time.monotonic() + LOCK_WAIT_S_MAX
+        report = WaitReporter()
         while True:
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -64,18 +64,22 @@ class _CpuTimer:
         self, stop: threading.Event, main_cpu_s: Callable[[], float], loop: asyncio.AbstractEventLoop | None
     ) -> None:
         asyncio._set_running_loop(loop)  # Listeners expect the event loop of the main thread.
-        handled_s, since_s, before_s = -1.0, 0.0, 0.0
+        handled_s = -1.0
+        since_s = 0.0
+        before_s = 0.0
         while not stop.wait(WATCHDOG_S):
             with self._lock:
                 now_s = main_cpu_s()
                 if handled_s != self._handled_cpu_s:
-                    handled_s, since_s = self._handled_cpu_s, now_s
+                    handled_s = self._handled_cpu_s
+                    since_s = now_s
                 # The main thread has worked through a whole period without running the handler, and still works.
                 elif now_s - since_s > 2 * CPU_INTERVAL_S and now_s > before_s and not stop.is_set():
                     _thread.interrupt_main(signal.SIGPROF)
                     for listener in self.listeners:
                         listener()
-                was_idle, before_s = now_s - before_s < IDLE_CPU_S, now_s
+                was_idle = now_s - before_s < IDLE_CPU_S
+                before_s = now_s
             if was_idle:
                 _sleep_for_cpu_time(IDLE_CPU_S)
 

@@ -167,7 +167,8 @@ class _PartitionableTransport(asyncio.Transport):
 
     def apply_partition(self, links: BlockedPorts) -> None:
         was_unreached, was_unheard = (self._port in each for each in (self._links.unreached, self._links.unheard))
-        unreached, unheard = self._port in links.unreached, self._port in links.unheard
+        unreached = self._port in links.unreached
+        unheard = self._port in links.unheard
         self._links = links
         if (unreached, unheard) == (was_unreached, was_unheard):
             return

@@ -80,7 +80,8 @@ def _copy_in_chunks(parts: Sequence[bytes], offset: int, buffer: memoryview) -> 
         while len(rest) > (free := len(buffer) - end):
             buffer[end:] = rest[:free]
             yield buffer[start:], offset
-            rest, offset = rest[free:], offset + len(buffer) - start
+            rest = rest[free:]
+            offset = offset + len(buffer) - start
             start = end = 0
         buffer[end : end + len(rest)] = rest
         end += len(rest)
@@ -98,4 +99,5 @@ def _write_chunk(buffered: int, direct: int, data: memoryview, offset: int) -> N
             if not written:  # bcachefs has rejected direct writes this way, and a retry would never end.
                 raise OSError(errno.ENOTSUP, "a direct write made no progress")
         # A short write usually means a full disk, which the next call reports as ENOSPC.
-        data, offset = data[written:], offset + written
+        data = data[written:]
+        offset = offset + written

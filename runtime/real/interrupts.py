@@ -88,7 +88,8 @@ def interrupt_overdue_steps() -> None:
     """Interrupts each step that has exceeded its limit for `GRACE_PULSES` calls."""
     if not _steps:
         return
-    caller, is_own_step_due = threading.get_ident(), False
+    caller = threading.get_ident()
+    is_own_step_due = False
     with _lock:
         for thread, step in _steps.copy().items():
             if thread != caller and thread == threading.main_thread().ident:
@@ -100,9 +101,11 @@ def interrupt_overdue_steps() -> None:
             if step.overdue_pulses < GRACE_PULSES or _must_finish(sys._current_frames().get(thread)):
                 continue
             if thread == caller:
-                step.overdue_pulses, is_own_step_due = 0, True
+                step.overdue_pulses = 0
+                is_own_step_due = True
             else:
-                step.overdue_pulses, step.was_interrupted = 0, True
+                step.overdue_pulses = 0
+                step.was_interrupted = True
                 _interrupt(thread)
     if is_own_step_due:
         raise _Interrupted

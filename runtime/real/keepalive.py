@@ -14,7 +14,8 @@ def set_keepalive(transport: asyncio.BaseTransport, idle_s: int) -> None:
 
     0 disables the probes. Does nothing for a simulated or closed connection.
     """
-    connection, idle_s = transport.get_extra_info("socket"), min(idle_s, IDLE_S_MAX)
+    connection = transport.get_extra_info("socket")
+    idle_s = min(idle_s, IDLE_S_MAX)
     if connection is None:
         return
     with contextlib.suppress(OSError):

@@ -23,7 +23,9 @@ QUIT_S_MAX = 2.0
 """Seconds between SIGQUIT and SIGKILL."""
 POLL_S = 0.01
 TOUCH_INTERVAL_S = 3600.0
-_PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 1, 4, 36
+_PR_SET_PDEATHSIG = 1
+_PR_SET_DUMPABLE = 4
+_PR_SET_CHILD_SUBREAPER = 36
 _prctl = getattr(ctypes.CDLL(None), "prctl", None)
 
 
@@ -136,7 +138,8 @@ class _Keeper:
 
     def end_descendants(self) -> None:
         """Ends all descendants, including paused ones, and waits for them."""
-        daemons, signalled = [], set[int]()
+        daemons = []
+        signalled = set[int]()
         if _prctl is None:  # Without a subreaper, a daemon is not a descendant.
             with suppress(OSError, ValueError), open(self._request.get("pid_file", ""), "rb") as file:
                 daemons = [pid for pid in [int(file.readline())] if pid > 1]

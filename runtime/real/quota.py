@@ -40,7 +40,8 @@ class DiskQuota:
             with open(self._file, encoding="ascii") as file:
                 given = int(file.read())
         except FileNotFoundError:
-            self._limit_bytes, self._remaining_bytes = None, float("inf")
+            self._limit_bytes = None
+            self._remaining_bytes = float("inf")
             return
         used = _directory_size(self._root)
         if self._limit_bytes is None:

@@ -19,7 +19,8 @@ _PATH_BYTES_MAX = 100
 async def wait_readable(sock: socket.socket) -> None:
     """Waits until the socket has data, or a connection to accept."""
     loop = asyncio.get_running_loop()
-    readable, descriptor = asyncio.Event(), sock.fileno()
+    readable = asyncio.Event()
+    descriptor = sock.fileno()
     loop.add_reader(descriptor, readable.set)
     try:
         await readable.wait()
@@ -39,7 +40,8 @@ def _call_with_short_path(path: str, call: Callable[[str], None]) -> None:
 @contextmanager
 def offer_socket(shared: socket.socket, directory: str, name: str) -> Iterator[None]:
     """Sends `shared` to every process that calls `receive_socket` while the block runs. Raises OSError."""
-    loop, path = asyncio.get_running_loop(), os.path.join(directory, f"{name}.{os.getpid()}")
+    loop = asyncio.get_running_loop()
+    path = os.path.join(directory, f"{name}.{os.getpid()}")
     os.makedirs(directory, 0o700, exist_ok=True)
     with socket.socket(socket.AF_UNIX) as server:
 

@@ -131,7 +131,8 @@ class StandbyNet:
         """Serves the clients of some public ports, or closes those that nothing listens on."""
         loop = asyncio.get_running_loop()
         for port in [each for each in self._unserved if each.number in numbers]:
-            bound, endpoint = self._unserved.pop(port), self._endpoints.get(port)
+            bound = self._unserved.pop(port)
+            endpoint = self._endpoints.get(port)
             loop.remove_reader(bound.fileno())
             if endpoint is None or endpoint.is_closing():
                 bound.close()

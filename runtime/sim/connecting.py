@@ -182,7 +182,8 @@ class ConnectAttempt:
             self._net, remote_host, listener.owner, listener.context.copy(), local, remote, listener.detach
         )
         self._server = server
-        client, net = self._client, self._net
+        client = self._client
+        net = self._net
         client.pipe = server.back = Pipe(net, self._out, self._back, client, server)
         server.pipe = client.back = Pipe(net, self._back, self._out, server, client)
         net.ends[client] = net.ends[server] = None

@@ -44,7 +44,8 @@ class _Inode:
 
     def sync(self, sector_bytes: int) -> None:
         """Persists the size and the changed sectors. Sectors that a failed sync dropped do not count as changed."""
-        current, synced = self.current, self.synced
+        current = self.current
+        synced = self.synced
         _truncate(synced, len(current))
         for change in self.changes:
             end = len(current) if change.data is None else change.offset + len(change.data)
@@ -368,7 +369,8 @@ class SimDisk:
             for sector in range(change.offset // sector_bytes, -(-end // sector_bytes)):
                 touched.setdefault(sector, []).append(change)
         for sector, history in touched.items():
-            low, high = sector * sector_bytes, min((sector + 1) * sector_bytes, len(image))
+            low = sector * sector_bytes
+            high = min((sector + 1) * sector_bytes, len(image))
             for change in history:
                 if self._random.random() >= keep:
                     break

@@ -139,7 +139,8 @@ class SimLoop(BaseLoop):
         self, when: float, callback: Callable[..., object], args: tuple[Any, ...], context: contextvars.Context | None
     ) -> SimHandle:
         owner = self.current
-        rate, offset = owner.rate, owner.offset_s
+        rate = owner.rate
+        offset = owner.offset_s
         virtual_s = (when - offset) / rate
         if not virtual_s > self.virtual_s:
             virtual_s = self.virtual_s

@@ -55,7 +55,8 @@ class SwarmOptions:
 
     @staticmethod
     def sample(source: random.Random) -> "SwarmOptions":
-        pick, uniform = source.choice, source.uniform
+        pick = source.choice
+        uniform = source.uniform
         options = SwarmOptions(
             schedule=pick((Schedule.FIFO, Schedule.RANDOM, Schedule.PRIORITY)),
             latency_s=pick((0.0001, 0.0005, 0.002, 0.02)),

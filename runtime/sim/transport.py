@@ -59,14 +59,16 @@ class SimTransport(DeterministicHash, asyncio.Transport):
         self._reading = True
         self._backlog: deque[bytes] = deque()
         self._backlog_bytes = 0
-        self._high, self._low = WRITE_HIGH_BYTES, WRITE_HIGH_BYTES // 4
+        self._high = WRITE_HIGH_BYTES
+        self._low = WRITE_HIGH_BYTES // 4
         self._writing_paused = False
         self._eof_written = False
         self._closing = False
         self._lost = False
 
     def __repr__(self) -> str:
-        local, remote = self.get_extra_info("sockname"), self.get_extra_info("peername")
+        local = self.get_extra_info("sockname")
+        remote = self.get_extra_info("peername")
         return f"<SimTransport {self.owner.name} {local[0]}:{local[1]} to {remote[0]}:{remote[1]}>"
 
     # Called by protocols
@@ -145,7 +147,8 @@ class SimTransport(DeterministicHash, asyncio.Transport):
             low = high // 4
         if not high >= low >= 0:
             raise ValueError(f"high ({high}) must be >= low ({low}) must be >= 0")
-        self._high, self._low = high, low
+        self._high = high
+        self._low = low
         if self._backlog_bytes > self._high and not self._writing_paused:
             self._writing_paused = True
             self._call_protocol("pause_writing")

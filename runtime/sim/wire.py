@@ -53,7 +53,8 @@ class Link:
     def segment_arrival_s(self, now_s: float, size: int) -> float:
         if self.loopback:
             return now_s + LOOPBACK_S
-        options, source = self._options, self._random
+        options = self._options
+        source = self._random
         latency = options.latency_s * self.latency_factor
         if options.latency_sigma:
             latency *= math.exp(source.gauss(0.0, options.latency_sigma))
@@ -213,7 +214,8 @@ class Pipe:
             net.counters.messages += 1
             net.counters.bytes += size
             if (log := net.loop.trace.log) is not None:
-                source, target = self._source.host.name, self.target.host.name
+                source = self._source.host.name
+                target = self.target.host.name
                 log.append(TraceEvent(net.loop.virtual_s, source, "sends", target, self.number, size))
         due_s = self._link.segment_arrival_s(net.loop.virtual_s, size)
         if due_s < self._last_due_s:
@@ -261,7 +263,8 @@ class Pipe:
         if self.is_blocked:
             self._stall()
             return
-        net, target = self._net, self.target
+        net = self._net
+        target = self.target
         now_s = net.loop.virtual_s
         chunks: list[bytes] = []
         while segments and segments[0][0] <= now_s:
@@ -283,7 +286,8 @@ class Pipe:
             loop = self._net.loop
             loop.trace.hash_bytes(data, self.number)
             if (log := loop.trace.log) is not None:
-                source, target = self._source.host.name, self.target.host.name
+                source = self._source.host.name
+                target = self.target.host.name
                 log.append(TraceEvent(loop.virtual_s, target, "takes", source, self.number, len(data)))
             self.target.on_data(data)
 

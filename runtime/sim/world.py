@@ -183,7 +183,9 @@ class SimHost(NetworkHost):
     def _new_disk(self) -> SimDisk:
         options = self.world.options
         disk = SimDisk(self.world.random_stream("disk", f"{self.name}/{self.boots}"))
-        disk.latency_s, disk.sync_latency_s, disk.latency_jitter = options.disk_latency_s, options.sync_latency_s, True
+        disk.latency_s = options.disk_latency_s
+        disk.sync_latency_s = options.sync_latency_s
+        disk.latency_jitter = True
         disk.on_write = self.world.trace.hash_bytes
         self.world.disks.append(disk)
         return disk

@@ -79,6 +79,7 @@ class BrokerConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, kw
     @property
     def endpoints(self) -> dict[str, str]:
         address = self.broker.advertise or self.broker.listen
-        host, port = address.rpartition(":")[0], self.broker.grpc_listen.rpartition(":")[2]
+        host = address.rpartition(":")[0]
+        port = self.broker.grpc_listen.rpartition(":")[2]
         sqs = {"sqs": f"{host}:{self.broker.sqs_listen.rpartition(':')[2]}"} if self.broker.sqs_listen else {}
         return {"kafka": address, "grpc": f"{host}:{port}", **sqs}

@@ -90,7 +90,8 @@ _log = logging.getLogger(__name__)
 
 RETRY_S = 0.5
 BARRIER_S = 10.0
-SERVICE, METHOD = "orrery.broker.v1.Features", "List"
+SERVICE = "orrery.broker.v1.Features"
+METHOD = "List"
 FEATURES = Features(SERVICE, METHOD, (QUEUE_POLICIES, RELOCATION_QUEUE_ID, RESTORE_DEAD_LETTERS, IMMEDIATE_PURGE))
 
 
@@ -117,7 +118,9 @@ class BrokerService(ReplicatedService[BrokerConfig]):
 
     async def open(self) -> None:
         await super().open()
-        runtime, catalog, shards = self.process.runtime, Catalog(), []
+        runtime = self.process.runtime
+        catalog = Catalog()
+        shards = []
         queues = Queues((await self._open_shard_storage(CATALOG_GROUP)).disk.partitions)
         sections: dict[ShardSectionId, ShardSection] = {
             ShardSectionId.QUEUES: queues,
@@ -278,7 +281,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
 
     async def _register_broker(self, node: BrokerNode) -> None:
         """Registers this broker's advertised addresses in the catalog, retrying until it succeeds."""
-        section, addresses = self.config.broker, {"clients": self.config.endpoints["kafka"]}
+        section = self.config.broker
+        addresses = {"clients": self.config.endpoints["kafka"]}
         if section.outside_listen:
             addresses["outside"] = section.outside_advertise or section.outside_listen
         while True:
@@ -299,7 +303,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
 
         Raises ReplicaError unless this member has caught up and is a voter.
         """
-        own, replicas = self.identity.member.id, self.host.replicas
+        own = self.identity.member.id
+        replicas = self.host.replicas
         for replica in replicas.values():
             # The barrier completes once all committed entries are applied here and the segments are copied.
             await replica.read_barrier(timeout_s=BARRIER_S)
@@ -316,7 +321,8 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         node = self._node
         assert node is not None, "the replicas must be open before a removal is checked"
         await node.catalog_shard.read_barrier()
-        numbers, left = node.numbers(), [each for each in self.identity.members if each.id != member.id]
+        numbers = node.numbers()
+        left = [each for each in self.identity.members if each.id != member.id]
         for topic in node.catalog.topics.values():
             if reason := min_isr_error(len(left), topic.configs):
                 raise CommandRefused(

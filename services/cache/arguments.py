@@ -5,7 +5,8 @@ import re
 
 from services.cache.reply import NOT_A_FLOAT, NOT_AN_INTEGER, CommandError
 
-INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
+INTEGER_MIN = -(1 << 63)
+INTEGER_MAX = (1 << 63) - 1
 
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _FLOAT = re.compile(

@@ -112,7 +112,8 @@ class Channels:
 
     def keyspace_event_listener(self, flags: str) -> KeyspaceListener | None:
         """Returns a function that publishes the events selected by notify-keyspace-events, or None if none are."""
-        by_key, by_event = "K" in flags, "E" in flags
+        by_key = "K" in flags
+        by_event = "E" in flags
         kinds = flags.replace("A", EVENT_KINDS)
         if not (by_key or by_event) or not set(kinds) - {"K", "E"}:
             return None

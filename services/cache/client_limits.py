@@ -49,7 +49,9 @@ class ClientLimits:
         if not self._output.is_blocked:
             self._over_soft_since_s = None
             return False
-        limit, unread_bytes, now_s = self._output_limit, self._output.unread_bytes, node.clock.monotonic_s()
+        limit = self._output_limit
+        unread_bytes = self._output.unread_bytes
+        now_s = node.clock.monotonic_s()
         if not 0 < limit.soft_bytes <= unread_bytes:
             self._over_soft_since_s = None
         elif self._over_soft_since_s is None:
@@ -78,14 +80,16 @@ class ClientLimits:
         Subscribers, monitors and blocked clients are never idle. Comparing byte counts between calls keeps the cost out
         of the request path.
         """
-        session, output = self._session, self._output
+        session = self._session
+        output = self._output
         timeout_s = session.node.settings.get_int("timeout")
         if not timeout_s:
             return False
         traffic_bytes = received_bytes + output.total_bytes - output.unread_bytes
         is_exempt = is_blocked or output.held_bytes or session.is_subscriber or session in session.node.guard.monitors
         if is_exempt or traffic_bytes != self._traffic_bytes:
-            self._active_s, self._traffic_bytes = now_s, traffic_bytes
+            self._active_s = now_s
+            self._traffic_bytes = traffic_bytes
         return now_s - self._active_s >= timeout_s
 
 

@@ -34,7 +34,8 @@ class SlotArrived(CommandError):
 
 def is_served_here(node: NodeBase, session: Session, argv: Argv) -> bool:
     """Returns whether a valid command needs no redirection. Has no side effects."""
-    command, served = lookup_command(argv), node.keyspace.served_shards
+    command = lookup_command(argv)
+    served = node.keyspace.served_shards
     assert command is not None
     assert session.cluster is not None
     called = calls_of(session, command, argv)
@@ -49,7 +50,8 @@ def is_served_here(node: NodeBase, session: Session, argv: Argv) -> bool:
 
 def run_in_cluster_mode(node: NodeBase, session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Runs a command like `NodeBase.run_locally`, but requires its keys to share one slot. Raises CommandError."""
-    view, served = session.cluster, node.keyspace.served_shards
+    view = session.cluster
+    served = node.keyspace.served_shards
     assert view is not None
     if (request := session.request) is not None and request.awaits_slot and is_served_here(node, session, argv):
         request.awaits_slot = False
@@ -59,7 +61,8 @@ def run_in_cluster_mode(node: NodeBase, session: Session, argv: Argv) -> "Reply 
     command = lookup_command(argv)
     if command is None or session.user is None or not command.words_min <= len(argv) <= command.words_max:
         return node.run_locally(session, argv)
-    name, queued = command.name, session.queued
+    name = command.name
+    queued = session.queued
     called = calls_of(session, command, argv)
     try:
         slots = {slot_of(key) for each, call_argv in called for key in each.keys_of(call_argv)}
@@ -91,7 +94,9 @@ def _redirect_if_not_served(
     """Returns None if this node can serve the slot, or `BlockOnKeys` if routing is unknown. Raises CommandError to
     redirect the client.
     """
-    served, topology, shard = node.keyspace.served_shards, view.topology, slot >> SHARD_BITS
+    served = node.keyspace.served_shards
+    topology = view.topology
+    shard = slot >> SHARD_BITS
     if served is None or served[shard] or _is_stale_read(node, view, called):
         return None
     _raise_if_refused(view)
@@ -124,7 +129,9 @@ def _is_replica_read(command: Command) -> bool:
 
 
 def _forward_to_primary(node: NodeBase, session: Session, command: Command, argv: Argv) -> BlockOnKeys | None:
-    served, forwarder, name = node.keyspace.served_shards, node.forwarder, command.name
+    served = node.keyspace.served_shards
+    forwarder = node.forwarder
+    name = command.name
     if served is None or served[SHARDS] or forwarder is None:
         return None
     if name in {"subscribe", "psubscribe"}:

@@ -113,7 +113,8 @@ class Connection(asyncio.Protocol):
     # ---- transport events
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport, node = cast("asyncio.Transport", transport), self._node
+        self._transport = cast("asyncio.Transport", transport)
+        node = self._node
         self._output = OutputBuffer(self._transport, self._gate, self._schedule_next_step)
         self._session = session = Session(
             node, node.next_client_id(), socket_address(transport, "peername"), self._send_push_message
@@ -124,12 +125,11 @@ class Connection(asyncio.Protocol):
             return
         set_keepalive(transport, node.settings.get_int("tcp-keepalive"))
         session.local_address = socket_address(transport, "sockname")
-        session.close, session.buffer_stats, session.stream = (
-            self._close_or_abort,
-            self._buffer_stats,
-            self._send_and_drain,
-        )
-        session.cluster, session.user = self._port.cluster(), node.users.initial_client_user
+        session.close = self._close_or_abort
+        session.buffer_stats = self._buffer_stats
+        session.stream = self._send_and_drain
+        session.cluster = self._port.cluster()
+        session.user = node.users.initial_client_user
         session.refresh_fast_path()
         self._reader.is_unauthenticated = session.user is None
         node.sessions[session.id] = session
@@ -178,8 +178,11 @@ class Connection(asyncio.Protocol):
             self._finish_requests()
         if self._is_finished:
             return
-        session, output, reader = self._session, self._output, self._reader
-        self._is_busy, reader.is_unauthenticated = True, session.user is None
+        session = self._session
+        output = self._output
+        reader = self._reader
+        self._is_busy = True
+        reader.is_unauthenticated = session.user is None
         if self._limits.check_buffer_overflow(self._input_bytes + reader.buffered_bytes):
             self.abort()
             return
@@ -238,7 +241,9 @@ class Connection(asyncio.Protocol):
 
     def _run_commands(self) -> None:
         """Runs parsed commands until one of them blocks or the connection's event-loop time slice ends."""
-        gate, session, node = self._gate, self._session, self._node
+        gate = self._gate
+        session = self._session
+        node = self._node
         if not gate.is_open:
             self.fail()  # A write might never reach the replicas.
             return
@@ -246,13 +251,18 @@ class Connection(asyncio.Protocol):
             self._is_gated = self._is_busy = True
             gate.call_when_capacity_available(self._on_gate_opened)
             return
-        keyspace, clock, commands = node.keyspace, node.clock.monotonic_s, self._pending_commands
+        keyspace = node.keyspace
+        clock = node.clock.monotonic_s
+        commands = self._pending_commands
         served = keyspace.served_shards
         replies: list[bytes] = []
         own_messages = self._own_messages = []
-        position, count, check_at = 0, len(commands), CLOCK_INTERVAL_COMMANDS
+        position = 0
+        count = len(commands)
+        check_at = CLOCK_INTERVAL_COMMANDS
         keyspace.update_time()
-        session.used_s, session.reply_bytes = clock(), 0
+        session.used_s = clock()
+        session.reply_bytes = 0
         while position < count:
             argv = commands[position]
             if session.is_plain and type(argv[0]) is bytes:
@@ -301,7 +311,9 @@ class Connection(asyncio.Protocol):
         self._own_messages = None
         if own_messages:
             replies += own_messages
-        statistics, output, reader = self._statistics, self._output, self._reader
+        statistics = self._statistics
+        output = self._output
+        reader = self._reader
         statistics.commands += position
         session.commands += position
         if session.cluster is not None:
@@ -353,7 +365,8 @@ class Connection(asyncio.Protocol):
             self._is_busy = True
 
     def _await_reply(self, argv: Argv, reply: "asyncio.Future[Reply]") -> None:
-        self._blocked_reply, self._is_busy = reply, True
+        self._blocked_reply = reply
+        self._is_busy = True
         reply.add_done_callback(partial(self._on_unblocked, argv))
 
     def _on_unblocked(self, argv: Argv, future: "asyncio.Future[Reply]") -> None:
@@ -377,7 +390,8 @@ class Connection(asyncio.Protocol):
         self._schedule_next_step()
 
     def _send_late_reply(self, argv: Argv, future: "asyncio.Future[Reply]") -> None:
-        session, error = self._session, future.exception()
+        session = self._session
+        error = future.exception()
         if error is None:
             reply = future.result()
             if type(reply) is EncodedReply and session.cluster is not None and reply.startswith(b"-"):
@@ -403,7 +417,8 @@ class Connection(asyncio.Protocol):
 
     def _run_recorded_command(self, session: Session, argv: list[bytes], replies: list[bytes]) -> None:
         self._get_recorder()
-        faults, start = self._faults, len(replies)
+        faults = self._faults
+        start = len(replies)
         if faults.before_command(argv, replies):
             self._run_general_command(session, argv, replies)
             if self._blocked_reply is None and not faults.after_command(argv, replies, start) and self._own_messages:
@@ -444,7 +459,8 @@ class Connection(asyncio.Protocol):
     def _send_push_message(self, message: PushMessage) -> None:
         if self._is_finished:
             return
-        session, output = self._session, self._output
+        session = self._session
+        output = self._output
         data = encode_push(message, session.protocol)
         if self._own_messages is not None:
             if self._limits.check_unsent_messages(session.reply_bytes):

@@ -33,9 +33,14 @@ _COUNTER_BYTES_MAX = 18
 
 
 def _get(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
-    database, name = session.database, calls[0][0]
-    keyspace, slots, expiring, used_ms = database.keyspace, database.slots, database.deadlines.buckets, database.used_ms
-    use, now_ms = keyspace.on_access, keyspace.now_ms
+    database = session.database
+    name = calls[0][0]
+    keyspace = database.keyspace
+    slots = database.slots
+    expiring = database.deadlines.buckets
+    used_ms = database.used_ms
+    use = keyspace.on_access
+    now_ms = keyspace.now_ms
     done = misses = 0
     try:
         for called, key in calls:
@@ -72,7 +77,8 @@ def _parse_deadline_ms(argv: Argv, now_ms: int) -> int:
     """Returns the expiry time of `SET key value EX|PX|PXAT time`, or 0 if the general path must handle the call."""
     if len(argv) != 5:
         return 0
-    unit, time = argv[3], argv[4]
+    unit = argv[3]
+    time = argv[4]
     if type(unit) is not bytes or unit not in _UNITS_MS or type(time) is not bytes:
         return 0
     if not time.isdigit() or time[0] == _ZERO or len(time) > _DIGITS_MAX:
@@ -82,9 +88,15 @@ def _parse_deadline_ms(argv: Argv, now_ms: int) -> int:
 
 
 def _set(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
-    database, name, done = session.database, calls[0][0], 0
-    keyspace, slots, deadlines = database.keyspace, database.slots, database.deadlines
-    expiring, effects, memory = deadlines.buckets, keyspace.effects, keyspace.memory
+    database = session.database
+    name = calls[0][0]
+    done = 0
+    keyspace = database.keyspace
+    slots = database.slots
+    deadlines = database.deadlines
+    expiring = deadlines.buckets
+    effects = keyspace.effects
+    memory = keyspace.memory
     is_tracked = keyspace.has_observers or keyspace.frozen is not None or memory is not None
     stored = [b"MSET"]
     for argv in calls:
@@ -138,11 +150,16 @@ def _set(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
 
 
 def _incr(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
-    database, name, done = session.database, calls[0][0], 0
-    keyspace, slots, expiring = database.keyspace, database.slots, database.deadlines.buckets
+    database = session.database
+    name = calls[0][0]
+    done = 0
+    keyspace = database.keyspace
+    slots = database.slots
+    expiring = database.deadlines.buckets
     if keyspace.memory is not None:
         return 0
-    effects, is_merged = keyspace.effects, keyspace.is_merge_enabled
+    effects = keyspace.effects
+    is_merged = keyspace.is_merge_enabled
     is_tracked = keyspace.has_observers or keyspace.frozen is not None
     stored = [b"MSET"]
     for argv in calls:

@@ -28,7 +28,8 @@ def _is_small_valid_command(argv: Argv, words_min: int, step: int) -> bool:
 def _record_writes(session: Session, name: str, effects: list[list[bytes]], writes: int) -> None:
     """Counts a batch's writes and queues its `effects` for replication, except those with only a name and key."""
     database = session.database
-    keyspace, session.command = database.keyspace, name
+    keyspace = database.keyspace
+    session.command = name
     keyspace.changes += writes
     keyspace.statistics.writes += writes
     if keyspace.effects is not None:
@@ -39,7 +40,9 @@ def _record_writes(session: Session, name: str, effects: list[list[bytes]], writ
 
 def push(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     """Executes LPUSH or RPUSH."""
-    name, done, effects = calls[0][0], 0, list[list[bytes]]()
+    name = calls[0][0]
+    done = 0
+    effects = list[list[bytes]]()
     is_left = name in _LEFT
     while done < len(calls):
         argv = calls[done]
@@ -72,7 +75,10 @@ def push(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
 
 def pop(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     """Executes LPOP or RPOP without a count, on lists that exist."""
-    database, name, done, effects = session.database, calls[0][0], 0, list[list[bytes]]()
+    database = session.database
+    name = calls[0][0]
+    done = 0
+    effects = list[list[bytes]]()
     is_left = name in _LEFT
     while done < len(calls):
         argv = calls[done]
@@ -81,7 +87,8 @@ def pop(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
         value = database.get_for_fast_path_write(key, ListValue, creates=False)
         if value is None:
             break
-        count, length = 1, len(value)
+        count = 1
+        length = len(value)
         while count < length and done + count < len(calls) and calls[done + count] == argv:
             count += 1
         for element in value.pop_head(count) if is_left else value.pop_tail(count):
@@ -97,8 +104,12 @@ def pop(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
 
 def execute_sadd_batch(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     """Executes SADD on the fast path."""
-    name, done, writes, effects = calls[0][0], 0, 0, list[list[bytes]]()
-    value, effect = None, list[bytes]()
+    name = calls[0][0]
+    done = 0
+    writes = 0
+    effects = list[list[bytes]]()
+    value = None
+    effect = list[bytes]()
     for argv in calls:
         is_single = len(argv) == 3 and type(argv[1]) is bytes and type(argv[2]) is bytes
         if argv[0] != name or not (is_single or _is_small_valid_command(argv, 3, 1)):
@@ -123,8 +134,11 @@ def execute_sadd_batch(session: Session, calls: Sequence[Argv], replies: list[by
 
 def set_fields(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     """Executes the leading HSET `calls` and returns how many it ran. Stops at a hash with field expiration."""
-    name, done, effects = calls[0][0], 0, list[list[bytes]]()
-    value, effect = None, list[bytes]()
+    name = calls[0][0]
+    done = 0
+    effects = list[list[bytes]]()
+    value = None
+    effect = list[bytes]()
     for argv in calls:
         is_single = len(argv) == 4 and type(argv[1]) is type(argv[2]) is type(argv[3]) is bytes
         if argv[0] != name or not (is_single or _is_small_valid_command(argv, 4, 2)):
@@ -147,8 +161,12 @@ def set_fields(session: Session, calls: Sequence[Argv], replies: list[bytes]) ->
 
 def execute_zadd_batch(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     """Executes ZADD with one member and no options."""
-    name, done, writes, effects = calls[0][0], 0, 0, list[list[bytes]]()
-    value, effect = None, list[bytes]()
+    name = calls[0][0]
+    done = 0
+    writes = 0
+    effects = list[list[bytes]]()
+    value = None
+    effect = list[bytes]()
     for argv in calls:
         if argv[0] != name or len(argv) != 4 or not type(argv[1]) is type(argv[2]) is type(argv[3]) is bytes:
             break

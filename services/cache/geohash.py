@@ -5,7 +5,8 @@ prefix lie in the same grid cell. Distances are computed on a sphere.
 import math
 from dataclasses import dataclass
 
-LONGITUDE_MAX, LATITUDE_MAX = 180.0, 85.05112878
+LONGITUDE_MAX = 180.0
+LATITUDE_MAX = 85.05112878
 BITS_PER_COORDINATE = 26
 GRID_HALF_WIDTH_M = 20037726.37
 EARTH_RADIUS_M = 6372797.560856
@@ -72,7 +73,8 @@ def _interleave_bits(column: int, row: int) -> int:
 
 def distance_m(longitude: float, latitude: float, other_longitude: float, other_latitude: float) -> float:
     """Returns the distance in meters between two points, by the haversine formula."""
-    north, other_north = math.radians(latitude), math.radians(other_latitude)
+    north = math.radians(latitude)
+    other_north = math.radians(other_latitude)
     across = math.sin((math.radians(other_longitude) - math.radians(longitude)) / 2)
     if not across:
         return EARTH_RADIUS_M * abs(other_north - north)
@@ -140,7 +142,8 @@ class SearchArea:
         around = 1 << max(BITS_PER_COORDINATE - shift, 0)
         starts: dict[int, None] = {}
         for right, above in _NEIGHBOURS:
-            x, y = (column >> shift) + right, (row >> shift) + above
+            x = (column >> shift) + right
+            y = (row >> shift) + above
             if west - 1 >> shift <= x <= east + 1 >> shift and max(south - 1, 0) >> shift <= y <= north + 1 >> shift:
                 for each in (x % around, around) if x % around == 0 else (x % around,):
                     starts[_interleave_bits(each << shift, y << shift)] = None

@@ -72,7 +72,8 @@ def _compile_parts(pattern: bytes) -> Callable[[bytes], object]:
     ]
 
     def matches(text: bytes) -> bool:
-        start, end = len(first), len(text) - len(last)
+        start = len(first)
+        end = len(text) - len(last)
         if start > end or not match_first(text) or not match_last(text, end):
             return False
         for part in searched:
@@ -95,7 +96,8 @@ def _compile_part(elements: list[bytes]) -> re.Pattern[bytes]:
 
 def _translate(pattern: bytes) -> list[bytes]:
     """Returns the regular expression of each part between stars."""
-    parts, members = [bytearray()], None
+    parts = [bytearray()]
+    members = None
     for token in _TOKEN.findall(pattern):
         if members is not None:
             if token != b"]":

@@ -21,7 +21,8 @@ HASH_BITS = 64 - 14
 _SPARSE_VALUE_MAX = 32
 _UNPACK_ELEMENTS_MIN = 32
 """The number of added elements from which sparse registers are unpacked once instead of searched for each."""
-_DENSE, _SPARSE = 0, 1
+_DENSE = 0
+_SPARSE = 1
 _IS_STALE = 0x80
 """The flag in the last header byte that marks the cached cardinality as out of date."""
 
@@ -111,7 +112,8 @@ def _increase_register(value: bytearray, index: int, zeros: int, sparse_bytes_ma
 
 
 def _set_sparse_register(value: bytearray, index: int, zeros: int) -> bool:
-    position, begin = HEADER_BYTES, 0
+    position = HEADER_BYTES
+    begin = 0
     try:
         while True:
             code = value[position]
@@ -200,7 +202,8 @@ def _store_dense(value: bytearray, content: bytes) -> None:
 
 def merge_registers(one: bytes, other: bytes) -> bytes:
     """Returns the per-register maximum, which represents the union."""
-    a, b = int.from_bytes(one), int.from_bytes(other)
+    a = int.from_bytes(one)
+    b = int.from_bytes(other)
     is_greater = (a | _TOP_BITS) - b & _TOP_BITS
     mask = is_greater | is_greater - (is_greater >> 7)
     return (a & mask | b & ~mask).to_bytes(REGISTERS)
@@ -229,19 +232,27 @@ def estimate_cardinality(content: bytes) -> int:
 def _sigma(x: float) -> float:
     if x == 1:
         return math.inf
-    z, before, y = x, -1.0, 1.0
+    z = x
+    before = -1.0
+    y = 1.0
     while z != before:
-        x, before = x * x, z
-        z, y = z + x * y, 2 * y
+        x = x * x
+        before = z
+        z = z + x * y
+        y = 2 * y
     return z
 
 
 def _tau(x: float) -> float:
     if x in {0, 1}:
         return 0
-    z, before, y = 1 - x, -1.0, 1.0
+    z = 1 - x
+    before = -1.0
+    y = 1.0
     while z != before:
-        x, before, y = math.sqrt(x), z, y / 2
+        x = math.sqrt(x)
+        before = z
+        y = y / 2
         z -= (1 - x) ** 2 * y
     return z / 3
 

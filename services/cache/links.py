@@ -23,7 +23,8 @@ class RaftReplicationLinks:
 
     def replicas(self) -> dict[int, ReplicaProgress]:
         """Returns the members that receive this node's log, by member ID. Empty unless this node is the leader."""
-        replica, lagging = self._replica, self._replica.lagging_members
+        replica = self._replica
+        lagging = self._replica.lagging_members
         if not replica.leadership.is_self:
             return {}
         return {

@@ -65,8 +65,10 @@ class CacheService(ReplicatedService[CacheConfig]):
 
     async def open(self) -> None:
         await super().open()
-        section, process = self.config.cache, self.process
-        merges, initial_members = section.isolated == "merge", [member.id for member in self.identity.members]
+        section = self.config.cache
+        process = self.process
+        merges = section.isolated == "merge"
+        initial_members = [member.id for member in self.identity.members]
         self.state = state = CacheState(
             self._node, (lambda: replica.members.present or initial_members) if merges else None
         )
@@ -80,7 +82,8 @@ class CacheService(ReplicatedService[CacheConfig]):
             is_alive=self._is_alive,
             has_primary=lambda: primary.address is not None,
         )
-        host, relay_port = self.identity.member.peer_address.rpartition(":")[0], section.relay_listen.rpartition(":")[2]
+        host = self.identity.member.peer_address.rpartition(":")[0]
+        relay_port = section.relay_listen.rpartition(":")[2]
         self.replication = replication = Coordinator(
             state,
             replica,
@@ -91,7 +94,9 @@ class CacheService(ReplicatedService[CacheConfig]):
             take_snapshot=partial(self.host.raft.snapshots.take_snapshot, replica.group),
             relay_address=f"{host}:{relay_port}",
         )
-        primary, journal, isolation = replication.primary, replication.journal, replication.isolation
+        primary = replication.primary
+        journal = replication.journal
+        isolation = replication.isolation
         self._register_metrics()
 
         listen = section.listen, section.relay_listen
@@ -107,7 +112,9 @@ class CacheService(ReplicatedService[CacheConfig]):
         self._is_open = True
 
     def _register_metrics(self) -> None:
-        isolation, shards, check = self.replication.isolation, self.replication.shards, self.replication.consistency
+        isolation = self.replication.isolation
+        shards = self.replication.shards
+        check = self.replication.consistency
         for name, text, value in (
             ("isolated", "Whether this node serves clients without a majority.", lambda: float(isolation.is_open)),
             ("shards", "Number of the 64 shards that this node serves.", lambda: sum(shards.served_shards[:SHARDS])),

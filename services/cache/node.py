@@ -100,12 +100,16 @@ class Node(NodeBase):
         self.users.set_user(b"default", [b"resetpass", b">" + password if password else b"nopass"])
 
     def _apply_maxmemory(self) -> None:
-        maximum, keyspace, memory = self.settings.get_int("maxmemory"), self.keyspace, self._memory
-        policy, samples = self.settings.get_text("maxmemory-policy"), self.settings.get_int("maxmemory-samples")
+        maximum = self.settings.get_int("maxmemory")
+        keyspace = self.keyspace
+        memory = self._memory
+        policy = self.settings.get_text("maxmemory-policy")
+        samples = self.settings.get_int("maxmemory-samples")
         if memory is None or memory.policy != policy or not maximum:
             memory = self._memory = keyspace.memory = MemoryLimiter(keyspace, policy, self.random) if maximum else None
         if memory is not None:
-            memory.maximum, memory.samples = maximum, samples
+            memory.maximum = maximum
+            memory.samples = samples
         keyspace.on_access = memory.on_access if memory is not None else None
         self._resume_active_expiry()
 
@@ -164,7 +168,8 @@ class Node(NodeBase):
 
     def execute(self, session: Session, command: Command, argv: Argv) -> "Reply | BlockOnKeys":
         reply = self._execute_timed(session, command, self.keyspace.statistics.usages[command.name], argv)
-        missed, listener = self.keyspace.missed_keys, self.keyspace.listener
+        missed = self.keyspace.missed_keys
+        listener = self.keyspace.listener
         if missed and listener is not None:
             self.keyspace.missed_keys = []
             for database, key in missed if "readonly" in command.flags else ():
@@ -199,7 +204,8 @@ class Node(NodeBase):
         return reply
 
     def _record_slow_command(self, session: Session, command: Command, argv: Argv, took_us: float) -> None:
-        now_s, settings = self.keyspace.now_s, self.settings
+        now_s = self.keyspace.now_s
+        settings = self.settings
         if 0 <= settings.get_int("slowlog-log-slower-than") <= took_us and "skip_slowlog" not in command.flags:
             self.slow_log.add(now_s, took_us, redact_secrets(command, argv), session.address, session.name)
             self.slow_log.trim(settings.get_int("slowlog-max-len"))
@@ -210,7 +216,9 @@ class Node(NodeBase):
             self.spikes.add(event, self.keyspace.now_s, int(took_ms))
 
     def finish_async_command(self, session: Session, argv: Argv, reply: Reply, took_s: float) -> None:
-        command, took_us, waiting = lookup_command(argv), took_s * 1e6, self.waiting.get(session.id)
+        command = lookup_command(argv)
+        took_us = took_s * 1e6
+        waiting = self.waiting.get(session.id)
         assert command is not None
         usage = self.keyspace.statistics.usages[command.name]
         usage.calls += 1
@@ -278,7 +286,10 @@ class Node(NodeBase):
         if not command.has_effects:
             reply = command.run(session, argv)
         else:
-            changes, hits, misses, number = keyspace.changes, keyspace.hits, keyspace.misses, session.database.number
+            changes = keyspace.changes
+            hits = keyspace.hits
+            misses = keyspace.misses
+            number = session.database.number
             if keyspace.served_shards is not None and not all(
                 keyspace.is_key_writable(session.database, key) for key in command.keys_of(argv)
             ):
@@ -297,7 +308,8 @@ class Node(NodeBase):
             except Exception:
                 self.on_partial_failure()
                 raise
-            keyspace.hits, keyspace.misses = hits, misses
+            keyspace.hits = hits
+            keyspace.misses = misses
             if keyspace.changes != changes:
                 keyspace.statistics.writes += 1
                 if keyspace.effects is not None:
@@ -316,8 +328,10 @@ class Node(NodeBase):
                 raise OutOfMemory
         if memory.is_measuring:
             return command.run(session, argv)  # The enclosing script or transaction measures its keys.
-        changes, keys = self.keyspace.changes, command.keys_of(argv)
-        before, memory.is_measuring = memory.size_of_keys(keys), True
+        changes = self.keyspace.changes
+        keys = command.keys_of(argv)
+        before = memory.size_of_keys(keys)
+        memory.is_measuring = True
         try:
             return command.run(session, argv)
         finally:
@@ -403,7 +417,8 @@ class Node(NodeBase):
 
     def _serve_blocked_clients(self) -> None:
         """Retries the commands blocked on changed keys, including keys that the retries change."""
-        ready, tracker = self.keyspace.ready, self.tracker
+        ready = self.keyspace.ready
+        tracker = self.tracker
         actor = tracker.current_client
         while ready:
             db_key = next(iter(ready))
@@ -411,7 +426,8 @@ class Node(NodeBase):
             if not self.guard.are_pops_suspended:
                 for waiting, reply in self._blocked.retry_for_key(db_key, self._retry):
                     self._unblock_with_reply(waiting, reply)
-        tracker.current_client, tracker.waiter = actor, None
+        tracker.current_client = actor
+        tracker.waiter = None
 
     def _retry(self, waiting: WaitingCommand) -> "Reply | BlockOnKeys":
         self.tracker.current_client = self.tracker.waiter = waiting.session

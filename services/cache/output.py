@@ -95,7 +95,8 @@ class OutputBuffer:
         for part in parts:
             if chunk and size + len(part) > CHUNK_BYTES:
                 self.send(b"".join(chunk))  # Joining a single part returns that part itself.
-                chunk, size = [], 0
+                chunk = []
+                size = 0
             chunk.append(part)
             size += len(part)
         if chunk:

@@ -68,6 +68,7 @@ def _literal_parts(pattern: bytes) -> tuple[tuple[int, int, int], bytes, bytes]:
     first, *others = _SPECIAL.split(pattern)
     if b"[" in pattern:  # The later parts may be inside a character class.
         others = []
-    prefix, suffix = first[:LITERAL_BYTES_MAX], others[-1][-LITERAL_BYTES_MAX:] if others else b""
+    prefix = first[:LITERAL_BYTES_MAX]
+    suffix = others[-1][-LITERAL_BYTES_MAX:] if others else b""
     infix = max(others[:-1], key=len, default=b"")[:LITERAL_BYTES_MAX]
     return (len(prefix), len(suffix), len(infix)), prefix + suffix, infix

@@ -68,10 +68,14 @@ class Sentinel(Node):
 
     def publish_changes(self) -> None:
         """Publishes the events for a new master, or for a master that has gone down or come back."""
-        before, now, publish = self._master, self._master_endpoint(), self.channels.publish
+        before = self._master
+        now = self._master_endpoint()
+        publish = self.channels.publish
         if now is None:
             return
-        was_down, self._is_down, self._master = self._is_down, not self._topology.has_primary(), now
+        was_down = self._is_down
+        self._is_down = not self._topology.has_primary()
+        self._master = now
         if before is None:
             return
         master = b"%b %b %d" % (self._name, now.host, now.port)
@@ -89,7 +93,8 @@ class Sentinel(Node):
         return self._topology.endpoint(self._topology.primary_id, "redis")
 
     def admits(self, session: Session, argv: Argv) -> bool:
-        name, user = argv[0].lower(), session.user
+        name = argv[0].lower()
+        user = session.user
         if name in _COMMON:
             return super().admits(session, argv)
         if user is None or (user.is_shared and not self.guard.is_permitted(session, [b"INFO"])):
@@ -137,7 +142,8 @@ class Sentinel(Node):
             self.requests.report_outcome([b"INFO"])
         texts = [rewrite_server_mode(super().run_locally(session, [b"INFO", *known]), b"sentinel")] if known else []
         if b"sentinel" in wanted:
-            master, sentinels = self._master_endpoint(), self._topology.endpoints_except(0, "sentinel")
+            master = self._master_endpoint()
+            sentinels = self._topology.endpoints_except(0, "sentinel")
             state = b"ok" if self._topology.has_primary() else b"odown"
             address = b"%b:%d" % (master.host, master.port) if master is not None else b":0"
             texts.append(
@@ -200,7 +206,8 @@ class Sentinel(Node):
         return self._topology.endpoints_except(self._topology.primary_id, "redis")
 
     def _describe_master(self) -> dict[bytes, Reply] | None:
-        endpoint, topology = self._master_endpoint(), self._topology
+        endpoint = self._master_endpoint()
+        topology = self._topology
         if endpoint is None:
             return None
         sentinels = topology.endpoints_except(0, "sentinel")

@@ -90,7 +90,8 @@ class OutputLimit(NamedTuple):
 @lru_cache(4)
 def parse_output_limits(text: bytes) -> Mapping[bytes, OutputLimit]:
     """Parses a `client-output-buffer-limit` into limits by client class. Raises CommandError."""
-    argv, limits = text.lower().split(), {}
+    argv = text.lower().split()
+    limits = {}
     if len(argv) % 4:
         raise CommandError("Wrong number of arguments in buffer limit configuration.")
     for name, hard, soft, seconds in zip(*[iter(argv)] * 4, strict=True):

@@ -53,7 +53,8 @@ class SlowPath:
 
     def run(self, session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         """Runs a command, or queues it inside a MULTI transaction. Raises CommandError."""
-        replies_to_skip, tracker = session.replies_to_skip, self._node.tracker
+        replies_to_skip = session.replies_to_skip
+        tracker = self._node.tracker
         if replies_to_skip > 0:
             session.replies_to_skip = 0
             session.refresh_fast_path()
@@ -146,7 +147,8 @@ class SlowPath:
 
     def _execute_without_access(self, session: Session, command: Command, argv: Argv) -> "Reply | BlockOnKeys":
         """Runs a command for CLIENT NO-TOUCH. It keeps the idle times and, for a read, the order of eviction."""
-        database, keyspace = session.database, session.keyspace
+        database = session.database
+        keyspace = session.keyspace
         used_ms = {slot: database.used_ms[slot] for slot in map(slot_of, command.keys_of(argv))}
         on_access = keyspace.on_access
         if is_read := "readonly" in command.flags and command.group != "scripting":
@@ -228,7 +230,8 @@ class SlowPath:
         node.keyspace.statistics.denied[reason] += 1
         limit = node.settings.get_int("acllog-max-len")
         if limit:
-            now_ms, client = node.keyspace.now_ms, format_client_info(node.sessions.get(session.id, session)).rstrip()
+            now_ms = node.keyspace.now_ms
+            client = format_client_info(node.sessions.get(session.id, session)).rstrip()
             node.users.log_denial(AclLogEntry(0, reason, context, what, user, client, now_ms, now_ms), limit)
 
     def _feed_monitors(self, session: Session, command: Command, argv: Argv) -> None:
@@ -314,7 +317,8 @@ def _escape_argument(arg: bytes) -> bytes:
 
 def unknown_command_message(argv: Argv) -> str:
     """Returns the error message for an unknown command."""
-    shown, length = [], 0
+    shown = []
+    length = 0
     for arg in argv[1:]:
         if length >= SHOWN_ARGUMENTS_BYTES_MAX:
             break

@@ -6,9 +6,11 @@ from dataclasses import dataclass, field
 
 from services.cache.reply import CommandError
 
-SLOWLOG_ARGUMENTS_MAX, SLOWLOG_ARGUMENT_BYTES_MAX = 32, 128
+SLOWLOG_ARGUMENTS_MAX = 32
+SLOWLOG_ARGUMENT_BYTES_MAX = 128
 """The maximum number of arguments, and of bytes per argument, that a slow log entry keeps."""
-RATE_SAMPLES, SAMPLE_INTERVAL_S_MIN = 2, 0.9
+RATE_SAMPLES = 2
+SAMPLE_INTERVAL_S_MIN = 0.9
 """The number of samples kept to compute a rate, and the minimum interval between them in seconds."""
 SPIKES_MAX = 160
 

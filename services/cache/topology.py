@@ -116,7 +116,8 @@ class Topology:
 
     def endpoint(self, member: int, protocol: str) -> NodeEndpoint | None:
         """Returns a member's endpoint for a protocol, or None if it has not announced one."""
-        address, known = self.address(member, protocol), self._identity.member_by_id(member)
+        address = self.address(member, protocol)
+        known = self._identity.member_by_id(member)
         if not address or known is None:
             return None
         host, port = split_address(address)

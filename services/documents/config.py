@@ -55,5 +55,6 @@ class DocumentsConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True,
     @property
     def endpoints(self) -> dict[str, str]:
         address = self.documents.advertise or self.documents.listen
-        host, port = address.rpartition(":")[0], self.documents.dynamodb_listen.rpartition(":")[2]
+        host = address.rpartition(":")[0]
+        port = self.documents.dynamodb_listen.rpartition(":")[2]
         return {"documents": address, "dynamodb": f"{self.http_scheme}{host}:{port}"}

@@ -65,7 +65,8 @@ class DocumentsService(PlacedService[DocumentsConfig]):
 
     async def open(self) -> None:
         await super().open()
-        process, section = self.process, self.config.documents
+        process = self.process
+        section = self.config.documents
         catalog = await self.replicate(CATALOG_GROUP, Catalog())
         assert isinstance(catalog, LocalReplicatedState), "every member has a replica"
         policy = SplitPolicy(
@@ -118,7 +119,8 @@ class DocumentsService(PlacedService[DocumentsConfig]):
     def start_tasks(self, scope: TaskScope) -> None:
         super().start_tasks(scope)
         store = self.store
-        batcher, coordinator = WriteBatcher(store, scope), Coordinator(store, scope)
+        batcher = WriteBatcher(store, scope)
+        coordinator = Coordinator(store, scope)
         executor = ConsistentItemExecutor if self.process.dev.consistent_reads else ItemExecutor
         self._api.items = executor(store, batcher, coordinator)
         self._has_started.set()

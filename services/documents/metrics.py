@@ -76,7 +76,8 @@ class ShardCollector(Collector):
         locks = gauge("shard_locks", "Items in a shard that transactions have locked.")
         backlog = gauge("shard_index_lag_entries", "Log entries since a shard's oldest undelivered index change.")
         for shard in self._shards.shards:
-            labels, state = [str(shard.group)], shard.state
+            labels = [str(shard.group)]
+            state = shard.state
             size.add_metric(labels, self._shards.statistics(shard).size_bytes)
             locks.add_metric(labels, len(state.locks))
             backlog.add_metric(labels, ReadProgress().answer(state).index_lag)

@@ -111,7 +111,8 @@ def _make_chain(
 
     Each stage costs time, so it is added only if the route configures it.
     """
-    clock, random = context.clock, context.random
+    clock = context.clock
+    random = context.random
     filters: list[Filter] = []
     if route.cors is not None:
         # First: pages can read rejections only with CORS headers, and preflights carry no credentials.

@@ -134,10 +134,8 @@ class _CompressingSink(Responder):
     def begin_response(self, head: ResponseHead, data: bytes = b"") -> None:
         if head.status == 304:
             # A 304 may validate a response that was compressed here, so it must carry the same weak ETag.
-            told, weak = (
-                selecting_header_values((b"if-none-match",), self._exchange.lines)[0] or b"",
-                _weak_etag_header(head),
-            )
+            told = selecting_header_values((b"if-none-match",), self._exchange.lines)[0] or b""
+            weak = _weak_etag_header(head)
             if weak and weak[0][1] in told and self._choose_encoding():
                 head = head.with_changes(remove={*_BODY_DEPENDENT_HEADERS, b"etag"}, add=weak)
             self._reply.begin_response(head.with_changes(add=_vary_header(head)), data)

@@ -38,7 +38,8 @@ class FixedResponseHandler:
     """A `Handler` that returns a fixed response."""
 
     def __init__(self, options: FixedResponseOptions) -> None:
-        self._status, self._text = options.status, TextTemplate(options.text.encode())
+        self._status = options.status
+        self._text = TextTemplate(options.text.encode())
         self._headers = [(name, TextTemplate(value.encode("latin-1"))) for name, value in options.headers.items()]
         self._location = TextTemplate(options.location.encode("latin-1"))
 

@@ -61,7 +61,8 @@ class JsonTranscoder:
         if (exchange.header(b"content-type") or b"").startswith(CONTENT_TYPE):
             self._upstream.handle(exchange)
             return
-        path, method = exchange.upstream_target.partition(b"?")[0].decode("latin-1"), exchange.method.decode("latin-1")
+        path = exchange.upstream_target.partition(b"?")[0].decode("latin-1")
+        method = exchange.method.decode("latin-1")
         found = self._apis.routes.find(method, path)
         if found is not None:
             TranscodedCall(self._apis, self._upstream, exchange, found).on_request_body(exchange)
@@ -78,7 +79,8 @@ class TranscodedCall(Responder, Downstream):
     def __init__(self, apis: JsonApis, upstream: Handler, exchange: Exchange, found: RouteMatch) -> None:
         client = exchange.client
         self.proxy = client.proxy
-        self.host, self.is_trusted = client.host, client.is_trusted
+        self.host = client.host
+        self.is_trusted = client.is_trusted
         self.is_congested = client.is_congested
         self._apis = apis
         self._upstream = upstream
@@ -146,7 +148,8 @@ class TranscodedCall(Responder, Downstream):
             reading.add_done_callback(lambda done: self._send_grpc_request(done.result))
 
     def _send_grpc_request(self, read: Callable[[], list[bytes]]) -> None:
-        exchange, binding = self._exchange, self._found.binding
+        exchange = self._exchange
+        binding = self._found.binding
         try:
             messages = read()
         except DecodeError as error:
@@ -155,7 +158,8 @@ class TranscodedCall(Responder, Downstream):
         if exchange.is_disconnected or self._is_over:
             return
         call = self._call = ExchangeCopy(exchange, self)
-        call.method, call.upstream_target = b"POST", binding.path.encode()
+        call.upstream_target = binding.path.encode()
+        call.method = b"POST"
         call.head = _grpc_request_head(exchange.head)
         for name in _FRAMING:
             call.set_header(name, None)
@@ -171,7 +175,8 @@ class TranscodedCall(Responder, Downstream):
         assert call is not None, "there is no reply before the call"
         call.status = head.status
         self._exchange.copy_result_of(call)
-        self._head, self._status = head.fields, head.status
+        self._head = head.fields
+        self._status = head.status
         if data:
             self.write(data)
 

@@ -168,13 +168,15 @@ class GatewayService(Service[GatewayConfig]):
         return membership is not None and (not membership.has_joined or membership.knows_service(service))
 
     def _create_quota_exchange(self, limiters: LimiterRegistry) -> QuotaExchange:
-        process, runtime = self.process, self.process.runtime
+        process = self.process
+        runtime = self.process.runtime
         peers = KvPeerSource(self.config.gateway.kv_peers, net=process.inner_net, random=runtime.random)
         kv = KvClient(peers, net=process.inner_net, random=runtime.random, clock=runtime.clock, within_s=KV_S_MAX)
         return QuotaExchange(kv, limiters, runtime.clock)
 
     def _create_upstream(self, name: str, spec: UpstreamSpec, files: UpstreamFiles) -> Upstream:
-        process, runtime = self.process, self.process.runtime
+        process = self.process
+        runtime = self.process.runtime
         if files.fault is not None:
             return Upstream(name, spec, StaticSource(()), runtime.net, runtime.random)
         if spec.addresses:

@@ -18,7 +18,8 @@ class PathRewriteFilter(Filter):
         # Browsers accept `__Host-` cookies only with the path `/`.
         kept = b"|".join((b"__Host-", *(re.escape(name).encode() + b"=" for name in own_cookies)))
         self._cookie = re.compile(rb"(?im)^(set-cookie:[ \t]*+(?!%b)[^\r\n]*?;[ \t]*path=)(/[^;\r\n]*)" % kept)
-        self._outside, self._inside = path[:-2].encode(), rewrite[:-2].encode()
+        self._outside = path[:-2].encode()
+        self._inside = rewrite[:-2].encode()
         # An absolute path, optionally with a host. Relative references need no rewriting.
         self._location = re.compile(
             rb"(?:((?i:https?))://([^/?#]+)|(?=/(?!/)))%b((?:[/?#].*)?)" % re.escape(self._inside)

@@ -88,7 +88,9 @@ class RouteReloader:
     async def set_route_tags(self, by_service: Mapping[str, Sequence[str]], shared_names: SharedNames) -> None:
         """Combines the route file in use with the route tags of the registry's services."""
         async with self._loading:
-            previous, fault, stamps = self.tags, self.fault, self._stamps
+            previous = self.tags
+            fault = self.fault
+            stamps = self._stamps
             self.tags = replace(previous, by_service=by_service, shared_names=shared_names)
             try:
                 await self._load(self.in_use)
@@ -96,7 +98,8 @@ class RouteReloader:
                 self.tags = previous
                 _log.error("cannot use the routes from the registry's tags", extra={"reason": str(error)})
             if fault:
-                self.fault, self._stamps = fault, stamps
+                self.fault = fault
+                self._stamps = stamps
 
     async def close(self) -> None:
         for upstream in self.proxy.routing.upstreams.values():
@@ -121,11 +124,14 @@ class RouteReloader:
         upstreams: dict[str, Upstream] = {}
         files: dict[str, UpstreamFiles] = {}
         for name, spec in found.upstreams.items():
-            kept, needed = before.get(name), loaded.files[name]
+            kept = before.get(name)
+            needed = loaded.files[name]
             if kept is not None and (needed.fault is not None or (kept.spec, self._files[name]) == (spec, needed)):
-                upstreams[name], files[name] = kept, self._files[name]
+                upstreams[name] = kept
+                files[name] = self._files[name]
             else:
-                upstreams[name], files[name] = self.make(name, spec, needed), needed
+                upstreams[name] = self.make(name, spec, needed)
+                files[name] = needed
         apis = {name: each.apis for name, each in files.items() if each.apis is not None}
         chains = build_route_chains(found, upstreams, self.context, apis)
         table = await loop.run_in_executor(None, _build_route_table, chains, loaded.tiers)
@@ -137,7 +143,9 @@ class RouteReloader:
             table, chains, upstreams, token_parameter_pattern(found), loaded.has_defaults
         )
         self._files = files
-        self.in_use, self.fault, self.faults = text, "", loaded.upstream_errors
+        self.in_use = text
+        self.fault = ""
+        self.faults = loaded.upstream_errors
         for each in sorted({*loaded.rejected_tags} - {*self.rejected_tags}):
             _log.warning("rejected a route tag", extra={"application": each.service, "reason": str(each)})
         self.rejected_tags = loaded.rejected_tags

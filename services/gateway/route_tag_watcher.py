@@ -57,7 +57,8 @@ class RouteTagWatcher:
     async def _watch_node(self, address: str) -> None:
         """Watches route tags on one registry node and applies them. Returns when that node's data becomes stale."""
         async with create_channel(address, net=self._net, random=self._random) as channel:
-            stub, index = RegistryStub(channel), 0
+            stub = RegistryStub(channel)
+            index = 0
             while True:
                 request = pb.ListServicesRequest(block=pb.Block(index=index, wait_ms_max=int(BLOCK_S * 1000)))
                 response = await stub.ListServices(request, timeout=RESPONSE_S_MAX + (BLOCK_S if index else 0))

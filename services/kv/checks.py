@@ -70,7 +70,8 @@ def check_txn(request: pb.TxnRequest, operations_max: int) -> Steps[TxnSummary]:
 
     `operations_max` limits the comparisons and each branch. A nested transaction may use what its parent leaves.
     """
-    summary, effort = TxnSummary(), WorkBudget()
+    summary = TxnSummary()
+    effort = WorkBudget()
     yield from _check_operations(request, operations_max, summary, effort)
     if summary.may_write_twice and summary.has_put:  # Deletes may overlap each other.
         yield from _check_duplicate_writes(request.success, effort)
@@ -81,7 +82,9 @@ def check_txn(request: pb.TxnRequest, operations_max: int) -> Steps[TxnSummary]:
 def _check_operations(
     request: pb.TxnRequest, operations_max: int, summary: TxnSummary, effort: WorkBudget
 ) -> Steps[None]:
-    compares, success, failure = request.compare, request.success, request.failure
+    compares = request.compare
+    success = request.success
+    failure = request.failure
     operations = max(len(compares), len(success), len(failure))
     if operations > operations_max:
         raise errors.RequestRejected(errors.TOO_MANY_OPERATIONS)

@@ -79,7 +79,8 @@ class EtcdFaultSupport(GrpcFaultSupport):
         return (kind == COMPACTED) == isinstance(message, pb.WatchRequest)
 
     def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
-        name, message = request.operation.name, cast(GrpcRequest, request).subject
+        name = request.operation.name
+        message = cast(GrpcRequest, request).subject
         if name in _HANDSHAKES_AND_HEARTBEATS:
             return False
         if name in _STREAMS:
@@ -126,7 +127,8 @@ class EtcdFaultSupport(GrpcFaultSupport):
 
     def _stale_revision(self, request: pb.RangeRequest) -> int | None:
         """Returns the revision before the last change of a range, or None if the history has no such revision."""
-        store, (low, high) = self._calls.machine.store, key_range(request.key, request.range_end)
+        store = self._calls.machine.store
+        low, high = key_range(request.key, request.range_end)
         histories = chain.from_iterable(
             islice(keys.items(low, high), STALE_KEYS_MAX) for keys in (store.live, store.dead)
         )

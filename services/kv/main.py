@@ -82,7 +82,9 @@ class KvService(ReplicatedService[KvConfig]):
 
     async def open(self) -> None:
         await super().open()
-        kv, host, process = self.config.kv, self.host, self.process
+        kv = self.config.kv
+        host = self.host
+        process = self.process
         runtime = process.runtime
         is_first_start = not host.raft.has_recovered_group(UserKeysRaftGroup.group_id)
         durable = await open_state(
@@ -111,7 +113,8 @@ class KvService(ReplicatedService[KvConfig]):
         _colocate_leaders(replica, system_replica)
         system.add_client_servicers(self.internal_port.server)
         add_lessor_servicer(self.internal_port.server, [node, system])
-        calls, replicas = node.calls, host.replicas
+        calls = node.calls
+        replicas = host.replicas
         calls.full_members = self.full_disks.members
         calls.disk_full_reason = lambda: self.full_disks.reject_reason
         calls.reachable_members = self.retention_clock.responsive_members
@@ -165,7 +168,8 @@ class KvService(ReplicatedService[KvConfig]):
 
         while self.config.kv.engine == "auto" and isinstance(source := machine.backend, LoggedState):
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
-            size, members = source.engine.size_bytes, self.identity.members
+            size = source.engine.size_bytes
+            members = self.identity.members
             # Stagger the limit by member, so that members relocate one at a time.
             before = sum(member.id < self.identity.member.id for member in members)
             limit = MEMORY_BYTES_MAX * (1 + before / len(members))
@@ -241,7 +245,8 @@ class KvService(ReplicatedService[KvConfig]):
 
     def _open_client_port(self, node: UserKeysRaftGroup) -> None:
         """Adds the client port: gRPC, and HTTP/1.1 for the JSON gateway and etcd's HTTP endpoints."""
-        kv, process = self.config.kv, self.process
+        kv = self.config.kv
+        process = self.process
         request_bytes_max = kv.request_bytes_max + GRPC_OVERHEAD_BYTES
         process.pipeline.protocol("etcd").fault_support = EtcdFaultSupport(node.calls)
         rpcs = GatewayServer(process.grpc_interceptor.metrics)

@@ -36,7 +36,8 @@ def merge_published_attributes(member: MemberAttributes, table: MemberTable) -> 
     if known is not None:
         member.ClearField("peer_urls")
         member.peer_urls.extend(known.peer_urls)
-        member.was_learner, member.is_removed = known.was_learner, known.is_removed
+        member.was_learner = known.was_learner
+        member.is_removed = known.is_removed
     return member
 
 

@@ -42,7 +42,9 @@ class KvMetrics:
             self._leader_changes += 1
 
     def collect(self) -> Iterator[Metric]:
-        store, hub, status = self._node.machine.store, self._node.hub, self._node.replica.status
+        store = self._node.machine.store
+        hub = self._node.hub
+        status = self._node.replica.status
         leadership = self._node.replica.leadership
         gauges: tuple[tuple[str, str, float], ...] = (
             ("etcd_server_has_leader", "Whether a leader is known.", leadership.leader != 0),

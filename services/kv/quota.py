@@ -30,7 +30,8 @@ class Quota:
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
 
     def update_quota_status(self) -> None:
-        store, was_over = self._store(), bool(self.exceeded_reason)
+        store = self._store()
+        was_over = bool(self.exceeded_reason)
         # Check the total size first: it bounds the bytes in use, which some engines compute slowly.
         is_over = 0 < self._bytes_max <= store.engine.size_bytes and self._bytes_max <= store.used_bytes
         self.exceeded_reason = (

@@ -18,7 +18,8 @@ from services.kv import commands
 from services.kv.mvcc.store import FIRST_REVISION
 from services.kv.node import RETRY_S, KvGroup
 
-FIRST, END = b"/orrery/registry/", b"/orrery/registry0"
+FIRST = b"/orrery/registry/"
+END = b"/orrery/registry0"
 REGISTRY_PROCESS_RANGE = b"/orrery/registry/v1/processes/", b"/orrery/registry/v1/processes0"
 """The key range in which each live registry process has a record, attached to its lease."""
 DONE = b"/orrery/moved"

@@ -10,7 +10,8 @@ from services.kv.mvcc.responses import Steps, WorkBudget
 
 def check_writable(keys: Iterable[bytes], writable: WritableKeys) -> Steps[None]:
     """Raises RequestRejected unless all keys are writable."""
-    is_allowed, is_denied = _membership_test(writable.allowed), _membership_test(writable.denied)
+    is_allowed = _membership_test(writable.allowed)
+    is_denied = _membership_test(writable.denied)
     effort = WorkBudget()
     for key in keys:
         if not is_allowed(key) or is_denied(key):
@@ -20,7 +21,8 @@ def check_writable(keys: Iterable[bytes], writable: WritableKeys) -> Steps[None]
 
 
 def _membership_test(ranges: Sequence[WritableKeys.Range]) -> Callable[[bytes], bool]:
-    starts, ends = [each.start for each in ranges], [each.end for each in ranges]
+    starts = [each.start for each in ranges]
+    ends = [each.end for each in ranges]
 
     def contains(key: bytes) -> bool:
         at = bisect_right(starts, key) - 1

@@ -111,8 +111,10 @@ class SessionEntry:
                 StatusCode.FAILED_PRECONDITION,
                 f"this session is already queued for that lock as {found}, so it cannot also queue as {self.mode}",
             )
-        self.record, self.value = record, pair.value
-        self.create_revision, self.mod_revision = pair.create_revision, pair.mod_revision
+        self.record = record
+        self.value = pair.value
+        self.create_revision = pair.create_revision
+        self.mod_revision = pair.mod_revision
         if self.state == "absent":
             self.state = "waiting"
 
@@ -186,7 +188,9 @@ class SessionEntry:
     def reset(self) -> None:
         """Resets this lock queue entry after its kv key was removed, so that it can create a new key."""
         self.unsubscribe()
-        self.state, self.record, self.value = "absent", None, b""
+        self.state = "absent"
+        self.record = None
+        self.value = b""
         self.create_revision = self.mod_revision = self.oldest_token = 0
 
     def mark_removed(self) -> None:

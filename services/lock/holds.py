@@ -265,7 +265,9 @@ class SessionLocks:
 
     async def _create_entry(self, own: SessionEntry, request: Acquire, *, is_try: bool) -> EnqueueResult:
         """Creates the session's key in the lock queue, or returns the existing one."""
-        store, name, key = self.context.store, request.name, own.key
+        store = self.context.store
+        name = request.name
+        key = own.key
         if request.held_token:
             enqueued = await store.find(name, key)
             record = decode_entry(enqueued.pair.value) if enqueued is not None else None
@@ -351,7 +353,8 @@ class SessionLocks:
             wanted = value()
             changed = await self.context.store.compare_and_swap(own.key, own.lease, wanted, own.mod_revision)
             if isinstance(changed, CasSuccess):
-                own.mod_revision, own.value = changed.mod_revision, wanted
+                own.mod_revision = changed.mod_revision
+                own.value = wanted
                 own.record = decode_entry(wanted)
                 return
             self._reload_after_conflict(own, changed)

@@ -47,8 +47,11 @@ class LockService(Service[LockConfig]):
 
     def __init__(self, process: Process, config: LockConfig) -> None:
         super().__init__(process, config)
-        lock, runtime = config.lock, process.runtime
-        net, random, clock = process.cluster_net, runtime.random, runtime.clock
+        lock = config.lock
+        runtime = process.runtime
+        net = process.cluster_net
+        random = runtime.random
+        clock = runtime.clock
         # Later kv members are discovered through the registry, and the registry through membership.
         registries = process.presence.registry_addresses if config.membership.listen else None
         members = service_source(

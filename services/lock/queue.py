@@ -46,7 +46,8 @@ class QueueEntry(msgspec.Struct, frozen=True):
 def iter_holders(entries: Iterable[QueueEntry]) -> Iterator[QueueEntry]:
     """Yields the entries that hold the lock, given all entries in queue order. O(holders)."""
     mode: Mode | None = None
-    limit, used = PERMITS_MAX, 0
+    limit = PERMITS_MAX
+    used = 0
     for entry in entries:
         if mode is None:
             mode = entry.mode

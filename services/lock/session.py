@@ -371,12 +371,14 @@ class Session:
 
     async def _report_loss_with_cause(self, own: SessionEntry, holds: list[int]) -> None:
         """Notifies the client of a lost lock, with the cause if it can be found quickly."""
-        reason, detail = pb.LOSS_REASON_KEY_REMOVED, "another client removed the key"
+        reason = pb.LOSS_REASON_KEY_REMOVED
+        detail = "another client removed the key"
         try:
             async with asyncio.timeout(LOSS_LOOKUP_TIMEOUT_S):
                 forced = await self._find_forced_release(own)
                 if forced:
-                    reason, detail = pb.LOSS_REASON_FORCED, forced
+                    reason = pb.LOSS_REASON_FORCED
+                    detail = forced
                 elif (await self._kv.time_to_live(self.terms.version.lease)).TTL < 0:
                     self._notify_lost(own, holds, pb.LOSS_REASON_SESSION_EXPIRED, "the session's lease has ended")
                     self._end_lost_session("the session's lease has ended")

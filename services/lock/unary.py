@@ -30,14 +30,17 @@ async def acquire(
     """Acquires a lock through an internal session stream that ends with the grant. Raises LockRequestError or
     KvError.
     """
-    opened, granted, revoke_s_max = pb.Opened(), False, None
+    opened = pb.Opened()
+    granted = False
+    revoke_s_max = None
     try:
         async with aclosing(serve(_acquire_to_session_requests(request))) as answers:
             async for answer in answers:
                 if answer.HasField("opened"):
                     opened = answer.opened
                 elif answer.HasField("granted"):
-                    granted, grant = True, answer.granted
+                    granted = True
+                    grant = answer.granted
                     return pb.AcquireResponse(
                         session_id=opened.session_id,
                         ttl_s=opened.ttl_s,

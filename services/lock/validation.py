@@ -38,7 +38,8 @@ def parse_acquire(request: Acquire, owner: str) -> EntryRecord | None:
     if mode == "exclusive" or mode == "shared":
         return EntryRecord(mode, (), owner)
     if mode == "semaphore":
-        permits, limit = request.semaphore.permits or 1, request.semaphore.limit
+        permits = request.semaphore.permits or 1
+        limit = request.semaphore.limit
         if not 1 <= limit <= PERMITS_MAX:
             raise invalid_argument(f"the semaphore's limit is {limit}; it must be from 1 to {PERMITS_MAX}")
         if permits > limit:

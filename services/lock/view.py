@@ -192,7 +192,9 @@ class LockQueueCache:
             if with_modes or not self._has_shared_mode_waiter():
                 break
         self._reader = None
-        self._queue, self._revision, self._has_modes = LockQueue(found.entries), found.revision, with_modes
+        self._queue = LockQueue(found.entries)
+        self._revision = found.revision
+        self._has_modes = with_modes
         prefix = queue_prefix(self._lock)
         self._watch = self._kv.watch(prefix, prefix_end(prefix), self._revision + 1, self)
         for listener in tuple(self._listeners.values()):

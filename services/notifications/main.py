@@ -30,7 +30,8 @@ from services.notifications.sns.state import SnsState
 from services.notifications.sns.store import TopicStore
 from storage.lsm.options import LsmOptions
 
-SNS_GROUP, INBOX_GROUP = 1, 2
+SNS_GROUP = 1
+INBOX_GROUP = 2
 """A backup reads the groups in this order, so a message that has left the first is in the second."""
 AWS_LIMITS = HttpLimits(body_bytes_max=BODY_BYTES_MAX, idle_s_max=300.0)
 ENGINE_OPTIONS = LsmOptions(memtable_bytes_max=4 << 20, block_cache_bytes=8 << 20, row_cache_bytes=1 << 20)
@@ -44,7 +45,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
 
     def __init__(self, process: Process, config: NotificationsConfig) -> None:
         super().__init__(process, config, ENGINE_OPTIONS)
-        section, options = config.notifications, RpcOptions(message_bytes_max=REQUEST_BYTES_MAX)
+        section = config.notifications
+        options = RpcOptions(message_bytes_max=REQUEST_BYTES_MAX)
         self._port = process.grpc_port(section.listen, [notifications_pb2.DESCRIPTOR], options=options)
         self.mail = MailService(self, config.mail, section.smtp_listen, section.mail_listen)
         denied = [*map(ip_network, section.networks_denied)]
@@ -63,7 +65,8 @@ class NotificationsService(ShardedService[NotificationsConfig]):
 
     async def open(self) -> None:
         await super().open()
-        process, runtime = self.process, self.process.runtime
+        process = self.process
+        runtime = self.process.runtime
         self.topics = await self.replicate_shards(SNS_GROUP, "sns", SnsState)
         await self.mail.open(INBOX_GROUP)
         (shard,) = self.topics.shards
@@ -112,5 +115,6 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         return self._ses(http) if api == "ses" or http.target.startswith(V2_PREFIX) else self._sns(http)
 
     async def _dispatch(self, _: Shard[SnsState]) -> None:
-        url, repeat_delivery = self.config.notifications.public_url.rstrip("/"), self._sns.faults.repeat_delivery
+        url = self.config.notifications.public_url.rstrip("/")
+        repeat_delivery = self._sns.faults.repeat_delivery
         await Dispatcher(self.store, self._sender, url, self._results, repeat_delivery).run()

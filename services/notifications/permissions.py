@@ -2,7 +2,8 @@
 
 from cluster.pipeline.permissions import READ, WRITE, Permission
 
-TOPIC, INBOX = "sns", "inbox"
+TOPIC = "sns"
+INBOX = "inbox"
 PERMISSIONS: dict[str, Permission] = {
     "Notifications/ListTopics": READ.on(lambda _: None, TOPIC),
     "Notifications/GetTopic": READ.on("name", TOPIC),

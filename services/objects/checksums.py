@@ -74,7 +74,8 @@ def combine_part_checksums(algorithm: str, parts: Sequence[tuple[str, int]], *, 
         digest = DIGESTS[algorithm]()
         digest.update(b"".join(values))
         return Checksum(algorithm, f"{b64encode(digest.digest()).decode()}-{len(parts)}", True)
-    combine, whole = _COMBINED[algorithm], 0
+    combine = _COMBINED[algorithm]
+    whole = 0
     for value, (_, size) in zip(values, parts, strict=True):
         whole = combine(whole, int.from_bytes(value, "big"), size)
     return Checksum(algorithm, b64encode(whole.to_bytes(SIZES[algorithm], "big")).decode())

@@ -124,5 +124,6 @@ class ObjectsConfig(ReplicatedConfig, frozen=True, forbid_unknown_fields=True, k
     @property
     def endpoints(self) -> dict[str, str]:
         address = self.objects.advertise or self.objects.listen
-        host, port = address.rpartition(":")[0], self.objects.grpc_listen.rpartition(":")[2]
+        host = address.rpartition(":")[0]
+        port = self.objects.grpc_listen.rpartition(":")[2]
         return {"s3": f"{self.http_scheme}{address}", "grpc": f"{host}:{port}"}

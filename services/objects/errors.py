@@ -15,7 +15,9 @@ class ErrorCode(StrEnum):
     def __new__(cls, code: str, status: int = 0, message: str = "") -> Self:
         """Creates an enum member from an S3 error code, its HTTP status and its default message."""
         member = str.__new__(cls, code)
-        member._value_, member.status, member.message = code, status, message
+        member._value_ = code
+        member.status = status
+        member.message = message
         return member
 
     # fmt: off

@@ -76,7 +76,9 @@ class LifecycleExpirer:
     async def _expire_bucket(self, bucket: Bucket) -> None:
         now_ms = int(self._clock.wall_s() * 1000)
         expiry = LifecycleEvaluator(parse_lifecycle(bucket.settings[SETTING]), now_ms, int(self._day_s * 1000))
-        deleted, key, version_id = 0, "", -1
+        deleted = 0
+        key = ""
+        version_id = -1
         while True:
             began_s = self._clock.monotonic_s()
             query = ListVersions(bucket=bucket.name, after=key, after_version_id=version_id, limit=PAGE_ROWS)
@@ -95,7 +97,8 @@ class LifecycleExpirer:
             )
             if not page.next_key:
                 break
-            key, version_id = page.next_key, page.next_version_id
+            key = page.next_key
+            version_id = page.next_version_id
             # Use at most half of the time, so that clients are not starved.
             await asyncio.sleep(self._clock.monotonic_s() - began_s)
         aborted = await self._abort_expired_uploads(bucket, expiry, now_ms)
@@ -104,7 +107,9 @@ class LifecycleExpirer:
             _log.info("versions and uploads expired", extra=fields)
 
     async def _abort_expired_uploads(self, bucket: Bucket, expiry: LifecycleEvaluator, now_ms: int) -> int:
-        aborted, key, upload = 0, "", b""
+        aborted = 0
+        key = ""
+        upload = b""
         while True:
             query = ListUploads(bucket=bucket.name, after=key, after_upload=upload, limit=PAGE_ROWS)
             page = await self._metadata.query(query)
@@ -118,7 +123,8 @@ class LifecycleExpirer:
             )
             if not page.next_key:
                 return aborted
-            key, upload = page.next_key, page.next_upload
+            key = page.next_key
+            upload = page.next_upload
 
     async def _propose_all(self, commands: Sequence[Command[ResultT]]) -> int:
         """Applies the commands in concurrent batches. Returns the number that succeeded. Raises S3Error."""

@@ -7,7 +7,8 @@ from services.objects.access.conditions import NullCondition
 from services.objects.access.policy import Policy
 from services.objects.errors import ErrorCode, S3Error
 
-SERVICE, METHOD = "orrery.objects.v1.Features", "List"
+SERVICE = "orrery.objects.v1.Features"
+METHOD = "List"
 MULTIPART_CHECKSUMS = "multipart-checksums-2026"
 """The name of the feature that allows multipart uploads with a checksum in `checksums.ADDED_IN_2026`."""
 NOTIFICATIONS = "bucket-notifications"

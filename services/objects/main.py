@@ -154,7 +154,8 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         scope.spawn(self._bulk.run(), name="fragment server")
         spawn_job(scope, "drive discovery", partial(self._roster.run, self._metadata, self._drive_list_version))
         spawn_job(scope, "damage reports", partial(self._reports.run, self._metadata))
-        section, runtime = self.config.objects, self.process.runtime
+        section = self.config.objects
+        runtime = self.process.runtime
         scrubbers: list[Scrubber] = []
 
         def start_drive_tasks(drive: LocalDrive) -> None:
@@ -219,7 +220,9 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         return None if shard is None else shard.replica.status.applied_index
 
     def _start_repair_tasks(self, scrubbers: Sequence[Scrubber], scope: TaskScope) -> None:
-        section, clock, replicas = self.config.objects, self.process.runtime.clock, self.replicas
+        section = self.config.objects
+        clock = self.process.runtime.clock
+        replicas = self.replicas
         if replicas is None:
             RepairMetrics(self.process.metrics, None, [], scrubbers)
             return
@@ -267,7 +270,8 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         return metadata
 
     def _add_s3_port(self, metadata: Metadata) -> None:
-        section, runtime = self.config.objects, self.process.runtime
+        section = self.config.objects
+        runtime = self.process.runtime
         store = ObjectStore(
             metadata,
             self.data,

@@ -24,7 +24,8 @@ __all__ = [
 ]
 
 OFF_LOOP_BYTES = 64 << 10
-CACHED_BYTES_MAX, CACHE_ENTRY_BYTES = 64 << 20, 4096
+CACHED_BYTES_MAX = 64 << 20
+CACHE_ENTRY_BYTES = 4096
 """The memory for the documents and results that one parser caches. A result can be far larger than its document."""
 
 _T = TypeVar("_T")

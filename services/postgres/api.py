@@ -48,7 +48,8 @@ class PostgresApi(PostgresServicer):
     async def ListMembers(self, request: pb.ListMembersRequest, context: Any) -> pb.ListMembersResponse:  # noqa: N802
         response = pb.ListMembersResponse()
         for name in self._members:
-            role, lag = self._role_of(name), self._routing.lag_bytes.get(name)
+            role = self._role_of(name)
+            lag = self._routing.lag_bytes.get(name)
             response.members.add(name=name, role=role, state="running" if role else "unavailable", lag_bytes=lag)
         return response
 
@@ -66,7 +67,8 @@ class PostgresApi(PostgresServicer):
             await asyncio.sleep(SAMPLE_INTERVAL_S)
 
     def collect(self) -> Iterator[Metric]:
-        role, lag = self._role_of(self._node), self._routing.lag_bytes.get(self._node, 0)
+        role = self._role_of(self._node)
+        lag = self._routing.lag_bytes.get(self._node, 0)
         yield GaugeMetricFamily("orrery_postgres_up", "Whether the local server serves clients.", bool(role))
         yield GaugeMetricFamily(
             "orrery_postgres_primary", "Whether the local server is the primary.", role == "primary"

@@ -58,7 +58,8 @@ class PostgresService(Service[PostgresConfig]):
         spawn_job(scope, "statistics", self._api.sample_periodically)
 
     def checks(self) -> list[Check]:
-        reason, progress = self.server.unready_reason, self.instance.progress.text
+        reason = self.server.unready_reason
+        progress = self.instance.progress.text
         return [Check("server", not reason, f"{reason}; {progress}" if reason and progress else reason)]
 
     def role(self) -> tuple[str, str]:

@@ -24,7 +24,8 @@ from services.registry.write_plans import WritePlan
 if TYPE_CHECKING:
     from cluster.users.access import Principal
 
-SERVICE, NODE = "service", "node"
+SERVICE = "service"
+NODE = "node"
 
 
 def visible_catalogue(catalogue: MemoryCatalogue, principal: "Principal") -> MemoryCatalogue:
@@ -90,7 +91,8 @@ class _VisibleCatalogue:
 
     def _hidden_nodes(self) -> HiddenNodes:
         if (policy := self._principal.policy) is not self._policy:
-            self._policy, self._hidden = policy, HiddenNodes.of(policy)
+            self._hidden = HiddenNodes.of(policy)
+            self._policy = policy
         return self._hidden
 
     def _may_read(self, name: str, kind: str = SERVICE) -> bool:
@@ -126,7 +128,8 @@ class _WriteAuthorizer:
             return
         planned_tags: set[tuple[str, str]] = set()
         for key in {**plan.guards, **plan.writes}:
-            stored, write = self._catalogue.get_stored(key), plan.writes.get(key)
+            stored = self._catalogue.get_stored(key)
+            write = plan.writes.get(key)
             records = (stored.value if stored is not None else None, write.value if write is not None else None)
             for record in records:
                 if isinstance(record, Instance):

@@ -102,7 +102,10 @@ class MemoryCatalogue:
 
     def _rebuild_indexes(self) -> None:
         """Builds all indexes at once, which is much faster than `_apply_update` for each record."""
-        names, checks, nodes, newest = 0, 0, 0, 0
+        names = 0
+        checks = 0
+        nodes = 0
+        newest = 0
         """The newest revisions of the topics SERVICES, CHECKS, NODES and ALL."""
         by_service: dict[str, int] = {}
         by_node: dict[str, int] = {}
@@ -131,7 +134,8 @@ class MemoryCatalogue:
             if kind is KeyKind.INSTANCE:
                 names = max(names, revision)
                 if isinstance(value, Instance):
-                    place, service = (name, id_), fold_case(value.service)
+                    place = (name, id_)
+                    service = fold_case(value.service)
                     services[place] = service
                     self._of_service.setdefault(service, []).append(place)
                     self._of_node.setdefault(name, []).append(place)
@@ -500,9 +504,11 @@ class MemoryCatalogue:
         stored = self._records[_record_key(KeyKind.INSTANCE, place)]
         assert isinstance(stored.value, Instance)
         key = Key(KeyKind.NODE, place[0])
-        kept, node = self._records.get(key), self.get_record(key, RegistryNode) or RegistryNode(stored.value.node, "")
+        kept = self._records.get(key)
+        node = self.get_record(key, RegistryNode) or RegistryNode(stored.value.node, "")
         checks = self._checks_of_owner(place) + self._checks_of_owner((place[0], ""))
-        health, index = Health.PASSING, max(stored.revision, kept.revision if kept is not None else 0)
+        health = Health.PASSING
+        index = max(stored.revision, kept.revision if kept is not None else 0)
         for check in checks:
             index = max(index, check.index)
             if check.state.health.severity > health.severity:

@@ -90,7 +90,10 @@ class TransactionBatcher:
         yield first
         if first.is_alone:
             return
-        writes, touches, size, count = set(first.writes), set(first.touches), first.size, 1
+        writes = set(first.writes)
+        touches = set(first.touches)
+        size = first.size
+        count = 1
         while self._waiting and count < PLANS_MAX:
             following = self._waiting[0]
             size += following.size

@@ -47,8 +47,11 @@ class RegistryService(Service[RegistryConfig]):
 
     def __init__(self, process: Process, config: RegistryConfig) -> None:
         super().__init__(process, config)
-        section, runtime = config.registry, process.runtime
-        net, random, self._clock = runtime.net, runtime.random, runtime.clock
+        section = config.registry
+        runtime = process.runtime
+        net = runtime.net
+        random = runtime.random
+        self._clock = runtime.clock
         self.drain_s = section.drain_ms / 1000
         address = section.advertise or section.listen
         within_s = section.kv_timeout_ms / 1000
@@ -194,7 +197,8 @@ class RegistryService(Service[RegistryConfig]):
         return checks
 
     def _register_metrics(self) -> None:
-        copy, batches = self._catalogue, self._store.batches
+        copy = self._catalogue
+        batches = self._store.batches
         gauges: dict[str, tuple[str, Callable[[], float]]] = {
             "waiting_queries": ("Blocking queries waiting for a change.", lambda: copy.topics.waiter_count),
             "services": ("Services that have instances.", lambda: len(copy.services())),

@@ -66,7 +66,8 @@ class ProcessKeepAlive:
         lease = (await self._kv.grant(self._ttl_s)).ID
         put = PutRequest(key=encode_key(self._key), value=self._value, lease=lease)
         answer = await self._kv.txn(TxnRequest(success=[RequestOp(request_put=put)]))
-        self._lease, self._written = lease, answer.response.header.revision
+        self._lease = lease
+        self._written = answer.response.header.revision
 
     def _is_record_lost(self) -> bool:
         # The record's absence means nothing until the replica has passed the revision that wrote it.

@@ -276,7 +276,8 @@ class CatalogueRegistrar:
         """Commits the write plan that `make` builds, and builds it again after a conflict. Returns the revision of the
         write, or the revision of `key` if nothing was written.
         """
-        is_current, maybe_done = False, False
+        is_current = False
+        maybe_done = False
         attempts = 0
         while attempts < ATTEMPTS_MAX:
             try:
@@ -394,7 +395,8 @@ class _NodeNotEmpty(Exception):
 
 async def _gather_limited(work: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     """Runs all calls, CONCURRENT_WRITES_MAX at a time. No call starts after a failure or a cancellation."""
-    room, failure = asyncio.Semaphore(CONCURRENT_WRITES_MAX), list[Exception]()
+    room = asyncio.Semaphore(CONCURRENT_WRITES_MAX)
+    failure = list[Exception]()
 
     async def run_one(begin: Callable[[], Awaitable[T]]) -> T:
         async with room:

@@ -62,7 +62,8 @@ def authorize_route_tags(
     own = {tag for tag in instance.tags if tag.startswith(TAG)}
     if not own or caller.principal is None or caller.allows("write", None, _KIND):
         return
-    registered, wanted = tags_by_service(), _route_targets(instance.tags)
+    registered = tags_by_service()
+    wanted = _route_targets(instance.tags)
     held = _own_tags(instance, registered)
     if added := own.difference(held):
         planned.update((fold_case(instance.service), tag) for tag in added)
@@ -86,7 +87,8 @@ def authorize_route_tags(
         needed, reason = _required_name(reserved, target)
         needs_all_services = needed is None and bool(reason)
         if not needs_all_services and (owner := foreign.find_overlap(target)) is not None:
-            needed, reason = owner, "it overlaps a route of another service"
+            needed = owner
+            reason = "it overlaps a route of another service"
         if reason and not caller.allows("write", needed, _KIND):
             caller.deny(f"write {_KIND} {needed!r}")
             raise PermissionDenied(f'Permission denied: the tag "{tag}" is rejected: {reason}')

@@ -39,8 +39,10 @@ class PutSchedule(Command[SchedulerState, int], tag="PutSchedule"):
     """The next due time that the schedule must have, so that no run has started since `due_ms` was computed."""
 
     def apply(self, state: SchedulerState) -> int:
-        schedule, name = self.schedule, self.schedule.name
-        old, old_schedule = state.cursors.get(name), state.schedule(name)
+        schedule = self.schedule
+        name = self.schedule.name
+        old = state.cursors.get(name)
+        old_schedule = state.schedule(name)
         if self.expected_revision not in (None, old.revision if old else 0):
             reason = "was changed concurrently" if self.expected_revision else "already exists"
             raise CommandRefused("Conflict", f"schedule {name!r} {reason}")

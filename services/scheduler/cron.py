@@ -8,7 +8,8 @@ from datetime import date, datetime
 from typing import NamedTuple
 
 YEAR_MAX = 2199
-SATURDAY, SUNDAY = 5, 6
+SATURDAY = 5
+SUNDAY = 6
 """Weekdays are numbered as in `datetime`, from Monday = 0."""
 
 _ITEM = re.compile(r"(?:(\*)|([0-9A-Z]{1,4})(?:-([0-9A-Z]{1,4}))?)(?:/([0-9]{1,4}))?")
@@ -49,9 +50,12 @@ class _Field(NamedTuple):
 
 
 _WEEKDAY_NAMES = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
-_MINUTE, _HOUR, _DAY = _Field("minute", 0, 59), _Field("hour", 0, 23), _Field("day-of-month", 1, 31)
+_MINUTE = _Field("minute", 0, 59)
+_HOUR = _Field("hour", 0, 23)
+_DAY = _Field("day-of-month", 1, 31)
 _MONTH = _Field("month", 1, 12, ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"))
-_UNIX_WEEKDAY, _AWS_WEEKDAY = _Field("day-of-week", 0, 7, _WEEKDAY_NAMES), _Field("day-of-week", 1, 7, _WEEKDAY_NAMES)
+_UNIX_WEEKDAY = _Field("day-of-week", 0, 7, _WEEKDAY_NAMES)
+_AWS_WEEKDAY = _Field("day-of-week", 1, 7, _WEEKDAY_NAMES)
 _YEAR = _Field("year", 1970, YEAR_MAX)
 _ALL_DAYS = tuple(range(1, 32))
 
@@ -142,9 +146,11 @@ def parse_aws_cron(text: str) -> Cron:
     occurrence = 0
     if "#" in weekday:
         name, _, number = weekday.partition("#")
-        weekdays, occurrence = (_AWS_WEEKDAY.value(name),), _Field(_AWS_WEEKDAY.name, 1, 5).value(number)
+        weekdays = (_AWS_WEEKDAY.value(name),)
+        occurrence = _Field(_AWS_WEEKDAY.name, 1, 5).value(number)
     elif weekday.endswith("L") and weekday != "L":
-        weekdays, occurrence = (_AWS_WEEKDAY.value(weekday[:-1]),), -1
+        weekdays = (_AWS_WEEKDAY.value(weekday[:-1]),)
+        occurrence = -1
     else:
         weekdays = _AWS_WEEKDAY.values({"?": "*", "L": "SAT"}.get(weekday, weekday))
     cron = Cron(
@@ -161,7 +167,8 @@ def parse_aws_cron(text: str) -> Cron:
 
 
 def _split(text: str, names: str) -> list[str]:
-    fields, expected = text.upper().split(), len(names.split())
+    fields = text.upper().split()
+    expected = len(names.split())
     if len(fields) != expected:
         raise ValueError(f"a cron expression has {expected} fields ({names}), but this one has {len(fields)}")
     return fields

@@ -32,7 +32,8 @@ from services.scheduler.timing import NEVER, format_time
 from structures.deadline_heap import DeadlineHeap
 
 BATCH_RUNS_MAX = 250
-START_PAUSE_S, RECORD_PAUSE_S = 0.01, 0.05
+START_PAUSE_S = 0.01
+RECORD_PAUSE_S = 0.05
 """The minimum intervals between proposals, during which the next batch accumulates."""
 RETRY_PAUSE_S = 0.2
 WAIT_S_MAX = 1.0
@@ -74,8 +75,12 @@ class Dispatcher:
         repeat_delivery: RepeatDelivery | None = None,
     ) -> None:
         """Creates a dispatcher. `now_ms` returns 0 while the time is unknown, so that no run is due."""
-        self._replicas, self._state, self._sender = replicas, state, sender
-        self._now_ms, self._random, self._metrics = now_ms, random, metrics
+        self._replicas = replicas
+        self._state = state
+        self._sender = sender
+        self._now_ms = now_ms
+        self._random = random
+        self._metrics = metrics
         self._repeat_delivery = repeat_delivery
         self._slots = WorkerSlots()
         self._results: list[_AttemptResult] = []
@@ -104,7 +109,8 @@ class Dispatcher:
             await wait_for_event(wakeup, wait_s)
 
     async def _start_due_runs(self) -> None:
-        state, loop = self._state, asyncio.get_running_loop()
+        state = self._state
+        loop = asyncio.get_running_loop()
         while True:
             await self._wait_for_deadline(state.due, self._start_wakeup)
             now_ms = self._now_ms()
@@ -122,13 +128,15 @@ class Dispatcher:
                 await asyncio.sleep(max(0.0, next_batch_s - loop.time()))
 
     def _decide(self, name: str, now_ms: int) -> DueRun:
-        cursor, schedule = self._state.cursors[name], self._state.schedule(name)
+        cursor = self._state.cursors[name]
+        schedule = self._state.schedule(name)
         assert schedule is not None, "every cursor has a schedule"
         try:
             starts, next_due_ms = schedule.advance(cursor.due_ms, now_ms)
         except ValueError as error:  # This member's time zone database lacks the zone.
             _log.error("a schedule has no next due time", extra={"schedule": name, "reason": str(error)})
-            starts, next_due_ms = True, NEVER
+            starts = True
+            next_due_ms = NEVER
         return DueRun(name, cursor.revision, cursor.due_ms, starts, next_due_ms)
 
     async def _deliver_pending_runs(self, scope: TaskScope) -> None:
@@ -161,14 +169,17 @@ class Dispatcher:
 
     async def _attempt(self, run: Run, schedule: Schedule) -> Run | None:
         """Makes one attempt, and returns the new state of the run, or None if the schedule was changed before it."""
-        pending, headers = run, [("Orrery-Due-Time", format_time(run.due_ms))]
+        pending = run
+        headers = [("Orrery-Due-Time", format_time(run.due_ms))]
         if run.exhausted:
-            target, run = schedule.dead_letter, replace(run, dead_letter_attempts=run.dead_letter_attempts + 1)
+            target = schedule.dead_letter
+            run = replace(run, dead_letter_attempts=run.dead_letter_attempts + 1)
             headers.append(("Orrery-Error", ascii(run.error)[1:-1]))
             if schedule.eventbridge:
                 headers += dead_letter_attributes(schedule, run)
         else:
-            target, run = schedule.target, replace(run, attempts=run.attempts + 1)
+            target = schedule.target
+            run = replace(run, attempts=run.attempts + 1)
             if run.attempts == 1:
                 self._metrics.delay.observe(max(0, self._now_ms() - run.due_ms) / 1000)
         if target is None:
@@ -232,10 +243,12 @@ def after_failure(run: Run, schedule: Schedule, failure: DeliveryFailed, now_ms:
     """Returns the state of a run after a failed attempt: a retry with backoff, dead-lettering, or the end."""
     if run.exhausted:
         attempts_max = MISSING_DEAD_LETTER_ATTEMPTS_MAX if failure.is_target_missing else DEAD_LETTER_ATTEMPTS_MAX
-        attempts, retries = run.dead_letter_attempts, run.dead_letter_attempts < attempts_max
+        attempts = run.dead_letter_attempts
+        retries = run.dead_letter_attempts < attempts_max
     else:
         is_too_old = 0 < schedule.age_s_max * 1000 < now_ms - run.due_ms
-        attempts, retries = run.attempts, run.attempts < schedule.attempts_max and not is_too_old
+        attempts = run.attempts
+        retries = run.attempts < schedule.attempts_max and not is_too_old
         run = replace(run, error=str(failure))
     if retries and (failure.retryable or (run.exhausted and failure.is_target_missing)):
         return replace(run, time_ms=now_ms + int(BACKOFF.delay_s(attempts - 1, random) * 1000))

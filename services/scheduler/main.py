@@ -31,7 +31,8 @@ GROUP = 1
 FEATURES = Features("orrery.scheduler.v1.Features", "List", (EXPECTED_DUE_TIME, EXPECTED_GROUP, REGIONS, SNS_TARGETS))
 EVENTBRIDGE_LIMITS = HttpLimits(body_bytes_max=REQUEST_BYTES_MAX, idle_s_max=300.0)
 CLOCK_SAMPLE_INTERVAL_S = 2.0
-CLOCK_SAMPLE_SLOW_S, CLOCK_RESAMPLE_INTERVAL_S = 0.05, 0.1
+CLOCK_SAMPLE_SLOW_S = 0.05
+CLOCK_RESAMPLE_INTERVAL_S = 0.1
 """The majority time lags by the response time of the latest clock sample, which delays every run. A slow sample is
 therefore replaced early.
 """
@@ -115,7 +116,8 @@ class SchedulerService(ShardedService[SchedulerConfig]):
                 state = await shard.read()
             except ReplicaError:
                 await asyncio.sleep(RETRY_PAUSE_S)
-        random, repeat_delivery = self.process.runtime.random, self._faults.repeat_delivery
+        random = self.process.runtime.random
+        repeat_delivery = self._faults.repeat_delivery
         try:
             await Dispatcher(shard, state, self._sender, self.now_ms, random, self._metrics, repeat_delivery).run()
         finally:

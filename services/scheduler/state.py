@@ -25,7 +25,11 @@ from structures.deadline_heap import DeadlineHeap
 T = TypeVar("T")
 
 FORMAT_VERSION = b"\x01"
-SCHEDULE, CURSOR, PENDING, HISTORY, GROUP = b"s", b"c", b"p", b"h", b"g"
+SCHEDULE = b"s"
+CURSOR = b"c"
+PENDING = b"p"
+HISTORY = b"h"
+GROUP = b"g"
 DEFAULT_GROUP = "default"
 """The group of the schedules whose names have no group. It always exists."""
 HISTORY_RUNS = 20

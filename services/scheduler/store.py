@@ -77,14 +77,17 @@ class ScheduleStore:
 
     async def _replace(self, schedule: Schedule, expected_revision: int | None, *, resuming: bool = False) -> int:
         """Stores a schedule. The due time depends on the schedule's runs, so it is computed again if one starts."""
-        name, state = schedule.name, self.shard.state
+        name = schedule.name
+        state = self.shard.state
         for attempt in range(PUT_ATTEMPTS_MAX):
-            now_ms, checks_due_time = await self.now_ms(), False
+            now_ms = await self.now_ms()
+            checks_due_time = False
             # A new schedule needs no read barrier: the revision 0 is rejected if this replica is stale.
             if attempt or expected_revision or name in state.cursors:
                 checks_due_time = await self._is_supported(EXPECTED_DUE_TIME)
                 state = await self.read()
-            previous, due_ms = _progress(state, name, now_ms), None
+            previous = _progress(state, name, now_ms)
+            due_ms = None
             revision = state.cursors[name].revision if previous else 0
             if expected_revision not in (None, revision):
                 reason = "was changed concurrently" if expected_revision else "already exists"
@@ -102,7 +105,8 @@ class ScheduleStore:
 
     async def get(self, name: str) -> tuple[Schedule, Cursor]:
         state = await self.read()
-        cursor, schedule = state.require_cursor(name), state.schedule(name)
+        cursor = state.require_cursor(name)
+        schedule = state.schedule(name)
         assert schedule is not None, "every cursor has a schedule"
         return schedule, replace(cursor)
 
@@ -113,8 +117,10 @@ class ScheduleStore:
 
         Both are within `ranges`, which are in ascending order. An empty end means no upper bound.
         """
-        state, limit = await self.read(), min(limit or PAGE_SCHEDULES_MAX, PAGE_SCHEDULES_MAX)
-        first, last = max(prefix.encode(), start.encode()), prefix.encode() + b"\xff"
+        state = await self.read()
+        limit = min(limit or PAGE_SCHEDULES_MAX, PAGE_SCHEDULES_MAX)
+        first = max(prefix.encode(), start.encode())
+        last = prefix.encode() + b"\xff"
         bounds = ((max(low, first), min(high or last, last)) for low, high in ranges)
         scans = (state.scan(SCHEDULE + low, SCHEDULE + high) for low, high in bounds if low < high)
         rows = islice(chain.from_iterable(scans), limit + 1)
@@ -146,7 +152,8 @@ def _progress(state: SchedulerState, name: str, now_ms: int) -> Progress | None:
     """Returns the progress of a schedule, or None if it does not exist."""
     if (schedule := state.schedule(name)) is None:
         return None
-    cursor, runs = state.cursors[name], [*state.pending.get(name, {}).values(), *state.history(name)]
+    cursor = state.cursors[name]
+    runs = [*state.pending.get(name, {}).values(), *state.history(name)]
     # If manual runs have displaced the others from the history, any past due time may have had its run.
     unknown_ms = min(now_ms, cursor.due_ms or now_ms) - 1 if cursor.finished_runs > HISTORY_RUNS else 0
     started_ms = frozenset(run.due_ms for run in runs if not run.is_manual)

@@ -21,7 +21,8 @@ TIME_MS_MAX = int(datetime(YEAR_MAX + 1, 1, 1, tzinfo=UTC).timestamp()) * 1000
 NEVER = 0
 """The due time of a schedule that has no further run."""
 
-_EPOCH, _MILLISECOND = datetime.fromtimestamp(0, UTC), timedelta(milliseconds=1)
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_MILLISECOND = timedelta(milliseconds=1)
 _RATE = re.compile(r"([0-9]{1,9}) (minute|hour|day)s?")
 _UNITS_MS = {"minute": 60_000, "hour": 3_600_000, "day": 86_400_000}
 _ALIASES = {
@@ -73,7 +74,8 @@ class Calendar:
         repeated_ms = NEVER
         for match in self.cron.matches_from(start):
             local = match.replace(tzinfo=self.zone)
-            first_ms, second_ms = _epoch_ms(local), _epoch_ms(local.replace(fold=1))
+            first_ms = _epoch_ms(local)
+            second_ms = _epoch_ms(local.replace(fold=1))
             if first_ms > second_ms:  # The local time does not exist (PEP 495).
                 if not self.runs_after_gap:
                     continue
@@ -95,7 +97,8 @@ def parse_timing(expression: str, time_zone: str) -> Timing:
     """Parses a schedule expression. Raises ValueError with the part that is wrong."""
     if len(expression) > EXPRESSION_CHARACTERS_MAX:
         raise ValueError(f"the expression is longer than {EXPRESSION_CHARACTERS_MAX} characters")
-    zone, text = load_zone(time_zone), expression.strip()
+    zone = load_zone(time_zone)
+    text = expression.strip()
     function, _, argument = text[:-1].partition("(") if text.endswith(")") else text.partition(" ")
     if function == "at":
         return OneTime(parse_time(argument.strip(), zone))

@@ -12,7 +12,8 @@ from services.search.records import Change
 
 ORDINARY_COST_MAX = 8 << 10
 """The cost per document that is not counted, because batches and the writer's queue limit the number of documents."""
-ROUGH_ENTRIES_MAX, REFINED_BYTES_MAX = 32, 256 << 10
+ROUGH_ENTRIES_MAX = 32
+REFINED_BYTES_MAX = 256 << 10
 """The braces and commas inside strings count if the estimate is at most the first, or the size exceeds the second."""
 
 
@@ -32,7 +33,8 @@ def count_entries(mapping: Mapping, changes: list[Change]) -> list[int]:
 
     if not mapping.has_nested:
         return [1 if each.source else 0 for each in changes]
-    copies, counts = mapping.copied_nested_max, []
+    copies = mapping.copied_nested_max
+    counts = []
     for each in changes:
         entries = count(each.source) if each.source else 0
         if entries > ROUGH_ENTRIES_MAX and len(each.source) <= REFINED_BYTES_MAX:

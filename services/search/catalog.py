@@ -198,7 +198,8 @@ class Catalog(Struct):
             raise SearchError("invalid_index_name_exception", "[_all] cannot be part of a list of indexes; use [*]")
         if expansion.is_strict and any(part.lstrip("-").startswith("<") for part in parts):
             raise SearchError(ILLEGAL_ARGUMENT, "date math in index names is not supported")
-        follows_pattern, comparisons = False, _Comparisons()
+        follows_pattern = False
+        comparisons = _Comparisons()
         for at, part in enumerate("*" if each == "_all" else each for each in parts):
             if part.startswith("-") and expansion.is_strict and not follows_pattern:
                 raise index_not_found(part)
@@ -321,7 +322,8 @@ class ChangeCatalog(Command[Catalog, bool], tag="ChangeCatalog"):
     def apply(self, state: Catalog) -> Steps[bool]:
         if state.version != self.version:
             return False
-        indexes, size = dict[str, Index | None](), 0
+        indexes = dict[str, Index | None]()
+        size = 0
         for name, encoded in self.indexes.items():
             if size >= DECODED_BYTES_PER_STEP:
                 size = 0

@@ -19,7 +19,8 @@ from services.search.work_budget import WorkBudget
 ResultT = TypeVar("ResultT")
 Edit: TypeAlias = Callable[[Catalog], Awaitable[None]]
 
-FIRST_SLICE_S, SLICE_S_MAX = 0.25, 2.0
+FIRST_SLICE_S = 0.25
+SLICE_S_MAX = 2.0
 LONG_EDITS_MAX = 2
 """The edits that run outside the lock. Each keeps the results of its steps, which are about as large as its change."""
 

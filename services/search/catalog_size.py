@@ -37,7 +37,8 @@ class CatalogSize:
     def check(self, old: Catalog, new: Catalog) -> None:
         """Raises SearchError if a change increases the size above a limit. An earlier release can have exceeded it."""
         sizes = {id(each): self._measure(each) for each in _entries(old)}
-        old_bytes, new_bytes = sum(size for _, size in sizes.values()), 0
+        old_bytes = sum(size for _, size in sizes.values())
+        new_bytes = 0
         for each in _entries(new):
             if id(each) not in sizes:
                 sizes[id(each)] = self._measure(each)

@@ -103,7 +103,9 @@ def build_index(
     settings: dict[str, Any] = {"number_of_shards": "1"} if is_first_format else {}
     for part in parts:
         settings = merge_settings(settings, part.object("settings"))
-    empty, definition, aliases = Mapping(settings, {}), dict[str, Any](), dict[str, Any]()
+    empty = Mapping(settings, {})
+    definition = dict[str, Any]()
+    aliases = dict[str, Any]()
     for part in parts:
         own = empty.merged(part.object("mappings"), is_layer=True)
         definition = _overlay(definition, own.definition, is_composable)
@@ -252,11 +254,13 @@ class CatalogStore:
 
         Returns a time at which the index was writable, which a later call can pass as `writable_s`.
         """
-        now_s, (read_s, catalog) = self._runtime.clock.monotonic_s(), self._last_fresh
+        now_s = self._runtime.clock.monotonic_s()
+        read_s, catalog = self._last_fresh
         if now_s - writable_s <= age_s_max:
             return writable_s
         if now_s - read_s > age_s_max:
-            read_s, catalog = now_s, await self.read()
+            read_s = now_s
+            catalog = await self.read()
         # An entry that is newer than the read was committed after `read_s`.
         if blocks := (index if index.version > catalog.version else same_index(catalog, index)).blocks:
             raise BLOCKS[blocks[0]].error(index.name)
@@ -334,7 +338,8 @@ class CatalogStore:
         old = await self.read()
         if (new := await pending.attempt(old)) is None:
             return None
-        indexes, templates = _difference(old.indexes, new.indexes), _difference(old.templates, new.templates)
+        indexes = _difference(old.indexes, new.indexes)
+        templates = _difference(old.templates, new.templates)
         if not indexes and not templates:
             return old
         if pending.must_wait([*indexes, *templates]):
@@ -366,7 +371,8 @@ class CatalogStore:
         self._check_creation(name, body, caller)
         if catalog.named(name):
             raise SearchError("resource_already_exists_exception", f"index [{name}] already exists")
-        filters, is_first_format = FilterValidator(steps.budget.now_s), await self.has_older_member()
+        filters = FilterValidator(steps.budget.now_s)
+        is_first_format = await self.has_older_member()
         patterns = (each["index_patterns"] for each in catalog.templates.values())
         templates = await steps.budget.run(partial(_matching_templates, catalog, name), patterns)
         build = partial(_build_from_templates, templates, name, body, filters, is_first_format)
@@ -393,7 +399,8 @@ class CatalogStore:
             catalog.indexes[name] = await self.build(catalog, name, body, caller, steps)
 
         self._check_creation(name, body, caller)  # An invalid request does not wait for other changes.
-        steps, earlier_failures = self.steps(), self._failures
+        steps = self.steps()
+        earlier_failures = self._failures
         async with self._creations.setdefault(name, asyncio.Lock()):
             self._require_no_new_failure(earlier_failures)
             return await self.change(edit, steps)

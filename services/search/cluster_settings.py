@@ -18,7 +18,8 @@ DEFAULTS = {
     "search.max_keep_alive": "24h",
 }
 SETTINGS_MAX = 1000
-NAME_LENGTH_MAX, PATTERNS_LENGTH_MAX = 256, 4096
+NAME_LENGTH_MAX = 256
+PATTERNS_LENGTH_MAX = 4096
 _WITHOUT_EFFECT = (
     "cluster.info.update.interval", "cluster.routing.*", "indices.breaker.*", "indices.id_field_data.enabled",
     "indices.recovery.*", "knn.*", "logger.*", "script.max_compilations_rate", "search.concurrent*",
@@ -61,7 +62,9 @@ def _validated(name: str, value: Any) -> Any:
 
 def update_settings(catalog: Catalog, body: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Applies a request, in which null resets the settings that a pattern matches. Returns those that it sets."""
-    options, entry, changed = Options("settings", body, ILLEGAL_ARGUMENT), {}, {}
+    options = Options("settings", body, ILLEGAL_ARGUMENT)
+    entry = {}
+    changed = {}
     updates = {scope: flatten_settings(options.object(scope)) for scope in SCOPES}
     options.finish()
     if not any(updates.values()):

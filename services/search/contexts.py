@@ -206,7 +206,8 @@ class Scrolls(_ScrollContexts):
     async def _serve(self, request: ScrollRequest) -> PeerResponse:
         if request.clear:
             return PeerResponse(json=b"%d" % len(self._select(request)))
-        started_s, scroll = self._now_s(), self._use(request)
+        started_s = self._now_s()
+        scroll = self._use(request)
         try:
             page = await self._next_page(scroll)
         finally:

@@ -47,7 +47,8 @@ class TimedSnapshot(Struct):
         return getattr(self.snapshot, name)
 
     def stored(self, addresses: Iterable[Address]) -> Iterator[bytes]:
-        now_s, deadline_s = self.now_s, self.deadline_s
+        now_s = self.now_s
+        deadline_s = self.deadline_s
         for stored in self.snapshot.stored(addresses):
             if now_s() > deadline_s:
                 raise timed_out()
@@ -79,7 +80,8 @@ class Cursor(Struct, eq=False):
     def restrict_to_first_matches(self, timed: TimedSnapshot) -> None:
         """Changes the plan so that it sees only the first `terminate_after` matches in indexing order. It blocks."""
         searched_mapping.set(self.mapping)
-        plan, snapshot = self.plan, cast("Snapshot", timed)
+        plan = self.plan
+        snapshot = cast("Snapshot", timed)
         query = plan.query if plan.post_filter is None else q.filtered(plan.query, plan.post_filter)
         if snapshot.count(query, self.terminate_after) > self.terminate_after:
             last = snapshot.top_by(query, NODE, False, self.terminate_after, COUNT_NONE)[1][-1][0]
@@ -182,10 +184,15 @@ def compile_cursors(
             raise timed_out()
         charge_inline()
 
-    cursors, merged, first_error = list[Cursor](), None, None
-    size, sending, distinct = new_shard_results_size(), asyncio.Lock(), list[Plan]()
+    cursors = list[Cursor]()
+    merged = None
+    first_error = None
+    size = new_shard_results_size()
+    sending = asyncio.Lock()
+    distinct = list[Plan]()
     for at, (index, alias_filter) in enumerate(targets):
-        error, plan_sizes = None, [scope.decoded_bytes if cursors else 0]
+        error = None
+        plan_sizes = [scope.decoded_bytes if cursors else 0]
         if alias_filter is not None:
             charge_inline(_FILTER_COST_FACTOR * len(encoded := json.encode(alias_filter)))
             plan_sizes.append(decoded_size(encoded))
@@ -215,7 +222,8 @@ def compile_cursors(
             if scope.is_write or failure.reason.endswith("is not supported"):
                 raise
             error = failure.detached()
-            plan, first_error = compile_search(index.name, mappings[at], {}, now_ms), first_error or error
+            plan = compile_search(index.name, mappings[at], {}, now_ms)
+            first_error = first_error or error
         else:
             for earlier in distinct[: -1 - _COMPARED_PLANS : -1]:
                 if is_same_plan(plan, shared := replace(earlier, index=index.name)):

@@ -114,7 +114,8 @@ async def _validate_in_turns(
 
         return _validate(mapping, until_end(), has_older_member=has_older_member), at
 
-    rejected, at = list[tuple[Operation, SearchError]](), 0
+    rejected = list[tuple[Operation, SearchError]]()
+    at = 0
     while at < len(operations):
         (mapping, own), at = await run(partial(validate_from, mapping, at))
         rejected += own
@@ -290,7 +291,8 @@ class DocumentStore:
                 if each.index_id not in (None, index.id):
                     each.error = index_not_found(name)
                     continue
-                each.index, each.index_id = index.name, index.id
+                each.index = index.name
+                each.index_id = index.id
                 if each.update is not None and (caller.denies("read", name) or not caller.allows("read", index.name)):
                     _restrict_to_writing(each, caller, name)
                 own.append(each)
@@ -302,12 +304,16 @@ class DocumentStore:
         self, index: Index, operations: list[Operation], refresh: bool, budget: WorkBudget, returned: ResultSize
     ) -> None:
         self._admit_to_disk(operations)
-        keys, needs_routing, term = index.shard_keys, requires_routing(index.mappings), index.primary_term
+        keys = index.shard_keys
+        needs_routing = requires_routing(index.mappings)
+        term = index.primary_term
         for each in operations:
-            write, each.primary_term = each.write, term
+            write = each.write
+            each.primary_term = term
             if each.if_primary_term is not None and each.if_primary_term != term:
                 write.if_sequence = VERSION_MAX  # No document has it.
-            each.key, each.source = choose_shard(keys, write.routing or write.id), write.source
+            each.key = choose_shard(keys, write.routing or write.id)
+            each.source = write.source
             if needs_routing and write.routing is None:
                 _fail([each], _routing_missing(index, write.id))
         if not any(each.update for each in operations):
@@ -338,7 +344,8 @@ class DocumentStore:
         merged: ResultSize,
     ) -> None:
         """Writes operations in parts, so that few updated documents are in memory at a time."""
-        start, reader = 0, self.reader()
+        start = 0
+        reader = self.reader()
         for each in operations if reader.fetches_ahead else ():
             if each.update and each.error is None:
                 reader.expect(each.key, each.write.id)
@@ -352,7 +359,8 @@ class DocumentStore:
                 await asyncio.sleep(0)
             if merged.used_bytes < MERGED_BYTES_MAX and end < len(operations):
                 continue
-            part, start = operations[start:end], end
+            part = operations[start:end]
+            start = end
             index = await self._write_prepared(index, part, refresh, budget)
             merged.used_bytes = 0
             for written in part:
@@ -405,7 +413,9 @@ class DocumentStore:
             if operation.update.returned is not False:
                 returned.add(len(operation.source))
         except SearchError as error:
-            operation.error, operation.outcome, operation.source = error.detached(), None, b""
+            operation.error = error.detached()
+            operation.outcome = None
+            operation.source = b""
 
     def _validation_lane(self, index: Index) -> asyncio.Lock:
         return self._catalog.threads.lane(("documents", index.id))

@@ -73,7 +73,8 @@ class RefreshPoints:
 
     async def record(self, key: bytes, taken_s: float) -> None:
         """Records the state of a shard whose records include all writes that were acknowledged before `taken_s`."""
-        sequence, snapshot = self._feeder.records(key).header(key).sequence, None
+        sequence = self._feeder.records(key).header(key).sequence
+        snapshot = None
         if sequence and self._needs_snapshots():
             snapshot = await self._feeder.wait_for(key, sequence, COMMIT_WAIT_S)
         self._points.pop(key, None)

@@ -44,7 +44,8 @@ IDLE_S = 2.5
 """The time after which an unused writer is closed, and a small unused index or an idle node releases its memory."""
 MERGE_S_MAX = 600.0
 """The longest time for which a merge keeps an unused writer open. A failed merge can look like a running one."""
-SUSPEND_S_PER_DOCUMENT, SUSPEND_S_MAX = 1 / 20_000, 300.0
+SUSPEND_S_PER_DOCUMENT = 1 / 20_000
+SUSPEND_S_MAX = 300.0
 """A larger index stays open for longer, because its caches cost more to fill again."""
 REBUILD_IDLE_S = 30.0
 """The time without a commit after which an index is rebuilt to free the space of deleted documents."""
@@ -139,7 +140,8 @@ class Feeder:
         self._warm_replicas.discard(replica)
         for key, shard in self.shards.items():
             if self._groups.group_ids[group_of(key)] == replica.group:
-                shard.is_obsolete, shard.arrival_sequence = True, None
+                shard.is_obsolete = True
+                shard.arrival_sequence = None
                 shard.wake_waiters()
         self._wake.set()
 
@@ -223,7 +225,8 @@ class Feeder:
         """Schedules a verification of an index's checksums, at most once per `VERIFY_INTERVAL_S`."""
         shard = self.local(key)
         if self._now_s() - shard.verified_s > VERIFY_INTERVAL_S:
-            shard.must_verify, shard.verified_s = True, self._now_s()
+            shard.verified_s = self._now_s()
+            shard.must_verify = True
             self._wake.set()
 
     async def remove_unconfirmed_indexes(self) -> None:
@@ -313,7 +316,8 @@ class Feeder:
         """Sets `_idle` once after each period of writes, indexing, searches or compactions."""
         activity = [(group.state.index, group.engine.size_bytes) for group in self._groups.shards]
         if activity != self._activity or any(shard.is_dirty for shard in self.shards.values()):
-            self._activity, self._active_s = activity, self._now_s()
+            self._active_s = self._now_s()
+            self._activity = activity
         if self._released_s < self._active_s < self._now_s() - IDLE_S:
             self._released_s = self._now_s()
             self._idle.set()
@@ -521,7 +525,9 @@ class Feeder:
             await self._finish_commit(shard, index)
 
     async def _finish_commit(self, shard: LocalShard, index: SearchIndex) -> None:
-        shard.committed_s, shard.buffered_cost, shard.buffered_entry_bytes = self._now_s(), 0, 0
+        shard.committed_s = self._now_s()
+        shard.buffered_cost = 0
+        shard.buffered_entry_bytes = 0
         if sum(each.has_writer for each in self.shards.values()) > WRITERS_MAX:
             await self._close_writer(shard, index)
 

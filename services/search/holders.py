@@ -34,7 +34,8 @@ class Holders:
         The order differs among nodes, which spreads the load. It is stable, so that a client's consecutive searches
         do not alternate between indexes with different watermarks. The caller has already tried this node.
         """
-        group, own = self._groups.group_ids[group_of(key)], self.peers.identity.member.id
+        group = self._groups.group_ids[group_of(key)]
+        own = self.peers.identity.member.id
         joining = placement.joining if (placement := self._groups.placement(group)) else 0
         return sorted(
             self._groups.holders(group),
@@ -57,7 +58,8 @@ class Holders:
         `timeout_s`, and a quorum for no longer than on a holder.
         """
         now_s = asyncio.get_running_loop().time
-        started_s, is_retry = now_s(), False
+        started_s = now_s()
+        is_retry = False
         while True:
             errors = []
             for member in self.ordered(key):

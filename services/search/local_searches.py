@@ -153,9 +153,12 @@ class LocalSearches:
             raise ShardNotLocal
         catalog, joined = await self.rounds.join(search.plan.index)
         cursor = await self.cursor_for_peer(search, catalog)
-        cursor.terminate_after, cursor.source_bytes_max = request.terminate_after, request.source_bytes_max
+        cursor.terminate_after = request.terminate_after
+        cursor.source_bytes_max = request.source_bytes_max
         await self._search_for_peer(cursor, joined, search.timeout_s, waits_for_build=request.waits_for_build)
-        result, cursor.result, snapshot_id = cursor.result, None, ""
+        result = cursor.result
+        cursor.result = None
+        snapshot_id = ""
         if request.keeps_snapshot and cursor.opened is not None:
             plan_bytes = PLAN_BYTES_FACTOR * len(msgspec.msgpack.encode(search.plan))
             snapshot_id = self.kept.keep(Scroll(cursor.plan, [cursor], request_bytes=plan_bytes))

@@ -92,7 +92,8 @@ class LocalShard:
         """Releases the files, caches and thread of an index that has no writer and no uncommitted changes."""
         assert self.index is not None
         self.index.suspend()
-        self.snapshot, self.is_suspended = None, True
+        self.snapshot = None
+        self.is_suspended = True
 
     async def resume(self) -> None:
         """Reopens a suspended index. If that fails, the feeder verifies or rebuilds the index."""

@@ -47,7 +47,8 @@ from services.search.searches import Searches
 from services.search.throttle import WriteThrottle
 from storage.lsm.options import LsmOptions
 
-CATALOG_GROUP, FIRST_DOCUMENT_GROUP = 1, 2
+CATALOG_GROUP = 1
+FIRST_DOCUMENT_GROUP = 2
 HTTP_LIMITS = HttpLimits(body_bytes_max=BODY_BYTES_MAX, buffered_bytes_max=NODE_BYTES_MAX, idle_s_max=300.0)
 EXPIRY_INTERVAL_S = 10.0
 ENGINE_BUDGET = LsmOptions(
@@ -105,7 +106,8 @@ class SearchService(PlacedService[SearchConfig]):
 
     async def open(self) -> None:
         await super().open()
-        runtime, indexes = self.process.runtime, self._indexes
+        runtime = self.process.runtime
+        indexes = self._indexes
         FEATURES.register_rpc(self.internal_port.server)
         self.catalog = catalog = CatalogStore(
             await self.replicate(CATALOG_GROUP, Catalog()),
@@ -120,10 +122,12 @@ class SearchService(PlacedService[SearchConfig]):
         await feeder.remove_unconfirmed_indexes()
         self._refresh_points = RefreshPoints(self.process.pipeline, feeder)
         assert self.routing is not None
-        reads, peers = RecordReads(self.groups), Peers(self.identity, self.channel, runtime.random)
+        reads = RecordReads(self.groups)
+        peers = Peers(self.identity, self.channel, runtime.random)
         peers.register_rpc(self.internal_port.server)
         holders = Holders(peers, self.groups, self.routing.router)
-        memory, timeout_s = self.rest.memory, self.config.search.timeout_ms / 1000
+        memory = self.rest.memory
+        timeout_s = self.config.search.timeout_ms / 1000
         throttle = WriteThrottle(feeder, holders)
         documents = DocumentStore(catalog, reads, throttle.wait, runtime.random, self._refresh_points, memory=memory)
         self.local_searches = LocalSearches(

@@ -159,7 +159,8 @@ class Nodes:
 
     def shard_health(self, keys: list[bytes], live: list[Node]) -> Health:
         """Returns `red` if a shard has no leader that responds, and `yellow` if a copy is missing."""
-        ids, copies = {node.member.id for node in live}, self.copies()
+        ids = {node.member.id for node in live}
+        copies = self.copies()
         led = [key for key in keys if self.leader(key, live) in ids]
         active = sum(min(copies, sum(node.holds(key) for node in live)) for key in led)
         unassigned = len(keys) * copies - active

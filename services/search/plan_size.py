@@ -9,7 +9,8 @@ from msgspec.structs import astuple
 PLAN_BYTES_MAX = 256 << 20
 _ITEM_BYTES = 9
 """The size of a number, and of a text or a container in addition to its contents."""
-_NUMBERS, _TEXTS = {int, float}, {str, bytes}
+_NUMBERS = {int, float}
+_TEXTS = {str, bytes}
 _SCALARS = _NUMBERS | _TEXTS
 _CONTAINERS = (Struct, list, tuple, dict, set, frozenset)
 _SHORT_LIST_MAX = 16

@@ -133,7 +133,9 @@ class ReadRounds:
             while True:
                 await self._is_wanted.wait()
                 self._is_wanted.clear()
-                started, self._next, self._names = self._next, ReadRound(self._read_catalog), set()
+                started = self._next
+                self._next = ReadRound(self._read_catalog)
+                self._names = set()
                 for barrier in started.barriers.values():
                     scope.spawn(barrier.run(), name="barrier")
                 scope.spawn(started.catalog.run(), name="catalog")

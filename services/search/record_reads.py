@@ -55,7 +55,8 @@ class RecordReads:
         """Returns the headers of shards, which include every acknowledged write."""
         found: dict[bytes, Header] = {}
         for own in _by_group(keys):
-            query, replica = ReadHeaders(own), await self.read_barrier(own[0])
+            query = ReadHeaders(own)
+            replica = await self.read_barrier(own[0])
             found.update(
                 zip(own, query.answer(replica.state) if replica else await self.groups.query(query), strict=True)
             )

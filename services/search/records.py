@@ -160,7 +160,8 @@ class ReadDocuments(Query[Records, list[Change | None]], tag="ReadDocuments"):
         return group_of(self.addresses[0][0])
 
     def answer(self, state: Records) -> list[Change | None]:
-        found, size = [], 0
+        found = []
+        size = 0
         for key, document_id in self.addresses:
             found.append(document := state.document(key, document_id))
             if (size := size + len(document.source if document else b"")) >= READ_BYTES_MAX:
@@ -191,17 +192,18 @@ class WriteDocuments(Command[Records, list[Outcome]], tag="WriteDocuments"):
         return group_of(self.key)
 
     def apply(self, state: Records) -> list[Outcome]:
-        header, versions, changes, tombstones = (
-            state.header(self.key),
-            b"d" + self.key,
-            b"s" + self.key,
-            b"t" + self.key,
-        )
+        header = state.header(self.key)
+        versions = b"d" + self.key
+        changes = b"s" + self.key
+        tombstones = b"t" + self.key
         written: dict[str, Version] = {}
         outcomes: list[Outcome] = []
-        sequence, get, put = header.sequence, state.get, state.put
+        sequence = header.sequence
+        get = state.get
+        put = state.put
         for write in self.writes:
-            key, size = versions + write.id.encode(), len(write.source)
+            key = versions + write.id.encode()
+            size = len(write.source)
             if (old := written.get(write.id)) is None:
                 old = _ABSENT if (stored := get(key)) is None else _decode_version(stored)
             if has_conflict(write, old):

@@ -38,7 +38,8 @@ def _counted(cursor: Cursor, result: ShardResult | None) -> ShardResult | None:
 
 def accept_response(cursor: Cursor, response: PeerResponse) -> None:
     """Makes another node's response the result of a cursor. Raises SearchError if it is too large."""
-    cursor.result, cursor.is_terminated = _counted(cursor, response.result), response.is_terminated
+    cursor.result = _counted(cursor, response.result)
+    cursor.is_terminated = response.is_terminated
 
 
 class RemoteShards:
@@ -59,7 +60,8 @@ class RemoteShards:
         async with outgoing_request(cursor, timeout_s) as search:
             request = partial(RoutedRequest, search, cursor.terminate_after, cursor.source_bytes_max, keeps)
             response = await self._holders.call(cursor.key, request, timeout_s)
-        cursor.opened, cursor.remote_id = None, response.snapshot_id
+        cursor.opened = None
+        cursor.remote_id = response.snapshot_id
         accept_response(cursor, response)
 
     async def search_snapshot(self, cursor: Cursor, snapshot_id: str, timeout_s: float) -> None:

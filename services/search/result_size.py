@@ -10,7 +10,8 @@ SHARD_RESULTS_BYTES_MAX = 512 << 20
 """The maximum size of the results of all shards that one node searches for one request."""
 NODE_BYTES_MAX = 1 << 30
 """The maximum size of a node's running requests, their results, and the responses that have not been read."""
-EXHAUSTED_BYTES_MAX, EXHAUSTED_CONTEXTS_MAX = 128 << 20, 4
+EXHAUSTED_BYTES_MAX = 128 << 20
+EXHAUSTED_CONTEXTS_MAX = 4
 """The limits above the limit on resident memory. They are not zero, because freed memory can stay resident."""
 INPUT_BYTES_MAX = 768 << 20
 """The maximum estimated memory of one request's body, its decoded values, and the documents that it has fetched."""
@@ -56,7 +57,8 @@ class ResultSize:
 
     def counted_in(self, node: "NodeMemory") -> Self:
         """Returns a context manager, within which these bytes count toward the node's limit."""
-        self._node, self._checked_bytes = node, min(self._bytes_max, self.used_bytes + NODE_CHECK_BYTES)
+        self._checked_bytes = min(self._bytes_max, self.used_bytes + NODE_CHECK_BYTES)
+        self._node = node
         return self
 
     def __enter__(self) -> Self:

@@ -90,7 +90,8 @@ def _shared_size(search: Scroll) -> ResultSize:
 
 
 async def _convert_shard_doc(search: Scroll) -> None:
-    at, shards = len(search.plan.page.sort) - 1, search.shard_order
+    at = len(search.plan.page.sort) - 1
+    shards = search.shard_order
     for cursor in search.cursors:
         if cursor.result is not None:
             cursor.result = with_shard_doc(cursor.result, at, shards.index(cursor.key), len(shards))
@@ -182,7 +183,8 @@ class Searches:
         current = await self._catalog.read(fresh=has_remote_result)
         if current.version <= catalog.version:
             return []
-        remapped, has_changed = [], False
+        remapped = []
+        has_changed = False
         for entry, alias_filter in targets:
             latest = same_index(current, entry) if is_scroll else current.indexes.get(entry.name, entry)
             if latest.id == entry.id and latest.version > entry.version:
@@ -318,7 +320,9 @@ class Searches:
     def _merge(
         self, search: Scroll, *, is_first: bool, typed_keys: bool, partial_results: bool, advance: bool
     ) -> dict[str, Any]:
-        failed, answered, results = [], [], []
+        failed = []
+        answered = []
+        results = []
         for each in search.cursors:
             if each.error is not None:
                 if is_node_full(each.error):  # Other clients' requests must not make a result partial.
@@ -351,7 +355,8 @@ class Searches:
         if advance:
             offsets = advance_scroll(search.plan, results, [each.offset for each in answered])
             for cursor, offset in zip(answered, offsets, strict=True):
-                cursor.offset, cursor.result = offset, None
+                cursor.offset = offset
+                cursor.result = None
         if search.cursors and search.cursors[0].terminate_after:
             merged["terminated_early"] = any(each.is_terminated for each in search.cursors)
         return {"timed_out": has_timed_out, "_shards": shards, **merged}

@@ -35,7 +35,8 @@ def replace_shard_doc(body: dict[str, Any], *, by_default: bool) -> dict[str, An
 
 def use_shard_doc(search: Scroll, shards: list[bytes]) -> None:
     """Converts the `search_after` of each cursor of a search whose body came from `replace_shard_doc`."""
-    search.shard_order, positions = shards, {key: at for at, key in enumerate(shards)}
+    positions = {key: at for at, key in enumerate(shards)}
+    search.shard_order = shards
     for cursor in search.cursors:
         if after := (page := cursor.plan.page).after:
             document, remainder = divmod(after[-1] - positions[cursor.key], len(shards))
@@ -47,7 +48,8 @@ def with_shard_doc(result: ShardResult, at: int, position: int, shards: int) -> 
     """Converts the sort value with the index `at` in all hits of a shard."""
 
     def convert(hit: Hit) -> Hit:
-        values, members = hit.values.copy(), _decode_members(hit.json)
+        values = hit.values.copy()
+        members = _decode_members(hit.json)
         shown = msgspec.json.decode(members["sort"])
         shown[at] = values[at] = values[at] * shards + position
         return replace(hit, values=values, json=msgspec.json.encode(members | {"sort": shown}))

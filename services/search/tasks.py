@@ -54,7 +54,8 @@ class Tasks:
             raise SearchError("rejected_execution_exception", f"a node runs at most {RUNNING_MAX} tasks", 429)
         # The number is random, so that a restart does not reuse it. JavaScript represents it exactly.
         task_id = f"{self._peers.identity.member.id:016x}:{int.from_bytes(self._runtime.random.bytes(6), 'big')}"
-        task.started_ms, self._tasks[task_id] = self._now_ms(), task
+        task.started_ms = self._now_ms()
+        self._tasks[task_id] = task
         self._starting.put_nowait((task_id, work))
         return task_id
 

@@ -115,7 +115,8 @@ class WorkBudget:
 
     def run_inline(self, step: Callable[[], ResultT]) -> ResultT:
         """Calls `step` on the event loop. Raises ThreadRequired if it charges too much work or takes too long."""
-        token, self.deadline_s = _inline.set(self), self.now_s() + self._remaining_s
+        token = _inline.set(self)
+        self.deadline_s = self.now_s() + self._remaining_s
         try:
             return run_interruptibly(partial(run_with_deadline, charge_inline, step), 0, ThreadRequired)
         finally:

@@ -75,7 +75,8 @@ def independent_runs(operations: list[Operation]) -> Iterator[list[Operation]]:
         is_update = each.update is not None
         if each.write.id in seen and (is_update or seen[each.write.id]):
             yield run
-            run, seen = [], {}
+            run = []
+            seen = {}
         run.append(each)
         seen[each.write.id] = is_update
     yield run
@@ -90,7 +91,8 @@ def conditional_write(operation: Operation) -> Write:
     """Returns the write of an operation. That of an update requires the version that it has read."""
     if operation.update is None:
         return operation.write
-    write, sequence = operation.write, operation.read_sequence
+    write = operation.write
+    sequence = operation.read_sequence
     routing = write.routing or operation.stored_routing
     return replace(
         write, source=operation.source, routing=routing, must_create=not sequence, if_sequence=sequence or None
@@ -116,7 +118,8 @@ def conflict_error(operation: Operation, version: int, sequence: int) -> SearchE
 
 def prepare_update(operation: Operation, current: Change | None) -> None:
     """Sets the source that an update writes, or its error or the outcome `noop`."""
-    update, write = operation.update, operation.write
+    update = operation.update
+    write = operation.write
     assert update is not None
     operation.read_sequence, operation.stored_routing = (current.sequence, current.routing) if current else (0, None)
     if current is None and update.upsert is None:

@@ -113,7 +113,8 @@ class Catalog:
 
     async def read_metadata(self, entry: Entry) -> bytes:
         """Returns the JSON of an entry's metadata file."""
-        location, key = entry.metadata_location, entry.digest or entry.metadata_location
+        location = entry.metadata_location
+        key = entry.digest or entry.metadata_location
         if (content := self._cache.get(key)) is None:
             content = decompress_file(await self.files.read(location))
             # The catalog has checked the locations in the original content, and accesses them with its own credentials.
@@ -152,7 +153,8 @@ class Catalog:
     async def _commit_once(
         self, caller: Caller, commits: Mapping[Identifier, Commit], request_key: bytes
     ) -> list[MetadataFile]:
-        state, bases = await self.read(), dict[Identifier, Entry]()
+        state = await self.read()
+        bases = dict[Identifier, Entry]()
         current = {identifier: state.find(identifier) for identifier in commits}
         try:
             for identifier, commit in commits.items():
@@ -178,7 +180,8 @@ class Catalog:
             entry = (await self.read()).find(identifier)
         if not added or entry is None or entry.kind != "table":
             return
-        snapshot, content = decode(added[-1], Snapshot), await self.read_metadata(entry)
+        snapshot = decode(added[-1], Snapshot)
+        content = await self.read_metadata(entry)
         if b"%d" % snapshot.snapshot_id not in content:  # An ordinary conflict needs no further parsing.
             return
         stored = TableBuilder.parse(content, 0).snapshots.get(snapshot.snapshot_id)
@@ -193,7 +196,9 @@ class Catalog:
         request_key: bytes,
         bases: Mapping[Identifier, Entry],
     ) -> list[MetadataFile]:
-        swaps, files, size = [], [], 0
+        swaps = []
+        files = []
+        size = 0
         for identifier, commit in commits.items():
             base = bases.get(identifier)
             entry, content = await self._prepare(caller, identifier, commit, base)
@@ -224,7 +229,9 @@ class Catalog:
         if base is None:
             identifier.validate()
             await self.files.create_bucket(self.warehouse.buckets[0])
-            builder, content, known = commit.new_builder(self._new_uuid(), self._now_ms()), b"", set[str]()
+            builder = commit.new_builder(self._new_uuid(), self._now_ms())
+            content = b""
+            known = set[str]()
             new_directory = self.warehouse.default_location(identifier, builder.uuid)
         else:
             content = await self.read_metadata(base)
@@ -234,13 +241,15 @@ class Catalog:
         apply_commit(commit, builder)
         if base is not None and not commit.updates:
             return base, content
-        metadata, previous = builder.metadata, base.metadata_location if base else ""
+        metadata = builder.metadata
+        previous = base.metadata_location if base else ""
         if base is None and not metadata.location:
             metadata.location = self.warehouse.default_location(identifier, builder.uuid)
         await self._check_locations(caller, identifier.namespace, builder, known, new_directory)
         directory = self.warehouse.metadata_directory(identifier, builder.uuid, metadata.location, metadata.properties)
         location = f"{directory}/{_next_version(previous):05}-{self._new_uuid()}.metadata.json"
-        shared, content = _shared_directories(builder, base), builder.build(previous)
+        shared = _shared_directories(builder, base)
+        content = builder.build(previous)
         await _yield_if_large(content)
         entry = Entry(commit.kind, builder.uuid, metadata.location, location, _digest(content), len(content), shared)
         return entry, content
@@ -252,7 +261,8 @@ class Catalog:
 
         `new_directory` has a random name that the catalog chose for this request, so it holds no files.
         """
-        directories, added = _directories(builder), []
+        directories = _directories(builder)
+        added = []
         for directory in directories:
             if directory not in known:
                 self.warehouse.validate_directory(directory)

@@ -38,7 +38,8 @@ class S3FileStore:
     """A `FileStore` that uses one node of the object store until that node fails."""
 
     def __init__(self, clients: Sequence[S3Client], first: int = 0) -> None:
-        self._clients, self._current = clients, first % len(clients)
+        self._clients = clients
+        self._current = first % len(clients)
 
     async def create_bucket(self, bucket: str) -> None:
         try:

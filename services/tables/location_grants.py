@@ -53,7 +53,8 @@ def reject_denied_locations(caller: Caller, locations: Collection[str]) -> None:
     is_user = bool(principal.user_id or principal.role)
     objects = principal.access.granted_policy(principal, "objects") if is_user else None
     for location in locations:
-        path, bucket = _path(location), split_location(location)[0]
+        path = _path(location)
+        bucket = split_location(location)[0]
         below = path.encode(), path[:-1].encode() + b"0"  # The character 0 follows the slash.
         keys = (bucket, f"{bucket}/", path[:-1], below) if bucket else ()
         names = assigned_table_names(location)

@@ -54,7 +54,9 @@ class TablesService(ReplicatedService[TablesConfig]):
 
     async def open(self) -> None:
         await super().open()
-        process, section, clock = self.process, self.config.tables, self.process.runtime.clock
+        process = self.process
+        section = self.config.tables
+        clock = self.process.runtime.clock
         state = await self.replicate(GROUP, CatalogState(), name="Catalog")
         assert isinstance(state, LocalReplicatedState), "every member has a replica"
         shard: StateReplica[CatalogState] = state.shards[0]
@@ -101,7 +103,8 @@ class TablesService(ReplicatedService[TablesConfig]):
         await super().close()
 
     def _file_store(self) -> S3FileStore:
-        aws, runtime = self.config.aws, self.process.runtime
+        aws = self.config.aws
+        runtime = self.process.runtime
         credentials = Credentials(aws.root_access_key, aws.root_secret_key) if aws.root_secret_key else None
         # The network of the HTTP client adds TLS, so the scheme is always http.
         urls = [parse_url(f"http://{address}") for address in self.config.tables.objects]
@@ -121,7 +124,9 @@ class TablesService(ReplicatedService[TablesConfig]):
 
     def _worker_connection(self) -> Connection:
         """Returns the mirror worker's settings. Brokers are found by gossip, so the catalog also runs without any."""
-        config, membership, users = self.config, self.process.presence.membership, self.process.users
+        config = self.config
+        membership = self.process.presence.membership
+        users = self.process.users
         peers = [member.metadata for member in membership.members()] if membership is not None else []
         return Connection(
             catalog_url=config.endpoints["iceberg"],

@@ -166,7 +166,8 @@ class UpdateNamespace(Change[list[str]], tag="UpdateNamespace"):
     removals: list[str]
 
     def change(self, state: CatalogState) -> list[str]:
-        namespace, removals = state.namespace(self.namespace), set(self.removals)
+        namespace = state.namespace(self.namespace)
+        removals = set(self.removals)
         old = namespace.properties
         new = {name: value for name, value in old.items() if name not in removals} | self.updates
         _validate_properties(new)
@@ -209,7 +210,8 @@ class SwapPointers(Change[None], tag="SwapPointers"):
     def change(self, state: CatalogState) -> None:
         for swap in self.swaps:
             swap.check(state)
-            old, new = state.find(swap.identifier), swap.entry
+            old = state.find(swap.identifier)
+            new = swap.entry
             if old is None or old.directories != new.directories:
                 for directory in new.directories:
                     is_purged = any(each in state.purges for each in enclosing_directories(directory))
@@ -228,7 +230,8 @@ class RenameEntry(Change[None], tag="RenameEntry"):
     destination: Identifier
 
     def change(self, state: CatalogState) -> None:
-        source, destination = self.source, self.destination
+        source = self.source
+        destination = self.destination
         state.entry(self.kind, source)
         entries = state.namespace(destination.namespace).entries
         if other := entries.get(destination.name):

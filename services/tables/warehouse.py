@@ -26,7 +26,8 @@ def split_location(location: str) -> tuple[str, str]:
 
 def contains(directory: str, location: str) -> bool:
     """Returns whether the S3 location `location` is `directory` or lies below it, whatever their S3 schemes."""
-    (outer_bucket, outer_key), (bucket, key) = split_location(directory), split_location(location)
+    outer_bucket, outer_key = split_location(directory)
+    bucket, key = split_location(location)
     return bool(bucket) and bucket == outer_bucket and f"{key}/".startswith(f"{outer_key}/")
 
 

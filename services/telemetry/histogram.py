@@ -16,7 +16,8 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-SCHEMA_MIN, SCHEMA_MAX = -4, 8
+SCHEMA_MIN = -4
+SCHEMA_MAX = 8
 BUCKETS_MAX = 1024
 """Maximum number of non-empty buckets of a stored histogram. One with more gets a lower schema."""
 
@@ -60,10 +61,13 @@ class Histogram(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     def buckets(self) -> tuple[_Floats, _Floats, _Floats]:
         """Returns the lower bound, upper bound and count of each non-empty bucket, including the zero bucket."""
-        keys, counts, threshold = self.keys, self.counts, self.zero_threshold
+        keys = self.keys
+        counts = self.counts
+        threshold = self.zero_threshold
         inner, outer = _magnitudes(keys, self.schema)
         inner = np.where(outer > threshold, np.maximum(inner, threshold), inner)
-        lower, upper = np.where(keys < 0, -outer, inner), np.where(keys < 0, -inner, outer)
+        lower = np.where(keys < 0, -outer, inner)
+        upper = np.where(keys < 0, -inner, outer)
         if not self.zero_count:
             return lower, upper, counts
         at = keys.searchsorted(0)
@@ -108,7 +112,8 @@ def limit_buckets(histogram: Histogram) -> Histogram:
 def add(histograms: Sequence[Histogram], subtracted: Histogram | None = None) -> Histogram:
     """Returns the sum of histograms, less `subtracted`, with their lowest schema and their widest zero bucket."""
     terms = [*histograms] if subtracted is None else [*histograms, _negate(subtracted)]
-    first, schema = terms[0], min([each.schema for each in terms])
+    first = terms[0]
+    schema = min([each.schema for each in terms])
     threshold = first.zero_threshold
     if any(each.zero_threshold != threshold for each in terms):
         threshold = _common_threshold(terms)
@@ -119,13 +124,16 @@ def add(histograms: Sequence[Histogram], subtracted: Histogram | None = None) ->
         buckets = _pack(first.keys, counts.reshape(len(terms), -1).sum(axis=0))
     else:
         buckets = _pack(*_add_equal_keys(np.concatenate([_keys_at(each, schema) for each in terms]), counts))
-    count, total = sum([each.count for each in terms]), _exact_sum([each.sum for each in terms])
+    count = sum([each.count for each in terms])
+    total = _exact_sum([each.sum for each in terms])
     return Histogram(schema, count, total, threshold, sum([each.zero_count for each in terms]), *buckets)
 
 
 def multiply(histogram: Histogram, factor: float) -> Histogram:
     """Multiplies all counts and the sum of a histogram."""
-    count, total, zero_count = histogram.count * factor, histogram.sum * factor, histogram.zero_count * factor
+    count = histogram.count * factor
+    total = histogram.sum * factor
+    zero_count = histogram.zero_count * factor
     buckets = _pack(histogram.keys, histogram.counts * factor)
     return Histogram(histogram.schema, count, total, histogram.zero_threshold, zero_count, *buckets)
 
@@ -175,7 +183,9 @@ def _exact_sum(values: list[float]) -> float:
 
 
 def _negate(histogram: Histogram) -> Histogram:
-    schema, threshold, counts = histogram.schema, histogram.zero_threshold, (-histogram.counts).astype("<f8").tobytes()
+    schema = histogram.schema
+    threshold = histogram.zero_threshold
+    counts = (-histogram.counts).astype("<f8").tobytes()
     return Histogram(
         schema, -histogram.count, -histogram.sum, threshold, -histogram.zero_count, histogram.packed_keys, counts
     )

@@ -40,7 +40,10 @@ from services.telemetry.tsdb.state import TsdbState
 from services.telemetry.tsdb.store import TimeSeriesStore
 from storage.lsm.options import LsmOptions
 
-RULES_GROUP, METRICS_GROUP, TRACES_GROUP, LOGS_GROUP = 1, 2, 3, 4
+RULES_GROUP = 1
+METRICS_GROUP = 2
+TRACES_GROUP = 3
+LOGS_GROUP = 4
 """The IDs of the Raft groups. RULES_GROUP also holds the member table, so it must be opened first."""
 ENGINE_OPTIONS = LsmOptions(
     memtable_bytes_max=24 << 20,
@@ -125,7 +128,8 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         self.engine = Engine(self.tsdb, clock)
         PrometheusApi(self.engine, self.tsdb, clock, self.process.budget).add_routes(self.rest)
         RemoteWriteApi(self.tsdb).add_routes(self.rest)
-        scrape, net = self.config.scrape, self.process.runtime.net
+        scrape = self.config.scrape
+        net = self.process.runtime.net
         TargetsApi(self.tsdb, scrape, clock).add_routes(self.rest)
         self._scraper = Scraper(
             self.tsdb,
@@ -172,7 +176,8 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         await super().drain()
 
     async def _open_traces_and_logs(self) -> None:
-        metrics, clock = StoreMetrics(self.process.metrics, self.drops), self.retention_clock.skew_corrected
+        metrics = StoreMetrics(self.process.metrics, self.drops)
+        clock = self.retention_clock.skew_corrected
         self._spans = await self.replicate_shards(TRACES_GROUP, TRACES.name, BatchStoreState)
         self._log_records = await self.replicate_shards(LOGS_GROUP, LOGS.name, BatchStoreState)
         self.traces, self.logs = [

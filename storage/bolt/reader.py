@@ -20,7 +20,8 @@ from storage.bolt.format import (
 )
 
 DEPTH_MAX = 32
-PAGE_BYTES_MIN, PAGE_BYTES_MAX = 512, 64 << 10
+PAGE_BYTES_MIN = 512
+PAGE_BYTES_MAX = 64 << 10
 NODE_BYTES_MAX = 1 << 30
 
 
@@ -78,7 +79,8 @@ class BoltFile:
         for at in range(PAGE.size, PAGE.size + LEAF_ELEMENT.size * count, LEAF_ELEMENT.size):
             if kind == LEAF:
                 flags, position, key_bytes, value_bytes = _unpack(LEAF_ELEMENT, data, at)
-                key, end = at + position, at + position + key_bytes + value_bytes
+                key = at + position
+                end = at + position + key_bytes + value_bytes
                 if end > len(data):
                     raise BadBoltFile(f"an element of page {page} is cut off")
                 yield data[key : key + key_bytes], data[key + key_bytes : end], flags

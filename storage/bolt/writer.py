@@ -65,13 +65,15 @@ def write_file(buckets: Mapping[bytes, Records]) -> Generator[bytes, None, None]
         meta = META.pack(MAGIC, VERSION, PAGE_BYTES, 0, root, 0, _FREE_LIST_PAGE, count, number)
         yield _encode_page(number, META_PAGE, 0, meta + CHECKSUM.pack(checksum(meta)))
     yield _encode_page(_FREE_LIST_PAGE, FREE_LIST, 0, b"")
-    pages, size = list[bytes](), 0
+    pages = list[bytes]()
+    size = 0
     for node in _lay_out_buckets(buckets):
         pages.append(_encode_node(node))
         size += len(pages[-1])
         if size >= CHUNK_BYTES:
             yield b"".join(pages)
-            pages, size = [], 0
+            pages = []
+            size = 0
     yield b"".join(pages)
 
 
@@ -105,12 +107,14 @@ def _lay_out_tree(records: Iterable[_PageElement], page: int) -> Generator[_Node
     """Yields the nodes of a tree that starts at `page`. Returns the root page and the next free page."""
     levels: list[list[_PageElement]] = [[]]
     """The children of the unwritten branch at each level, lowest level first."""
-    leaf, size = list[_PageElement](), PAGE.size
+    leaf = list[_PageElement]()
+    size = PAGE.size
     for record in records:
         cost = LEAF_ELEMENT.size + len(record.key) + len(record.value)
         if leaf and size + cost > PAGE_BYTES:
             page = yield from _emit_node(levels, 0, _Node(page, LEAF, leaf, size))
-            leaf, size = [], PAGE.size
+            leaf = []
+            size = PAGE.size
         leaf.append(record)
         size += cost
     page = yield from _emit_node(levels, 0, _Node(page, LEAF, leaf, size))
@@ -130,7 +134,8 @@ def _emit_node(levels: list[list[_PageElement]], level: int, node: _Node) -> Gen
     children = levels[level]
     children.append(_PageElement(node.elements[0].key if node.elements else b"", node.page.to_bytes(8, "little")))
     if _branch_page_size(children) > PAGE_BYTES and len(children) >= 2 * _CHILDREN_MIN:
-        full, levels[level] = children[:-_CHILDREN_MIN], children[-_CHILDREN_MIN:]
+        full = children[:-_CHILDREN_MIN]
+        levels[level] = children[-_CHILDREN_MIN:]
         page = yield from _emit_node(levels, level + 1, _Node(page, BRANCH, full, _branch_page_size(full)))
     return page
 
@@ -143,7 +148,8 @@ def _encode_node(node: _Node) -> bytes:
     is_leaf = node.kind == LEAF
     element_bytes = LEAF_ELEMENT.size if is_leaf else BRANCH_ELEMENT.size
     position = element_bytes * len(node.elements)
-    heads, data = list[bytes](), list[bytes]()
+    heads = list[bytes]()
+    data = list[bytes]()
     for key, value, flags in node.elements:
         if is_leaf:
             heads.append(LEAF_ELEMENT.pack(flags, position, len(key), len(value)))

@@ -26,7 +26,8 @@ class FrozenTree:
 def unwritten_nodes(node: Node) -> Iterator[Node]:
     """Yields the nodes without a page, children first. The caller must assign each a page before resuming."""
     if type(node) is Branch:
-        children, seals = node.children, node.seals
+        children = node.children
+        seals = node.seals
         for index, child in enumerate(children):
             if isinstance(child, int):
                 continue
@@ -80,16 +81,19 @@ async def commit(pages: PageFile, space: SpaceMap, before: Meta, frozen: FrozenT
 
 def _free_replaced_pages(pages: PageFile, space: SpaceMap, replaced: int | Node | OverflowValue) -> None:
     if isinstance(replaced, int):
-        page, count = replaced, 1
+        page = replaced
+        count = 1
     elif type(replaced) is OverflowValue:
         if replaced.page is None:
             return
-        page, count = replaced.page, overflow_page_count(replaced.length, pages.page_bytes)
+        page = replaced.page
+        count = overflow_page_count(replaced.length, pages.page_bytes)
     else:
         assert type(replaced) is Leaf or type(replaced) is Branch
         if replaced.page is None:
             return
-        page, count = replaced.page, 1
+        page = replaced.page
+        count = 1
     space.free(page, count)
     pages.evict(page)
 

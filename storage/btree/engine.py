@@ -148,9 +148,11 @@ class BTreeEngine:
 
     def snapshot(self) -> Snapshot:
         """Returns a snapshot of the current contents. O(1)."""
-        root, through = self.tree.freeze(), self._frozen_commit
+        root = self.tree.freeze()
+        through = self._frozen_commit
         self._pins[through] = self._pins.get(through, 0) + 1
-        get, scan = partial(reads.get, self.pages, root), partial(reads.scan, self.pages, root)
+        get = partial(reads.get, self.pages, root)
+        scan = partial(reads.scan, self.pages, root)
         return PinnedSnapshot(get, scan, partial(self._unpin, through))
 
     def _unpin(self, through: int) -> None:
@@ -252,7 +254,8 @@ class BTreeEngine:
         await self._file.close()
 
     def metrics(self) -> Iterator[EngineMetric]:
-        space, read = self.space, self.pages.statistics
+        space = self.space
+        read = self.pages.statistics
         for name, text, value in (
             ("pages", "Number of pages in the file.", len(space.state)),
             ("free_pages", "Number of free pages available for reuse.", space.free_pages),

@@ -42,7 +42,11 @@ LEVEL_MAX = 32
 PAGE_BYTES_CHOICES = (4096, 8192, 16384, 32768)
 VALUE_BYTES_MAX = 1 << 30
 
-LEAF, BRANCH, LARGE, MAP, MAP_INDEX = 1, 2, 3, 4, 5
+LEAF = 1
+BRANCH = 2
+LARGE = 3
+MAP = 4
+MAP_INDEX = 5
 KIND_NAMES = {LEAF: "leaf", BRANCH: "branch", LARGE: "large value", MAP: "map of pages", MAP_INDEX: "index of the map"}
 
 _CHECKSUM = struct.Struct("<I")
@@ -111,7 +115,8 @@ def decode_header(data: bytes, page: int, page_bytes: int) -> PageHeader:
 
 def encode_leaf(leaf: Leaf, page: int, commit: int, page_bytes: int) -> tuple[bytes, int]:
     """Returns the encoded page and its seal (checksum and entry count). Overflow values must already have pages."""
-    keys, values = leaf.keys, leaf.values
+    keys = leaf.keys
+    values = leaf.values
     large = False
     stored: Sequence[bytes]
     if leaf.large:
@@ -135,14 +140,16 @@ def _encode_overflow_reference(value: Value) -> bytes:
 
 def decode_leaf(head: PageHeader, data: bytes) -> Leaf:
     """Decodes a leaf, given its decoded header. Raises PageInvalid."""
-    count, end = head.count, HEAD_BYTES + head.body_bytes
+    count = head.count
+    end = HEAD_BYTES + head.body_bytes
     if head.kind != LEAF or head.level:
         raise PageInvalid(f"it is a {KIND_NAMES[head.kind]}, not a leaf")
     start = HEAD_BYTES + LEAF_ENTRY_OVERHEAD_BYTES * count
     if start > end:
         raise PageInvalid("its entry count is invalid")
     lengths = struct.unpack_from(f"<{2 * count}H", data, HEAD_BYTES)
-    key_lengths, value_lengths = lengths[:count], lengths[count:]
+    key_lengths = lengths[:count]
+    value_lengths = lengths[count:]
     large = _LARGE_MARK in value_lengths
     if large:
         value_lengths = tuple(_REFERENCE.size if length == _LARGE_MARK else length for length in value_lengths)
@@ -171,7 +178,9 @@ def _decode_overflow_reference(reference: Value) -> OverflowValue:
 
 def encode_branch(branch: Branch, page: int, commit: int, page_bytes: int) -> tuple[bytes, int]:
     """Returns the encoded page and its seal (checksum and entry count). Every child must be a page number."""
-    keys, children, seals = branch.keys, branch.children, branch.seals
+    keys = branch.keys
+    children = branch.children
+    seals = branch.seals
     count = len(children)
     packed = struct.pack(f"<{count - 1}H{2 * count}Q", *map(len, keys), *children, *seals)
     data, checksum = encode_page(BRANCH, branch.level, count, page, commit, packed + b"".join(keys), page_bytes)
@@ -184,7 +193,8 @@ def encode_branch(branch: Branch, page: int, commit: int, page_bytes: int) -> tu
 
 def decode_branch(head: PageHeader, data: bytes) -> Branch:
     """Decodes a branch, given its decoded header. Raises PageInvalid."""
-    count, end = head.count, HEAD_BYTES + head.body_bytes
+    count = head.count
+    end = HEAD_BYTES + head.body_bytes
     if head.kind != BRANCH or not head.level:
         raise PageInvalid(f"it is a {KIND_NAMES[head.kind]}, not a branch")
     start = HEAD_BYTES + BRANCH_KEY_OVERHEAD_BYTES * (count - 1) + BRANCH_CHILD_BYTES * count

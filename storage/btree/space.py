@@ -15,7 +15,9 @@ from collections.abc import Iterable
 
 from storage.btree.page import HEAD_BYTES, MAP, MAP_INDEX, PageHeader, PageInvalid, encode_page
 
-USED, FREE, WAITING = 0, 1, 2
+USED = 0
+FREE = 1
+WAITING = 2
 _TO_DIGITS = bytes.maketrans(b"\0\1\2", b"011")
 _FROM_DIGITS = bytes.maketrans(b"01", b"\0\1")
 _CHUNK = struct.Struct("<QI")

@@ -143,7 +143,8 @@ class Tree:
         """
         if self.failure is not None:
             raise self.failure
-        entry_bytes_max, key_bytes_max = self._entry_bytes_max, self._key_bytes_max
+        entry_bytes_max = self._entry_bytes_max
+        key_bytes_max = self._key_bytes_max
         overflow_values: dict[bytes, Value] = {}
         for key, value in changes.items():
             if value is not None and (
@@ -170,7 +171,9 @@ class Tree:
 
     def _group_by_leaf(self, keys: list[bytes]) -> list[tuple[Leaf, int, int]]:
         """Makes the leaves for the sorted `keys` writable. Returns each leaf with its range keys[start:end]."""
-        generation, fetch, count = self.generation, self.pages.fetch, len(keys)
+        generation = self.generation
+        fetch = self.pages.fetch
+        count = len(keys)
         root = self._writable_root()
         found = []
         position = 0
@@ -235,7 +238,9 @@ class Tree:
         self, leaf: Leaf, keys: list[bytes], start: int, end: int, changes: Changes, overflow_values: dict[bytes, Value]
     ) -> int:
         """Applies the changes for keys[start:end] until the leaf overflows. Returns the index of the next key."""
-        leaf_keys, values, capacity = leaf.keys, leaf.values, self._capacity
+        leaf_keys = leaf.keys
+        values = leaf.values
+        capacity = self._capacity
         size = leaf.size
         position = 0
         number = start

@@ -96,9 +96,13 @@ class _TreeVerifier:
         """True if some pages were unreachable, so unvisited pages are not necessarily leaked."""
 
     def run(self) -> None:
-        meta, report = self._meta, self._report
-        report.commit, report.page_bytes, report.pages = meta.commit, meta.page_bytes, meta.pages
-        report.height, report.operator = meta.height, meta.operator
+        meta = self._meta
+        report = self._report
+        report.commit = meta.commit
+        report.page_bytes = meta.page_bytes
+        report.pages = meta.pages
+        report.height = meta.height
+        report.operator = meta.operator
         for page in range(reserved_pages(meta.page_bytes)):
             self._mark_referenced(page)
         state = self._read_space_map()
@@ -165,7 +169,8 @@ class _TreeVerifier:
         return node
 
     def _check_leaf(self, page: int, leaf: Leaf, low: bytes | None, high: bytes | None) -> None:
-        report, keys = self._report, leaf.keys
+        report = self._report
+        keys = leaf.keys
         report.leaf_pages += 1
         report.leaf_bytes += leaf.size
         report.entries += len(keys)

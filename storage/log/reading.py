@@ -138,7 +138,8 @@ class SegmentReader:
         if segment.revision and position + at < written:
             # After a gap, only the next batch shows whether the last one's first offset is too high.
             if at + self.framing.header_bytes > len(data):
-                position, at = position + at, 0
+                position = position + at
+                at = 0
                 data = await self._read_bytes(log, segment, position, self.framing.header_bytes)
             parse_current_header()
         return found

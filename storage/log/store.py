@@ -287,7 +287,8 @@ class LogStore:
         for name, state in states.items():
             validate_log_state(name, state)
         self.logs = {name: Log(name, state, self._writer, self._reader) for name, state in states.items()}
-        corruptions, absent = self._reader.corruptions, self._reader.remote_paths
+        corruptions = self._reader.corruptions
+        absent = self._reader.remote_paths
         corruptions.clear()
         absent.clear()
         unknown = dict.fromkeys(await self._disk.list(self._reader.directory))

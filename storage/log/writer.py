@@ -196,7 +196,8 @@ class LogWriter:
     async def _persist(self) -> None:
         async with self._syncing:
             await self._write_pending()
-            dirty, self._dirty = list(self._dirty), {}
+            dirty = list(self._dirty)
+            self._dirty = {}
             names_changed, self._names_changed = self._names_changed, False
             for number in range(0, len(dirty), SYNCS_MAX):
                 failpoint(BEFORE_SYNC)

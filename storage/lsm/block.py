@@ -208,7 +208,9 @@ class Block:
 
     def _find_by_last_byte(self, key: bytes, suffix: bytes, position: int) -> Entry | NotFound:
         """Finds `key` among the keys with the same last byte, from `position`; falls back to binary search."""
-        data, shape, tails = self._data, self._shape, self._tails
+        data = self._data
+        shape = self._shape
+        tails = self._tails
         assert tails is not None
         for _ in range(_LAST_BYTE_PROBES_MAX):
             if position < 0:

@@ -76,9 +76,12 @@ class LsmEngine(EngineCore):
             await _init_or_verify_operator(manifest, written_with, path)
             opened = Version([await tables.open(meta) for meta in catalog.tables.values()], operator, tables.counters)
             engine = LsmEngine(opened, clock=clock, operator=operator, options=options, counters=tables.counters)
-            engine._manifest, engine._tables, engine._random = manifest, tables, random
+            engine._manifest = manifest
+            engine._tables = tables
+            engine._random = random
             background = engine._background = BackgroundWork(engine, opened, manifest, tables, options)
-            engine._flush_wanted, engine._compaction_wanted = background.schedule_flush, background.schedule_compaction
+            engine._flush_wanted = background.schedule_flush
+            engine._compaction_wanted = background.schedule_compaction
         except BaseException:
             with suppress(OSError):
                 if tables is not None:
@@ -155,7 +158,8 @@ class LsmEngine(EngineCore):
         Costs a flush and one hard link per table. The manifest is written last, so an incomplete checkpoint cannot be
         opened. Raises FileExistsError or OSError.
         """
-        disk, tables = self._tables.disk, self._tables
+        disk = self._tables.disk
+        tables = self._tables
         background = self._background
         self.raise_if_failed()
         self._freeze_memtable()
@@ -210,7 +214,8 @@ class LsmEngine(EngineCore):
             await self._tables.close()
 
     def metrics(self) -> Iterator[EngineMetric]:
-        cache, files = self._tables.cache, self._tables.files
+        cache = self._tables.cache
+        files = self._tables.files
         pending_bytes = self._background.compaction_backlog.pending_bytes
         for name, text, value in (
             ("tables", "Tables.", len(self._manifest.catalog.tables)),

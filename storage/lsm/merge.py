@@ -70,9 +70,11 @@ class ColumnMerger:
         """Merges the column sets `found` into key-value pairs for a reader, descending if `reverse`."""
         if len(found) == 1:
             columns = self.merge_columns(found)
-            keys, entries = columns.keys, columns.entries
+            keys = columns.keys
+            entries = columns.entries
             if reverse:
-                keys, entries = keys[::-1], entries[::-1]
+                keys = keys[::-1]
+                entries = entries[::-1]
             return zip(keys, entries, strict=True)  # type: ignore[arg-type]  # only values are left
         merged, plain = self._newest_entries(found)
         if not plain:
@@ -151,7 +153,8 @@ def exclude_deleted_ranges(
         end = len(columns.keys)
     if start == end:
         return []
-    keys, entries = columns.keys, columns.entries
+    keys = columns.keys
+    entries = columns.entries
     if deleted is not None:
         kept = deleted.uncovered_slices(keys, start, end)
     elif start == 0 and end == len(keys):

@@ -84,7 +84,8 @@ async def build_run(
     metas: list[TableMeta] = []
     low: bytes | None = None
     pending: _PendingTable | None = None
-    finished_bytes, checked_bytes = 0, UNCHECKED_BYTES_MAX
+    finished_bytes = 0
+    checked_bytes = UNCHECKED_BYTES_MAX
     try:
         async for columns in merged:
             if not columns.keys:
@@ -92,7 +93,8 @@ async def build_run(
             if pending is not None and pending.writer.size_bytes >= tables.options.table_bytes_max:
                 high = columns.keys[0]
                 metas.append(await pending.finish(range_deletes.ranges_within(low, high)))
-                pending, low = None, high
+                pending = None
+                low = high
                 finished_bytes += metas[-1].size_bytes
             if pending is None:
                 pending = await _PendingTable.create(tables, place)
@@ -189,7 +191,9 @@ class _PendingTable:
             await asyncio.sleep(0)
 
     async def _flush_buffer(self, *, sync: bool) -> None:
-        parts, size = self._parts, self._parts_bytes
-        self._parts, self._parts_bytes = [], 0
+        parts = self._parts
+        size = self._parts_bytes
+        self._parts = []
+        self._parts_bytes = 0
         await self.file.pwrite(parts, self._offset, sync=sync)
         self._offset += size

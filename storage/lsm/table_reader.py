@@ -213,7 +213,8 @@ class TableReader:
 
         Decodes DECODED_BLOCKS_MAX blocks per result. Raises Corruption.
         """
-        first, end = 0, len(self.separators)
+        first = 0
+        end = len(self.separators)
         offsets = self._offsets
         while first < end:
             stop = first + 1

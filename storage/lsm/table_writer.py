@@ -123,16 +123,20 @@ class TableWriter:
         properties.operands += counts[MergeOperands]
         if counts[ExpiringValue]:
             expires_ms = [entry.expires_ms for entry in entries if isinstance(entry, ExpiringValue)]
-            earliest, latest = max(0, min(expires_ms)), max(0, *expires_ms)
+            earliest = max(0, min(expires_ms))
+            latest = max(0, *expires_ms)
             if properties.expiring:
                 earliest = min(earliest, properties.expires_ms_min)
                 latest = max(latest, properties.expires_ms_max)
             properties.expiring += len(expires_ms)
-            properties.expires_ms_min, properties.expires_ms_max = earliest, latest
+            properties.expires_ms_min = earliest
+            properties.expires_ms_max = latest
 
     def _emit_data_blocks(self, *, last: bool) -> Iterator[list[bytes]]:
         """Encodes the full blocks at the start of the buffered entries, or all entries if `last`."""
-        keys, entries, plain = self._keys, self._entries, self._plain
+        keys = self._keys
+        entries = self._entries
+        plain = self._plain
         if not keys:
             return
         key_lengths = set(map(len, keys))
@@ -170,7 +174,8 @@ class TableWriter:
             start = end
             if raw_before - given >= _BLOCKS_SLICE_BYTES:
                 yield parts
-                parts, given = [], raw_before
+                parts = []
+                given = raw_before
         self.properties.raw_bytes += raw_before
         del keys[:start]
         del entries[:start]

@@ -128,7 +128,8 @@ def record_bytes(length: int) -> int:
 def block_checksums(data: Sequence[Buffer]) -> bytes:
     """Returns the block checksums of the concatenated buffers, regardless of the buffer boundaries."""
     sums: list[int] = []
-    checksum, remaining = 0, BLOCK_BYTES
+    checksum = 0
+    remaining = BLOCK_BYTES
     for chunk in data:
         if len(chunk) <= remaining:
             # Common case: the buffer fits in the current block.
@@ -140,7 +141,8 @@ def block_checksums(data: Sequence[Buffer]) -> bytes:
             while start < len(view):
                 if not remaining:
                     sums.append(checksum)
-                    checksum, remaining = 0, BLOCK_BYTES
+                    checksum = 0
+                    remaining = BLOCK_BYTES
                 block = view[start : start + remaining]
                 checksum = crc32c(block, checksum)
                 start += len(block)

@@ -54,7 +54,8 @@ ReadAt: TypeAlias = Callable[[int, int], Awaitable[bytes]]
 
 async def read_needle(read: ReadAt, key: bytes, place: NeedleAddress, start: int, end: int) -> memoryview:
     """Returns the verified bytes [start, end) of a needle's data. Raises NeedleCorrupted or OSError."""
-    offset, length = place.offset, place.length
+    offset = place.offset
+    length = place.length
     begin = data_offset(length)
     first = start // BLOCK_BYTES
     blocks_start = begin + first * BLOCK_BYTES

@@ -143,6 +143,7 @@ async def _build_store_index(opened: RecoveredStore) -> None:
         return
     for run in runs:
         for start in range(0, len(run), ENTRY_BYTES):
-            key, value = run[start : start + KEY_BYTES], run[start + KEY_BYTES : start + ENTRY_BYTES]
+            key = run[start : start + KEY_BYTES]
+            value = run[start + KEY_BYTES : start + ENTRY_BYTES]
             if opened.index.get(key) != value:
                 opened.shadowed.append(NeedleLocation.decode(value))

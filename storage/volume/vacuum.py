@@ -155,7 +155,8 @@ class Vacuum:
     async def _repoint_index(self, source: Volume) -> None:
         contents = await self.reader.load_index(source)
         for count, entry in enumerate(contents.iter_entries()):
-            key, value = entry[:KEY_BYTES], entry[KEY_BYTES:]
+            key = entry[:KEY_BYTES]
+            value = entry[KEY_BYTES:]
             location = NeedleLocation.decode(value)
             if location.offset in source.moved and self.index.get(key) == value:
                 target, offset = source.moved[location.offset]

@@ -140,7 +140,8 @@ def decode_volume_index(data: bytes, volume_id: bytes, size_bytes: int) -> tuple
         return None
     if middle + tombstones + _SUM_BYTES != len(data) or entries % ENTRY_BYTES or tombstones % _TOMBSTONE.size:
         return None
-    entries_data, tombstones_data = bytearray(data[_INDEX.size : middle]), bytearray(data[middle:-_SUM_BYTES])
+    entries_data = bytearray(data[_INDEX.size : middle])
+    tombstones_data = bytearray(data[middle:-_SUM_BYTES])
     return VolumeIndex(entries_data, tombstones_data, needle_bytes), covered_bytes
 
 

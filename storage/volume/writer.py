@@ -22,7 +22,8 @@ FREE_SPACE_CHECK_BYTES = 64 << 20
 FREE_SPACE_CHECK_S = 1.0
 """The maximum age in seconds of the cached free disk space, from which the writer deducts its writes."""
 
-BEFORE_WRITE, AFTER_WRITE = register("volume.write.before"), register("volume.write.after")
+BEFORE_WRITE = register("volume.write.before")
+AFTER_WRITE = register("volume.write.after")
 CREATED = register("volume.created")
 
 
@@ -190,7 +191,8 @@ class VolumeWriter:
             count += 1
             if size >= WRITE_BYTES_MAX:
                 break
-        batch, self._pending = self._pending[:count], self._pending[count:]
+        batch = self._pending[:count]
+        self._pending = self._pending[count:]
         return batch
 
     async def _has_free_space(self, batch: list[_PendingAppend]) -> bool:
@@ -205,11 +207,13 @@ class VolumeWriter:
             or self._free_bytes - self._written_since < self._options.reserve_bytes
         ):
             self._free_bytes = await self._disk.free_bytes(self._directory)
-            self._free_space_checked_s, self._written_since = now_s, size
+            self._free_space_checked_s = now_s
+            self._written_since = size
         return self._free_bytes - self._written_since >= self._options.reserve_bytes
 
     async def _write_batch(self, batch: list[_PendingAppend]) -> None:
-        volume, file = self.volume, self._file
+        volume = self.volume
+        file = self._file
         needles = [each for each in batch if each.record.kind == NEEDLE]
         try:
             if volume is None or file is None or (needles and is_full(volume, self._options)):
@@ -246,9 +250,11 @@ class VolumeWriter:
                 append.done.set_result(None)
 
     async def _roll_volume(self) -> tuple[Volume, File]:
-        full, full_file = self.volume, self._file
+        full = self.volume
+        full_file = self._file
         volume, file = await create_volume(self._disk, self._directory, self._volumes, self._random)
-        self.volume, self._file = volume, file
+        self.volume = volume
+        self._file = file
         if full is not None and full_file is not None:
             await full_file.close()
             self._on_full(full)

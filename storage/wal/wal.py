@@ -292,7 +292,8 @@ class Wal:
                 await self._file.sync()
                 self._synced_offset = self._offset
                 self.statistics.syncs += 1
-        self._is_torn, self._padded_offset = False, 0
+        self._is_torn = False
+        self._padded_offset = 0
 
     def start_new_segment(self) -> None:
         """Makes the next write start a segment, so that `drop_before` can remove all records written so far."""
@@ -419,7 +420,8 @@ class Wal:
 
     async def _sync_in_background(self) -> None:
         assert self._file is not None
-        file, offset = self._file, self._offset
+        file = self._file
+        offset = self._offset
         try:
             await file.sync()
         except OSError as error:

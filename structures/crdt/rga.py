@@ -133,7 +133,8 @@ class RGA(Serializable):
             for id_ in operation.characters:
                 self._delete(id_)
             return
-        (first, replica), after = operation.first, operation.after
+        first, replica = operation.first
+        after = operation.after
         for counter, value in enumerate(operation.text, first):
             id_ = (counter, replica)
             if id_ not in self._characters:
@@ -207,7 +208,8 @@ class RGA(Serializable):
 
         A character has a higher ID than its predecessor, so this skips exactly the subtrees of the higher siblings.
         """
-        block, id_ = predecessor.block, character.id
+        block = predecessor.block
+        id_ = character.id
         assert block is not None
         index = self._index_in_block(block, predecessor) + 1
         while True:
@@ -218,7 +220,8 @@ class RGA(Serializable):
                 index += 1
             if index < len(characters) or block is self._blocks[-1]:
                 break
-            block, index = self._blocks[block.number + 1], 0
+            block = self._blocks[block.number + 1]
+            index = 0
         is_visible = id_ not in self._deleted
         characters.insert(index, character)
         block.visible.insert(index, is_visible)
@@ -240,11 +243,13 @@ class RGA(Serializable):
             self._adjust_block_length(block, -1)
 
     def _index_in_block(self, block: _Block, character: _Character) -> int:
-        characters, index = block.characters, self._recent_index
+        characters = block.characters
+        index = self._recent_index
         return index if index < len(characters) and characters[index] is character else characters.index(character)
 
     def _id_at(self, position: int) -> CharacterId:
-        fenwick, number = self._fenwick, 0
+        fenwick = self._fenwick
+        number = 0
         size = len(fenwick)
         step = 1 << (size.bit_length() - 1)
         while step:
@@ -258,7 +263,8 @@ class RGA(Serializable):
 
     def _adjust_block_length(self, block: _Block, change: int) -> None:
         self._length += change
-        fenwick, node = self._fenwick, block.number + 1
+        fenwick = self._fenwick
+        node = block.number + 1
         size = len(fenwick)
         while node < size:
             fenwick[node] += change
@@ -270,7 +276,8 @@ class RGA(Serializable):
         for node in range(len(lengths) - 1, 0, -1):  # Converts the partial sums back to block lengths.
             if (parent := node + (node & -node)) < len(lengths):
                 lengths[parent] -= lengths[node]
-        middle, number = len(block.characters) // 2, block.number
+        middle = len(block.characters) // 2
+        number = block.number
         halves = [_Block(block.characters[part], block.visible[part]) for part in (slice(middle), slice(middle, None))]
         self._blocks[number : number + 1] = halves
         lengths[number + 1 : number + 2] = [half.visible.count(1) for half in halves]

@@ -156,7 +156,8 @@ def read_operations(reader: Reader) -> list[Operation]:
     ranges: list[tuple[str, range]] = []
     end = (0, 0)
     for key in reader.sorted_keys(read_key):
-        (first, name), count = to_id(key), reader.count()
+        first, name = to_id(key)
+        count = reader.count()
         if key < end or not count:
             raise MalformedState("a range of deleted RGA characters is empty or overlaps another")
         _check_id((first, name))

@@ -67,7 +67,8 @@ class Uuid7Generator:
             timestamp_ms = max(int(now_s * 1000), self._timestamp_ms + 1)
             if timestamp_ms >= _TIMESTAMPS:
                 raise IdsExhausted(f"timestamp {timestamp_ms} does not fit in a UUIDv7")
-            self._timestamp_ms, self._tick_s = timestamp_ms, (timestamp_ms + 1) / 1000
+            self._timestamp_ms = timestamp_ms
+            self._tick_s = (timestamp_ms + 1) / 1000
             counter = self._random_word() << 9 | self._random_word() >> 23
         high = self._timestamp_ms << 32 | 0x7000_8000 | counter >> 30 << 16 | counter >> 16 & 0x3FFF
         digits = high.to_bytes(10).hex("-", 2)

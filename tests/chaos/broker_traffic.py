@@ -26,7 +26,8 @@ SENDS_PER_S = 100
 REQUEST_TIMEOUT_MS = 3000
 """Client request timeout. A hung broker keeps its connections open, so only this timeout detects it."""
 WAIT_S = 40.0
-BULK, BULK_BYTES = 30, 900_000
+BULK = 30
+BULK_BYTES = 900_000
 
 
 class History:
@@ -52,7 +53,8 @@ class Traffic:
         self._unread = set()
         """Acknowledged messages that the group has not consumed yet."""
         self._seen = set()
-        self._produced, self._consumed = threading.Event(), threading.Event()
+        self._produced = threading.Event()
+        self._consumed = threading.Event()
         """Set to stop the producer and consumer threads, respectively."""
         self._failures = []
         made = self._admin.create_topics([NewTopic(self._topic, PARTITIONS, BROKERS)])
@@ -84,7 +86,8 @@ class Traffic:
         for number in itertools.count():
             if self._produced.is_set():
                 break
-            process, partition = f"{name}.{number}", number % PARTITIONS
+            process = f"{name}.{number}"
+            partition = number % PARTITIONS
 
             def on_delivery(error, message, process=process, partition=partition):
                 if error is not None:

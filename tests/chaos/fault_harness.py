@@ -107,7 +107,8 @@ async def run_with_fault(cluster: Cluster, fault: Fault, path: Path) -> float:
     """
     history = OperationHistoryFile(path)
     site = ClusterAccess(real_runtime(""), {"kv": cluster.client_addresses}, {}, "ordeal")
-    traffic, context = KvTraffic(site, history), FaultContext(cluster, history)
+    traffic = KvTraffic(site, history)
+    context = FaultContext(cluster, history)
     async with asyncio.TaskGroup() as group:
         for client in traffic.clients():
             group.create_task(client)

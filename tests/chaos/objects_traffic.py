@@ -30,7 +30,8 @@ SIZES = (100, 100, 5_000, 300_000, 3_000_000)
 READ_TIMEOUT_S = 5.0
 WAIT_S = 60.0
 PAUSE_S = 0.01
-BULK, BULK_BYTES = 40, 8_000_000
+BULK = 40
+BULK_BYTES = 8_000_000
 DEFINITE = {"SlowDown", "PreconditionFailed", "NoSuchKey", "NoSuchBucket"}
 """Error codes that guarantee that the operation had no effect."""
 
@@ -91,7 +92,8 @@ class Traffic:
             self._failures.append(repr(error))
 
     def _run_operations(self, worker):
-        choice, client = random.Random(worker), worker
+        choice = random.Random(worker)
+        client = worker
         for number in itertools.count():
             if self._ended.is_set():
                 return
@@ -167,7 +169,8 @@ class Traffic:
     def much_written(self):
         """Writes more data than the small test disk holds."""
         for number in range(BULK):
-            key, attempts = f"bulk-{number}", itertools.count()
+            attempts = itertools.count()
+            key = f"bulk-{number}"
             self._all_keys.add(key)
             self._wait(
                 f"{key} is stored",

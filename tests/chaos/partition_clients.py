@@ -150,7 +150,8 @@ def rpc_stream(method, message, interval_s):
     """Returns a client like `http_stream`, for a gRPC call on which it sends `message(address)` periodically."""
 
     def connect(address):
-        call, streams = grpc.insecure_channel(address).stream_stream(method), []
+        call = grpc.insecure_channel(address).stream_stream(method)
+        streams = []
 
         def messages():
             while True:
@@ -189,7 +190,8 @@ def etcd(address):
 
 def otlp(exporter_class, path):
     def connect(address):
-        exporter, tracer = exporter_class(endpoint=f"http://{address}{path}"), TracerProvider().get_tracer("test")
+        exporter = exporter_class(endpoint=f"http://{address}{path}")
+        tracer = TracerProvider().get_tracer("test")
 
         def request():
             span = tracer.start_span("work")
@@ -215,7 +217,8 @@ def cache(address):
 
 def consul_blocking_query(address):
     """Returns a client whose second request waits for a change that never happens. The others do not wait."""
-    client, indexes = consul.Consul("127.0.0.1", int(address.rpartition(":")[2])), []
+    client = consul.Consul("127.0.0.1", int(address.rpartition(":")[2]))
+    indexes = []
 
     def request():
         index = indexes[0] if len(indexes) == 1 else None
@@ -290,7 +293,8 @@ def grant_lease(address):
 
 
 PUT = {"key": "YQ=="}
-SERIALIZED_PUT, SERIALIZED_WATCH = b"\x0a\x01a", b"\x0a\x03\x0a\x01w"
+SERIALIZED_PUT = b"\x0a\x01a"
+SERIALIZED_WATCH = b"\x0a\x03\x0a\x01w"
 # name: the node, its endpoint, the variable with the stable address (else the next node's address), and the client
 MOVING = {
     "etcd gRPC": ("kv", "etcd", "", etcd),
@@ -378,7 +382,9 @@ DIRECT = {
 
 def repeat_until(request, is_done):
     """Repeats a request until it succeeds and `is_done`. Returns the time, the retryable errors and any other error."""
-    began_s, errors, failure = time.monotonic(), [], "the client did not leave the partitioned node"
+    began_s = time.monotonic()
+    errors = []
+    failure = "the client did not leave the partitioned node"
     while time.monotonic() - began_s < GIVE_UP_S:
         try:
             request()
@@ -396,7 +402,9 @@ def repeat_until(request, is_done):
 
 def main():
     logging.disable()
-    endpoints, forwarders, connectors = json.loads(input()), {}, {}
+    endpoints = json.loads(input())
+    forwarders = {}
+    connectors = {}
     for name, (service, endpoint, variable, connect) in MOVING.items():
         after = os.environ[variable] if variable else endpoints[f"{service}-2"][endpoint]
         forwarders[name] = Forwarder(endpoints[f"{service}-1"][endpoint], after)

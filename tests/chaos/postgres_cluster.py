@@ -148,7 +148,8 @@ class Writer:
                 connection = await asyncpg.connect(self._cluster.url, timeout=2)
                 try:
                     while not self._is_stopping:
-                        number, sent_s = next(numbers), time.monotonic()
+                        number = next(numbers)
+                        sent_s = time.monotonic()
                         port = await connection.fetchval(statement, number, timeout=5)
                         self.acknowledged.append((number, sent_s, members[port]))
                         await asyncio.sleep(0.02)

@@ -36,7 +36,8 @@ def backup_under_writes(folder, repository, *options, **variables):
 
 
 def test_a_secure_cluster_with_users_is_backed_up_during_a_failover(tmp_path):
-    old, repository = tmp_path / "old", tmp_path / "repository"
+    old = tmp_path / "old"
+    repository = tmp_path / "repository"
     with closing(OrreryCluster(old, services="postgres,cache", options=("--secure", "--users"))) as cluster:
         query(url := database_url(old), SCHEMA)
         with continuous_writes(url) as acknowledged:
@@ -79,7 +80,9 @@ def restore_members(cluster, folder, repository, name, head_start_s=0.0):
 
 
 def test_a_backup_through_the_registry_moves_from_three_members_to_one_and_back(tmp_path):
-    three, one, repository = tmp_path / "three", tmp_path / "one", tmp_path / "repository"
+    three = tmp_path / "three"
+    one = tmp_path / "one"
+    repository = tmp_path / "repository"
     with (
         closing(OrreryCluster(three, services="postgres,registry")) as replicated,
         closing(OrreryCluster(one, services="postgres", options=SMALL)) as single,
@@ -101,7 +104,8 @@ def test_a_backup_through_the_registry_moves_from_three_members_to_one_and_back(
 
 
 def test_a_restored_member_waits_for_the_others_although_kv_has_the_old_keys(tmp_path):
-    folder, repository = tmp_path / "cluster", tmp_path / "repository"
+    folder = tmp_path / "cluster"
+    repository = tmp_path / "repository"
     with closing(OrreryCluster(folder, services="postgres")) as cluster:
         query(database_url(folder), SCHEMA)
         name, required = backup_under_writes(folder, repository)

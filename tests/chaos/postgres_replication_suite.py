@@ -47,7 +47,8 @@ def crash_and_rejoin(cluster, writer, *, can_rewind=True):
     """Kills a primary that has unreplicated WAL, so that it needs crash recovery and pg_rewind."""
     primary = cluster.wait_for_members()
     log = cluster.folder / "logs" / f"{primary}.log"
-    start, started_s = log.stat().st_size, time.monotonic()
+    start = log.stat().st_size
+    started_s = time.monotonic()
     cluster.command("partition", primary)
     cluster.sql("SELECT pg_logical_emit_message(false, 'test', repeat('x', 100000))::text", primary)
     cluster.command("kill", primary)
@@ -89,7 +90,8 @@ def test_clients_and_faults_of_kv_do_not_reach_patronis_keys(cluster):
 def test_planned_changes_of_the_primary_are_quick(cluster):
     with Writer(cluster).running() as writer:
         switch_over(cluster, writer)
-        primary, started_s = cluster.wait_for_members(), time.monotonic()
+        primary = cluster.wait_for_members()
+        started_s = time.monotonic()
         cluster.stop(primary)
         print(f"stop: writes resumed after {(delay_s := writer.seconds_to_commit(started_s, primary)):.1f} s")
         assert delay_s < HANDOVER_S_MAX
@@ -111,7 +113,8 @@ def test_a_crashed_primary_is_rewound_or_cloned(cluster, can_rewind):
 @pytest.mark.parametrize("direction", ["from", "to"])
 def test_a_one_way_partition_of_the_primary_causes_a_failover(cluster, direction):
     with Writer(cluster).running() as writer:
-        primary, started_s = cluster.wait_for_members(), time.monotonic()
+        primary = cluster.wait_for_members()
+        started_s = time.monotonic()
         sides = [primary, ",".join(each for each in (*NODES, *MEMBERS) if each != primary)]
         cluster.command("partition", "--one-way", *(sides if direction == "from" else reversed(sides)))
         print(f"writes resumed after {(delay_s := writer.seconds_to_commit(started_s, primary)):.1f} s")
@@ -313,7 +316,8 @@ def test_changed_settings_take_effect_at_the_next_start(cluster):
 
 def test_up_waits_for_a_slow_clone(tmp_path):
     """The clone reads 30 MB at 1 MB/s, so it takes longer than the timeout."""
-    installed, bin_dir = find_installation().bin_dir, Path(tempfile.mkdtemp())
+    installed = find_installation().bin_dir
+    bin_dir = Path(tempfile.mkdtemp())
     with ExitStack() as stack:
         stack.callback(shutil.rmtree, bin_dir)
         bin_dir.chmod(0o755)
@@ -424,7 +428,9 @@ def write_script(path, text):
 def test_an_interpreter_in_a_private_directory(tmp_path, monkeypatch):
     """The layout is uv's: a virtual environment whose interpreter is a link to a Python in the home directory."""
     tmp_path.chmod(0o700)
-    python, venv, library = tmp_path / "python", tmp_path / "venv", Path(sysconfig.get_path("stdlib"))
+    python = tmp_path / "python"
+    venv = tmp_path / "venv"
+    library = Path(sysconfig.get_path("stdlib"))
     shutil.copytree(library, python / "lib" / library.name, ignore=shutil.ignore_patterns("site-packages", "test"))
     for directory in (python / "bin", venv / "bin", venv / "lib" / library.name):
         directory.mkdir(parents=True)

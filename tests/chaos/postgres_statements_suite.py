@@ -184,7 +184,9 @@ def test_passwords_stay_out_of_the_statistics_and_the_log(tmp_path, monkeypatch,
 @pytest.mark.parametrize("bin_dir", BIN_DIRS or [""])
 def test_the_documented_upgrade(tmp_path, profile, bin_dir):
     with closing(PostgresCluster(tmp_path / "cluster", "--profile", profile)) as cluster:
-        old, new, dump = find_installation(), find_installation(bin_dir), tmp_path / "all.sql"
+        old = find_installation()
+        new = find_installation(bin_dir)
+        dump = tmp_path / "all.sql"
         if new.major < old.major:
             pytest.skip(f"{bin_dir} has an older version")
         variables = json.loads(cluster.command("env", "--json"))

@@ -20,7 +20,9 @@ pytestmark = [pytest.mark.timeout(400), pytest.mark.skipif(bool(orrery_skip_reas
 
 
 def test_a_secure_cluster_survives_a_crash_member_replacement_and_restore(tmp_path: Path) -> None:
-    old, new, backups = tmp_path / "old", tmp_path / "new", str(tmp_path / "backups")
+    old = tmp_path / "old"
+    new = tmp_path / "new"
+    backups = str(tmp_path / "backups")
     with closing(OrreryCluster(old, services="scheduler", options=("--secure", "--users"))) as cluster:
         directory = ClusterDirectory(str(old))
         site = local_cluster_access(directory, directory.require_state(), "operated")

@@ -56,7 +56,8 @@ def start_mirror(data_dir, topic, table):
 
 def produce(settings, stop, partitions):
     """Commits consecutive IDs and aborts negative ones until `stop` is set. Returns the number of committed records."""
-    producer, count = mirrors.transactional_producer(settings, "orders"), 0
+    producer = mirrors.transactional_producer(settings, "orders")
+    count = 0
     while not stop.wait(0.3):
         producer.list_topics("orders", mirrors.WAIT_S)  # This discovers added partitions.
         ids = range(count, count := count + TRANSACTION_RECORDS)
@@ -67,7 +68,9 @@ def produce(settings, stop, partitions):
 
 
 def test_two_mirrors_and_a_stale_worker_deliver_every_record_once(cluster, data_dir):
-    settings, stop, partitions = mirrors.kafka_settings(cluster), threading.Event(), [2]
+    settings = mirrors.kafka_settings(cluster)
+    stop = threading.Event()
+    partitions = [2]
     mirrors.create_topic(settings, "orders", partitions[0])
     for table in TABLES:
         start_mirror(data_dir, "orders", table)
@@ -142,8 +145,10 @@ def is_running(pid):
 
 @pytest.mark.parametrize(("topic", "error"), [("trimmed", "before they were mirrored"), ("recreated", "created again")])
 def test_a_gap_in_the_topic_stops_the_mirror(cluster, data_dir, topic, error):
-    settings, table = mirrors.kafka_settings(cluster), f"topics.{topic}"
-    admin, producer = AdminClient(settings), mirrors.transactional_producer(settings, topic)
+    settings = mirrors.kafka_settings(cluster)
+    table = f"topics.{topic}"
+    admin = AdminClient(settings)
+    producer = mirrors.transactional_producer(settings, topic)
     mirrors.create_topic(settings, topic, 1)
     mirrors.run_transaction(producer, topic, [(0, b"{}")], commit=True)
     start_mirror(data_dir, topic, table)

@@ -64,7 +64,9 @@ def back_up_during_appends(cluster: OrreryCluster, folder: Path, backups: str) -
 
 
 def test_a_secure_cluster_survives_a_crash_member_replacement_and_restore(tmp_path: Path) -> None:
-    old, new, backups = tmp_path / "old", tmp_path / "new", str(tmp_path / "backups")
+    old = tmp_path / "old"
+    new = tmp_path / "new"
+    backups = str(tmp_path / "backups")
     with closing(OrreryCluster(old, services="tables", options=("--secure", "--users"))) as cluster:
         directory = ClusterDirectory(str(old))
         site = local_cluster_access(directory, directory.require_state(), "operated")

@@ -49,7 +49,9 @@ def backup_intervals(copies: Path) -> dict[str, tuple[int, int]]:
 def test_backup_under_load_restores_a_consistent_state(tmp_path: Path) -> None:
     if reason := orrery_skip_reason():
         pytest.skip(reason)
-    old, new, copies = tmp_path / "old", tmp_path / "new", str(tmp_path / "copies")
+    old = tmp_path / "old"
+    new = tmp_path / "new"
+    copies = str(tmp_path / "copies")
     cluster = OrreryCluster(old, services=",".join(SERVICES))
     directory = ClusterDirectory(str(old))
     site = local_cluster_access(directory, directory.require_state(), "copied")

@@ -11,17 +11,21 @@ from orrery_client import Edge, Kv, Node, NodeNotFound, Unavailable
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason, wait_for
 from tests.graph_invariants import check_graph
 
-WRITERS, KILLS, ROUNDS = 4, 2, 10
+WRITERS = 4
+KILLS = 2
+ROUNDS = 10
 
 
 @pytest.mark.timeout(240)
 def test_a_graph_stays_consistent_through_kills_of_the_leader(tmp_path):
     def write(writer):
         """Changes shared hubs, and returns the acknowledged edges between its own nodes, which nobody removes."""
-        draw, acknowledged = random.Random(writer), set()
+        draw = random.Random(writer)
+        acknowledged = set()
         while not is_over.is_set():
             rounds[writer] += 1
-            own, hub = f"{writer}-{rounds[writer]}", draw.randrange(3)
+            own = f"{writer}-{rounds[writer]}"
+            hub = draw.randrange(3)
             with suppress(Unavailable, NodeNotFound):
                 graph.add([Node(own, "leaf", {"n": hub}), Edge(own, "in", "root")])
                 acknowledged.add(own)
@@ -51,7 +55,9 @@ def test_a_graph_stays_consistent_through_kills_of_the_leader(tmp_path):
 
     if reason := orrery_skip_reason():
         pytest.skip(reason)
-    is_over, rounds, removed = Event(), [0] * WRITERS, set()
+    is_over = Event()
+    rounds = [0] * WRITERS
+    removed = set()
     with closing(OrreryCluster(tmp_path)) as cluster, Kv(",".join(cluster.client_addresses)) as kv:
         (graph := kv.graph("g")).add_node("root", "root")
         with ThreadPoolExecutor(WRITERS + 1) as pool:

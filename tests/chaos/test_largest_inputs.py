@@ -82,7 +82,8 @@ def test_every_service_has_a_case():
 
 def run_cases(step: str, cases: dict[str, Callable]) -> tuple[dict[str, Callable], list[str]]:
     """Returns the results of the functions that succeed, and the errors of the others."""
-    results, errors = {}, []
+    results = {}
+    errors = []
 
     def run(name: str) -> None:
         began_s = time.monotonic()
@@ -99,7 +100,8 @@ def run_cases(step: str, cases: dict[str, Callable]) -> tuple[dict[str, Callable
 
 def find_node_failures(cluster: OrreryCluster, clients: Clients, pids: dict[str, int]) -> list[str]:
     """Returns a message for each process that has ended, and for each background job that has failed."""
-    running, failures = cluster.pids(), []
+    running = cluster.pids()
+    failures = []
     for node, pid in pids.items():
         if running.get(node) != pid:
             failures.append(f"{node} has ended")

@@ -26,7 +26,8 @@ def test_commits_survive_failures_of_the_primary_and_of_kv(tmp_path):
         # The example's third part needs replicas, and shares this cluster because another would take long to start.
         assert run_example(json.loads(cluster.command("env", "--json"))) == EXPECTED
 
-        primary, errors = "postgres-1", writer.errors
+        primary = "postgres-1"
+        errors = writer.errors
         cluster.kill_processes(*NODES)
         writer.seconds_to_commit(time.monotonic() + OUTAGE_S)
         assert writer.errors == errors

@@ -28,7 +28,8 @@ def orrery(*arguments, environment=None, code=0):
 
 def targets(folder, registry):
     """Returns the address and the health of each of Prometheus's targets, by node."""
-    tls, address = client_certificate(str(ClusterDirectory(str(folder)).certificates)), Address(registry)
+    tls = client_certificate(str(ClusterDirectory(str(folder)).certificates))
+    address = Address(registry)
     groups = json.loads(admin_request(address.host, address.port, "/v1/sd/prometheus?port=admin", 10, tls=tls).body)
     return {each["labels"]["__meta_orrery_node"]: each["labels"]["__meta_orrery_health"] for each in groups}
 
@@ -42,10 +43,12 @@ def back_up(repository: Path, *options, environment=None):
 def test_commands_through_the_registry(tmp_path):
     if reason := orrery_skip_reason():
         pytest.skip(reason)
-    old, new = tmp_path / "old", tmp_path / "new"
+    old = tmp_path / "old"
+    new = tmp_path / "new"
     options = ("--secure", "--set", "objects.shards=5", "--set", "lock.waiters_max=77")
     cluster = OrreryCluster(old, services="registry,lock,objects", options=options)
-    directory, registry = ClusterDirectory(str(old)), cluster.registry_addresses[0]
+    directory = ClusterDirectory(str(old))
+    registry = cluster.registry_addresses[0]
     files = client_certificate(str(directory.certificates))
     variables = dict(zip(("ORRERY_CA_FILE", "ORRERY_CERTIFICATE_FILE", "ORRERY_KEY_FILE"), files, strict=True))
     variables["ORRERY_MEMBERSHIP__KEYS_FILE"] = str(directory.membership_keys)
@@ -108,7 +111,8 @@ def test_commands_through_the_registry(tmp_path):
 
     # One member, with the options of `orrery serve`.
     [name] = (path.stem for path in (tmp_path / "first/orrery-copies").glob("*.json"))
-    config, member = tmp_path / "objects.toml", tmp_path / "member"
+    config = tmp_path / "objects.toml"
+    member = tmp_path / "member"
     restore = ("restore", tmp_path / "first", "--copy", name, "--member", "objects", "--config", config)
     config.write_text("objects.shards = 4")
     assert "needs objects.shards = 5" in orrery(*restore, "--data-dir", member, code=2)

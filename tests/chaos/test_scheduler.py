@@ -46,7 +46,8 @@ def test_both_apis_deny_a_user_without_a_grant(scheduler: SchedulerCluster) -> N
         return urllib3.request(method, url, headers=headers, timeout=WAIT_S_MAX).status
 
     def eventbridge_status(method: str, name: str) -> int:
-        host, path = site.addresses["scheduler.eventbridge"][0], f"/schedules/{name}"
+        host = site.addresses["scheduler.eventbridge"][0]
+        path = f"/schedules/{name}"
         signed = {"host": host, "x-amz-content-sha256": sha256().hexdigest()}
         headers = signing_headers(credentials, AWS_REGION, method, path, {}, signed, time.time(), service="scheduler")
         return urllib3.request(method, f"http://{host}{path}", headers=headers, timeout=WAIT_S_MAX).status

@@ -23,7 +23,8 @@ SHARDS = 2
 @contextmanager
 def bulk_writer(url: str) -> Iterator[set[str]]:
     """Writes documents in the background, and yields the growing set of acknowledged IDs."""
-    acknowledged, stop = set(), threading.Event()
+    acknowledged = set()
+    stop = threading.Event()
 
     def write() -> None:
         for batch in count():

@@ -41,7 +41,8 @@ def test_clients_recover_from_the_loss_of_each_node(tmp_path):
 
             recoveries = {}
             for row in cluster.status():
-                node, users = row["node"], [row["service"]] if row["service"] in SERVICES else ["gateway"]
+                node = row["node"]
+                users = [row["service"]] if row["service"] in SERVICES else ["gateway"]
                 faults = [("kill", "start"), ("pause", "resume")] if node.endswith("-1") else [("kill", "start")]
                 for fault, repair in faults:
                     sum(map(use, users))

@@ -27,7 +27,9 @@ def new_run(folder: Path, histories: Path) -> ChaosRun:
 
 
 def test_records_survive_a_crash_member_replacement_and_restore(tmp_path: Path) -> None:
-    old, new, backups = tmp_path / "old", tmp_path / "new", str(tmp_path / "backups")
+    old = tmp_path / "old"
+    new = tmp_path / "new"
+    backups = str(tmp_path / "backups")
     with closing(OrreryCluster(old, services="telemetry", options=SEAL_OFTEN)) as cluster:
         run = new_run(old, tmp_path)
         (traffic,) = run.traffic

@@ -187,7 +187,9 @@ LOCK = "compose-lock"
 
 async def acquire_fencing_token(name: str, endpoints: list[str]) -> int:
     """Acquires and releases a lock, and returns its fencing token."""
-    clock, random, net = SystemClock(), SystemRandomness(), EventLoopNet()
+    clock = SystemClock()
+    random = SystemRandomness()
+    net = EventLoopNet()
     async with Locks(endpoints, clock=clock, random=random, net=net) as locks:
         async with locks.hold(name, wait_s=SERVING_SECONDS_MAX) as grant:
             return grant.token

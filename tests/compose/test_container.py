@@ -71,7 +71,9 @@ def test_container(tmp_path):
         pytest.skip(f"no Docker engine with the image {IMAGE}: make image")
     if not shutil.which("kcat"):
         pytest.skip("kcat not found: apt-get install kcat")
-    script, message, name = tmp_path / "init.sh", tmp_path / "message", f"orrery-container-{os.getpid()}"
+    script = tmp_path / "init.sh"
+    message = tmp_path / "message"
+    name = f"orrery-container-{os.getpid()}"
     script.write_text(INIT_SCRIPT)
     script.chmod(0o644)
     message.write_text("hello")

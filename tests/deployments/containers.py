@@ -55,7 +55,9 @@ def kubernetes_containers(folder: Path, variables: Mapping[str, str], *component
     rendered = subprocess.run(["kubectl", "kustomize", folder], check=True, stdout=subprocess.PIPE).stdout
     containers = {}
     for resource in yaml.safe_load_all(rendered):
-        kind, name, spec = resource["kind"], resource["metadata"]["name"], resource.get("spec")
+        kind = resource["kind"]
+        name = resource["metadata"]["name"]
+        spec = resource.get("spec")
         if kind == "StatefulSet":
             for pod in (f"{name}-{number + 1}" for number in range(spec["replicas"])):
                 containers[pod] = _pod_container(pod, spec["template"]["spec"], {}, base / "keys")
@@ -66,7 +68,8 @@ def kubernetes_containers(folder: Path, variables: Mapping[str, str], *component
 
 
 def _pod_container(name: str, pod: Any, imported: Mapping[str, str], keys: Path) -> Container:
-    (container,), variables = pod["containers"], dict(imported)
+    (container,) = pod["containers"]
+    variables = dict(imported)
     fields = {"metadata.name": name, "metadata.namespace": "orrery"}
 
     def expand(text: str) -> str:

@@ -52,7 +52,8 @@ def check_logins(cluster: LocalContainers, nodes: list[str]) -> None:
         assert send(url).status == 401, name
         wait_for(f"{name} admits the user", partial(succeeds, url, basic), WAIT_S, 0.5)
 
-    console, cookie = f"http://{cluster.hosts['console']}:23980/api", {}
+    console = f"http://{cluster.hosts['console']}:23980/api"
+    cookie = {}
 
     def log_in() -> bool:
         cookie["cookie"] = send(f"{console}/login", basic, "POST").headers.get("set-cookie", "").partition(";")[0]

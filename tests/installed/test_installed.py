@@ -61,7 +61,8 @@ def python(tmp_path_factory):
 @pytest.mark.parametrize("platform", ["as installed", "without Linux-only attributes"])
 def test_the_sample_project_passes_with_two_workers(python, tmp_path, platform):
     project = shutil.copytree(HERE / "project", tmp_path / "project")
-    scratch, log = tmp_path / "scratch", tmp_path / "portable.log"
+    scratch = tmp_path / "scratch"
+    log = tmp_path / "portable.log"
     scratch.mkdir()
     variables = {"TMPDIR": str(scratch), "ORRERY_PORT_RANGE": "10000-11999", "AWS_EC2_METADATA_DISABLED": "true"}
     if platform != "as installed":
@@ -87,7 +88,8 @@ def test_the_sample_project_passes_with_two_workers(python, tmp_path, platform):
 
 
 def test_the_console_has_its_files_and_runs_a_call(python, tmp_path):
-    root, orrery = HERE.parents[1], python.with_name("orrery")
+    root = HERE.parents[1]
+    orrery = python.with_name("orrery")
     files = {file.name: file for file in (root / "orrery/console/page").iterdir()}
     files |= {f"pages/{file.parents[2].name}/{file.name}": file for file in root.glob("services/*/operations/page/*")}
     assert {"main.js", "pages/kv/keys.js"} <= files.keys()

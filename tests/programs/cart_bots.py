@@ -123,8 +123,10 @@ class Bots:
         for number in itertools.count():
             if self._is_over.wait(0.005):
                 return
-            cart, worker = draw.choice(CARTS), draw.choice(WORKERS)
-            items, partition = self._present[bot, cart], self._partition
+            cart = draw.choice(CARTS)
+            worker = draw.choice(WORKERS)
+            items = self._present[bot, cart]
+            partition = self._partition
             action = (
                 draw.choice(("add", "add", "adjust", "remove", "remove", "remove")) if len(items) > ITEMS_MIN else "add"
             )

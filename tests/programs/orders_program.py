@@ -50,7 +50,8 @@ def work(bootstrap, folder):
 
 
 def traffic(bootstrap, name):
-    written, read_back = f"{name}.orders", f"{name}.totals"
+    written = f"{name}.orders"
+    read_back = f"{name}.totals"
     config = {"bootstrap.servers": bootstrap, **TIMEOUT_CONFIG}
     admin = AdminClient(config)
     topics = [NewTopic(topic, PARTITIONS, 3) for topic in (written, read_back)]
@@ -58,7 +59,8 @@ def traffic(bootstrap, name):
         topics.append(NewTopic(CHANGELOG, PARTITIONS, 3, config=COMPACTED))
     for made in admin.create_topics(topics).values():
         made.result(WAIT_S)
-    orders, totals = Traffic(PER_SECOND), defaultdict(list)
+    orders = Traffic(PER_SECOND)
+    totals = defaultdict(list)
 
     def on_delivery(error, _):
         assert error is None, error

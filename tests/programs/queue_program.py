@@ -8,9 +8,12 @@ from cluster.clients.queue import Queues
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from tests.programs.traffic import Traffic
 
-TASKS, DONE = "tasks", "tasks.done"
+TASKS = "tasks"
+DONE = "tasks.done"
 PER_SECOND = 30
-POISON_EVERY, LONG_EVERY, LONG_S = 29, 97, 4.0
+POISON_EVERY = 29
+LONG_EVERY = 97
+LONG_S = 4.0
 ATTEMPTS_MAX = 3
 POLL_INTERVAL_S = 0.5
 CONSUMERS = 8
@@ -42,7 +45,8 @@ async def consume(queues: Queues) -> None:
 
 
 def traffic(endpoints: str) -> None:
-    tasks, found = Traffic(PER_SECOND), Counter[str]()
+    tasks = Traffic(PER_SECOND)
+    found = Counter[str]()
     dead: set[int] = set()
 
     async def create() -> None:

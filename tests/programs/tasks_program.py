@@ -17,9 +17,13 @@ from faststream.kafka import KafkaBroker
 from tests.programs.traffic import WAIT_S, Traffic
 
 PARTITIONS = 6
-TASKS, DONE, DEAD = "tasks", "tasks.done", "tasks.dead"
+TASKS = "tasks"
+DONE = "tasks.done"
+DEAD = "tasks.dead"
 PER_SECOND = 50
-POISON_EVERY, LONG_EVERY, LONG_S = 29, 97, 2.0
+POISON_EVERY = 29
+LONG_EVERY = 97
+LONG_S = 2.0
 ATTEMPTS_MAX = 3
 REQUEST_TIMEOUT_MS = 5000
 SESSION_MS_MAX = 6000
@@ -63,7 +67,9 @@ async def create_topics(bootstrap):
 def traffic(bootstrap, _):
     asyncio.run(create_topics(bootstrap))
     config = {"bootstrap.servers": bootstrap, "socket.timeout.ms": REQUEST_TIMEOUT_MS}
-    tasks, wrong, found = Traffic(PER_SECOND), {}, Counter()
+    tasks = Traffic(PER_SECOND)
+    wrong = {}
+    found = Counter()
 
     def on_delivery(error, _):
         assert error is None, error

@@ -93,7 +93,8 @@ class RunningProgram:
     def __init__(self, name: str, environment: Mapping[str, str], folder: Path) -> None:
         self.journal = folder / f"{name}.journal"
         self.journal.touch()
-        program, log = PROGRAMS[name], folder / f"{name}.log"
+        program = PROGRAMS[name]
+        log = folder / f"{name}.log"
         ports = ",".join(str(free_port()) for _ in range(WORKERS))
         environment = {**environment, "JOURNAL": str(self.journal), "PORTS": ports}
         self._workers = [

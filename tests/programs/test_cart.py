@@ -18,7 +18,9 @@ from tests.programs.systems.workers import until
 from tests.programs.test_programs import RUN_S
 from tests.unit.free_ports import free_port
 
-FIRST, SECOND, FALLBACK = "cart-3", "cart-1", "cart-2"
+FIRST = "cart-3"
+SECOND = "cart-1"
+FALLBACK = "cart-2"
 """The preference list of the cart `ann`."""
 
 MERGE_BY_UNION = """
@@ -76,7 +78,8 @@ def test_no_item_is_lost_or_returns_during_kills_and_partitions(start: Start) ->
     bots = Bots(workers)
     bots.run(RUN_S / 2)
     present = bots.check()
-    repairs, handoffs = workers.total("read_repairs"), workers.total("handoffs")
+    repairs = workers.total("read_repairs")
+    handoffs = workers.total("handoffs")
     assert repairs > 0
     assert handoffs > 0
     print(
@@ -118,7 +121,8 @@ def test_handoff_and_read_repair_reconcile_both_sides_of_a_partition(start: Star
         assert change(workers, FIRST, action, value)["replicas"] == [FIRST]
     for action, value in [("add", "tea"), ("adjust", "rice"), ("note", "late"), ("coupon", "B")]:
         assert change(workers, SECOND, action, value, w=2)["replicas"] == [SECOND, FALLBACK]
-    unrepaired, merged = {"milk": 1, "rice": 2, "tea": 2}, {"rice": 3, "tea": 1}
+    unrepaired = {"milk": 1, "rice": 2, "tea": 2}
+    merged = {"rice": 3, "tea": 1}
     assert local_items(FALLBACK) == unrepaired
 
     workers.isolate(FIRST, is_isolated=False)

@@ -81,7 +81,8 @@ def test_a_site_is_crawled_politely_and_ranked(tmp_path: Path) -> None:
     with ExitStack() as stack:
         cluster = OrreryCluster(tmp_path / "data", services="kv,broker,search", options=("--profile", "small"))
         stack.enter_context(closing(cluster))
-        site, other_site = stack.enter_context(serving_site()), stack.enter_context(serving_site())
+        site = stack.enter_context(serving_site())
+        other_site = stack.enter_context(serving_site())
         site.redirects["/away"] = other_site.url + "/"
         environment = {"PATH": os.environ["PATH"], **json.loads(cluster.command("env", "--json"))}
 

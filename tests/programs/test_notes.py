@@ -101,7 +101,8 @@ def test_invalid_messages_and_other_origins_are_rejected(servers: NotesServers) 
 
 def test_a_client_that_stops_reading_is_disconnected(servers: NotesServers) -> None:
     servers.kill(1)
-    port, text = servers.ports[0], "x" * 900_000
+    port = servers.ports[0]
+    text = "x" * 900_000
     with connect(f"ws://127.0.0.1:{port}/notes/{NOTE}", proxy=None, max_size=None, max_queue=None) as connection:
         for number in range(12):  # The history exceeds the socket buffers.
             connection.send(encode_operations([Insertion((1, f"editor-{number}"), None, text)]))
@@ -255,7 +256,8 @@ async def test_offline_edits_survive_reloads_and_merge(servers: NotesServers, tm
 
 @needs_chromium
 async def test_the_browser_orders_concurrent_edits_as_python_does(servers: NotesServers, tmp_path: Path) -> None:
-    source, replicas = random.Random(1), {name: RGA() for name in ("ann", "bob", "eve")}
+    source = random.Random(1)
+    replicas = {name: RGA() for name in ("ann", "bob", "eve")}
     operations: list[Operation] = []
     for number in range(1200):
         name, rga = source.choice(list(replicas.items()))

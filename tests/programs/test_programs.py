@@ -143,7 +143,8 @@ def faults(brokers: OrreryCluster, programs: list[Program]) -> Iterator[Callable
         kill_workers(1)
 
     for number in itertools.count():
-        broker, worker = BROKERS[number % len(BROKERS)], number % WORKERS
+        broker = BROKERS[number % len(BROKERS)]
+        worker = number % WORKERS
         yield partial(kill, broker)
         yield partial(kill_workers, worker)
         yield partial(pause, broker)

@@ -19,7 +19,8 @@ pytestmark = [
 
 
 def test_uploads_get_thumbnails_and_a_schedule_deletes_them(tmp_path: Path) -> None:
-    services, options = "objects,scheduler,gateway,registry", ("--profile", "small")
+    services = "objects,scheduler,gateway,registry"
+    options = ("--profile", "small")
     with closing(OrreryCluster(tmp_path, services=services, options=options)) as cluster:
         variables = json.loads(cluster.command("env", "--json"))
         session = subprocess.run(

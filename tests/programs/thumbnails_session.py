@@ -13,7 +13,8 @@ from PIL import Image
 
 from examples import thumbnails as example
 
-s3, BUCKET = example.s3, example.BUCKET
+s3 = example.s3
+BUCKET = example.BUCKET
 
 
 def until(condition):

@@ -48,7 +48,8 @@ class Traffic:
         self, feed: Callable[[], None], read: Callable[[], None], find_anomalies: Callable[[], dict[str, object]]
     ) -> None:
         """Runs the traffic until end of input. `read` must run until `is_over` is set."""
-        feeder, reader = self._start(feed), self._start(read)
+        feeder = self._start(feed)
+        reader = self._start(read)
         print("begun", flush=True)
         for _ in sys.stdin:
             begun_s = time.monotonic()

@@ -24,7 +24,9 @@ ATTRIBUTES = [{"AttributeName": "k", "AttributeType": "S"}, {"AttributeName": "g
 class ErrorResponse(Exception):
     def __init__(self, status: int, body: dict) -> None:
         super().__init__(body)
-        self.status, self.code, self.body = status, body["__type"].partition("#")[2], body
+        self.status = status
+        self.code = body["__type"].partition("#")[2]
+        self.body = body
 
 
 def key(name: object) -> dict:
@@ -126,7 +128,8 @@ class DocumentsCluster(SimCluster):
 
     async def scan(self, **options) -> dict[str, dict]:
         """Returns the entries of the table or of an index by key, and checks that no key occurs twice."""
-        items, start = [], None
+        items = []
+        start = None
         while True:
             consistent = "IndexName" not in options
             page = await self.things("Scan", Limit=7, ConsistentRead=consistent, ExclusiveStartKey=start, **options)
@@ -138,7 +141,8 @@ class DocumentsCluster(SimCluster):
     async def read_stream(self) -> list[dict]:
         """Returns all records of the table's latest stream, reading parent shards first."""
         arn = (await self.things("DescribeTable"))["Table"]["LatestStreamArn"]
-        records, finished = [], {None}
+        records = []
+        finished = {None}
         for shard in (await self.call("DescribeStream", StreamArn=arn))["StreamDescription"]["Shards"]:
             assert shard.get("ParentShardId") in finished
             position = {"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}

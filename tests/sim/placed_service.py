@@ -17,7 +17,8 @@ from lab.sim.placement import MoveSchedule, placement_settings
 from tests.sim import shard_service
 from tests.sim.shard_service import MANUAL, Append, Lists, ListsCluster, Read, Violation
 
-TABLE, SHARD = 1, 2
+TABLE = 1
+SHARD = 2
 KEY = b"m"
 
 
@@ -65,7 +66,8 @@ SPEC = replace(shard_service.SPEC, service=f"{__name__}:PlacedLists", config=f"{
 class PlacedCluster(SimCluster):
     """Nodes are given by number. Node N and node N + 3 share a zone."""
 
-    until, call = ListsCluster.until, ListsCluster.call
+    until = ListsCluster.until
+    call = ListsCluster.call
 
     def __init__(self, world, nodes=6, **settings):
         own = {f"lists.{name}": value for name, value in settings.items()}
@@ -78,7 +80,8 @@ class PlacedCluster(SimCluster):
 
     def on_open(self, service):
         self.moves.watch(service)
-        send, own = service.transport.send, int(service.identity.member.name[-1])
+        send = service.transport.send
+        own = int(service.identity.member.name[-1])
 
         def filtered(target, messages):
             other = int(service.identity.names.get(target, "0")[-1])

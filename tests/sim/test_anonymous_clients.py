@@ -86,12 +86,14 @@ class Survey:
     """Records the routes that the processes register, and calls all methods of one service without credentials."""
 
     def __init__(self, service: str, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.service, self.node = service, f"{service}-1"
+        self.service = service
+        self.node = f"{service}-1"
         self.faults: list[str] = []
         self.requests = 0
         self._routers: dict[PathTemplates[Any], list[str]] = {}
         self._bindings: list[Binding] = []
-        add, create = PathTemplates.add, Transcoder.__init__
+        add = PathTemplates.add
+        create = Transcoder.__init__
 
         def record_route(router: PathTemplates[Any], method: str, template: str, target: object) -> None:
             self._routers.setdefault(router, []).append(f"{method} {template}")
@@ -142,7 +144,8 @@ class Survey:
                     continue
                 self.requests += 1
                 call = channel.stream_stream(path)(iter([b""]), timeout=5)
-                code, details = await call.code(), await call.details()
+                code = await call.code()
+                details = await call.details()
                 if code is not grpc.StatusCode.UNAUTHENTICATED and not MISSING_CREDENTIALS.search(details):
                     self.faults.append(f"{path} returns {code.name}")
         for binding in self._bindings:

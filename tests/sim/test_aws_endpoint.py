@@ -83,7 +83,8 @@ def simulate(steps: Callable[[Scenario], Awaitable[None]]) -> None:
 @pytest.mark.parametrize("fault", ["kill", "pause", "isolate", "cut"])
 def test_requests_avoid_a_failed_node_and_are_executed_at_most_once(fault):
     async def steps(scenario: Scenario) -> None:
-        world, loop = scenario.world, asyncio.get_running_loop()
+        world = scenario.world
+        loop = asyncio.get_running_loop()
         scenario.start(ENDPOINT, *BROKERS)
         await scenario.create_queue()
         victim = world.host("broker-2")

@@ -42,7 +42,8 @@ async def list_schedules(scenario: Scenario, *headers: tuple[str, str]) -> tuple
     head = "GET /schedules HTTP/1.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in fields) + "\r\n"
     with closing(HttpClient(scenario.runtime.net)) as http:
         connection = await http.acquire_connection(url)
-        reply, body = await connection.send_request("GET", head.encode()), b""
+        reply = await connection.send_request("GET", head.encode())
+        body = b""
         with suppress(IncompleteBody):
             while chunk := await reply.stream.read(1000):
                 body += chunk

@@ -64,7 +64,8 @@ async def back_up_wipe_and_restore(
 
     async def take_backup() -> ChunkedReader:
         net = wrap_with_cluster_auth(MEMBERSHIP, runtime.net, runtime.random)
-        writer, indexes = ChunkedWriter(chunks, {}, None), {}
+        writer = ChunkedWriter(chunks, {}, None)
+        indexes = {}
         for service in services.split(","):
             addresses = {host.name: cluster.address(host.name, "peer") for host in cluster.hosts_of_service(service)}
             source = PeerClient(service, addresses, net, runtime.clock, runtime.random)
@@ -253,7 +254,8 @@ def test_objects() -> None:
 def test_a_restored_object_store_repeats_no_version_id() -> None:
     async def scenario(world: World) -> None:
         cluster = SimCluster(world, {"objects": 3}, ["client"], objects.SETTINGS)
-        client, version_ids = cluster.clients[0], []
+        client = cluster.clients[0]
+        version_ids = []
 
         async def create(runtime: Runtime) -> None:
             enabled = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"

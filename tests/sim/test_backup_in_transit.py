@@ -36,13 +36,15 @@ SETTINGS = {
 
 def check_backup(monkeypatch, service, order, before_read=lambda cluster, group: asyncio.sleep(READ_DELAY_S)):
     """Returns the verdict and summary of a service's restore check on a backup of the services in `order`."""
-    read_group, results = ServiceBackup.back_up_group, []
+    read_group = ServiceBackup.back_up_group
+    results = []
     monkeypatch.setattr("plugin.chaos.restore_check.EFFECTS_S_MAX", 5.0)
     monkeypatch.setattr("services.broker.operations.restore_check.BrokerRestoreCheck.pause_s", READ_DELAY_S)
 
     async def scenario(world: World) -> None:
         cluster = SimCluster(world, dict.fromkeys(order, 3), ["client"], settings := {**SETTINGS})
-        addresses, host = client_addresses([*cluster.nodes.values()]), world.host("client")
+        addresses = client_addresses([*cluster.nodes.values()])
+        host = world.host("client")
         settings["objects"] = SETTINGS["objects"] | {"objects.brokers": addresses.get("broker.grpc", [])}
 
         async def read_group_later(backup, source, group, store):
@@ -109,7 +111,8 @@ def test_the_hold_survives_the_restart_of_a_broker(monkeypatch):
 
 
 def test_a_damaged_segment_is_backed_up_from_another_broker(monkeypatch):
-    read_segment, damaged = LogStore.read_segment, set()
+    read_segment = LogStore.read_segment
+    damaged = set()
 
     async def damage_the_first_copy(store, log, segment, *span):
         if log not in damaged:
@@ -141,7 +144,8 @@ def test_brokers_of_an_earlier_release_lose_moving_messages_with_a_warning(
 
 def test_the_hold_ends_if_the_backup_process_dies():
     async def scenario(world: World) -> None:
-        hold, began_s = BackupHold(), world.virtual_s
+        hold = BackupHold()
+        began_s = world.virtual_s
         await hold.hold(10)
         async with hold.transfer():
             assert world.virtual_s - began_s == pytest.approx(10, abs=0.5)
@@ -175,7 +179,8 @@ def test_a_swapped_alias_has_its_documents(monkeypatch):
 
 
 def test_a_search_restore_raises_the_primary_term(monkeypatch):
-    find_problem, terms = SearchRestoreCheck.find_problem, set()
+    find_problem = SearchRestoreCheck.find_problem
+    terms = set()
 
     async def read_terms(check):
         problem = await find_problem(check)
@@ -204,7 +209,8 @@ def test_a_search_backup_starts_again_if_an_index_is_dropped_before_it_is_read(m
 @pytest.mark.parametrize("aliases", [{}, {"scratch-alias": {}}])
 def test_indexes_that_are_deleted_in_every_attempt_fail_a_backup_only_if_they_have_aliases(monkeypatch, aliases):
     monkeypatch.setattr("services.search.operations.backup.ATTEMPTS_MAX", 2)
-    checks, calls = [], cycle([("PUT", "/scratch", {"aliases": aliases}), ("DELETE", "/scratch")])
+    checks = []
+    calls = cycle([("PUT", "/scratch", {"aliases": aliases}), ("DELETE", "/scratch")])
 
     async def remember(check):
         checks.append(check)
@@ -232,7 +238,9 @@ def test_reading_the_search_catalog_only_last_loses_documents(monkeypatch):
 
 @pytest.mark.parametrize("verifies", [True, False], ids=["today's brokers", "earlier brokers"])
 def test_only_a_verified_segment_is_reused(monkeypatch, verifies):
-    read, back_up_segment, reads = SegmentServer.Read, BrokerBackup._back_up_segment, []
+    read = SegmentServer.Read
+    back_up_segment = BrokerBackup._back_up_segment
+    reads = []
 
     async def count_reads(server, request, context):
         reads.append(request.log)

@@ -72,7 +72,8 @@ class BlobCluster:
             async def fill(buffer: memoryview) -> int:
                 nonlocal rest
                 size = min(len(buffer), len(rest))
-                buffer[:size], rest = rest[:size], rest[size:]
+                buffer[:size] = rest[:size]
+                rest = rest[size:]
                 return size
 
             try:

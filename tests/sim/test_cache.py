@@ -34,7 +34,9 @@ def test_invariants_hold_under_faults_and_nodes_converge(scenario: str, seed: in
 
 
 def test_command_failing_midway_leaves_no_partial_effects(monkeypatch: pytest.MonkeyPatch) -> None:
-    changed, numbers, failed = Database.notify_key_changed, itertools.count(1), list[str]()
+    changed = Database.notify_key_changed
+    numbers = itertools.count(1)
+    failed = list[str]()
 
     def fail_now_and_then(self: Database, key: bytes, kind: str, event: str) -> None:
         changed(self, key, kind, event)
@@ -60,7 +62,8 @@ def test_failed_journal_task_is_reported_and_the_primary_recovers(method: str, c
             monitors = [service.process.jobs for service in cluster.services.values()]
             for monitor in monitors:
                 monitor.fail_fast = False
-            original, errors = getattr(replica.Replica, method), [ValueError()]
+            original = getattr(replica.Replica, method)
+            errors = [ValueError()]
 
             async def fail_once(*arguments: object, **options: object) -> object:
                 if errors and "Journal." in repr(asyncio.current_task().get_coro()):
@@ -93,7 +96,9 @@ def test_graceful_stop_leaves_no_indeterminate_commands(monkeypatch: pytest.Monk
     monkeypatch.setattr("lab.sim.cluster.StopSignal", stop_signal)
 
     async def scenario(world: World) -> None:
-        cluster, answers, pauses_s = CacheCluster(world, {}), list[object](), [0.1]
+        cluster = CacheCluster(world, {})
+        answers = list[object]()
+        pauses_s = [0.1]
 
         async def count(runtime: Runtime) -> None:
             while pauses_s:
@@ -132,7 +137,9 @@ def test_primary_step_down_lets_workers_record_popped_jobs() -> None:
     """Celery's workers pop a job with one command, and record it with a second."""
 
     async def scenario(world: World) -> None:
-        cluster, popped, noted = CacheCluster(world, {}), list[object](), list[object]()
+        cluster = CacheCluster(world, {})
+        popped = list[object]()
+        noted = list[object]()
 
         async def work(runtime: Runtime) -> None:
             client = await Client.connect(runtime, NODES[0])
@@ -242,7 +249,9 @@ def test_diverged_replica_is_detected_and_rebuilt() -> None:
 
 
 def test_diverged_replicas_rebuild_one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    restore, restoring, overlaps = CacheStateMachine.restore, set[CacheStateMachine](), list[int]()
+    restore = CacheStateMachine.restore
+    restoring = set[CacheStateMachine]()
+    overlaps = list[int]()
 
     async def slow_restore(self, chunks):
         restoring.add(self)

@@ -162,7 +162,8 @@ def test_oversized_forwarded_command_is_rejected() -> None:
 
 def test_pending_flushall_is_dropped_in_next_epoch() -> None:
     async def work(nodes: Masters) -> None:
-        cluster, primary = nodes.cluster, nodes.cluster.services[nodes.names[0]]
+        cluster = nodes.cluster
+        primary = nodes.cluster.services[nodes.names[0]]
         slow = cluster.services[nodes.names[2]].replication.delegate
         give_back, slow.return_shards = slow.return_shards, lambda shards: None
         flushing = asyncio.create_task(nodes.clients[1].execute(("FLUSHALL",)))

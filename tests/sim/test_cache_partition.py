@@ -15,7 +15,8 @@ from runtime.sim import SwarmOptions, World, run
 from services.cache.protocol.client import Client, NoReply
 from services.cache.simulation.scenarios import CacheCluster
 
-CLIENT_PORT, CLUSTER_PORT = 6379, 16379
+CLIENT_PORT = 6379
+CLUSTER_PORT = 16379
 CUT_AT_S = 1.0
 SEND_AT_S = [CUT_AT_S - 0.001 * step for step in range(1, 10)] + [CUT_AT_S + 0.2 * step for step in range(15)]
 """The times of the commands: in flight at the cut, and then until the election has ended."""

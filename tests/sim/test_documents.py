@@ -66,7 +66,9 @@ async def transfer_until(cluster, stop, committed, pause_s=0.05):
 def test_transactions_indexes_and_streams_survive_splits():
     async def scenario(cluster):
         await create_accounts(cluster, StreamSpecification=STREAM)
-        stop, committed, totals = asyncio.Event(), [], []
+        stop = asyncio.Event()
+        committed = []
+        totals = []
 
         async def audit():
             gets = [{"Get": {"TableName": "things", "Key": key(name)}} for name in ACCOUNTS]
@@ -90,7 +92,8 @@ def test_transactions_indexes_and_streams_survive_splits():
         assert set(totals) == {0}
         assert balances(items) == {str(n): sum((b == n) - (a == n) for a, b in committed) for n in ACCOUNTS}
         assert await cluster.scan(IndexName="by-group") == items
-        records, replayed = await cluster.read_stream(), {}
+        records = await cluster.read_stream()
+        replayed = {}
         assert len(records) == len(ACCOUNTS) + 2 * len(committed)
         for change in (record["dynamodb"] for record in records):
             assert replayed.get(change["Keys"]["k"]["S"]) == change.get("OldImage")
@@ -127,7 +130,8 @@ def test_recovery_from_a_dead_coordinator_and_idempotency_tokens():
 
 @pytest.mark.parametrize("has_receipts", [True, False])
 def test_a_write_with_an_unknown_outcome_is_applied_once(monkeypatch, has_receipts):
-    propose, lost = RangeShards.propose, []
+    propose = RangeShards.propose
+    lost = []
 
     async def lose_first_result(shards, keys, command):
         result = await propose(shards, keys, command)
@@ -229,7 +233,8 @@ def test_writes_that_do_not_fit_in_a_log_entry_are_rejected(monkeypatch):
 
 
 def test_a_batch_defers_writes_beyond_its_limit_and_applies_each_once(monkeypatch):
-    apply, results = writes.WriteBatch.apply, []
+    apply = writes.WriteBatch.apply
+    results = []
 
     def record_results(command, state):
         results.append(apply(command, state))
@@ -255,7 +260,8 @@ def test_dropped_tables_are_forgotten_and_still_reject_late_writes(monkeypatch):
         await create_accounts(cluster)
         await cluster.settle()
         store = cluster.stores()[0]
-        dropped, old_summary = store.catalog.tables["things"], store.catalog.summary()
+        dropped = store.catalog.tables["things"]
+        old_summary = store.catalog.summary()
         late_key = storage_key(dropped, key(0))
         await cluster.things("DeleteTable")
         await cluster.create()
@@ -360,7 +366,8 @@ def test_a_restore_has_whole_transactions_and_matching_indexes(monkeypatch, paus
 
     async def scenario(cluster):
         await create_accounts(cluster)
-        stop, committed = asyncio.Event(), []
+        stop = asyncio.Event()
+        committed = []
 
         async def client():
             while not stop.is_set():
@@ -460,7 +467,8 @@ def test_a_scan_that_yields_returns_each_item_once_while_shards_split(monkeypatc
         await cluster.create()
         for name in range(20):
             await cluster.things("PutItem", Item=key(name))
-        keys, state_for = sorted(map(cluster.routing_key, range(20))), Store.state_for
+        keys = sorted(map(cluster.routing_key, range(20)))
+        state_for = Store.state_for
         splits = [keys[3], keys[15], keys[4]]
 
         async def split_after_yield(store, at, *, fresh):

@@ -99,7 +99,8 @@ def test_unread_responses_stay_within_the_memory_budget():
         for each in keys:
             await cluster.things("PutItem", Item={**each, "x": {"S": "x" * 400_000}})
         name = cluster.members[0].name
-        budget, clients = cluster.services[name].process.budget, [StalledClient(*each) for each in requests * 4]
+        budget = cluster.services[name].process.budget
+        clients = [StalledClient(*each) for each in requests * 4]
         budget.bytes_max = 3 << 20
 
         async def connect():
@@ -107,7 +108,8 @@ def test_unread_responses_stay_within_the_memory_budget():
                 await cluster.runtime.net.connect(lambda c=client: c, *split_address(cluster.address(name, "dynamodb")))
 
         await cluster.clients[0].spawn(connect(), name="stalled clients")
-        reader, held = asyncio.ensure_future(cluster.things("Scan", via=0)), []
+        reader = asyncio.ensure_future(cluster.things("Scan", via=0))
+        held = []
         await cluster.until(lambda: held.append(budget.held) or (reader.done() and len(held) > 20))
         assert reader.result()["Count"] == 3
         assert 1 << 20 < max(held) <= budget.bytes_max

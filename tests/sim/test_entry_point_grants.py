@@ -44,7 +44,8 @@ async def create_index(session: Session) -> None:
 
 @pytest.mark.parametrize("name", ["pay-1", "current"])
 def test_every_search_route_applies_a_denial(name: str) -> None:
-    routes, add = [], RestApi.add_operation
+    routes = []
+    add = RestApi.add_operation
 
     def record(api: RestApi, operation: str, methods: str, templates: str, *arguments: object, **options: bool) -> None:
         routes.extend((method, template) for method in methods.split() for template in templates.split())

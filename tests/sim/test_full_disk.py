@@ -70,7 +70,8 @@ async def fill_leader_disk(cluster: SimCluster, write: Callable[[str], Awaitable
         return any(replica.leadership.is_self for replica in cluster.services[member.name].host.replicas.values())
 
     full, other = sorted(cluster.members, key=leads, reverse=True)[:2]
-    service, disk = cluster.services[full.name], full.disk
+    service = cluster.services[full.name]
+    disk = full.disk
     for asked, room_bytes in ((full, 9 * disk.used_bytes), (other, 0)):
         disk.capacity_bytes = disk.used_bytes + room_bytes
         for _ in range(LEADER_MOVE_S):

@@ -38,7 +38,8 @@ retries = {attempts = 4, attempt_ms = 200, pause_ms = 10, methods = ["GET", "PUT
 split = {shares = {next = 0.3}}
 mirror = {upstream = "next", share = 0.5}
 """
-CLIENTS, FAULTS_S = 10, 8.0
+CLIENTS = 10
+FAULTS_S = 8.0
 
 
 class Client:
@@ -99,7 +100,8 @@ def test_each_client_gets_the_reply_to_its_own_request(seed: int) -> None:
         until_s = world.virtual_s + FAULTS_S
         while world.virtual_s < until_s:
             name = world.random.choice("abcde")
-            server, host = town[name], world.host(name)
+            server = town[name]
+            host = world.host(name)
             fault = world.random.choice(["status", "slow", "resets", "kill", "reset", "half open", "clog"])
             if fault == "kill":
                 host.kill()
@@ -114,7 +116,9 @@ def test_each_client_gets_the_reply_to_its_own_request(seed: int) -> None:
                 server.delay_s = 0.4 if fault == "slow" else 0.0
                 server.resets = fault == "resets"
             await asyncio.sleep(world.random.uniform(0, 0.5))
-            server.status, server.delay_s, server.resets = 200, 0.0, False
+            server.status = 200
+            server.delay_s = 0.0
+            server.resets = False
             world.net.heal()
             if fault == "kill":
                 town.boot(name)

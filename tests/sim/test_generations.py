@@ -32,7 +32,8 @@ class BackedUpCluster:
     """A kv cluster with a backup in which `balance` is "old". The running cluster has "new"."""
 
     async def start(self, world):
-        self.world, self.cluster = world, KvCluster(world)
+        self.cluster = KvCluster(world)
+        self.world = world
         self.operator = world.host("operator")
         self.runtime = await boot_idle_runtime(self.operator)
         self.cluster.boot_all()
@@ -43,7 +44,8 @@ class BackedUpCluster:
         return self
 
     async def _back_up(self):
-        runtime, chunks = self.runtime, ChunkStore(MemoryStorage(), Cipher())
+        runtime = self.runtime
+        chunks = ChunkStore(MemoryStorage(), Cipher())
         net = wrap_with_cluster_auth(sim_cluster.MEMBERSHIP, runtime.net, runtime.random)
         addresses = {name: self.cluster.address(name, "peer") for name in NAMES}
         source = PeerClient("kv", addresses, net, runtime.clock, runtime.random)
@@ -63,7 +65,8 @@ class BackedUpCluster:
         token = sim_cluster.CLUSTER
         for name in names:
             self.wipe(name)
-            runtime, reader = await boot_idle_runtime(self.world.host(name)), self.reader()
+            runtime = await boot_idle_runtime(self.world.host(name))
+            reader = self.reader()
             members = [
                 RestoredMember(
                     each, member_id(token, each), cluster_id(token), runtime if each == name else None, is_late

@@ -26,7 +26,8 @@ from services.scheduler.api.eventbridge import EventBridgeApi
 from tests.unit.cluster.aws.fixed_user import FixedUser
 from tests.unit.cluster.pipeline.standalone import Recorder
 
-ALL, WRITE = Grant("*", ("*",)), Grant("*", ("write",))
+ALL = Grant("*", ("*",))
+WRITE = Grant("*", ("write",))
 DENIAL = Grant("*", ("*",), deny=True)
 
 
@@ -48,7 +49,8 @@ class Session:
 
     async def http(self, user: str, method: str, path: str, body: str = "") -> tuple[int, str]:
         headers = [("authorization", f"Bearer {self.tokens[user]}"), ("content-type", "application/json")]
-        client, url = HttpClient(self.runtime.net), parse_url(f"http://{self.address}{path}")
+        client = HttpClient(self.runtime.net)
+        url = parse_url(f"http://{self.address}{path}")
         async with await client.request(method, url, headers, body.encode()) as response:
             return response.status, bytes(await response.stream.read(4096)).decode()
 

@@ -12,7 +12,8 @@ from cluster.replica.interface import ReplicaStopped
 from tests.sim.shard_service import Append, Lists, ListsCluster
 from tests.sim.test_range_shards import service, simulate  # noqa: F401
 
-GROUP, DIRECTORY = 9, "extra/9"
+GROUP = 9
+DIRECTORY = "extra/9"
 
 
 async def add_busy_group(cluster: ListsCluster) -> dict:
@@ -78,7 +79,8 @@ def test_a_removed_group_stays_removed_while_its_other_members_send_messages():
                 await replicas.remove_replica(1)
 
         await first.spawn(remove(), name="remove")
-        index, dropped = shards[others[0].name].state.index, replicas.raft.counters.messages_dropped
+        index = shards[others[0].name].state.index
+        dropped = replicas.raft.counters.messages_dropped
         await cluster.until(lambda: shards[others[0].name].state.index > index + 10, "writes of the other members")
         assert replicas.raft.counters.messages_dropped > dropped
         assert not shards[first.name].replica.leadership.is_self
@@ -94,7 +96,8 @@ def test_a_removed_group_stays_removed_while_its_other_members_send_messages():
 def test_the_next_start_completes_an_interrupted_removal(step):
     async def scenario(cluster: ListsCluster) -> None:
         await add_busy_group(cluster)
-        victim, before = cluster.members[0], cluster.services[cluster.members[0].name]
+        victim = cluster.members[0]
+        before = cluster.services[cluster.members[0].name]
         cluster.world.sites.arm(victim, step)
         for member in cluster.members:
             member.spawn(cluster.services[member.name].host.remove_replica(GROUP, DIRECTORY), name="remove")

@@ -38,7 +38,8 @@ def test_the_messages_of_a_lock_session_name_their_locks() -> None:
     async def script(session: Session) -> None:
         recorder = Recorder(session.service.process.pipeline)
         stream = lock_pb2_grpc.LocksStub(session.channel("ann")).Session()
-        acquire, release = {"name": "a", "hold_id": 1, "exclusive": {}}, {"name": "a", "hold_id": 1}
+        acquire = {"name": "a", "hold_id": 1, "exclusive": {}}
+        release = {"name": "a", "hold_id": 1}
         for number, action in enumerate(({"open": {"ttl_s": 10}}, {"acquire": acquire}, {"release": release}), 1):
             await stream.write(lock_pb2.SessionRequest(id=number, **action))
             await stream.read()
@@ -54,7 +55,8 @@ def test_a_lock_session_reports_failed_requests_and_losses() -> None:
         await stream.write(lock_pb2.SessionRequest(open={"ttl_s": 10}))
         await stream.read()
         recorder = Recorder(session.service.process.pipeline)
-        acquire, release = {"name": "a", "hold_id": 1, "exclusive": {}}, {"name": "b", "hold_id": 1}
+        acquire = {"name": "a", "hold_id": 1, "exclusive": {}}
+        release = {"name": "b", "hold_id": 1}
         for number, action in enumerate(({"acquire": acquire}, {"release": release}), 1):
             await stream.write(lock_pb2.SessionRequest(id=number, **action))
             await stream.read()
@@ -71,7 +73,8 @@ def test_a_lock_session_reports_failed_requests_and_losses() -> None:
 
 def test_a_lock_that_is_not_free_is_a_client_error() -> None:
     async def script(session: Session) -> None:
-        stub, pipeline = lock_pb2_grpc.LocksStub(session.channel("ann")), session.service.process.pipeline
+        stub = lock_pb2_grpc.LocksStub(session.channel("ann"))
+        pipeline = session.service.process.pipeline
         await stub.Acquire(lock_pb2.AcquireRequest(name="a"))
         recorder = Recorder(pipeline)
         with pytest.raises(grpc.aio.AioRpcError):

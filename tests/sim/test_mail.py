@@ -59,11 +59,15 @@ def test_crashes_lose_no_acknowledged_mail_and_leave_no_chunks(monkeypatch, seed
     monkeypatch.setattr(inbox, "CHUNK_BYTES", 100)
 
     async def test(runtime, cluster):
-        random, acknowledged, interrupted = cluster.world.random, {}, 0
+        random = cluster.world.random
+        acknowledged = {}
+        interrupted = 0
         for number in range(6):
-            raw, host = b"\r\n" + b"message %d\r\n" % number * 200, random.choice(cluster.members)
+            raw = b"\r\n" + b"message %d\r\n" % number * 200
+            host = random.choice(cluster.members)
             sending = asyncio.ensure_future(send(runtime, cluster, host, raw))
-            state, chunks = cluster.services[host.name].mail.inbox.shard, random.randrange(2, 20)
+            state = cluster.services[host.name].mail.inbox.shard
+            chunks = random.randrange(2, 20)
             before = set(state.state.uploads)
             while not sending.done() and (
                 number % 2 or all(count < chunks for name, count in state.state.uploads.items() if name not in before)
@@ -121,7 +125,8 @@ def test_full_disks_reject_mail_until_there_is_space():
 
 def test_the_memory_budget_rejects_only_large_mail_and_a_stalled_sender_releases_it():
     async def test(runtime, cluster):
-        host, large = cluster.members[0], b"x" * 200_000 + b"\r\n"
+        host = cluster.members[0]
+        large = b"x" * 200_000 + b"\r\n"
         budget = cluster.services[host.name].process.budget
         stalled = await Connection.open(runtime, cluster, host, *ENVELOPE)
         stalled.transport.write(large)

@@ -19,8 +19,10 @@ ORDER = ["notifications", "broker"]
 
 
 def test_messages_that_were_undelivered_in_the_backup_are_delivered_after_the_restore(monkeypatch):
-    verify, pending = NotificationsRestoreCheck.verify, []
-    prepare, is_restored = MessageSender._rendering, False
+    verify = NotificationsRestoreCheck.verify
+    pending = []
+    prepare = MessageSender._rendering
+    is_restored = False
 
     async def deliver_after_the_restore(*arguments):
         while not is_restored:
@@ -54,7 +56,8 @@ def test_reading_the_inbox_first_loses_deliveries(monkeypatch):
 @pytest.mark.parametrize(("stored_mib", "idle_s"), [(0, 1), (40, 11), (10_000, 60)])
 def test_a_larger_store_must_be_idle_for_longer(stored_mib, idle_s):
     async def main(_):
-        engine, writes = SimpleNamespace(size_bytes=stored_mib << 20), []
+        engine = SimpleNamespace(size_bytes=stored_mib << 20)
+        writes = []
         shards = SimpleNamespace(shards=[SimpleNamespace(engine=engine)], release_idle_memory=AsyncMock())
         task = asyncio.create_task(release_when_idle(shards, lambda: len(writes)))
         await asyncio.sleep(0.5)

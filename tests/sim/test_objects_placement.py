@@ -51,7 +51,8 @@ def test_an_upload_at_a_node_without_replicas_makes_one_metadata_rpc(monkeypatch
         cluster, _, others = await start_six_nodes(world)
 
         async def main(runtime: Runtime) -> None:
-            s3, node = S3Client(runtime), cluster.address(others[0])
+            s3 = S3Client(runtime)
+            node = cluster.address(others[0])
             await s3(node, "PUT", "/data")
             monkeypatch.setattr(ShardRouter, "call", record)
             began_s = world.virtual_s
@@ -74,7 +75,8 @@ def test_a_node_without_replicas_applies_policies_and_revocations(is_same_node: 
         changer, delay_s = (others[0], 0) if is_same_node else (holders[0], CACHE_AGE_S_MAX)
 
         async def main(runtime: Runtime) -> None:
-            s3, node = S3Client(runtime, SECOND_KEY), cluster.address(others[0])
+            s3 = S3Client(runtime, SECOND_KEY)
+            node = cluster.address(others[0])
             channel = cluster.channel(runtime, changer, "peer")
             metadata = RemoteMetadata(NAME, lambda _: channel, [0])
 
@@ -151,7 +153,8 @@ def test_events_and_expiry_continue_after_all_replicas_have_moved() -> None:
     async def scenario(world: World) -> None:
         cluster, holders, others = await start_six_nodes(world)
         events = EventWorkload(lambda: [cluster.address(name) for name in cluster.nodes], "events")
-        client, node = world.host("client"), cluster.address(holders[0])
+        client = world.host("client")
+        node = cluster.address(holders[0])
 
         async def serve(runtime: Runtime) -> None:
             await events.start_webhook(runtime, "webhook:80")

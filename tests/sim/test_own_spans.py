@@ -131,7 +131,8 @@ class Deployment:
 
         async def send(runtime: Runtime) -> None:
             while True:
-                fields, (_, _, host, target) = dict(headers or {}), url.split("/", 3)
+                fields = dict(headers or {})
+                _, _, host, target = url.split("/", 3)
                 if host.startswith("objects"):
                     fields |= signature_headers(KEY, method, f"/{target}", {"host": host}, runtime.clock.wall_s())
                 request = prepare_request(parse_url(url), method, list(fields.items()), body)
@@ -273,7 +274,8 @@ def test_a_process_can_be_killed_during_a_traced_write() -> None:
 def test_traces_cross_the_gateway_the_registry_and_the_lock_service() -> None:
     async def scenario(deployment: Deployment) -> None:
         gateway = "http://gateway-1:8080"
-        consul, lock = f"{gateway}/registry/v1/agent/service", f"{gateway}/v1/lock/locks/{SECRET}"
+        consul = f"{gateway}/registry/v1/agent/service"
+        lock = f"{gateway}/v1/lock/locks/{SECRET}"
         requests = [
             ("POST", f"{gateway}/kv/v3/kv/put", PUT_JSON, "etcdserverpb.KV/Put"),
             ("PUT", f"{consul}/deregister/{SECRET}", b"", "PUT /v1/agent/service/deregister/{name...}"),

@@ -79,7 +79,8 @@ async def voter_dies_while_the_target_cannot_catch_up(cluster):
 
 
 async def zone_is_lost_during_a_move_within_it(cluster):
-    promoted, leader = cluster.id(5), cluster.replica(1)
+    promoted = cluster.id(5)
+    leader = cluster.replica(1)
     apply = leader.group.core.apply_configuration
 
     def cut_after_promotion(entry):

@@ -84,7 +84,8 @@ async def check_that_backup_fails_without_shard(cluster: SixMembers, group: int)
             host.kill()
 
     async def back_up() -> None:
-        runtime, addresses = cluster.runtime, {name: cluster.address(name, "peer") for name in cluster.nodes}
+        runtime = cluster.runtime
+        addresses = {name: cluster.address(name, "peer") for name in cluster.nodes}
         net = wrap_with_cluster_auth(MEMBERSHIP, runtime.net, runtime.random)
         source = PeerClient("documents", addresses, net, runtime.clock, runtime.random)
         assert await source.list_groups() == [1, 2, 3, 4]
@@ -114,7 +115,8 @@ def test_recovery_uses_the_newest_replica_of_each_shard() -> None:
     """One zone survives, and a member whose copies are obsolete. One member alone lacks some shards."""
 
     async def scenario(cluster: SixMembers) -> None:
-        stale, survivors = cluster.zone("a")[0], cluster.zone("b")
+        stale = cluster.zone("a")[0]
+        survivors = cluster.zone("b")
         stale.kill()
         stale_id = member_id(CLUSTER, stale.name)
         await cluster.until(lambda: all(stale_id not in each.holders for each in cluster.table.shards.values()))

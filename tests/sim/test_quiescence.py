@@ -27,7 +27,8 @@ from runtime.sim import SimulationFailed, SwarmOptions, World, run
 from tests.unit.cluster.raft.driver.test_host import Journal
 
 MEMBERS = GROUPS = (1, 2, 3)
-TICK_S, ELECTION_TICKS = 0.1, 10
+TICK_S = 0.1
+ELECTION_TICKS = 10
 OPTIONS = HostOptions(tick_s=TICK_S, election_ticks=ELECTION_TICKS, heartbeat_ticks=3)
 
 
@@ -139,7 +140,8 @@ def simulate(scenario: Callable[[IdleCluster], Awaitable[None]], seed: int = 1, 
 
 def test_an_idle_host_runs_no_iterations_and_replies_to_every_third_heartbeat() -> None:
     async def scenario(cluster: IdleCluster) -> None:
-        turns, terms = [host.raft.counters.turns for host in cluster.hosts.values()], cluster.terms()
+        turns = [host.raft.counters.turns for host in cluster.hosts.values()]
+        terms = cluster.terms()
         cluster.messages.clear()
         await asyncio.sleep(27)
         assert [host.raft.counters.turns for host in cluster.hosts.values()] == turns

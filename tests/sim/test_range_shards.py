@@ -87,7 +87,8 @@ async def splits_under_load(cluster: ListsCluster) -> None:
 
 def test_members_stay_ready_during_a_split():
     async def scenario(cluster: ListsCluster) -> None:
-        splitting, saw_no_leader = asyncio.ensure_future(cluster.split(b"i")), False
+        splitting = asyncio.ensure_future(cluster.split(b"i"))
+        saw_no_leader = False
         while not splitting.done() or not cluster.is_settled():
             assert all(check.ok for service in cluster.services.values() for check in service.checks())
             replicas = [replica for service in cluster.services.values() for replica in service.host.replicas.values()]
@@ -249,7 +250,8 @@ async def members_change(cluster: ListsCluster) -> None:
 
 
 async def random_faults(cluster: ListsCluster) -> None:
-    random, operator = cluster.world.random, MembershipOperator(cluster, "lists")
+    random = cluster.world.random
+    operator = MembershipOperator(cluster, "lists")
     for round_number in range(6):
         if round_number == 3:
             await cluster.settle()
@@ -305,7 +307,8 @@ async def _retry_unknown_outcome(shards, key, command):
 
 
 async def _skip_flush(disk, index):
-    disk.index, disk.replica_metadata = index, b""
+    disk.index = index
+    disk.replica_metadata = b""
 
 
 async def _open_nothing(shards):
@@ -314,7 +317,8 @@ async def _open_nothing(shards):
 
 async def _open_child_as_voter(shards, parent, split):
     origin = GroupOrigin(SnapshotMeta(0, 0, Configuration(frozenset(split.log_ids))), is_first_log=True)
-    path, make_machine = shards._path(split.child), shards._make_machine
+    path = shards._path(split.child)
+    make_machine = shards._make_machine
     shard = await shards._store.open(split.child, path, shards._kind, origin=origin, make_machine=make_machine)
     shard.state.descriptor = ShardDescriptor(split.child, split.key, None, parent.group, split.index)
     shards._add(shard)

@@ -26,7 +26,9 @@ class Scenario:
     """Three scheduler nodes, and webhooks on the hosts `hook`, `other` and `denied`."""
 
     def __init__(self, cluster, runtime):
-        self.cluster, self.runtime, self.requests = cluster, runtime, []
+        self.cluster = cluster
+        self.runtime = runtime
+        self.requests = []
 
     async def handle(self, request):
         self.requests.append((self.cluster.true_time_s(), request))
@@ -47,7 +49,8 @@ class Scenario:
 
     async def eventbridge(self, method, path, body):
         config = self.cluster.services[self.cluster.members[0].name].config
-        host, port = self.cluster.addresses()[0].split(":")[0], config.scheduler.eventbridge_listen.split(":")[1]
+        host = self.cluster.addresses()[0].split(":")[0]
+        port = config.scheduler.eventbridge_listen.split(":")[1]
         return await self.request(method, f"{host}:{port}/schedules{path}", body)
 
     async def request(self, method, target, body):

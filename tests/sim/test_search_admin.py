@@ -243,7 +243,8 @@ def test_malformed_requests_cause_no_internal_error():
             assert (await call(*request))[0] == 200, request
         for method, original, *lines in requests * 8:
             if lines:
-                path, lines = original, [mutated(lines[0], rng)]
+                path = original
+                lines = [mutated(lines[0], rng)]
             elif rng.random() < 0.3:
                 at = rng.randrange(1, len(original))
                 path = original[:at] + rng.choice(TEXTS) + original[at + 1 :]

@@ -252,7 +252,8 @@ def test_a_scroll_requires_the_permission_for_every_page():
 
 
 def test_an_idle_index_is_verified_and_rebuilt_if_it_is_damaged():
-    results, is_intact = [], SimulatedIndexes.is_intact
+    results = []
+    is_intact = SimulatedIndexes.is_intact
 
     async def damage_once(indexes, directory):
         if not results:

@@ -13,7 +13,8 @@ from services.search.mapping import mapping
 from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_requests import run_client
 
-INDEXES, FIELDS = 12, 40
+INDEXES = 12
+FIELDS = 40
 WIDE = {"mappings": {"properties": {f"field_{at}": {"type": "keyword"} for at in range(FIELDS)}}}
 LARGE = {"mappings": {"properties": {f"field_{at}": {"type": "keyword"} for at in range(10 * FIELDS)}}}
 FILTER = {"filter": {"term": {"field_1": "a"}}}
@@ -24,8 +25,10 @@ NEW_FIELDS = [line for at in range(INDEXES) for line in ({"index": {}}, {f"new_{
 @contextmanager
 def counted_fields():
     """Yields the numbers of fields that are built on the event loop and in a thread."""
-    counts, place = Counter(), ["loop"]
-    build_field, run_in_executor = mapping.build_field, SimLoop.run_in_executor
+    counts = Counter()
+    place = ["loop"]
+    build_field = mapping.build_field
+    run_in_executor = SimLoop.run_in_executor
 
     def count(*arguments):
         counts[place[-1]] += 1
@@ -107,7 +110,8 @@ def test_many_alias_actions_yield():
     async def steps(call):
         await create_indexes(call)
         actions = [{kind: {"index": "logs-*", "alias": "a"}} for kind in ("add", "remove") * 100]
-        should_yield, decisions = CooperativeYielder.should_yield, []
+        should_yield = CooperativeYielder.should_yield
+        decisions = []
 
         def record(yielder, cost_us):
             decisions.append(should_yield(yielder, cost_us))

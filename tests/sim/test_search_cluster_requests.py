@@ -46,7 +46,9 @@ async def check_node_stats(call):
 
 async def check_large_plans(call, point):
     """A large plan goes to one shard at a time, and one that is too large is not encoded."""
-    send, running, counts = Peers.call, [], []
+    send = Peers.call
+    running = []
+    counts = []
 
     async def record(peers, member, request, timeout_s):
         running.append(request)
@@ -75,7 +77,8 @@ async def check_points_in_time(call):
     point = {"id": (await call(1, "POST", "/books/_pit?keep_alive=1m"))["id"]}
     await call(2, "PUT", "/books/_doc/new?refresh", {"parity": 0})
     for sort in (["parity"], [{"parity": "desc"}, {"_shard_doc": "desc"}]):
-        hits, body = [], {"pit": point, "size": 5, "sort": sort}
+        hits = []
+        body = {"pit": point, "size": 5, "sort": sort}
         for node in (1, 2, 3):
             hits += (await call(node, "POST", "/_search", body))["hits"]["hits"]
             body["search_after"] = hits[-1]["sort"]
@@ -96,7 +99,9 @@ async def check_points_in_time(call):
 
 async def check_power_loss(call, cluster):
     """All nodes lose power after one copy has been acknowledged, and another has reported its first batch."""
-    is_paused, resume, next_page = asyncio.Event(), asyncio.Event(), Searches.next_page
+    is_paused = asyncio.Event()
+    resume = asyncio.Event()
+    next_page = Searches.next_page
 
     async def pause(searches, scroll):
         is_paused.set()

@@ -31,7 +31,8 @@ class Node:
     def __init__(self, monkeypatch):
         self.commits = []
         """The number of costly documents in each commit that has any."""
-        write, commit = SimulatedIndex.write, SimulatedIndex.commit
+        write = SimulatedIndex.write
+        commit = SimulatedIndex.commit
 
         async def write_and_count(index, changes):
             await write(index, changes)

@@ -11,7 +11,9 @@ from services.search.api.index_names import EXAMINED_BYTES_MAX, EXAMINED_ITEMS_M
 from tests.sim.test_grants import ALL, Session, simulate
 from tests.unit.cluster.pipeline.standalone import Recorder
 
-MISSING, DENIED, ILLEGAL = "index_not_found_exception", "security_exception", "illegal_argument_exception"
+MISSING = "index_not_found_exception"
+DENIED = "security_exception"
+ILLEGAL = "illegal_argument_exception"
 ACTION_AS_DOCUMENT = {"index": {"_index": "value"}}
 
 
@@ -55,7 +57,8 @@ def test_requests_are_described_and_each_denial_is_audited_once(caplog) -> None:
             caplog.clear()
             await session.http("ann", *request_line.split(), body)
             (request,) = recorder.requests
-            operation, access = request.operation.name, "write" if request.operation.is_write else "read"
+            operation = request.operation.name
+            access = "write" if request.operation.is_write else "read"
             described = f"{operation} {access} {','.join(request.resources)} {request.outcome} {request.code}"
             assert described.rstrip() == expected
             is_denied = "denied" in expected or DENIED in expected

@@ -24,7 +24,8 @@ class Books:
     """A client of the index `books`, with access to the state of the nodes."""
 
     def __init__(self, cluster, runtime):
-        self.cluster, self.runtime = cluster, runtime
+        self.cluster = cluster
+        self.runtime = runtime
 
     async def call(self, method, path, *lines, node="search-1"):
         body = "".join(json.dumps(line) + "\n" for line in lines).encode()
@@ -228,7 +229,8 @@ def test_a_wide_index_takes_smaller_batches_on_a_disk_with_little_space(monkeypa
 
 
 def test_a_wide_index_is_flushed_before_its_norms_take_much_memory(monkeypatch):
-    commit, sizes = SimulatedIndex.commit, []
+    commit = SimulatedIndex.commit
+    sizes = []
 
     async def counting_commit(index, watermark):
         sizes.append(len(index._pending))
@@ -248,7 +250,8 @@ def test_the_running_merge_of_a_paused_shard_counts_for_the_others():
     async def steps(books):
         await books.add(1, "?refresh")
         assert await books.count() == 1
-        service, own = books.cluster.services["search-1"].feeder, books.shard()
+        service = books.cluster.services["search-1"].feeder
+        own = books.shard()
         index = SimpleNamespace(commit_bytes=1 << 60, merge_bytes=0)
         service.shards[b"paused"] = LocalShard(b"paused", index, has_writer=True, lacks_space=True)
         assert service._fits(own)
@@ -264,7 +267,8 @@ def test_a_full_disk_closes_a_paused_writer_that_seems_to_merge(monkeypatch, is_
     async def steps(books):
         await books.add(1, "?refresh")
         assert await books.count() == 1
-        disk, shard = books.cluster.members[0].disk, books.shard()
+        disk = books.cluster.members[0].disk
+        shard = books.shard()
         disk.capacity_bytes = disk.used_bytes + (100 << 20)
         for name in ("commit_bytes", "merge_bytes"):
             size = property(lambda index: 1 << 60 if index._pending or not is_buffering else 0, lambda *_: None)
@@ -282,7 +286,8 @@ def test_a_full_disk_closes_a_paused_writer_that_seems_to_merge(monkeypatch, is_
 
 
 def test_a_batch_counts_for_other_shards_while_it_is_written(monkeypatch):
-    write, fits = SimulatedIndex.write, []
+    write = SimulatedIndex.write
+    fits = []
 
     async def steps(books):
         async def record(index, changes):
@@ -324,7 +329,8 @@ def test_the_snapshot_serves_while_a_failed_rebuild_is_repeated():
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_an_exhausted_disk_deletes_a_partial_index(monkeypatch, has_snapshot):
-    commit, flushes = SimulatedIndex.commit, []
+    commit = SimulatedIndex.commit
+    flushes = []
 
     async def steps(books):
         async def fill_disk_after(index, watermark):
@@ -357,7 +363,8 @@ def test_an_exhausted_disk_deletes_a_partial_index(monkeypatch, has_snapshot):
 
 
 def test_a_writer_counts_until_it_is_closed():
-    close, counted = SimulatedIndex.close, []
+    close = SimulatedIndex.close
+    counted = []
 
     async def steps(books):
         async def record(index):
@@ -459,7 +466,8 @@ def test_a_follower_that_dropped_its_log_becomes_leader_and_updates_a_lagging_me
 @patch.object(shards, "IDLE_LOG_BYTES_MAX", 10_000)
 def test_an_idle_node_releases_its_log_once_unless_a_member_needs_it():
     async def steps(books):
-        cluster, nodes = books.cluster, [*books.cluster.nodes]
+        cluster = books.cluster
+        nodes = [*books.cluster.nodes]
         await books.add(20, "?refresh", "x" * 1000)
         await asyncio.sleep(20)
         assert [books.replica(node).group.log.size_bytes < 1000 for node in nodes] == [True] * 3

@@ -20,8 +20,10 @@ NAMES = [f"logs-{at}" for at in range(4)]
 @pytest.fixture
 def slow_steps(monkeypatch):
     """Runs all steps in threads. Returns the number of slow steps that have `started`, and that are `running`."""
-    counts, built = Counter(), []
-    build_field, run_in_executor = mapping.build_field, SimLoop.run_in_executor
+    counts = Counter()
+    built = []
+    build_field = mapping.build_field
+    run_in_executor = SimLoop.run_in_executor
 
     def record(name, *arguments):
         built.append(name)

@@ -18,7 +18,9 @@ KEPT = {"keep": True, "lines": [{"sku": "a"}, {"sku": "b"}]}
 @pytest.mark.parametrize("properties", [{}, {"keep": {"type": "boolean"}}], ids=["new field", "new nested field"])
 def test_a_concurrent_write_of_a_new_field_does_not_match(monkeypatch, path, properties):
     monkeypatch.setattr(feeder, "BATCH_CHANGES_MAX", 1)
-    write, first_page, allows_partial = SimulatedIndex.write, Searches.first_page, []
+    write = SimulatedIndex.write
+    first_page = Searches.first_page
+    allows_partial = []
 
     def record_attempt(*arguments, **options):
         allows_partial.append(options["partial_results"])

@@ -27,7 +27,9 @@ class Client:
     """A client of the index `books`, with access to the state of the nodes."""
 
     def __init__(self, cluster, runtime):
-        self.cluster, self.runtime, self.keys = cluster, runtime, []
+        self.cluster = cluster
+        self.runtime = runtime
+        self.keys = []
 
     async def send(self, node, method, path, *lines):
         body = "".join(json.dumps(line) + "\n" for line in lines).encode()
@@ -162,7 +164,8 @@ REQUESTS = [
 
 async def run_requests(client, node):
     """Returns the responses to each kind of request, and deletes the indexes."""
-    call, responses = partial(client.succeed, node), [await client.load(node)]
+    call = partial(client.succeed, node)
+    responses = [await client.load(node)]
     responses.append(page := await call("POST", "/books/_search?scroll=1m&size=5&sort=n", {"aggs": AGGREGATIONS}))
     point = {"id": (await call("POST", "/books/_search/point_in_time?keep_alive=1m"))["pit_id"]}
     for status, *request in REQUESTS:
@@ -208,7 +211,8 @@ def test_every_node_returns_the_results_of_a_node_with_all_shards():
 def test_the_cluster_apis_show_the_holders_and_a_missing_replica():
     async def steps(client):
         await client.create()
-        holders, (node, *_) = client.nodes(holding=True), client.nodes(holding=False)
+        holders = client.nodes(holding=True)
+        node, *_ = client.nodes(holding=False)
         call = partial(client.succeed, node, "GET")
         await client.load(node)
         copies = await call("/_cat/shards?format=json")
@@ -331,7 +335,8 @@ def test_a_deletion_by_query_reports_the_loss_of_its_snapshot():
 def test_an_incomplete_index_of_a_new_replica_answers_no_search():
     async def steps(client):
         await client.create()
-        holders, (key,) = client.nodes(holding=True), client.keys
+        holders = client.nodes(holding=True)
+        (key,) = client.keys
         await client.succeed(holders[0], "PUT", "/books/_doc/first?refresh", {})
         await client.succeed(holders[0], "GET", "/books/_count")
         await client.move_index_off(holders[0])
@@ -355,8 +360,10 @@ def test_an_index_is_deleted_after_a_crash_that_follows_the_deletion_of_its_repl
         await client.create()
         await client.load(node := client.nodes(holding=True)[0])
         await client.succeed(node, "GET", "/books/_count")
-        host, service = client.cluster.world.host(node), client.cluster.services[node]
-        group, path = service.groups.local(records.group_of(client.keys[0])).group, LocalShard(client.keys[0]).directory
+        host = client.cluster.world.host(node)
+        service = client.cluster.services[node]
+        group = service.groups.local(records.group_of(client.keys[0])).group
+        path = LocalShard(client.keys[0]).directory
 
         async def is_deleted():
             return not await host.disk.exists(f"{path}/index")

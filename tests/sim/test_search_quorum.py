@@ -28,7 +28,8 @@ def writes(prefix, document):
 @contextmanager
 def failing(owner, name, error):
     """Makes a method wait and fail, except for stale reads. Yields the list of its failures."""
-    original, failures = getattr(owner, name), []
+    original = getattr(owner, name)
+    failures = []
 
     async def fail(self, *arguments, **options):
         if options.get("fresh") is False:

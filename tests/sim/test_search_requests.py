@@ -81,7 +81,8 @@ def mutated(value, rng):
     """Returns a JSON value in which one randomly chosen part is replaced."""
     if not isinstance(value, dict | list) or not value or rng.random() < 0.15:
         return rng.choice(VALUES)
-    copy, key = value.copy(), rng.choice(list(value) if isinstance(value, dict) else range(len(value)))
+    copy = value.copy()
+    key = rng.choice(list(value) if isinstance(value, dict) else range(len(value)))
     copy[key] = mutated(value[key], rng)
     return copy
 
@@ -120,11 +121,14 @@ def run_with_disk(steps, settings=None):
 
 def test_malformed_requests_cause_no_internal_error():
     async def steps(call):
-        rng, failures = random.Random(1), []
+        rng = random.Random(1)
+        failures = []
         for method, path, *lines in REQUESTS:
             assert (await call(method, path, *lines))[0] in (200, 201, 404), path
         for method, original, *lines in REQUESTS * 30:
-            path, cut, kind = original, None, rng.randrange(8)
+            path = original
+            cut = None
+            kind = rng.randrange(8)
             if kind < 4 and lines:
                 lines[at] = mutated(lines[at := rng.randrange(len(lines))], rng)
             elif kind == 4:

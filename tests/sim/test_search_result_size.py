@@ -87,7 +87,8 @@ def test_repeated_values_count_towards_a_limit(body, subject):
 
 
 def test_formatted_values_count_before_all_are_built(monkeypatch):
-    calls, format_number = count(), returned_fields.format_number
+    calls = count()
+    format_number = returned_fields.format_number
     monkeypatch.setattr(returned_fields, "format_number", lambda *given: (next(calls), format_number(*given))[1])
 
     async def steps(call):
@@ -106,7 +107,8 @@ def test_the_shards_of_a_page_share_a_limit():
         await succeed(call, "POST", "/books/_bulk?refresh", *lines)
         status, text = await call("GET", "/books/_search?size=100&allow_partial_search_results=false")
         assert (status, b"the results of the shards exceed" in text) == (429, True)
-        page, found = await succeed(call, "GET", "/books/_search?size=5&scroll=1m"), 0
+        page = await succeed(call, "GET", "/books/_search?size=5&scroll=1m")
+        found = 0
         while page["hits"]["hits"]:
             found += len(page["hits"]["hits"])
             page = json.loads((await call("GET", f"/_search/scroll/{page['_scroll_id']}"))[1])
@@ -120,7 +122,9 @@ def updates(ids, **options):
 
 
 def test_a_bulk_request_holds_few_updated_documents(monkeypatch):
-    held, execute, write = [], DocumentStore.execute, DocumentStore._write_shard
+    held = []
+    execute = DocumentStore.execute
+    write = DocumentStore._write_shard
     operations = []
 
     async def record_operations(store, own, *arguments, **options):
@@ -240,7 +244,8 @@ def test_the_later_parts_of_a_bulk_update_fail_if_its_index_is_deleted(monkeypat
 
 @pytest.mark.parametrize("ending", [b'"n": "bad"}', b'"n": {"a": 1}}', b'"n": '])
 def test_rejected_documents_do_not_keep_their_parsed_values(ending):
-    mapping, source = Mapping({}, MAPPINGS), b'{"long": "%b", %b' % (b"x" * 30_000, ending)
+    mapping = Mapping({}, MAPPINGS)
+    source = b'{"long": "%b", %b' % (b"x" * 30_000, ending)
     operations = [Operation("index", "a", Write("1", source), source=source)] * 30
     gc.collect()
     tracemalloc.start()
@@ -316,7 +321,8 @@ def test_a_shard_without_memory_fails_the_whole_search(set_node_limit, monkeypat
 
 @pytest.mark.parametrize(("failures", "status", "updated"), [(3, 200, 8), (100, 429, 2)])
 def test_an_update_by_query_waits_for_memory(set_node_limit, monkeypatch, failures, status, updated):
-    next_page, attempts = Searches.next_page, count()
+    next_page = Searches.next_page
+    attempts = count()
 
     def limit_first_attempts(searches, scroll):
         set_node_limit(0 if next(attempts) < failures else 1 << 30)
@@ -389,7 +395,8 @@ def test_a_scroll_without_its_ranking_returns_every_match(monkeypatch):
     async def steps(call):
         lines = [line for at in range(30) for line in ({"index": {"_id": at}}, {"n": at})]
         await succeed(call, "POST", "/books/_bulk?refresh", *lines)
-        page, found = await succeed(call, "GET", "/books/_search?size=4&scroll=1m&sort=n"), []
+        page = await succeed(call, "GET", "/books/_search?size=4&scroll=1m&sort=n")
+        found = []
         while page["hits"]["hits"]:
             found += [each["_source"]["n"] for each in page["hits"]["hits"]]
             page = await succeed(call, "GET", f"/_search/scroll/{page['_scroll_id']}")

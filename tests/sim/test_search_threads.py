@@ -23,8 +23,10 @@ SYNONYMS = {
 LOOKUP = {"terms": {"year": {"index": "a", "id": "1", "path": "year"}}}
 HISTOGRAM = {"years": {"histogram": {"field": "year", "interval": 1000}}}
 TERMS = {"years": {"terms": {"field": "year"}}}
-COMPILE, MERGE = (searches, "compile_cursors"), (searches, "merge_results")
-VALIDATE, BUILD = (documents, "_validate"), (catalog_store, "build_index")
+COMPILE = (searches, "compile_cursors")
+MERGE = (searches, "merge_results")
+VALIDATE = (documents, "_validate")
+BUILD = (catalog_store, "build_index")
 
 
 @pytest.mark.parametrize(
@@ -51,7 +53,8 @@ VALIDATE, BUILD = (documents, "_validate"), (catalog_store, "build_index")
     ],
 )
 def test_only_costly_steps_use_a_thread(step, request_, uses_thread):
-    original, places = getattr(*step), set()
+    original = getattr(*step)
+    places = set()
 
     def record(*arguments, **options):
         result = original(*arguments, **options)
@@ -87,7 +90,8 @@ def test_a_scroll_that_is_merged_in_a_thread_returns_each_hit_once(monkeypatch):
         await succeed(call, "PUT", "/a", {"settings": {"number_of_shards": 3}})
         for year in range(10):
             await succeed(call, "PUT", f"/a/_doc/{year}?refresh", {"year": year})
-        page, years = await succeed(call, "POST", "/a/_search?scroll=1m", {"size": 3, "sort": "year"}), []
+        page = await succeed(call, "POST", "/a/_search?scroll=1m", {"size": 3, "sort": "year"})
+        years = []
         while hits := page["hits"]["hits"]:
             years += [each["_source"]["year"] for each in hits]
             page = await succeed(call, "POST", "/_search/scroll", {"scroll_id": page["_scroll_id"]})

@@ -27,7 +27,8 @@ async def reset(call):
 async def read_state(call):
     """Returns the definition and the documents of each index, and its aliases as `INDEX/ALIAS`."""
     await succeed(call, "POST", "/_refresh")
-    hits, state = (await succeed(call, "GET", "/_search?version"))["hits"]["hits"], {}
+    hits = (await succeed(call, "GET", "/_search?version"))["hits"]["hits"]
+    state = {}
     for name, index in (await succeed(call, "GET", "/_cluster/state/metadata"))["metadata"]["indices"].items():
         state |= {f"{name}/{alias}": True for alias in index.pop("aliases")}
         state[name] = index, [hit for hit in hits if hit["_index"] == name]

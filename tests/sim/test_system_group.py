@@ -43,7 +43,8 @@ def test_user_and_system_groups_share_a_leader() -> None:
                         try:
                             users, system = await leaders(runtime, witness)
                         except grpc.RpcError:
-                            users, system = 0, 0
+                            users = 0
+                            system = 0
                         if users and users == system:
                             break
                         await asyncio.sleep(0.1)

@@ -28,7 +28,8 @@ class Scenario:
 
     def __init__(self, world, settings, *, with_registry=False):
         self.settings = {"rules.default_rules": False, **settings}
-        services, all_settings = {"telemetry": 3}, {"telemetry": self.settings}
+        services = {"telemetry": 3}
+        all_settings = {"telemetry": self.settings}
         if with_registry:
             services |= {"kv": 1, "registry": 1}
             self.settings |= {"registration.enabled": True, "registration.endpoints": ("registry-1:8500",)}

@@ -35,7 +35,9 @@ class Scenario:
     """Three telemetry processes, and a client that the scenario calls from outside any host."""
 
     def __init__(self, cluster, runtime, client):
-        self.cluster, self.runtime, self.client = cluster, runtime, client
+        self.cluster = cluster
+        self.runtime = runtime
+        self.client = client
         self._records = 0
 
     def call(self, coroutine):
@@ -85,7 +87,8 @@ class Scenario:
         """Returns a member's records, and retries until the result is current."""
 
         async def read_all():
-            address, now_ms = self.cluster.address(host.name), int(self.runtime.clock.wall_s() * 1000)
+            address = self.cluster.address(host.name)
+            now_ms = int(self.runtime.clock.wall_s() * 1000)
             while True:
                 with suppress(Unavailable):
                     return {record for kind in kinds for record in await self.client.read_all(address, kind, now_ms)}
@@ -136,7 +139,8 @@ def test_full_disks_reject_writes_and_keep_acknowledged_data(is_exhausted):
     """The disks are below their reserve, or another program has used every byte."""
 
     async def test(scenario):
-        members, services = scenario.cluster.members, scenario.cluster.services
+        members = scenario.cluster.members
+        services = scenario.cluster.services
         stored = await scenario.write_each_kind()
         await poll_until(scenario.cluster.compare_replicas)
         for host in members:
@@ -181,20 +185,24 @@ def test_retention_frees_a_full_disk(monkeypatch):
     monkeypatch.setattr("cluster.service.replicated.HostOptions", small_log)
 
     async def test(scenario):
-        members, services = scenario.cluster.members, scenario.cluster.services
+        members = scenario.cluster.members
+        services = scenario.cluster.services
         random = scenario.cluster.world.random
         samples = await scenario.write_each_kind(["sample"])
         for host in members:
             # 1.8 MiB are usable. The reserve must hold a flush of all data and a rewrite of the WAL's live entries.
             host.disk.capacity_bytes = host.disk.used_bytes + (9 << 20)
         await asyncio.sleep(POLL_INTERVAL_S_MAX)  # Each member learns the new size of its disk.
-        number, status = 0, 200
+        number = 0
+        status = 200
         while status == 200:
             number += 1
             tags = {"blob": random.randbytes(50_000)}
-            signal, body = ("traces", span_request("web", span(number, tags=tags)))
+            signal = "traces"
+            body = span_request("web", span(number, tags=tags))
             if number % 2:
-                signal, body = ("logs", log_request("web", log("large", tags=tags)))
+                signal = "logs"
+                body = log_request("web", log("large", tags=tags))
             status = (await scenario.request(members[0], f"/v1/{signal}", "POST", body, PROTOBUF)).status
             await asyncio.sleep(0.1)
         assert (status, number > 10) == (503, True)
@@ -212,7 +220,8 @@ def test_retention_frees_a_full_disk(monkeypatch):
 
 def test_span_and_log_retention_continues_across_restarts():
     async def test(scenario):
-        members, kinds = scenario.cluster.members, ("span", "log")
+        members = scenario.cluster.members
+        kinds = ("span", "log")
 
         async def have_exactly(expected):
             return all([await scenario.read(host, kinds) == expected for host in members])

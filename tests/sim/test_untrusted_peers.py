@@ -38,7 +38,8 @@ from services.kv.simulation.cluster import KvCluster, connect
 from services.kv.state_machine import KvStateMachine
 
 IDS = {name: member_id(CLUSTER, name) for name in ("kv-1", "kv-2", "kv-3")}
-KEY, VALUE = b"precious", b"data"
+KEY = b"precious"
+VALUE = b"data"
 TIMEOUT_S = 3.0
 TERM_MAX = 2**64 - 1
 

@@ -42,7 +42,10 @@ class Scenario:
     """A cluster, an operator, and a checker that probes every node with the tokens whose revocation is confirmed."""
 
     def __init__(self, cluster: SimCluster, runtime: Runtime, stack: AsyncExitStack) -> None:
-        self.cluster, self.world, self.runtime, self.stack = cluster, cluster.world, runtime, stack
+        self.cluster = cluster
+        self.world = cluster.world
+        self.runtime = runtime
+        self.stack = stack
         net = wrap_with_cluster_auth(MEMBERSHIP, runtime.net, runtime.random)
         kv = KvClient(PEERS, net=net, random=runtime.random, clock=runtime.clock, within_s=60)
         stack.push_async_callback(kv.close)
@@ -110,7 +113,8 @@ def simulate(seed: int, script: Callable[[Scenario], Awaitable[None]]) -> None:
 
 
 async def revoke_and_inject_faults(scenario: Scenario) -> None:
-    cluster, world = scenario.cluster, scenario.world
+    cluster = scenario.cluster
+    world = scenario.world
     valid, first, second = [await scenario.add_user(name) for name in ("ann", "bob", "eve")]
     await scenario.check_until_admitted(first, *NODES)
     await scenario.change(lambda change: change.remove_user("bob"))
@@ -147,7 +151,8 @@ async def revoke_with_open_streams(scenario: Scenario) -> None:
     token = await scenario.add_user("ann")
     await scenario.check_until_admitted(token, *NODES)
     kv, lock = [await scenario.stack.enter_async_context(scenario.channel(node, token)) for node in ("kv-2", "lock-1")]
-    watch, session = WatchStub(kv).Watch(), LocksStub(lock).Session()
+    watch = WatchStub(kv).Watch()
+    session = LocksStub(lock).Session()
     for key in (b"a", b"b"):
         await watch.write(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key)))
         assert not (await watch.read()).canceled

@@ -46,7 +46,8 @@ class PauseFreeClock:
 @contextmanager
 def pause_free_time() -> Iterator[None]:
     """Makes the running event loop and `SystemClock` use a `PauseFreeClock` while the block runs."""
-    loop, clock = asyncio.get_running_loop(), PauseFreeClock(time.monotonic)
+    loop = asyncio.get_running_loop()
+    clock = PauseFreeClock(time.monotonic)
 
     def read_periodically() -> None:
         nonlocal timer

@@ -93,7 +93,8 @@ CASES = {
 @pytest.mark.parametrize("name", CASES)
 def test_large_entries_are_evicted_before_the_entry_limit_is_reached(name):
     module, _, attribute = name.rpartition(".")
-    function, (count, make_arguments) = getattr(import_module(module), attribute), CASES[name]
+    function = getattr(import_module(module), attribute)
+    count, make_arguments = CASES[name]
     function.cache_clear()
     for number in range(count):
         arguments = make_arguments(number)

@@ -28,7 +28,8 @@ def run(files: list[list[float]], count: int) -> float:
     """Runs files, given as the durations of their tests, on `count` workers. Returns the total duration."""
     tests = [(f"{name}.py::{number}", each) for name, file in enumerate(files) for number, each in enumerate(file)]
     config = SimpleNamespace(getvalue=lambda _: [f"{count}*popen"], option=SimpleNamespace(loadscopereorder=True))
-    scheduler, workers = GroupScheduling(config, None, lambda path: path), [Worker() for _ in range(count)]
+    scheduler = GroupScheduling(config, None, lambda path: path)
+    workers = [Worker() for _ in range(count)]
     for worker in workers:
         scheduler.add_node(worker)
         scheduler.add_node_collection(worker, [name for name, _ in tests])

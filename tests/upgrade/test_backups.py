@@ -27,7 +27,9 @@ pytestmark = pytest.mark.timeout(600)
 def test_backups_of_format_1_are_restored_verified_and_pruned(tmp_path):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    old, folder, repository = make_release(RELEASE).orrery, tmp_path / "cluster", tmp_path / "repository"
+    old = make_release(RELEASE).orrery
+    folder = tmp_path / "cluster"
+    repository = tmp_path / "repository"
 
     def back_up(*options, **program):
         return orrery_json("backup", repository, "--data-dir", folder, *options, **program)[0]["copy"]

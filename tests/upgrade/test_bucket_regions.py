@@ -37,7 +37,9 @@ def create(s3, name):
 def test_regions_and_settings_survive(tmp_path):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    old, folder, restored = make_release(RELEASE).orrery, tmp_path / "cluster", tmp_path / "restored"
+    old = make_release(RELEASE).orrery
+    folder = tmp_path / "cluster"
+    restored = tmp_path / "restored"
     with closing(OrreryCluster(folder, services="objects", options=SMALL, orrery=old)) as cluster:
         env = environment(folder, old)
         create(s3 := connect(env), "old")
@@ -76,7 +78,9 @@ def test_tags_and_transitions_wait_for_the_last_older_member(tmp_path):
             if node.service.name == "objects"
         }
         first, *_, last = nodes
-        s3, control, other = connect(nodes[first]), connect(nodes[first], "s3control"), connect(nodes[last])
+        s3 = connect(nodes[first])
+        control = connect(nodes[first], "s3control")
+        other = connect(nodes[last])
         resource = {"AccountId": "0" * 12, "ResourceArn": "arn:aws:s3:::new"}
 
         def upgrade(*names):

@@ -34,7 +34,8 @@ SETTINGS = (
     "rules.default_rules=false",
 )
 OPTIONS = ("--profile", "small", *(f"--set=telemetry.{setting}" for setting in SETTINGS))
-DELTA, CUMULATIVE = 1, 2
+DELTA = 1
+CUMULATIVE = 2
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -66,7 +67,8 @@ class Telemetry:
 
     def _send(self, library: str, metrics: list[object]) -> None:
         body = {"resourceMetrics": [{"scopeMetrics": [{"scope": {"name": library}, "metrics": metrics}]}]}
-        url, headers = f"{self._env['OTEL_EXPORTER_OTLP_ENDPOINT']}/v1/metrics", {"content-type": "application/json"}
+        url = f"{self._env['OTEL_EXPORTER_OTLP_ENDPOINT']}/v1/metrics"
+        headers = {"content-type": "application/json"}
         with urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers), timeout=30) as got:
             assert not json.load(got).get("partialSuccess")
 
@@ -138,7 +140,8 @@ def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
         OrreryCluster(folder, services=SERVICES, options=OPTIONS, orrery=make_release(RELEASE).orrery)
     ) as cluster:
         env = json.loads(cluster.command("env", "--json"))
-        sqs, telemetry = connect(env), Telemetry(env)
+        sqs = connect(env)
+        telemetry = Telemetry(env)
         telemetry.export("first", 1, cumulative=100, delta=1)
         telemetry.force_snapshot()
         fill_dead_letter_queue(sqs)
@@ -160,8 +163,10 @@ def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgraded]:
 
 
 def test_upgrade_completes_the_move_that_stopped_the_broker(upgraded: Upgraded) -> None:
-    sqs, bodies = connect(upgraded.env), []
-    jobs, dead_arn = queue_url(sqs, "jobs"), queue_arn(sqs, "dead")
+    sqs = connect(upgraded.env)
+    bodies = []
+    jobs = queue_url(sqs, "jobs")
+    dead_arn = queue_arn(sqs, "dead")
 
     def has_received_all() -> bool:
         response = sqs.receive_message(

@@ -68,7 +68,9 @@ def regions(env, name):
 def test_arns_and_settings_survive_an_upgrade_a_crash_and_a_restore(tmp_path):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    old, folder, restored = make_release(RELEASE).orrery, tmp_path / "cluster", tmp_path / "restored"
+    old = make_release(RELEASE).orrery
+    folder = tmp_path / "cluster"
+    restored = tmp_path / "restored"
     with closing(OrreryCluster(folder, services=SERVICES, options=SMALL, orrery=old)) as cluster:
         env = environment(folder, old)
         create(env, "old")

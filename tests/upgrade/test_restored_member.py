@@ -35,11 +35,15 @@ def balance(address):
 def test_old_members_reject_a_restored_member(tmp_path):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    old, folder, repository = make_release(RELEASE).orrery, tmp_path / "cluster", tmp_path / "repository"
-    directory, options = ClusterDirectory(str(folder)), ("--set", "objects.shards=5")
+    old = make_release(RELEASE).orrery
+    folder = tmp_path / "cluster"
+    repository = tmp_path / "repository"
+    directory = ClusterDirectory(str(folder))
+    options = ("--set", "objects.shards=5")
     with closing(OrreryCluster(folder, services="registry,objects", options=options, orrery=old)) as cluster:
         first, second, third = cluster.client_addresses
-        registry, keys = cluster.registry_addresses[0], {"ORRERY_MEMBERSHIP__KEYS_FILE": str(directory.membership_keys)}
+        registry = cluster.registry_addresses[0]
+        keys = {"ORRERY_MEMBERSHIP__KEYS_FILE": str(directory.membership_keys)}
         wait_for("all are registered", lambda: len(orrery_json("status", "--registry", registry)) == 9, 60, 0.5)
         wait_for("the first write", lambda: kv(first, "put", key=b"balance", value=b"old"), 30)
         name = orrery_json("backup", repository, "--registry", registry, program=old, **keys)[0]["copy"]
@@ -80,7 +84,9 @@ def test_only_a_late_member_takes_the_generation_of_an_object_store_that_0_4_res
     """This release skips log entries in a restore, so an early member would be ahead of the leader."""
     if reason := release_skip_reason("0.4"):
         pytest.skip(reason)
-    old, folder, repository = make_release("0.4").orrery, tmp_path / "cluster", tmp_path / "repository"
+    old = make_release("0.4").orrery
+    folder = tmp_path / "cluster"
+    repository = tmp_path / "repository"
     directory = ClusterDirectory(str(folder))
 
     def restore(node, program):

@@ -29,7 +29,8 @@ def assert_rejected(directory, service, number, count):
 def test_a_node_exits_with_another_shard_count(tmp_path, is_recovered):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    directory, options = ClusterDirectory(str(tmp_path)), ("--set", "objects.shards=5", "--set", "broker.shards=5")
+    directory = ClusterDirectory(str(tmp_path))
+    options = ("--set", "objects.shards=5", "--set", "broker.shards=5")
     with closing(
         OrreryCluster(tmp_path, services="objects,broker", options=options, orrery=make_release(RELEASE).orrery)
     ):

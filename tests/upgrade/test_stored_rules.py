@@ -50,7 +50,8 @@ def misspell_prefix(params, **_):
 def env(tmp_path_factory):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    folder, release = tmp_path_factory.mktemp("cluster"), make_release(RELEASE)
+    folder = tmp_path_factory.mktemp("cluster")
+    release = make_release(RELEASE)
     with closing(OrreryCluster(folder, services=SERVICES, options=OPTIONS, orrery=release.orrery)) as cluster:
         env = json.loads(cluster.command("env", "--json"))
         s3 = connect(env)

@@ -36,10 +36,12 @@ def send(url, value):
 def test_rolling_upgrade(tmp_path):
     if reason := release_skip_reason(RELEASE):
         pytest.skip(reason)
-    basic, extended = tmp_path / "basic.yml", tmp_path / "extended.yml"
+    basic = tmp_path / "basic.yml"
+    extended = tmp_path / "extended.yml"
     basic.write_text(RULES % "{{ $value | humanize }}")
     extended.write_text(RULES % "{{ if $value }}set{{ end }}")
-    options, release = ("--set=telemetry.tsdb.seal_interval_s=2",), make_release(RELEASE)
+    options = ("--set=telemetry.tsdb.seal_interval_s=2",)
+    release = make_release(RELEASE)
     with closing(
         OrreryCluster(tmp_path / "c", services="telemetry", options=options, orrery=release.orrery)
     ) as cluster:
@@ -56,7 +58,8 @@ def test_rolling_upgrade(tmp_path):
         def put_rules(path):
             connection = HTTPConnection(first.removeprefix("http://"), timeout=60)
             with closing(connection):
-                body, headers = json.dumps({"text": path.read_text()}), {"content-type": "application/json"}
+                body = json.dumps({"text": path.read_text()})
+                headers = {"content-type": "application/json"}
                 connection.request("PUT", f"/v1/telemetry/rule-files/{path.name}", body, headers)
                 return connection.getresponse().read().decode()
 

@@ -48,7 +48,8 @@ class _ProcessGenerators:
         self.lock = threading.Lock()
         self.uuid7 = Uuid7Generator(SystemClock.wall_s, SystemRandomness().bytes)
         self.ulid = UlidGenerator(SystemClock.wall_s, SystemRandomness().bytes)
-        self.pid, self.fork_marker = os.getpid(), fork_marker()
+        self.pid = os.getpid()
+        self.fork_marker = fork_marker()
 
 
 _generators = _ProcessGenerators()

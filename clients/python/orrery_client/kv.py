@@ -228,7 +228,8 @@ class AsyncKv(OpenableClient):
                 if not await self._client.renew(lease.id):
                     break
                 lease.expires_s = asked_s + ttl_s
-        lease.is_live, lease.expires_s = False, float("-inf")
+        lease.is_live = False
+        lease.expires_s = float("-inf")
 
     async def _commit(self, writes: Sequence[Put | Delete], when: Condition, *, repeat: bool) -> pb.TxnResponse:
         request = pb.TxnRequest(compare=when.compares, success=[_to_request_op(write) for write in writes])

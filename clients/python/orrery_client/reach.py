@@ -26,7 +26,8 @@ class TlsStreams(EventLoopNet):
     async def connect(
         self, protocol_factory: StreamFactory, host: str, port: int, **tls: Unpack[ClientTlsOptions]
     ) -> Stream:
-        context, name = tls.get("tls") or self._context, tls.get("server_hostname") or host
+        context = tls.get("tls") or self._context
+        name = tls.get("server_hostname") or host
         return await super().connect(protocol_factory, host, port, tls=context, server_hostname=name)
 
 
@@ -50,7 +51,8 @@ def reach(address: str | None, variable: str) -> Reach:
     if not text:
         raise ValueError(f'no address: give one, or run eval "$(orrery env)", which sets {variable} and {GATEWAY}')
     authority, certificate, key = (os.environ.get(name) for name in _CERTIFICATES)
-    addresses, is_secure = [], False
+    addresses = []
+    is_secure = False
     for each in text.split(","):
         scheme, has_scheme, rest = each.strip().rpartition("://")
         if scheme not in ("", "http", "https"):

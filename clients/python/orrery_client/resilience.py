@@ -120,5 +120,6 @@ class RetryPolicy(BaseRetryPolicy):
         budget: RetryBudget | None = None,
         random: Randomness | None = None,
     ) -> None:
-        random, budget = random or SystemRandomness(), budget or RetryBudget()
+        random = random or SystemRandomness()
+        budget = budget or RetryBudget()
         super().__init__(random, budget, attempts_max=attempts_max, backoff=backoff)

@@ -28,8 +28,10 @@ class AsyncSnowflakes:
         self._kv = kv
         self._pool = pool
         self._ttl_s = ttl_s
-        self._wall_s, self._monotonic_s = clock.wall_s, clock.monotonic_s
-        self._pid, self._fork_marker = os.getpid(), fork_marker()
+        self._wall_s = clock.wall_s
+        self._monotonic_s = clock.monotonic_s
+        self._pid = os.getpid()
+        self._fork_marker = fork_marker()
         self._current: WorkerLease | None = None
         self._lease_scope = AsyncExitStack()
         self._start_ms = 0
@@ -48,7 +50,8 @@ class AsyncSnowflakes:
         Raises Unavailable if they cannot be renewed, and RuntimeError after a fork or after the block has ended.
         """
         while (value := self.next_nowait()) is None:
-            failure, renewals_started = self._failure, self._renewals_started
+            failure = self._failure
+            renewals_started = self._renewals_started
             async with self._renewing:
                 if (value := self.next_nowait()) is not None:
                     break
@@ -113,7 +116,8 @@ class AsyncSnowflakes:
         self._failure = None
 
     async def _extend_or_claim(self) -> None:
-        current, range_ms = self._current, self._ttl_s * 1000
+        current = self._current
+        range_ms = self._ttl_s * 1000
         if current is not None and self._monotonic_s() < current.lease.expires_s:
             with suppress(Conflict):
                 await current.reserve(max(int(self._wall_s() * 1000), current.generator.timestamp_ms + 1) + range_ms)

@@ -20,7 +20,8 @@ from orrery_client.records import (
 )
 from runtime import Randomness
 
-AGAIN_S_MIN, AGAIN_S_MAX = 0.002, 0.2
+AGAIN_S_MIN = 0.002
+AGAIN_S_MAX = 0.2
 """Backoff range in seconds after a transaction conflict."""
 
 

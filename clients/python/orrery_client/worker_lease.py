@@ -38,7 +38,8 @@ class WorkerLease:
         self.lease = lease
         self.generator = generator
         self._kv = kv
-        self._owner_key, self._reserved_key = f"{key}/owner", f"{key}/reserved"
+        self._owner_key = f"{key}/owner"
+        self._reserved_key = f"{key}/reserved"
 
     async def reserve(self, until_ms: int) -> None:
         """Extends the reserved range. Raises Conflict if the worker ID has been lost, and Unavailable."""

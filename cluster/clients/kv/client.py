@@ -153,7 +153,8 @@ class KvClient:
         `request` is as for `range`, without sorting. Its `limit` applies to the total of all pages. Raises KvError,
         including when the revision is compacted before the last page.
         """
-        size, asked = PageSize(), pb.RangeRequest()
+        size = PageSize()
+        asked = pb.RangeRequest()
         asked.CopyFrom(request)
         left = request.limit
 
@@ -271,7 +272,9 @@ class KvClient:
                     self.is_reachable = True
                     raise KvRefused(code, message, definite=definite or failures == 0) from error
             except KvUnavailable as error:
-                code, message, definite = error.code, error.message, False
+                code = error.code
+                message = error.message
+                definite = False
             else:
                 self.is_reachable = True
                 return answer, not definite

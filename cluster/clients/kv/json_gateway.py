@@ -57,13 +57,16 @@ class JsonGateway:
 
         Reads and writes fail while `required_key` is missing, so the program cannot act on a kv that lost its data.
         """
-        self._kv, self._prefix, self._url = kv, prefix, url
+        self._kv = kv
+        self._prefix = prefix
+        self._url = url
         self._required_key = required_key
         self.key_is_missing = asyncio.Event()
         """Set whenever a request fails for that reason."""
         self.admit: Callable[[pb.TxnRequest], Awaitable[bool]] | None = None
         """A check of each conditional transaction. A rejected one reports a failed comparison."""
-        unary, stream = grpc.unary_unary_rpc_method_handler, grpc.stream_stream_rpc_method_handler
+        unary = grpc.unary_unary_rpc_method_handler
+        stream = grpc.stream_stream_rpc_method_handler
         methods: dict[str, dict[str, grpc.RpcMethodHandler[Any, Any]]] = {
             "KV": {
                 "Range": unary(self._operation("range")),
@@ -126,7 +129,8 @@ class JsonGateway:
             yield pb.LeaseKeepAliveResponse(ID=request.ID, TTL=ttl_s)
 
     async def _watch(self, requests: AsyncIterator[pb.WatchRequest], context: Any) -> AsyncIterator[object]:
-        request, responses = (await anext(requests, pb.WatchRequest())).create_request, _WatchQueue()
+        request = (await anext(requests, pb.WatchRequest())).create_request
+        responses = _WatchQueue()
         await self._authorize(request, context)
         watch = self._kv.watch(request.key, request.range_end, request.start_revision, responses)
         try:

@@ -72,7 +72,9 @@ class Locks(OpenableClient):
         if isinstance(endpoints, Sequence) and not endpoints:
             raise ValueError("the lock service has no endpoints")
         self._source = as_endpoint_source(endpoints)
-        self._clock, self._random, self._net = clock, random, net
+        self._clock = clock
+        self._random = random
+        self._net = net
         self._open_request = pb.Open(ttl_s=ttl_s, lock_delay_s=lock_delay_s, owner=owner)
         self._local_mutexes: dict[str, _LocalMutex] = {}
 

@@ -349,7 +349,8 @@ class SessionManager:
             self._on_lock_lost(acquisition, response.refused.message)
 
     def _on_granted(self, acquisition: Acquisition, granted: pb.Granted) -> None:
-        name, hold_id = acquisition.request.name, acquisition.request.hold_id
+        name = acquisition.request.name
+        hold_id = acquisition.request.hold_id
         grant = Grant(name, granted.token, granted.oldest_token, granted.key, hold_id, lambda: self.is_live)
         acquisition.grant = grant
         if acquisition.done.done():

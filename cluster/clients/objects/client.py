@@ -78,7 +78,8 @@ class S3Client:
         Raises S3Failure if the request had no effect, or its subclass S3OutcomeUnknown if the outcome is unknown.
         Transient failures are retried, so a request may be executed more than once.
         """
-        pause_s, attempt = PAUSE_S, 1
+        pause_s = PAUSE_S
+        attempt = 1
         while True:
             try:
                 return await self._send_once(method, bucket, key, query or {}, headers or {}, body, bytes_max, service)
@@ -155,7 +156,8 @@ async def _read_body(stream: BodyStream, bytes_max: int) -> memoryview:
         data = memoryview(bytearray(stream.length))
         await stream.read_into(data)
         return data
-    chunks, size = [], 0
+    chunks = []
+    size = 0
     while chunk := await stream.read(CHUNK_BYTES):
         chunks.append(chunk)
         size += len(chunk)

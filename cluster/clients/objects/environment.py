@@ -13,7 +13,8 @@ def s3_client(
     variables: Mapping[str, str], http: HttpClient, clock: Clock, *, attempts_max: int = ATTEMPTS_MAX
 ) -> S3Client:
     """Returns a client for the endpoint in AWS_ENDPOINT_URL."""
-    key, secret = variables.get("AWS_ACCESS_KEY_ID"), variables.get("AWS_SECRET_ACCESS_KEY")
+    key = variables.get("AWS_ACCESS_KEY_ID")
+    secret = variables.get("AWS_SECRET_ACCESS_KEY")
     credentials = Credentials(key, secret, variables.get("AWS_SESSION_TOKEN", "")) if key and secret else None
     region = variables.get("AWS_REGION") or variables.get("AWS_DEFAULT_REGION") or "us-east-1"
     return S3Client(

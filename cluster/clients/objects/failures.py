@@ -43,7 +43,8 @@ def parse_error_response(status: int, headers: Headers, body: bytes) -> S3Failur
         error = parse(body.strip(), "ErrorResponse" if is_of_iam else "Error")
         error = error.find("Error") or error
     except MalformedXml:  # An empty body, or a proxy's error page.
-        code, message = str(status), ""
+        code = str(status)
+        message = ""
     else:
         code, message = error.child_text("Code") or str(status), error.child_text("Message") or ""
         region = error.child_text("Region") or region

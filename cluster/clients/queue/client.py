@@ -79,7 +79,9 @@ class Queues(OpenableClient):
     ) -> None:
         """Initializes the client. `endpoints` is the brokers' gRPC `host:port` addresses, or an endpoint source."""
         self._source = as_endpoint_source(endpoints)
-        self._clock, self._random, self._net = clock, random, net
+        self._clock = clock
+        self._random = random
+        self._net = net
 
     def open(self) -> None:
         """Starts the client, as `async with` does."""

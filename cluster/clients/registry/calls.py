@@ -101,7 +101,8 @@ class RegistryClient:
 
     async def _call(self, attempt: Callable[["RegistryAsyncStub"], Awaitable[T]]) -> T:
         """Tries each process once, and returns the first response. Raises RegistryError."""
-        definite, message = True, ""
+        definite = True
+        message = ""
         endpoints = self._endpoints()
         if not endpoints:
             raise NoRegistryEndpoints
@@ -111,7 +112,8 @@ class RegistryClient:
             try:
                 return await attempt(member.stubs)
             except grpc.aio.AioRpcError as error:
-                code, message = error.code(), f"{member.address}: {error.details() or error.code().name}"
+                code = error.code()
+                message = f"{member.address}: {error.details() or error.code().name}"
                 if code in _REJECTION_CODES:
                     raise RegistryRefused(code, error.details() or code.name, definite=definite) from error
                 definite &= bool(getattr(error, "definite", False))

@@ -156,7 +156,8 @@ class Registration:
                 accepted = False
             if accepted:
                 failures = 0
-                self._last_failure, self._last_logged = "", None
+                self._last_failure = ""
+                self._last_logged = None
                 # Aligned heartbeats of the processes of a machine share wakeups, and lease renewals in kv.
                 await self._wait_for_next_heartbeat(aligned_delay_s(timing.ttl_s / 3))
             else:
@@ -194,7 +195,8 @@ class Registration:
 
     async def register(self) -> None:
         """Registers the instance now; `run` does this automatically. Raises RegistryError."""
-        service, timing = self._service, self._timing
+        service = self._service
+        timing = self._timing
         check = pb.CheckDefinition(
             id=service.check_id,
             name="what the process says of itself",

@@ -58,7 +58,8 @@ class StateExchange:
             )
 
     def tick(self) -> None:
-        core, config = self._core, self._core.config
+        core = self._core
+        config = self._core.config
         if core.now >= self._next_tick:
             self._interval_ticks = min(2 * self._interval_ticks, config.sync_ticks)
             self._next_tick = core.now + self._interval_ticks * self._interval_multiplier()
@@ -124,7 +125,8 @@ class StateExchange:
 
     def _contact_failed_member(self) -> None:
         """Contacts a failed member or an absent seed. Cluster-wide, each is tried about once per `reconnect_ticks`."""
-        core, members = self._core, self._core.members
+        core = self._core
+        members = self._core.members
         failed = [member.details.address for member in members.departed_with_status(Status.FAILED)]
         if self._seeds:
             live_addresses = {member.details.address for member in members.by_name.values() if member.is_live}

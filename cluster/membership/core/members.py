@@ -118,7 +118,8 @@ class MemberList:
 
     def choose_random(self, count: int, but: Collection[str] = ()) -> list[SwimMember]:
         """Returns up to `count` other live members, chosen at random. O(count + skipped members)."""
-        ring, chosen = self.ring, list[SwimMember]()
+        ring = self.ring
+        chosen = list[SwimMember]()
         # A partial Fisher-Yates shuffle that records only the moved entries.
         moved: dict[int, str] = {}
         for index in range(len(ring)):

@@ -98,7 +98,8 @@ class NameConflicts:
 
     def on_update_about_self(self, update: Update) -> None:
         """Handles an update about the local member, and refutes it if it is wrong."""
-        core, own = self._core, self._core.own
+        core = self._core
+        own = self._core.own
         if own.status is Status.LEFT or core.is_name_taken:
             return
         details = update.details
@@ -132,7 +133,8 @@ class NameConflicts:
 
     def tick(self) -> None:
         """Pings an older process that has this member's name, or reasserts the name once the probe times out."""
-        challenge, core = self._challenge, self._core
+        challenge = self._challenge
+        core = self._core
         if challenge is None:
             return
         if core.now >= challenge.end_tick:
@@ -142,7 +144,8 @@ class NameConflicts:
             self._ping(challenge)
 
     def _start_probing_older_process(self, details: MemberDetails, incarnation: int) -> None:
-        challenge, core = self._challenge, self._core
+        challenge = self._challenge
+        core = self._core
         if challenge is not None and challenge.details.instance == details.instance:
             challenge.incarnation = max(challenge.incarnation, incarnation)
             return
@@ -199,12 +202,14 @@ class StateMerger:
         if not self._suspicions:
             return
         for name in self._deadlines.pop_due(self._core.now, FAILURES_PER_TICK_MAX):
-            member, suspicion = self._core.members.get(name), self._suspicions.get(name)
+            member = self._core.members.get(name)
+            suspicion = self._suspicions.get(name)
             if member is not None and suspicion is not None:
                 self.apply_update(Update(name, Status.FAILED, suspicion.incarnation, None, self._core.own.name))
 
     def _add_member(self, update: Update, *, spread: bool) -> None:
-        core, details = self._core, update.details
+        core = self._core
+        details = update.details
         if details is None:
             # The address is unknown. It will arrive with an ALIVE update or a state exchange.
             return
@@ -223,7 +228,9 @@ class StateMerger:
         self, member: SwimMember, status: Status, update: Update, details: MemberDetails | None, *, spread: bool
     ) -> None:
         core = self._core
-        was, was_living, said = member.status, member.is_live, member.details
+        was = member.status
+        was_living = member.is_live
+        said = member.details
         core.members.set_status(member, status, update.incarnation, details, core.now)
         self._suspicions.pop(member.name, None)
         self._deadlines.remove(member.name)
@@ -248,7 +255,8 @@ class StateMerger:
             self._core.emit_event(EventKind.UPDATED, member)
 
     def _start_suspicion(self, member: SwimMember, update: Update, *, told: bool = False) -> None:
-        core, config = self._core, self._core.config
+        core = self._core
+        config = self._core.config
         living = core.members.live_count
         shortest = min_suspicion_ticks(config.suspicion_factor, living, config.probe_interval_ticks)
         wanted = config.confirmations if config.mechanisms.shrinking_suspicion else 0

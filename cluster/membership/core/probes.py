@@ -53,7 +53,8 @@ class FailureDetector:
         self._relays: dict[int, _IndirectProbe] = {}
 
     def tick(self) -> None:
-        core, probe = self._core, self._probe
+        core = self._core
+        probe = self._probe
         if probe is not None:
             if core.now >= probe.end_tick:
                 self._on_probe_failed(probe)
@@ -91,7 +92,8 @@ class FailureDetector:
 
     def on_ack(self, ack: Ack, *, by_stream: bool = False) -> None:
         """Handles an ack, which either completes the local probe or is relayed for an indirect probe."""
-        probe, core = self._probe, self._core
+        probe = self._probe
+        core = self._core
         if probe is not None and ack.sequence == probe.sequence:
             self._probe = None
             core.health.improve()
@@ -111,7 +113,8 @@ class FailureDetector:
         """Performs an indirect probe. The target must be a known member and is pinged at its locally known address, so
         that an untrusted peer cannot direct packets at arbitrary hosts.
         """
-        core, config = self._core, self._core.config
+        core = self._core
+        config = self._core.config
         member = core.members.get(request.target)
         if member is None or not member.is_live or len(self._relays) >= config.relays_max:
             core.send(source, request.source, Nack(request.sequence, core.own.name))
@@ -127,7 +130,8 @@ class FailureDetector:
         core.send(member.details.address, member.name, Ping(sequence, core.own.name, member.name))
 
     def _start_probe(self) -> None:
-        core, config = self._core, self._core.config
+        core = self._core
+        config = self._core.config
         multiplier = core.health.multiplier
         self._next_tick = core.now + config.probe_interval_ticks * multiplier
         member = core.members.next_probe_target()
@@ -139,7 +143,8 @@ class FailureDetector:
         core.send(member.details.address, member.name, Ping(self._probe.sequence, core.own.name, member.name))
 
     def _probe_indirectly(self, probe: _Probe) -> None:
-        core, config = self._core, self._core.config
+        core = self._core
+        config = self._core.config
         probe.helped = True
         member = core.members.get(probe.name)
         if member is None:
@@ -167,7 +172,8 @@ class FailureDetector:
         self._merger.suspect(member)
 
     def _tick_indirect_probes(self) -> None:
-        core, over = self._core, []
+        core = self._core
+        over = []
         for sequence, relay in self._relays.items():
             if core.now >= relay.end_tick:
                 over.append(sequence)

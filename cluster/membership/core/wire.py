@@ -186,7 +186,8 @@ def _decode_message(data: bytes) -> tuple[Message, int]:
         raise MalformedMessage(f"a message of the unknown kind {data[0]}")
     kind = _KINDS[data[0] - 1]
     fields: list[Any] = []
-    at, end = 1, len(data)
+    at = 1
+    end = len(data)
     for size in _FIELD_BYTES[kind]:
         start = at
         at += size or 1 + (data[start] if start < end else 0)

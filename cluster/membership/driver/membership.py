@@ -220,7 +220,8 @@ class Membership:
     # Running
 
     async def _start(self) -> None:
-        options, loop = self._options, asyncio.get_running_loop()
+        options = self._options
+        loop = asyncio.get_running_loop()
         host, port = split_address(options.listen)
         bound = await self._transport.open(host, port)
         try:
@@ -261,7 +262,9 @@ class Membership:
         return address
 
     def _tick(self) -> None:
-        loop, tick_s, self._timer = asyncio.get_running_loop(), self._options.tick_s, None
+        loop = asyncio.get_running_loop()
+        tick_s = self._options.tick_s
+        self._timer = None
         self._skip_ticks(self._ticks_before_timer)
         late_s = loop.time() - self._due_s
         try:
@@ -295,7 +298,8 @@ class Membership:
         """Moves the timer to the next tick that has work."""
         if not self._are_probes_aligned:
             # Probes at multiples of their interval share a wakeup with the other periodic work of both members.
-            tick_s, interval_ticks = self._options.tick_s, self._options.swim.probe_interval_ticks
+            tick_s = self._options.tick_s
+            interval_ticks = self._options.swim.probe_interval_ticks
             probe_s = asyncio.get_running_loop().time() + aligned_delay_s(interval_ticks * tick_s)
             ticks = 1 + round((probe_s - self._due_s) / tick_s) % interval_ticks
             self._are_probes_aligned = core.advance_next_probe(ticks)

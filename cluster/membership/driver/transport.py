@@ -171,7 +171,8 @@ class GossipTransport(asyncio.DatagramProtocol):
             except BaseException:
                 server.close()
                 raise
-            self._server, self._datagrams = server, transport
+            self._server = server
+            self._datagrams = transport
             return MemberAddress(host, bound)
         raise AssertionError("the last try raises")
 

@@ -106,7 +106,8 @@ class ClusterFaults:
             try:
                 status, response = await self._call(self._nodes[name], method, NODE_PATH + path, body)
                 if status == 404 and method in ("GET", "DELETE"):  # An older release has no rules.
-                    status, response = 200, b"[]"
+                    status = 200
+                    response = b"[]"
                 if status == 404:
                     raise NodeFailed("it runs a release without fault rules")
                 if status != 200:

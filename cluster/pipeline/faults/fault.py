@@ -10,7 +10,8 @@ from cluster.pipeline.names import format_resource
 from cluster.pipeline.permissions import Resource
 from runtime.tasks import wait_for_event
 
-LATE_REQUESTS_MAX, LATE_BYTES_MAX = 256, 256 << 20
+LATE_REQUESTS_MAX = 256
+LATE_BYTES_MAX = 256 << 20
 """The number and size of requests held back for `delay` at which a process gives further requests no delay."""
 WITHHELD_BYTES_MIN = 32 << 10
 """The size that a request counts as at least while its response is delayed."""

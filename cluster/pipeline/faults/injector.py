@@ -151,7 +151,8 @@ class FaultInjector(Interceptor):
                 active.hits += 1
                 code = _error_code(active.rule, request) or ""
                 # A cycle would keep the request's body until the next collection.
-                withdraw, operation = partial(active.withdraw_hit, weakref.ref(request)), request.operation
+                withdraw = partial(active.withdraw_hit, weakref.ref(request))
+                operation = request.operation
                 request.fault = Fault(
                     active.rule, code, operation.protocol.name, operation.name, self._delays, withdraw
                 )
@@ -164,7 +165,8 @@ class FaultInjector(Interceptor):
         operations: dict[str, list[str]] = {}
         kinds: set[FaultKind] = set()
         codes: dict[str, None] = {}
-        resource, resource_errors = rule.pattern.resource, list[str]()
+        resource = rule.pattern.resource
+        resource_errors = list[str]()
         for name, protocol in self._pipeline.protocols.items():
             if (support := protocol.fault_support) is None:
                 continue
@@ -260,7 +262,8 @@ class FaultInjector(Interceptor):
         await self._delays.close()
 
     def _status_of(self, active: _ActiveRule) -> RuleStatus:
-        timer, now_s = active.timer, asyncio.get_running_loop().time()
+        timer = active.timer
+        now_s = asyncio.get_running_loop().time()
         return RuleStatus(
             id=active.id,
             rule=active.rule.text,

@@ -119,7 +119,8 @@ class FaultPages:
         return msgspec.json.decode(body, type=list[Claim | None])
 
     async def _call(self, address: str, method: str, path: str, body: bytes) -> tuple[int, bytes]:
-        tls, headers = self._tls(), [("authorization", f"Bearer {cluster_token(self._cluster_keys[0], ROOT)}")]
+        tls = self._tls()
+        headers = [("authorization", f"Bearer {cluster_token(self._cluster_keys[0], ROOT)}")]
         try:
             url = Url("http" if tls is None else "https", *split_address(address), path)
             request = prepare_request(url, method, headers, body)

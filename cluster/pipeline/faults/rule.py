@@ -75,9 +75,11 @@ class Rule(NamedTuple):
         words = text.strip().rsplit(None, 1)
         if len(words) < 2 or ":" not in words[0]:
             raise ValueError(f"expected {SYNTAX}, as in 's3:PutObject#1 drop-response'")
-        target, nth = words[0], 0
+        target = words[0]
+        nth = 0
         if found := _NTH.search(target):
-            target, nth = target[: found.start()], int(found[1])
+            target = target[: found.start()]
+            nth = int(found[1])
             if not 1 <= nth <= NTH_MAX:
                 raise ValueError(f"#NTH counts from 1, up to {NTH_MAX:,}")
         return Rule(" ".join(words), RequestPattern.parse(target), nth, *_parse_fault(words[1]))

@@ -68,7 +68,8 @@ def decode(data: bytes) -> ConfigurationChange:
     """Decodes the output of `encode`. Raises ValueError for any other input."""
     if len(data) < _HEAD_BYTES or data[0] != _VERSION:
         raise ValueError("not a membership change of a known version")
-    transition, count = Transition(data[1]), data[2]
+    transition = Transition(data[1])
+    count = data[2]
     if len(data) != _HEAD_BYTES + count * _CHANGE_BYTES:
         raise ValueError(f"{count} changes do not fill {len(data)} bytes")
     changes = []

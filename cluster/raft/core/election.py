@@ -85,7 +85,8 @@ def may_campaign(core: RaftState) -> bool:
 def _has_unapplied_configuration(core: RaftState) -> bool:
     # A committed but unapplied change may define a different quorum. Entries before the start of the log are not
     # checked: a snapshot, even an unapplied one, carries its own configuration.
-    low, high = max(core.log.applied + 1, core.log.first_index), core.log.committed + 1
+    low = max(core.log.applied + 1, core.log.first_index)
+    high = core.log.committed + 1
     while low < high:
         entries = core.log.entries(low, high, core.config.committed_bytes_per_ready_max)
         if any(entry.kind is EntryKind.CONFIGURATION for entry in entries):
@@ -99,10 +100,12 @@ def campaign(core: RaftState, *, pre_vote: bool, context: bytes = b"") -> None:
     log = core.log
     if pre_vote:
         core.become_pre_candidate()
-        kind, term = MessageKind.PRE_VOTE, core.term + 1
+        kind = MessageKind.PRE_VOTE
+        term = core.term + 1
     else:
         core.become_candidate()
-        kind, term = MessageKind.VOTE, core.term
+        kind = MessageKind.VOTE
+        term = core.term
     for member in core.tracker.voters_except(core.id):
         core.send(
             RaftMessage(kind, core.id, member, term, index=log.last_index, log_term=log.last_term, context=context)

@@ -64,7 +64,8 @@ def send_pending_messages(core: RaftState) -> None:
 
 
 def _replicate(core: RaftState, member: int, progress: Progress) -> None:
-    log, config = core.log, core.config
+    log = core.log
+    config = core.config
     last = log.last_index
     probing = progress.state is ProgressState.PROBE
     if progress.state is ProgressState.SNAPSHOT or (probing and progress.probe_sent):

@@ -138,7 +138,8 @@ class RaftLog:
         All later entries have a greater term and cannot match, so one message skips entire terms of a conflicting
         suffix. Terms never decrease along the log, which allows a binary search.
         """
-        low, high = self.first_index - 1, min(index, self.last_index)
+        low = self.first_index - 1
+        high = min(index, self.last_index)
         if high < low:
             return index, 0
         if self.term(high) <= term:

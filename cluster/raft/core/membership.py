@@ -60,7 +60,8 @@ def leave_joint(configuration: Configuration) -> Configuration:
 
 
 def _apply_member_changes(configuration: Configuration, changes: Sequence[MemberChange]) -> Configuration:
-    voters, learners = set(configuration.voters), set(configuration.learners)
+    voters = set(configuration.voters)
+    learners = set(configuration.learners)
     waiting = set(configuration.learners_next)
     for change in changes:
         member = change.member

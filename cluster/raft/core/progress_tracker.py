@@ -59,7 +59,8 @@ class ProgressTracker:
         self.votes.setdefault(member, granted)
         if withheld:
             self.withheld_votes.add(member)
-        voters, outgoing = self.configuration.voters, self.configuration.voters_outgoing
+        voters = self.configuration.voters
+        outgoing = self.configuration.voters_outgoing
         if self.withheld_votes and all(self.votes.get(voter) for voter in voters | outgoing):
             return VoteResult.WON
         counted = {voter: vote for voter, vote in self.votes.items() if voter not in self.withheld_votes}

@@ -111,5 +111,6 @@ def step(core: RaftState, message: RaftMessage, responses: list[RaftMessage]) ->
         return False
     if message.context or message.withheld or message.log_id != progress.log_id:
         return False
-    progress.recent_active, progress.probe_sent = True, False
+    progress.recent_active = True
+    progress.probe_sent = False
     return True

@@ -150,7 +150,8 @@ class Raft:
 
     def would_accept_snapshot(self, message: RaftMessage) -> bool:
         """Returns whether the announced snapshot may replace this member's state. Call it before receiving the data."""
-        core, meta = self._core, message.snapshot
+        core = self._core
+        meta = message.snapshot
         return (
             message.kind is MessageKind.SNAPSHOT
             and meta is not None
@@ -303,7 +304,9 @@ class Raft:
         if core.outbox or core.outbox_after_persist or core.read_states:
             return True
         # Compare field by field, because this is a hot path that usually returns False.
-        log, hard, soft = core.log, self._last_hard_state, self._last_soft_state
+        log = core.log
+        hard = self._last_hard_state
+        soft = self._last_soft_state
         return (
             log.committed != hard.commit
             or log.unstable.has_unwritten
@@ -328,7 +331,9 @@ class Raft:
         core = self._core
         self._prepare_ready()
         self._number = number = self._number + 1
-        log, hard, soft = core.log, self._last_hard_state, self._last_soft_state
+        log = core.log
+        hard = self._last_hard_state
+        soft = self._last_soft_state
         ready = Ready(number)
         if core.leader != soft.leader or core.role is not soft.role:
             ready.soft_state = self._last_soft_state = SoftState(core.leader, core.role)

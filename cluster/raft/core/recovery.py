@@ -217,7 +217,8 @@ def finish_recovery(core: RaftState) -> None:
 
 def describe(core: RaftState) -> str:
     """Returns a one-line description of what a recovering member is waiting for; empty after recovery."""
-    stage, join_round = core.recovery_state.stage, core.join_round
+    stage = core.recovery_state.stage
+    join_round = core.join_round
     if stage is RecoveryStage.SETTLED:
         return ""
     if join_round is not None:

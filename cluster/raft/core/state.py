@@ -168,7 +168,8 @@ class RaftState:
     # Leader's log
 
     def append_commands(self, commands: Sequence[bytes]) -> None:
-        start, term = self.log.last_index + 1, self.term
+        start = self.log.last_index + 1
+        term = self.term
         self._append_as_leader(
             list(map(LogEntry, range(start, start + len(commands)), repeat(term), repeat(EntryKind.COMMAND), commands))
         )
@@ -178,7 +179,8 @@ class RaftState:
 
     def append_forwarded_entries(self, entries: Sequence[LogEntry]) -> None:
         """Appends entries that a follower forwarded, assigning their indexes and term. Only the leader calls it."""
-        start, term = self.log.last_index + 1, self.term
+        start = self.log.last_index + 1
+        term = self.term
         self._append_as_leader([LogEntry(i, term, entry.kind, entry.data) for i, entry in enumerate(entries, start)])
 
     def _append_as_leader(self, entries: list[LogEntry]) -> None:

@@ -96,7 +96,8 @@ class MemoryLog:
         term = self.term(index)
         self.size_bytes -= entries_bytes(self._entries[: index - self._before_index])
         del self._entries[: index - self._before_index]
-        self._before_index, self._before_term = index, term
+        self._before_index = index
+        self._before_term = term
 
     def set_snapshot(self, meta: SnapshotMeta) -> None:
         """Records a snapshot that this node took of its own state machine; the entries stay until `compact`.
@@ -112,6 +113,7 @@ class MemoryLog:
     def apply_snapshot(self, meta: SnapshotMeta) -> None:
         """Replaces the whole log by a snapshot received from the leader (`Ready.snapshot`)."""
         self._snapshot = meta
-        self._before_index, self._before_term = meta.index, meta.term
+        self._before_index = meta.index
+        self._before_term = meta.term
         self._entries.clear()
         self.size_bytes = 0

@@ -92,7 +92,8 @@ class UnstableLog:
             return 0
         write = self._writes.popleft()
         if self.snapshot is not None and self._snapshot_in_progress and write.snapshot_index == self.snapshot.index:
-            self.snapshot, self._snapshot_in_progress = None, False
+            self.snapshot = None
+            self._snapshot_in_progress = False
         done = write.valid_through + 1 - self.offset
         if done > 0:
             del self.entries[:done]

@@ -215,7 +215,8 @@ class RaftGroup:
     def apply_backlog(self, time: Callable[[], float]) -> None:
         """Applies a bounded number of committed entries, unless a snapshot restore or a pause is in progress."""
         begin_s = time()
-        entries_left, step_bytes = APPLY_ENTRIES_MAX, APPLY_STEP_BYTES
+        entries_left = APPLY_ENTRIES_MAX
+        step_bytes = APPLY_STEP_BYTES
         while entries_left and self.has_apply_backlog:
             step = self._pop_batch(entries_left, step_bytes)
             self._apply_batch(step, time)

@@ -169,7 +169,8 @@ class HostLoop:
 
     def _set_tick_timer(self) -> None:
         """Sets the timer for the next tick that cannot be skipped, or for a quiescent host's next heartbeats."""
-        self._ticks_before_timer, due_s = 0, self._tick_next_s
+        self._ticks_before_timer = 0
+        due_s = self._tick_next_s
         if (quiescent := self._quiescent) is not None:
             # One tick after the heartbeats are due, the process has stalled, and further ticks must not be counted.
             until_stalled = (quiescent.heartbeat_due_s - due_s) / self._tick_s + 2
@@ -183,7 +184,9 @@ class HostLoop:
         self._tick_timer = asyncio.get_running_loop().call_at(due_s, self._on_tick_timer)
 
     def _on_tick_timer(self) -> None:
-        loop, tick_s, self._tick_timer = asyncio.get_running_loop(), self._tick_s, None
+        loop = asyncio.get_running_loop()
+        tick_s = self._tick_s
+        self._tick_timer = None
         if (quiescent := self._quiescent) is not None:
             if self._timer_due_s == quiescent.heartbeat_due_s and self._skip_elapsed_ticks(quiescent):
                 if self._wake.is_set():
@@ -214,7 +217,9 @@ class HostLoop:
 
         It can interrupt any code, so it must not access a core. Raft tolerates duplicated messages.
         """
-        now_s, due_s, quiescent = self._clock.monotonic_s(), self._tick_next_s, self._quiescent
+        now_s = self._clock.monotonic_s()
+        due_s = self._tick_next_s
+        quiescent = self._quiescent
         if quiescent is not None:
             # The timer may not be due yet, so request an iteration, which ends quiescence, and also measure its delay.
             if quiescent.busy_since_s is None:
@@ -301,7 +306,9 @@ class HostLoop:
                 group.core.report_unreachable(member)
 
     def _step_received_messages(self) -> None:
-        inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
+        inbox = self._inbox
+        self._inbox = []
+        self._inbox_bytes = 0
         groups = self.groups
         for group_id, message in inbox:
             group = groups.get(group_id)
@@ -487,7 +494,8 @@ class HostLoop:
             self._set_tick_timer()
 
     def _resume_ticking(self, quiescent: QuiescentGroups) -> None:
-        self._quiescent, self._heartbeat_due_s = None, quiescent.heartbeat_due_s
+        self._quiescent = None
+        self._heartbeat_due_s = quiescent.heartbeat_due_s
         self._held.advance_ticks(quiescent.ticks)
         quiescent.end()
 

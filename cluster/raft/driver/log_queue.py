@@ -34,7 +34,8 @@ def _entries_of_one_record(log: MemoryLog) -> list[LogEntry] | None:
 
     A replayed record replaces all entries from its first one on, so a crash between two would lose those of the second.
     """
-    first, end = log.first_index(), log.last_index() + 1
+    first = log.first_index()
+    end = log.last_index() + 1
     entries = log.entries(first, end, REWRITE_BYTES_MAX)
     return entries if len(entries) == end - first <= ENTRIES_COUNT_MAX else None
 
@@ -98,7 +99,8 @@ class WalWriteQueue:
         """Queues a synced record of the group's hard state, unless a record already contains it."""
         if group.hard_state_unsaved:
             self._records.append(encode_hard_state(group.group_id, group.hard_state))
-            group.hard_state_unsaved, self._must_sync = False, True
+            group.hard_state_unsaved = False
+            self._must_sync = True
             self._wake()
 
     def add_checkpoint(
@@ -185,7 +187,9 @@ class WalWriteQueue:
         if on_the_spot and self._wal.try_append_inline(self._records, sync=self._must_sync):
             self.appends += 1
             self._finished += self._completions
-            self._completions, self._records, self._must_sync = [], [], not self._counts_unsynced
+            self._completions = []
+            self._records = []
+            self._must_sync = not self._counts_unsynced
             return True
         self._append_async()
         return False

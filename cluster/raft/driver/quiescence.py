@@ -57,14 +57,16 @@ class QuiescentGroups:
         self.heartbeat_due_s = math.inf
         """The loop time at which the next heartbeats must be sent."""
         self._heartbeats_without_reply: Batches = {}
-        self._tick_s, self._interval_s = tick_s, options.heartbeat_ticks * tick_s
+        self._tick_s = tick_s
+        self._interval_s = options.heartbeat_ticks * tick_s
         self._by_leader: dict[int, _GroupsOfLeader] = {}
         self._leader_ids: dict[int, int] = {}
         """The leader of each group."""
         self._led: list[Raft] = []
         """The groups in which this member sends heartbeats."""
         for group in groups:
-            core, group_id = group.core, group.group_id
+            core = group.core
+            group_id = group.group_id
             self._leader_ids[group_id] = core.leader
             self._by_leader.setdefault(core.leader, _GroupsOfLeader()).cores[group_id] = core
             if core.role is Role.LEADER and len(core.progress) > 1:
@@ -160,7 +162,8 @@ class QuiescentGroups:
 
     def _apply_ticks(self, groups: _GroupsOfLeader) -> None:
         if count := self.ticks - groups.tick:
-            groups.tick, groups.is_reset = self.ticks, False
+            groups.tick = self.ticks
+            groups.is_reset = False
             for core in groups.cores.values():
                 core.skip_ticks(count)
 

@@ -64,7 +64,8 @@ async def read_logs(runtime: Runtime, directory: str) -> tuple[dict[int, StoredL
     await opened.wal.close()
     logs = {}
     for number, group in opened.groups.items():
-        log, is_voting = group.build_log(), group.recovery_state.stage is RecoveryStage.SETTLED
+        log = group.build_log()
+        is_voting = group.recovery_state.stage is RecoveryStage.SETTLED
         if log.last_index():
             term = max(group.hard_state.term, log.term(log.last_index()))
             logs[number] = StoredLog(log, term, max(group.hard_state.commit, log.snapshot().index), is_voting)
@@ -121,7 +122,8 @@ async def has_other_commits(other: Runtime, survivor: Runtime, directory: str) -
         # The recovery appends entries in the survivor's next term, which no other entry may have.
         if number not in kept or log.term(log.last_index()) > kept[number].hard_state.term:
             return True
-        kept_log, index = kept[number].build_log(), group.hard_state.commit
+        kept_log = kept[number].build_log()
+        index = group.hard_state.commit
         if index > kept_log.last_index():
             return True
         if index >= max(kept_log.first_index(), log.first_index() - 1) and kept_log.term(index) != log.term(index):
@@ -150,7 +152,8 @@ async def force_single_voter(
             log = group.build_log()
             configuration = _latest_configuration(log)
             others = all_members(configuration) - {member}
-            last, hard_state = log.last_index(), group.hard_state
+            last = log.last_index()
+            hard_state = group.hard_state
             # Use a new term: in the old one, another member may have different entries at these indexes.
             term = max(hard_state.term, log.term(last), terms[number] if terms else 0) + 1
             demotions = (MemberChange(ChangeKind.ADD_LEARNER, other) for other in sorted(others))

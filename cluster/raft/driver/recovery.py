@@ -78,7 +78,9 @@ class RecoveredGroup:
         elif self._entries:
             del self._entries[: max(0, mark.base_index + 1 - self._entries[0].index)]
         self._base = (mark.base_index, mark.base_term)
-        self.hard_state, self.snapshot, self.has_checkpoint = mark.hard_state, mark.snapshot, True
+        self.hard_state = mark.hard_state
+        self.snapshot = mark.snapshot
+        self.has_checkpoint = True
         self.spans.on_checkpoint_written(mark.base_index, lsn, reset=mark.reset)
 
     def apply_entries(self, entries: list[LogEntry], lsn: int) -> None:
@@ -88,7 +90,8 @@ class RecoveredGroup:
         truncation, an older one may refer to entries that were legitimately dropped. `build_log` validates the final
         result.
         """
-        first, last = entries[0].index, entries[-1].index
+        first = entries[0].index
+        last = entries[-1].index
         self.spans.on_entries_written(first, last, lsn)
         start = self._entries[0].index if self._entries else first
         if first > start + len(self._entries):

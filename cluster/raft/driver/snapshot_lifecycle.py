@@ -204,9 +204,11 @@ class SnapshotLifecycle:
 
     def _first_retained_index(self, group: RaftGroup, index: int) -> int:
         """Returns the index of the first entry to retain after taking a snapshot at `index`."""
-        log, options = group.log, self._host.options
+        log = group.log
+        options = self._host.options
         first = max(min(index - options.trailing_entries, log.last_index()) + 1, log.first_index())
-        kept_bytes, kept_bytes_max = 0, min(options.trailing_bytes, group.trailing_bytes or options.trailing_bytes)
+        kept_bytes = 0
+        kept_bytes_max = min(options.trailing_bytes, group.trailing_bytes or options.trailing_bytes)
         for entry in reversed(log.entries(first, index + 1, 1 << 62) if first <= index else []):
             kept_bytes += len(entry.data)
             if kept_bytes > kept_bytes_max:
@@ -231,7 +233,8 @@ class SnapshotLifecycle:
 
     def _drop_trailing_entries(self, group: RaftGroup) -> asyncio.Event:
         """Starts to drop the entries that the snapshot covers. Returns an event that is set afterwards."""
-        meta, done = group.snapshot, asyncio.Event()
+        meta = group.snapshot
+        done = asyncio.Event()
 
         def compact() -> None:
             if group.snapshot == meta:
@@ -276,12 +279,14 @@ class SnapshotLifecycle:
         del self._installing[group.group_id]
 
     async def _rebuild(self, group: RaftGroup) -> None:
-        log, meta = group.log, group.log.snapshot()
+        log = group.log
+        meta = group.log.snapshot()
         if meta.index:
             await self._host.store.restore(group.machine, group.group_id, meta)
         else:
             await group.machine.restore(_empty_snapshot(), 0)
-        index, end = meta.index + 1, group.core.applied_index + 1
+        index = meta.index + 1
+        end = group.core.applied_index + 1
         while index < end:
             entries = log.entries(index, end, REBUILD_STEP_BYTES)
             index = entries[-1].index + 1
@@ -320,7 +325,8 @@ class SnapshotLifecycle:
         """Writes a snapshot file of an on-disk state, if the state is currently readable. Returns its metadata."""
         while not group.batch_complete.is_set():
             await group.batch_complete.wait()
-        core, meta = group.core, group.log.snapshot()
+        core = group.core
+        meta = group.log.snapshot()
         if not (group.is_restoring or group.is_stored_state_ahead):
             meta = SnapshotMeta(core.applied_index, group.applied_term, core.configuration)
             await self._freeze_state(group, meta)()
@@ -331,7 +337,9 @@ class SnapshotLifecycle:
 
         Raises FileNotFoundError if no such snapshot is currently available.
         """
-        store, number, wanted = self._host.store, group.group_id, group.core.applied_index
+        store = self._host.store
+        number = group.group_id
+        wanted = group.core.applied_index
         if group.is_on_disk:
             async with self._exporting[number]:
                 meta = await self._export_on_disk_state(group)

@@ -182,7 +182,8 @@ class SnapshotStore:
 
     async def restore(self, machine: GroupStateMachine, group: int, meta: SnapshotMeta) -> int:
         """Restores a state machine from a snapshot, and returns the size of its data. Raises ReplicaCorrupted."""
-        path, size_bytes = self.path(group, meta), 0
+        path = self.path(group, meta)
+        size_bytes = 0
 
         async def counted(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
             nonlocal size_bytes
@@ -242,7 +243,8 @@ class SnapshotWriter:
     async def _write(self) -> None:
         await self._file.pwrite(self._parts, self._at)
         self._at += self._buffered
-        self._parts, self._buffered = [], 0
+        self._parts = []
+        self._buffered = 0
 
 
 def encode_header(group: int, meta: SnapshotMeta) -> bytes:
@@ -309,7 +311,8 @@ class _Reader:
         begin = self._at - self._start
         if begin + length > len(self._buffer):
             self._buffer = await self._file.pread(max(length, BUFFER_BYTES), self._at)
-            self._start, begin = self._at, 0
+            self._start = self._at
+            begin = 0
             if len(self._buffer) < length:
                 raise self.corruption_error("the file is cut short")
         self._at += length

@@ -91,7 +91,8 @@ async def open_log(
     except BaseException:
         await wal.close()
         raise
-    names, tombstones = await disk.list(directory), Tombstones(disk, directory)
+    names = await disk.list(directory)
+    tombstones = Tombstones(disk, directory)
     await tombstones.load(names)
     groups = {number: group for number, group in groups.items() if number not in tombstones.groups}
     quarantined = tuple(await quarantine.list_quarantined(disk, directory, names))

@@ -106,7 +106,8 @@ class StreamTransport:
         peer.enqueue(messages)
 
     async def send_snapshot(self, target: int, announcement: GroupMessage, source: OpenSnapshotFile) -> bool:
-        address, cluster_id = self.addresses.get(target), self.cluster_id
+        address = self.addresses.get(target)
+        cluster_id = self.cluster_id
         if address is None or cluster_id is None:
             return False
 
@@ -203,7 +204,8 @@ class StreamTransport:
         receiver = self._receiver
         if receiver is None or not self._running:
             return
-        source, last = messages[0].message.source, messages[-1].message
+        source = messages[0].message.source
+        last = messages[-1].message
         if last.reject and is_marked_busy(last) and source in self._peers:
             self._peers[source].keep_alive()
         for _, message in messages:
@@ -289,7 +291,9 @@ class _Peer:
     def _drain_queue(self) -> None:
         if self._is_sending:
             return
-        stream, queue, self._is_sending = self._stream, self._queue, True
+        stream = self._stream
+        queue = self._queue
+        self._is_sending = True
         while queue and stream is not None and not stream.full:
             messages: list[GroupMessage] = []
             size = 0

@@ -44,7 +44,8 @@ PING = bytes(HEAD_BYTES)
 _ENTRY = struct.Struct("<QBI")
 _SNAPSHOT = struct.Struct("<QQB")
 _SIZE = struct.Struct("<I")
-_REJECT, _WITHHELD = 1, 2
+_REJECT = 1
+_WITHHELD = 2
 
 _KINDS = {int(kind): kind for kind in MessageKind}
 _STREAMED_KINDS = {number: kind for number, kind in _KINDS.items() if kind is not MessageKind.SNAPSHOT}
@@ -78,7 +79,8 @@ def encode(messages: Sequence[GroupMessage]) -> list[bytes]:
     """Encodes messages as buffers to send in order. Large data is referenced, not copied."""
     parts: list[bytes] = []
     for group, message in messages:
-        entries, context = message.entries, message.context
+        entries = message.entries
+        context = message.context
         tail = _encode_snapshot(message.snapshot) if message.snapshot is not None else b""
         size = len(context) + len(tail)
         if entries:
@@ -148,7 +150,8 @@ def _decode(data: memoryview, kinds: Mapping[int, MessageKind]) -> GroupMessage:
         entries, at = _decode_entries(data, at, count, index + 1, log_term, term)
     snapshot = None
     if kind is MessageKind.SNAPSHOT:
-        snapshot, at = _decode_snapshot(data[at:].tobytes()), len(data)
+        snapshot = _decode_snapshot(data[at:].tobytes())
+        at = len(data)
     if at != len(data):
         raise ValueError(f"a {kind.name} of {len(data)} bytes with the header {at}")
     return GroupMessage(
@@ -191,7 +194,8 @@ def _decode_entries(
                 f"an entry of kind {kind}, {length} bytes and term {term}, between {before} and {term_max}"
             )
         entries.append(LogEntry(index, term, _ENTRY_KINDS[kind], data[data_at:end].tobytes()))
-        before, data_at = term, end
+        before = term
+        data_at = end
     return tuple(entries), data_at
 
 

@@ -12,11 +12,13 @@ LOG_SUFFIX = ".wal"
 
 def heal_disk(host: SimHost) -> None:
     """Clears all faults of a host's disk. Lost or corrupted data is not restored."""
-    disk, options = host.disk, host.world.options
+    disk = host.disk
+    options = host.world.options
     disk.fail_syncs = disk.fail_reads = disk.fail_writes = 0
     disk.lie_about_sync = False
     disk.capacity_bytes = None
-    disk.latency_s, disk.sync_latency_s = options.disk_latency_s, options.sync_latency_s
+    disk.latency_s = options.disk_latency_s
+    disk.sync_latency_s = options.sync_latency_s
 
 
 class SlowDisk(MemberNemesis):
@@ -29,7 +31,8 @@ class SlowDisk(MemberNemesis):
         self._factor = factor
 
     def _inject_into_member(self, cluster: Cluster, member: SimHost) -> Callable[[], object]:
-        disk, options = member.disk, cluster.world.options
+        disk = member.disk
+        options = cluster.world.options
 
         def scale_latency(factor: float, what: str) -> None:
             member.record_event(f"disk is {what}")

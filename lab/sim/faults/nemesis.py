@@ -103,7 +103,8 @@ def boot_if_down(cluster: Cluster, member: SimHost) -> None:
 
 async def choose_targets(cluster: Cluster, target: FaultTarget) -> list[SimHost]:
     """Selects the hosts for a fault according to `target`, and returns them in injection order."""
-    random, members = cluster.world.random, cluster.members
+    random = cluster.world.random
+    members = cluster.members
     if target == "leader":
         return [await cluster.leader() or random.choice(members)]
     if target == "client":

@@ -167,7 +167,8 @@ class SlowNetwork(Nemesis):
         self._factor = factor
 
     async def _strike(self, cluster: Cluster) -> None:
-        member, net = cluster.world.random.choice(cluster.members), cluster.world.net
+        member = cluster.world.random.choice(cluster.members)
+        net = cluster.world.net
         for other in cluster.members:
             for source, target in permutations((member.name, other.name)) if other is not member else ():
                 net.set_latency_factor(source, target, self._factor)
@@ -186,7 +187,8 @@ class BreakConnections(Nemesis):
         self._half_open = half_open
 
     async def _strike(self, cluster: Cluster) -> None:
-        random, net = cluster.world.random, cluster.world.net
+        random = cluster.world.random
+        net = cluster.world.net
         member = random.choice(cluster.members)
         other = random.choice([host for host in (*cluster.members, *cluster.clients) if host is not member])
         (net.make_half_open if self._half_open else net.reset_connections)(member.name, other.name)

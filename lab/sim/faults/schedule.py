@@ -75,7 +75,8 @@ async def inject_faults(
     A new fault starts every `gap_s` seconds on average, unless `at_once_max` are active. Each lasts up to `hold_s_max`
     after its injection completes.
     """
-    random, world = cluster.world.random, cluster.world
+    random = cluster.world.random
+    world = cluster.world
     until_s = world.virtual_s + for_s
     active: set[asyncio.Task[None]] = set()
 

@@ -57,7 +57,8 @@ class BulkChannel:
 
     async def close(self) -> None:
         """Closes the channel permanently and fails all its calls."""
-        self._next_attempt_s, self._reason = math.inf, "the channel is closed"
+        self._next_attempt_s = math.inf
+        self._reason = "the channel is closed"
         if self._connecting is not None:
             self._connecting.cancel()
             await asyncio.wait([self._connecting])

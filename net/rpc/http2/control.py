@@ -118,7 +118,8 @@ class ControlLayer(SendLayer):
             return
         answer = frames.ping_frame(opaque, acknowledge=True)
         if opaque == frames.BANDWIDTH_PING and not self._delayed_ping_ack:
-            self._delayed_ping_ack, self._ping_ack_due_s = answer, self._now_s + PING_ACK_DELAY_S
+            self._delayed_ping_ack = answer
+            self._ping_ack_due_s = self._now_s + PING_ACK_DELAY_S
         else:
             self._queue_control_reply(answer)
         self._events.append(PingReceived())

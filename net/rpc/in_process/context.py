@@ -95,7 +95,9 @@ class InProcessContext(CallContext):
             task.cancel()
 
     def _finish(self, code: grpc.StatusCode, details: str, trailing: Pairs) -> None:
-        self._code, self._details, self._trailing = code, details, trailing
+        self._code = code
+        self._details = details
+        self._trailing = trailing
 
     async def abort_with_error(self, error: Exception) -> NoReturn:
         """Ends the call as CANCELLED. Its caller gets `error` instead of an AioRpcError."""

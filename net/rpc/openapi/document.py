@@ -70,7 +70,9 @@ def build_openapi_document(
 
 
 def _openapi_path(binding: Binding) -> str:
-    template, segments, at = binding.template, list[str](), 0
+    template = binding.template
+    segments = list[str]()
+    at = 0
     for variable in template.variables:
         segments += (*template.segments[at : variable.start], f"{{{'.'.join(variable.field_path)}}}")
         at = len(template.segments) if variable.end is None else variable.end
@@ -79,7 +81,8 @@ def _openapi_path(binding: Binding) -> str:
 
 
 def _operation_object(files: "ProtoFiles", schemas: OpenApiSchemas, binding: Binding) -> Schema:
-    method, operation = binding.method, Schema()
+    method = binding.method
+    operation = Schema()
     if comment := files.leading_comment(method.full_name):
         operation["summary"] = comment.replace("\n", " ").partition(". ")[0].removesuffix(".")
         operation["description"] = comment
@@ -105,12 +108,11 @@ def _operation_object(files: "ProtoFiles", schemas: OpenApiSchemas, binding: Bin
         response = schemas.field_schema(method.output_type.fields_by_name[binding.response_body])
     else:
         response = schemas.message_schema(method.output_type)
-    kind, response_description = JSON, "The response."
+    kind = JSON
+    response_description = "The response."
     if method.server_streaming:
-        kind, response_description = (
-            LINES,
-            "One line per message, streamed. A failed stream ends with a line that has `error`.",
-        )
+        kind = LINES
+        response_description = "One line per message, streamed. A failed stream ends with a line that has `error`."
         response = {"type": "object", "properties": {"result": response, "error": _REF_OF_ERROR}}
     operation["responses"] = {
         "200": {"description": response_description, "content": {kind: {"schema": response}}},

@@ -19,7 +19,8 @@ class ProtoFiles:
 
     def __init__(self, data: bytes) -> None:
         """Parses a serialized `FileDescriptorSet`. Raises ValueError if it is invalid or an import is missing."""
-        pool, self._comments = DescriptorPool(), dict[str, str]()
+        pool = DescriptorPool()
+        self._comments = dict[str, str]()
         self.services: list[ServiceDescriptor] = []
         try:
             files = FileDescriptorSet.FromString(data).file

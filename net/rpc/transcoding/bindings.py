@@ -196,16 +196,19 @@ def _binding_from_rule(method: MethodDescriptor, rule: HttpRule) -> Binding:
         raise BindingError(f"{method.full_name}: a binding without a path")
     if pattern == "custom":
         custom = getattr(rule, pattern)
-        http_method, path = str(custom.kind), str(custom.path)
+        http_method = str(custom.kind)
+        path = str(custom.path)
     else:
-        http_method, path = pattern.upper(), str(getattr(rule, pattern))
+        http_method = pattern.upper()
+        path = str(getattr(rule, pattern))
     binding = Binding(method, http_method, parse_template(path), rule.body, rule.response_body)
     _validate_binding(binding)
     return binding
 
 
 def _validate_binding(binding: Binding) -> None:
-    method, request = binding.method, binding.method.input_type
+    method = binding.method
+    request = binding.method.input_type
     for variable in binding.template.variables:
         field = find_field(request, variable.field_path)
         if field is None or field.is_repeated:

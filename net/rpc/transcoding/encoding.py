@@ -93,7 +93,8 @@ class JsonEncoder:
         lines = ["def convert(message):", " document = {}"]
         names: dict[str, object] = {}
         for field in descriptor.fields:
-            name, condition = field.name, ""
+            name = field.name
+            condition = ""
             is_attribute = name.isidentifier() and not iskeyword(name)
             value = f"message.{name}" if is_attribute else f"getattr(message, {name!r})"
             if field.has_presence:

@@ -67,7 +67,8 @@ def _setter_for_path(descriptor: Descriptor, path: tuple[str, ...]) -> TextSette
         return _setter_for_field(field)
     parent = descriptor.fields_by_name.get(path[0]) or descriptor.fields_by_camelcase_name[path[0]]
     assert parent.message_type is not None
-    name, put = parent.name, _setter_for_path(parent.message_type, path[1:])
+    name = parent.name
+    put = _setter_for_path(parent.message_type, path[1:])
     assert put is not None
 
     def set_nested(message: Message, texts: Sequence[str]) -> None:
@@ -79,7 +80,9 @@ def _setter_for_path(descriptor: Descriptor, path: tuple[str, ...]) -> TextSette
 
 
 def _setter_for_field(field: FieldDescriptor) -> TextSetter:
-    name, is_repeated, kind = field.name, field.is_repeated, field.message_type
+    name = field.name
+    is_repeated = field.is_repeated
+    kind = field.message_type
     if kind is None:
         parse = scalar_parser(field, from_text=True)
         if is_repeated:

@@ -30,5 +30,6 @@ class ResponseConverter:
         if not binding.response_body:
             return self._encoder.message_converter(kind)
         # An unset field yields the empty value of its type.
-        name, convert = binding.response_body, self._encoder.field_converter(kind.fields_by_name[binding.response_body])
+        name = binding.response_body
+        convert = self._encoder.field_converter(kind.fields_by_name[binding.response_body])
         return lambda message: convert(getattr(cast(Message, message), name))

@@ -32,7 +32,8 @@ from net.rpc.transcoding.responses import ResponseConverter
 from net.trace_context import current_trace
 from net.tracing import set_operation_name
 
-JSON, LINES = "application/json", "application/x-ndjson"
+JSON = "application/json"
+LINES = "application/x-ndjson"
 
 
 class Transcoder:

@@ -110,7 +110,8 @@ class BucketClient:
 
         Sends one request per key if XML cannot represent the key, or if the store does not implement DeleteObjects.
         """
-        single, errors = [key for key in keys if _NOT_XML.search(key)], []
+        single = [key for key in keys if _NOT_XML.search(key)]
+        errors = []
         if batch := [{"Key": key} for key in keys if not _NOT_XML.search(key)]:
             try:
                 errors = (await self._call("delete_objects", Delete={"Objects": batch, "Quiet": True})).get(
@@ -218,7 +219,8 @@ class BucketClient:
             except StoreError:
                 if attempt == BODY_ATTEMPTS_MAX:
                     raise
-                attempt, call.redirects = attempt + 1, 0
+                attempt = attempt + 1
+                call.redirects = 0
                 continue
             if is_too_long:
                 raise StoreError(f"the response is longer than the expected {bytes_max} bytes")
@@ -241,7 +243,8 @@ def _as_store_errors() -> Iterator[None]:
     try:
         yield
     except ClientError as error:
-        details, status = error.response.get("Error", {}), error.response["ResponseMetadata"].get("HTTPStatusCode", 0)
+        details = error.response.get("Error", {})
+        status = error.response["ResponseMetadata"].get("HTTPStatusCode", 0)
         raise StoreError(details.get("Message") or "", details.get("Code") or str(status), status) from error
     except (BotoCoreError, urllib3.exceptions.HTTPError) as error:
         raise StoreError(str(error)) from error

@@ -29,7 +29,8 @@ ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
 """The environment variables that may hold the S3 endpoint. The first one that is set takes precedence."""
 DEFAULT_REGION = "us-east-1"
 ATTEMPTS_MAX = 6
-CONNECT_TIMEOUT_S, READ_TIMEOUT_S = 10.0, 60.0
+CONNECT_TIMEOUT_S = 10.0
+READ_TIMEOUT_S = 60.0
 _LOADER = loaders.Loader()
 """The botocore data loader, shared between sessions so that the S3 service model is parsed only once."""
 _UNSUPPORTED_PROFILE_KEYS = ("role_arn", "sso_session", "sso_start_url", "login_session")
@@ -89,7 +90,8 @@ def _build_config(
             raise ValueError("the URL has a query")
     except ValueError as error:
         raise StoreConfigError(f"{origin} is not a valid endpoint: {error}") from error
-    key_id, secret = variables.get("AWS_ACCESS_KEY_ID"), variables.get("AWS_SECRET_ACCESS_KEY")
+    key_id = variables.get("AWS_ACCESS_KEY_ID")
+    secret = variables.get("AWS_SECRET_ACCESS_KEY")
     if bool(key_id) != bool(secret):
         raise StoreConfigError("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY must be set together")
     key = Credentials(key_id, secret, variables.get("AWS_SESSION_TOKEN", "")) if key_id and secret else None

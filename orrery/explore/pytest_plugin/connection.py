@@ -33,8 +33,10 @@ class Connection:
             client.connect(path)
             self._descriptor = client.detach()
         self._lock = threading.RLock()
-        self._read, self._write = os.read, os.write
-        self._encode, self._decode = json.JSONEncoder().encode, json.JSONDecoder().decode
+        self._read = os.read
+        self._write = os.write
+        self._encode = json.JSONEncoder().encode
+        self._decode = json.JSONDecoder().decode
 
     def send(self, event: str, **fields: object) -> None:
         data = self._encode({"event": event, **fields}).encode() + b"\n"

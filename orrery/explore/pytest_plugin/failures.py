@@ -33,7 +33,8 @@ def describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseEx
     own = [(frame, line) for frame, line in frames if _is_in_project(frame, item.config.rootpath)]
     location = source = ""
     if own:
-        path, line = own[-1][0].f_code.co_filename, own[-1][1]
+        path = own[-1][0].f_code.co_filename
+        line = own[-1][1]
         location = f"{_relative_path(path, item.config.rootpath)}:{line}"
         source = linecache.getline(path, line).strip()
     # A test that collects its workers' exceptions, or inspects the result of `pytest.raises`, holds them in variables.

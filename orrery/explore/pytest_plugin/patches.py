@@ -80,7 +80,8 @@ def _replace(owner: Any, name: str, wrap: Callable[[Any], Any]) -> Iterator[None
     if type(method) not in (FunctionType, MethodDescriptorType) or hasattr(method, "mock"):  # `autospec` sets it.
         yield
         return
-    former, replacement = vars(owner).get(name), wrap(method)
+    former = vars(owner).get(name)
+    replacement = wrap(method)
     with suppress(TypeError):  # A native class is immutable.
         setattr(owner, name, replacement)
     try:

@@ -108,7 +108,8 @@ _CAUSES: dict[FaultKind, Cause] = {
 
 def describe(rerun: Rerun) -> str:
     """Returns a phrase such as `wrong result when the response to redis:INCR on visits is lost`."""
-    rule, entry = Rule.parse(rerun.rule), faulted_request(rerun)
+    rule = Rule.parse(rerun.rule)
+    entry = faulted_request(rerun)
     code = rule.code or (entry.fault.partition("=")[2] if entry else "")
     event = _EVENTS[rule.kind].format(
         request=name_request(rerun), error=f"the error {code}" if code else "an error", delay=f"{rule.delay_s:g} s"
@@ -119,7 +120,8 @@ def describe(rerun: Rerun) -> str:
 
 def name_request(rerun: Rerun) -> str:
     """Returns the operation and the resource pattern of a rerun's rule."""
-    rule, entry = Rule.parse(rerun.rule), faulted_request(rerun)
+    rule = Rule.parse(rerun.rule)
+    entry = faulted_request(rerun)
     operation = f"{entry.protocol}:{entry.operation}" if entry else f"{rule.pattern.protocol}:{rule.pattern.operation}"
     return operation if rule.pattern.resource == "*" else f"{operation} on {unescape_resource(rule.pattern.resource)}"
 
@@ -131,7 +133,8 @@ def faulted_request(rerun: Rerun) -> LogEntry | None:
 
 def find_cause(rerun: Rerun) -> Cause:
     """Returns the cause that a finding's or a warning's requests suggest."""
-    rule, faulted = Rule.parse(rerun.rule), faulted_request(rerun)
+    rule = Rule.parse(rerun.rule)
+    faulted = faulted_request(rerun)
     if rerun.outcome == "hang":
         is_pop = faulted is not None and ("POP" in faulted.operation or "MOVE" in faulted.operation)
         if rerun.was_applied_twice and not is_pop:  # A second pop takes another element, and the first stays lost.

@@ -17,7 +17,8 @@ def is_stream(path: Path) -> bool:
 
 def write_file(path: Path, text: str) -> None:
     """Replaces a file atomically, and keeps its mode and the links to it. Raises OperatorError."""
-    data, target = text.encode(errors="backslashreplace"), Path(os.path.realpath(path))
+    data = text.encode(errors="backslashreplace")
+    target = Path(os.path.realpath(path))
     temporary = target.parent / f".orrery-{secrets.token_hex(4)}"
     try:
         if is_stream(path):

@@ -13,7 +13,9 @@ from orrery.explore.report.explanation import COMMITTED_TWICE, EXPIRED, Cause, f
 from orrery.explore.results import Exploration, Rerun
 from runtime.terminal import format_elapsed
 
-CLEAN, HAS_FINDINGS, NOT_EXPLORED = 0, 1, 2
+CLEAN = 0
+HAS_FINDINGS = 1
+NOT_EXPLORED = 2
 
 _BARE_ASSERTION = re.compile(r"assert (?:not )?\w+|AssertionError(?:: \w+ is not (?:true|false))?")
 """A message without values, which different bugs share."""
@@ -53,7 +55,8 @@ class _Traits(NamedTuple):
             return (self.cause, self.test) == (other.cause, other.test)
         if (self.cause == COMMITTED_TWICE) != (other.cause == COMMITTED_TWICE):  # Unrelated transactions share a table.
             return False
-        one, two = self.resource, other.resource
+        one = self.resource
+        two = other.resource
         overlaps = "*" not in (one, two) and (fnmatchcase(one, two) or fnmatchcase(two, one))
         is_same_line = bool(self.location) and self.location == other.location
         return self.operation == other.operation and (one == two or overlaps or is_same_line)

@@ -90,12 +90,15 @@ class ConfigsApi:
         return ErrorCode.INVALID_REQUEST, f"Resource type {resource_type} has no configuration."
 
     def _describe_broker(self) -> list[_ConfigEntry]:
-        config, node = self._config, self._node
+        config = self._config
+        node = self._node
         record = node.catalog.brokers.get(node.id)
         addresses = ",".join(f"{name}://{address}" for name, address in record.addresses.items()) if record else ""
-        creates, idle_ms = str(config.auto_create_topics).lower(), str(1000 * config.connections_idle_s_max)
+        creates = str(config.auto_create_topics).lower()
+        idle_ms = str(1000 * config.connections_idle_s_max)
         replicas = min(REPLICAS_MIN, len(node.numbers()))
-        partitions, largest = config.default_partitions, config.request_bytes_max
+        partitions = config.default_partitions
+        largest = config.request_bytes_max
         own = (
             ("advertised.listeners", ConfigType.LIST, addresses, "Addresses at which clients reach this broker."),
             (
@@ -165,7 +168,8 @@ class ConfigsApi:
         *,
         keep: bool,
     ) -> list[AlterConfigsResponse.Response]:
-        responses, catalog_changes = [], CatalogChanges()
+        responses = []
+        catalog_changes = CatalogChanges()
         for resource, changes in resources:
             # A list value has an entry for every few characters.
             await pacer.count(1 + sum(1 + len(each.value or "") // 100 for each in changes[:CHANGES_MAX]))
@@ -206,7 +210,9 @@ def apply_config_changes(configs: Mapping[str, str], changes: Sequence[ConfigCha
     if len({change.name for change in changes}) < len(changes):
         raise ValueError("A configuration is named more than once.")
     for change in changes:
-        name, operation, value = change.name, change.config_operation, change.value
+        name = change.name
+        operation = change.config_operation
+        value = change.value
         if operation == ConfigOperation.DELETE:
             after.pop(name, None)
             continue
@@ -233,7 +239,8 @@ def apply_config_changes(configs: Mapping[str, str], changes: Sequence[ConfigCha
 
 
 def _topic_config_entry(definition: ConfigDefinition, configs: Mapping[str, str]) -> _ConfigEntry:
-    value, source = configs.get(definition.name, definition.default), config_source(definition.name, configs)
+    value = configs.get(definition.name, definition.default)
+    source = config_source(definition.name, configs)
     synonyms = [_ConfigEntry.Synonym(definition.name, value, source)] if source is ConfigSource.TOPIC else []
     if definition.broker_name:
         synonyms.append(_ConfigEntry.Synonym(definition.broker_name, definition.default, ConfigSource.DEFAULT))

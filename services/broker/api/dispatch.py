@@ -113,7 +113,8 @@ class Dispatcher:
         if self._pipeline.fault_injector is None:
             handler = route.handler
         else:
-            handler, request.size_bytes = self._handlers_with_faults[key], len(frame)
+            handler = self._handlers_with_faults[key]
+            request.size_bytes = len(frame)
         call = self._new_context(version, request, client)
         result = await handler(message, call)
         if callable(result):

@@ -230,7 +230,8 @@ class _PendingFetch:
             self._bytes_left -= size
 
     async def _read_partition(self, key: _Key, requested: _PartitionRequest) -> _PartitionResponse:
-        number, offset = requested.partition, requested.fetch_offset
+        number = requested.partition
+        offset = requested.fetch_offset
         partition = self._find_partition(key)
         if isinstance(partition, ErrorCode):
             self.has_errors = True

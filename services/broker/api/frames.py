@@ -30,7 +30,8 @@ class FrameReader:
     """Splits the bytes of one connection into frames."""
 
     def __init__(self, frame_max: int) -> None:
-        self._frame_min, self._frame_max = FRAME_BYTES_MIN, frame_max
+        self._frame_min = FRAME_BYTES_MIN
+        self._frame_max = frame_max
         self._request_max = frame_max
         self._accepts_oversized = True
         self._scratch = shared_read_buffer(READ_BYTES)
@@ -62,7 +63,9 @@ class FrameReader:
             return self._advance_large_frame(self._large_frame, count)
         frames: list[memoryview] = []
         data = self._partial_frame + self._scratch[:count]
-        view, position, end = memoryview(data), 0, len(data)
+        view = memoryview(data)
+        position = 0
+        end = len(data)
         if self._oversized is not None:
             position = self._feed_oversized(self._oversized, view, frames)
         while end - position >= _SIZE.size:

@@ -144,7 +144,8 @@ class GroupOffsetsApi:
     async def _fetch_group_offsets(
         self, request: OffsetFetchRequest.Group, require_stable: bool, pacer: RequestPacer
     ) -> OffsetFetchResponse.Group:
-        name, answer = request.group_id, OffsetFetchResponse.Group(request.group_id)
+        name = request.group_id
+        answer = OffsetFetchResponse.Group(request.group_id)
         try:
             records = self._coordinator.replicated_groups_for(name)
             # Another broker may already be the coordinator and have accepted newer offsets.
@@ -174,7 +175,8 @@ class GroupOffsetsApi:
                 return _no_offset(number, ErrorCode.UNSTABLE_OFFSET_COMMIT)
             found = _no_offset(number)
             if (offset := offsets.get(topic, {}).get(number)) is not None:
-                found.committed_offset, found.committed_leader_epoch = offset.offset, offset.leader_epoch
+                found.committed_offset = offset.offset
+                found.committed_leader_epoch = offset.leader_epoch
                 found.metadata = offset.metadata
             return found
 

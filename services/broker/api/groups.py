@@ -27,7 +27,8 @@ from services.broker.wire.messages.groups import (
     SyncGroupResponse,
 )
 
-GROUP, TRANSACTION = 0, 1
+GROUP = 0
+TRANSACTION = 1
 """The FindCoordinator key types for a consumer group and for a transactional ID."""
 CLASSIC_GROUP_TYPE = "Classic"
 """The group type with client-side partition assignment (KIP-848)."""
@@ -53,7 +54,8 @@ class GroupsApi:
     def _find_coordinator(self, key: str, key_type: int, call: RequestContext) -> FindCoordinatorResponse.Coordinator:
         answer = FindCoordinatorResponse.Coordinator(key=key, node_id=-1, port=-1)
         if key_type not in (GROUP, TRANSACTION):
-            answer.error_code, answer.error_message = ErrorCode.INVALID_REQUEST, f"no coordinator of type {key_type}"
+            answer.error_code = ErrorCode.INVALID_REQUEST
+            answer.error_message = f"no coordinator of type {key_type}"
             return answer
         broker = self._node.shard_leader(self._node.shard_for_key(key))
         if broker is None or (address := call.advertised_address(broker, self._node.id)) is None:
@@ -123,7 +125,8 @@ class GroupsApi:
     def _describe_group(self, name: str) -> DescribeGroupsResponse.Group:
         answer = DescribeGroupsResponse.Group(group_id=name)
         try:
-            group, records = self._coordinator.get_group(name), self._coordinator.replicated_groups_for(name)
+            group = self._coordinator.get_group(name)
+            records = self._coordinator.replicated_groups_for(name)
         except KafkaApiError as refusal:
             answer.error_code = refusal.code
             return answer
@@ -131,7 +134,8 @@ class GroupsApi:
             answer.group_state = GroupState.DEAD
             return answer
         is_stable = group.state is GroupState.STABLE
-        answer.group_state, answer.protocol_type = group.state, group.protocol_type
+        answer.group_state = group.state
+        answer.protocol_type = group.protocol_type
         answer.protocol_data = group.protocol if is_stable else ""
         answer.members = [
             DescribeGroupsResponse.Group.Member(

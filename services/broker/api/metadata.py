@@ -146,7 +146,8 @@ class MetadataApi:
 
     async def _resolve_topics(self, request: MetadataRequest, call: RequestContext) -> list[Topic | _TopicMetadata]:
         """Resolves each requested topic once, by name or ID. Auto-creates missing topics if allowed."""
-        catalog, pacer = self._node.catalog, call.pacer
+        catalog = self._node.catalog
+        pacer = call.pacer
         ids: dict[bytes, None] = {}
         names: dict[str, None] = {}
         async for requested in pacer.each(request.topics or ()):
@@ -185,7 +186,8 @@ class MetadataApi:
         return found
 
     def _shard_metadata(self) -> dict[int, _TopicMetadata.Partition]:
-        described, gone = {}, self._node.offline_brokers()
+        described = {}
+        gone = self._node.offline_brokers()
         for shard in self._node.shards:
             leader = self._node.shard_leader(shard)
             replicas = self._node.shard_replica_ids(shard)
@@ -227,7 +229,8 @@ class MetadataApi:
 
     def _set_reported_replicas(self, topic: Topic, partition: _TopicMetadata.Partition) -> None:
         """Limits a partition's reported replicas, ISR and offline replicas to the topic's replication factor."""
-        number, in_sync = partition.partition_index, partition.isr_nodes
+        number = partition.partition_index
+        in_sync = partition.isr_nodes
         replicas = reported_replicas(
             topic, number, replica_set_of(topic, number, partition.replica_nodes), partition.leader_id
         )

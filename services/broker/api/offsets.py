@@ -67,7 +67,8 @@ class OffsetsApi:
             request.topics, kind, response.topics, call.pacer
         ):
             found = partition.end_offset_for_epoch(requested.leader_epoch)
-            answer.leader_epoch, answer.end_offset = found.epoch, found.start
+            answer.leader_epoch = found.epoch
+            answer.end_offset = found.start
         return response
 
     async def delete_records(self, request: DeleteRecordsRequest, call: RequestContext) -> DeleteRecordsResponse:

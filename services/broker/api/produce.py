@@ -122,7 +122,8 @@ class ProduceApi:
         self, call: RequestContext, result: _Partition, topic: str, records: Buffer | None, error: KafkaApiError
     ) -> None:
         error = self._gaps.on_failure(topic, result.index, records, error)
-        result.error_code, result.error_message = error.code, str(error)
+        result.error_code = error.code
+        result.error_message = str(error)
         self.errors[error.code] += 1
         if call.client_request is not None:
             call.client_request.may_have_errors = True

@@ -27,7 +27,8 @@ from services.broker.wire.messages.topics import ByTopic, PartitionOutcome, Topi
 PREFERRED_ELECTION = 0
 """The election type that moves leadership to the preferred replica. The other type is unclean election."""
 ELECTION_S_MAX = 10.0
-POLL_INTERVAL_S, POLLS_PER_TRANSFER = 0.02, 50
+POLL_INTERVAL_S = 0.02
+POLLS_PER_TRANSFER = 50
 """Poll interval in seconds, and the number of polls before the leadership transfer is requested again."""
 
 _UNKNOWN: ErrorAndMessage = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "There is no such partition."
@@ -47,7 +48,8 @@ class ReplicasApi:
     async def elect_leaders(self, request: ElectLeadersRequest, call: RequestContext) -> ElectLeadersResponse:
         """Handles ElectLeaders. A shard's partitions share one leader, so an election for one affects all."""
         await self._node.refresh_catalog()
-        topics, requested = self._node.catalog.topics, request.topic_partitions
+        topics = self._node.catalog.topics
+        requested = request.topic_partitions
         if requested is None:
             requested = [
                 TopicPartitions(topic.name, list(range(len(topic.shards))))
@@ -121,7 +123,8 @@ class ReplicasApi:
         await self._node.refresh_catalog()
         is_cancelled = any(each.replicas is None for requested in request.topics for each in requested.partitions)
         copying = await self._copying() if is_cancelled else {}
-        response, changes = AlterPartitionReassignmentsResponse(), CatalogChanges()
+        response = AlterPartitionReassignmentsResponse()
+        changes = CatalogChanges()
         async for requested in call.pacer.each(request.topics):
             topic = self._node.catalog.topics.get(requested.name)
             wanted: dict[int, list[int]] = {}
@@ -173,7 +176,8 @@ class ReplicasApi:
     async def list_reassignments(
         self, request: ListPartitionReassignmentsRequest, call: RequestContext
     ) -> ListPartitionReassignmentsResponse:
-        copying, topics = await self._copying(), self._node.catalog.topics
+        copying = await self._copying()
+        topics = self._node.catalog.topics
         wanted = await _partitions_by_topic(request.topics, call.pacer)
         response = ListPartitionReassignmentsResponse()
         for topic in list(topics.values()) if any(copying.values()) else ():
@@ -181,7 +185,8 @@ class ReplicasApi:
             async for number in call.pacer.each(range(len(topic.shards))):
                 adding = self._replicas_still_copying(topic, number, copying)
                 if adding and (wanted is None or number in wanted.get(topic.name, ())):
-                    replicas, before = self._reported_replicas(topic, number), topic.earlier.get(number, [])
+                    replicas = self._reported_replicas(topic, number)
+                    before = topic.earlier.get(number, [])
                     removing = [broker for broker in before if broker not in explicit_assignment(topic, number)]
                     described.append(response.Partition(number, [*replicas, *removing], adding, removing))
             if described:

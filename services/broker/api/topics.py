@@ -47,7 +47,8 @@ class TopicsApi:
 
     async def create(self, request: CreateTopicsRequest, call: RequestContext) -> CreateTopicsResponse:
         await self._node.refresh_catalog()
-        response, changes = CreateTopicsResponse(), CatalogChanges()
+        response = CreateTopicsResponse()
+        changes = CatalogChanges()
         named: Counter[str] = Counter()
         async for topic in call.pacer.each(request.topics):
             named[topic.name] += 1
@@ -60,7 +61,8 @@ class TopicsApi:
                     for requested in together
                 ]
             )
-        error, reason = ErrorCode.INVALID_REQUEST, "The request names this topic more than once."
+        error = ErrorCode.INVALID_REQUEST
+        reason = "The request names this topic more than once."
         response.topics += [
             response.Topic(name, NO_UUID, error, reason) async for name in call.pacer.each(named) if named[name] > 1
         ]
@@ -141,7 +143,8 @@ class TopicsApi:
         self, request: CreatePartitionsRequest, call: RequestContext
     ) -> CreatePartitionsResponse:
         await self._node.refresh_catalog()
-        response, changes = CreatePartitionsResponse(), CatalogChanges()
+        response = CreatePartitionsResponse()
+        changes = CatalogChanges()
         async for requested in call.pacer.each(request.topics):
             outcome = await changes.run(
                 self._add_partitions, requested, call.pacer, validate_only=request.validate_only
@@ -173,7 +176,8 @@ class TopicsApi:
 
     async def delete(self, request: DeleteTopicsRequest, call: RequestContext) -> DeleteTopicsResponse:
         await self._node.refresh_catalog()
-        response, changes = DeleteTopicsResponse(), CatalogChanges()
+        response = DeleteTopicsResponse()
+        changes = CatalogChanges()
         requested = request.topics or [
             DeleteTopicsRequest.Topic(name=name) async for name in call.pacer.each(request.topic_names)
         ]
@@ -181,12 +185,16 @@ class TopicsApi:
             answer = response.Response(name=each.name, topic_id=each.topic_id)
             response.responses.append(answer)
             if each.name is None:
-                topic, missing = self._node.catalog.topic_by_id(each.topic_id), ErrorCode.UNKNOWN_TOPIC_ID
+                topic = self._node.catalog.topic_by_id(each.topic_id)
+                missing = ErrorCode.UNKNOWN_TOPIC_ID
             else:
-                topic, missing = self._node.catalog.topics.get(each.name), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-            answer.error_code, answer.error_message = missing, ERROR_MESSAGES[missing]
+                topic = self._node.catalog.topics.get(each.name)
+                missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            answer.error_code = missing
+            answer.error_message = ERROR_MESSAGES[missing]
             if topic is not None:
-                answer.name, answer.topic_id = topic.name, topic.id
+                answer.name = topic.name
+                answer.topic_id = topic.id
                 outcome = await changes.run(self._node.propose_catalog_change, DeleteTopic(topic.name, topic.id))
                 answer.error_code, answer.error_message = outcome
         return response

@@ -82,7 +82,8 @@ class TransactionsApi:
 
     async def _add_partitions(self, request: _Transaction, version: int, pacer: RequestPacer) -> list[TopicErrors]:
         """Adds the requested partitions to a transaction atomically: either all of them or none."""
-        name, producer = request.transactional_id, ProducerEpoch(request.producer_id, request.producer_epoch)
+        name = request.transactional_id
+        producer = ProducerEpoch(request.producer_id, request.producer_epoch)
         requested = {
             (each.name, number): None
             async for each in pacer.each(request.topics)
@@ -95,7 +96,8 @@ class TransactionsApi:
             if (location := self._locate_partition(*key)) is not None
         }
         if len(found) < len(requested):
-            unknown, others = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.OPERATION_NOT_ATTEMPTED
+            unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            others = ErrorCode.OPERATION_NOT_ATTEMPTED
             return await pacer.partition_errors(request.topics, lambda *key: others if key in found else unknown)
         if request.verify_only:
             record = self._coordinator.get_state(name)
@@ -122,7 +124,8 @@ class TransactionsApi:
     async def add_offsets_to_transaction(
         self, request: AddOffsetsToTxnRequest, call: RequestContext
     ) -> AddOffsetsToTxnResponse:
-        name, producer = request.transactional_id, ProducerEpoch(request.producer_id, request.producer_epoch)
+        name = request.transactional_id
+        producer = ProducerEpoch(request.producer_id, request.producer_epoch)
         answer = await self._call_coordinator(
             name,
             lambda: self._coordinator.add_group(name, producer, request.group_id),
@@ -132,7 +135,8 @@ class TransactionsApi:
 
     async def end_transaction(self, request: EndTxnRequest, call: RequestContext) -> EndTxnResponse:
         """Handles EndTxn. From version 5, the producer continues in a new epoch (KIP-890)."""
-        name, producer = request.transactional_id, ProducerEpoch(request.producer_id, request.producer_epoch)
+        name = request.transactional_id
+        producer = ProducerEpoch(request.producer_id, request.producer_epoch)
         error, producer = await self._call_coordinator(
             name,
             lambda: self._coordinator.end_transaction(
@@ -227,7 +231,8 @@ class TransactionsApi:
         return response
 
     def _describe_transaction(self, name: str) -> _Description:
-        error, record = self._coordinator_error(name), self._coordinator.get_state(name)
+        error = self._coordinator_error(name)
+        record = self._coordinator.get_state(name)
         if error or record is None:
             return _Description(error or ErrorCode.TRANSACTIONAL_ID_NOT_FOUND, name)
         topics: dict[bytes, list[int]] = {}

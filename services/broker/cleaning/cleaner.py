@@ -105,7 +105,8 @@ class Cleaner:
         settings: Mapping[bytes, TopicSettings],
         is_fully_replicated: Callable[[Partition], bool],
     ) -> Iterator[Command[Partitions, None]]:
-        now_ms, now_s = self._node.retention_now_ms(), self._node.clock.monotonic_s()
+        now_ms = self._node.retention_now_ms()
+        now_s = self._node.clock.monotonic_s()
         is_early = self._is_delayed and now_s - self._expired_s.setdefault(shard.number, now_s) < DELAYED_INTERVAL_S
         if not is_early:
             self._expired_s[shard.number] = now_s
@@ -115,7 +116,8 @@ class Cleaner:
         before = self._deleted_since.get(shard.number, {})
         gone = self._deleted_since[shard.number] = {}
         for partition in partitions:
-            topic_id, log = partition.key[0], partition.log
+            topic_id = partition.key[0]
+            log = partition.log
             topic = settings.get(topic_id)
             if topic is None:
                 start = log.end

@@ -74,7 +74,9 @@ class Compactor:
 
     async def _write_segments(self, partition: Partition) -> CompactionResult:
         """Writes the output of the partition's first pending compaction, and leaves its log unchanged."""
-        compaction, log, directory = partition.compactions[0], partition.log, self._store.directory
+        compaction = partition.compactions[0]
+        log = partition.log
+        directory = self._store.directory
         # The job reads the files, so recent appends must be written first.
         await self._store.pause()
         job = CompactionJob(

@@ -110,7 +110,8 @@ async def _build_offset_map(disk: Disk, job: CompactionJob, newest: LatestOffset
 
 async def _read_batches(disk: Disk, log: str, segment: Segment) -> AsyncGenerator[tuple[BatchHeader, memoryview], None]:
     """Yields a segment's batches. Raises DamagedSegment, possibly only after the last batch has been yielded."""
-    size_bytes, path = segment.size_bytes, segment.data_name(log)
+    size_bytes = segment.size_bytes
+    path = segment.data_name(log)
     position = checksum = 0
     length = READ_BYTES
     file = await disk.open(path)

@@ -147,7 +147,8 @@ class GroupCoordinator:
         Every broker has the replicated record, but only the coordinator sees a rebalance in progress.
         """
         owner = self._shards[self._node.shard_for_key(name).number]
-        record, live = owner.shard.groups.groups.get(name), owner.live.get(name)
+        record = owner.shard.groups.groups.get(name)
+        live = owner.live.get(name)
         if record is None and live is None:
             return None
         record = record or GroupRecord()

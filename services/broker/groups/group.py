@@ -429,7 +429,9 @@ class ConsumerGroup:
         self._is_initial_rebalance = False
         self.generation += 1
         if not joined:
-            self.state, self.protocol, self.leader = GroupState.EMPTY, "", ""
+            self.state = GroupState.EMPTY
+            self.protocol = ""
+            self.leader = ""
             self._store_generation(now_ms)
             return
         self.state, self.protocol = GroupState.COMPLETING, self._select_protocol()

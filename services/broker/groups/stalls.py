@@ -86,7 +86,8 @@ class StallDetector:
 
     def stall_warnings(self) -> Iterator[str]:
         """Yields a warning for each stalled partition, for `orrery status`."""
-        now_ms, reported = self._node.now_ms(), 0
+        now_ms = self._node.now_ms()
+        reported = 0
         for name, partitions in self.stalled.items():
             for member, topic, number, offset, since_ms in partitions:
                 if reported == NOTICES_MAX:

@@ -114,7 +114,9 @@ async def produce(client: BrokerClient, *, as_json: bool, topic: str, key: str |
         return answer
 
     producer = LineProducer(client, topic, await init_producer_id())
-    meter, round_robin, rest = ProgressMeter("wrote", client.clock), 0, b""
+    meter = ProgressMeter("wrote", client.clock)
+    round_robin = 0
+    rest = b""
     separator = key.encode() if key is not None else None
 
     async def produce_lines(lines: Sequence[bytes], round_robin: int) -> int:
@@ -148,7 +150,8 @@ async def consume(
     """Prints record values, or complete records as JSON. Records of aborted transactions are included."""
     ends = await fetch_offsets_for_timestamp(client, topic, LATEST)
     positions = await resolve_offsets(client, topic, start)
-    meter, unread = ProgressMeter("read", client.clock), 0
+    meter = ProgressMeter("read", client.clock)
+    unread = 0
     while count is None or meter.records < count:
         wanted = {partition: at for partition, at in positions.items() if follow or at < ends[partition]}
         if not wanted:

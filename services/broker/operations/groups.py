@@ -75,7 +75,8 @@ async def describe(client: BrokerClient, *, as_json: bool, name: str) -> None:
     }
     rows = []
     for topic, partition in sorted({*owners, *committed}):
-        offset, end = committed.get((topic, partition), -1), ends[topic].get(partition, 0)
+        offset = committed.get((topic, partition), -1)
+        end = ends[topic].get(partition, 0)
         rows.append(
             {
                 "topic": topic,

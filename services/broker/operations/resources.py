@@ -101,7 +101,8 @@ async def _create_queue(http: HttpClient, variables: Mapping[str, str], queue: Q
 
 async def _call_sqs(http: HttpClient, variables: Mapping[str, str], action: str, **document: object) -> None:
     """Sends an idempotent request, and retries it after server errors. Raises AwsError, OSError."""
-    url, body = parse_url(variables["AWS_ENDPOINT_URL_SQS"]), json.dumps(document).encode()
+    url = parse_url(variables["AWS_ENDPOINT_URL_SQS"])
+    body = json.dumps(document).encode()
     credentials = Credentials(variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
     headers = {"host": url.authority, "content-type": JSON_1_0, "x-amz-target": f"AmazonSQS.{action}"}
     headers["x-amz-content-sha256"] = sha256(body).hexdigest()

@@ -24,7 +24,9 @@ CONSUMERS = 2
 VISIBILITY_S = 3
 ABANDONED_SHARE = 0.03
 """The share of responses whose messages a consumer does not delete, so that they are delivered again."""
-SEND_PAUSE_S_MAX, RECEIVE_PAUSE_S, RETRY_PAUSE_S = 0.3, 0.2, 0.2
+SEND_PAUSE_S_MAX = 0.3
+RECEIVE_PAUSE_S = 0.2
+RETRY_PAUSE_S = 0.2
 REQUEST_TIMEOUT_S = 5.0
 READ_BYTES = 1 << 16
 COUNTS = [f"ApproximateNumberOfMessages{state}" for state in ("", "NotVisible", "Delayed")]
@@ -42,7 +44,8 @@ class SqsWorkload:
 
     def __init__(self, site: ClusterAccess) -> None:
         self.stopping = False
-        self._site, self._random = site, site.runtime.random
+        self._site = site
+        self._random = site.runtime.random
         self._http = HttpClient(site.http_runtime.net)
         self._credentials = site.root_key
         self._checkers = {site.run: SqsChecker(is_fifo=False), f"{site.run}.fifo": SqsChecker(is_fifo=True)}
@@ -116,12 +119,14 @@ class SqsWorkload:
 
     async def _call(self, action: str, **document: object) -> dict[str, Any] | None:
         """Makes one attempt. Returns None if its outcome is unknown. Raises GuaranteeViolation for a client error."""
-        addresses, body = self._site.addresses[ADDRESSES], json.encode(document)
+        addresses = self._site.addresses[ADDRESSES]
+        body = json.encode(document)
         address = addresses[self._random.integer(0, len(addresses))]
         headers = signed_headers(self._credentials, address, action, body, self._site.runtime.clock.wall_s())
         with suppress(OSError, IncompleteBody, DecodeError):
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                url, content = parse_url(f"http://{address}/"), b""
+                url = parse_url(f"http://{address}/")
+                content = b""
                 async with await self._http.request("POST", url, [*headers.items()], body) as response:
                     while chunk := await response.stream.read(READ_BYTES):
                         content += chunk

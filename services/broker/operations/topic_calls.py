@@ -141,7 +141,8 @@ async def _list_records(context: CallContext, asked: _ListRecords) -> _RecordPag
         request["timestamp_ms"] = asked.timestamp_ms
     found = await _search(context, asked.topic, request)
     cursor = msgspec.json.encode(found["positions"]).decode() if found["positions"] else ""
-    note, is_backward_seek = "", asked.newest_first and asked.timestamp_ms is not None
+    note = ""
+    is_backward_seek = asked.newest_first and asked.timestamp_ms is not None
     if is_backward_seek and any(int(end) > LATE_OFFSETS_MAX for end in found["end_offsets"].values()):
         note = (
             f"A record can be missing if it was written over {LATE_OFFSETS_MAX:,} offsets after one with a later time."

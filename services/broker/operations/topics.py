@@ -66,10 +66,8 @@ async def show_all(client: BrokerClient, *, as_json: bool) -> None:
 async def describe(client: BrokerClient, *, as_json: bool, name: str) -> None:
     """Prints a topic's partitions and its non-default configuration."""
     (topic,) = await client.topic_metadata([name])
-    first, end = (
-        await fetch_offsets_for_timestamp(client, name, EARLIEST),
-        await fetch_offsets_for_timestamp(client, name, LATEST),
-    )
+    first = await fetch_offsets_for_timestamp(client, name, EARLIEST)
+    end = await fetch_offsets_for_timestamp(client, name, LATEST)
     request = DescribeConfigsRequest([DescribeConfigsRequest.Resource(ResourceType.TOPIC, name)])
     (answer,) = (await client.call(request)).results
     client.raise_for_error(answer.error_code, answer.error_message)

@@ -27,7 +27,8 @@ from services.broker.shard.partitions import QUEUE_LOG, Partitions
 from storage.log import Log
 from structures.deadline_heap import DeadlineHeap
 
-TICK_QUEUES_MAX, TICK_MESSAGES_MAX = 10, 1000
+TICK_QUEUES_MAX = 10
+TICK_MESSAGES_MAX = 1000
 """The maximum numbers of queues, and of messages per queue, that one tick command processes."""
 PURGE_INTERVAL_MS = 60_000
 MOVE_TASKS_MAX = 10
@@ -319,8 +320,11 @@ class RedefineQueue(QueueCommand[bool], tag="RedefineQueue"):
 
 
 def _set_definition(record: QueueRecord, definition: QueueDefinition, now_ms: int) -> None:
-    record.settings, record.policy, record.modified_ms = definition.settings, definition.policy, now_ms
-    record.attributes, record.tags = definition.attributes, definition.tags
+    record.settings = definition.settings
+    record.policy = definition.policy
+    record.modified_ms = now_ms
+    record.attributes = definition.attributes
+    record.tags = definition.tags
 
 
 class ResetQueue(QueueCommand[None], tag="ResetQueue"):
@@ -334,7 +338,8 @@ class ResetQueue(QueueCommand[None], tag="ResetQueue"):
         is_recent = queue.record.purged_ms and self.now_ms < queue.record.purged_ms + PURGE_INTERVAL_MS
         if is_recent and not self.ignores_interval:
             raise CommandRefused("PURGED_RECENTLY", self.name)
-        queue.record.purged_ms, queue.record.dedups = self.now_ms, {}
+        queue.record.purged_ms = self.now_ms
+        queue.record.dedups = {}
         queue.purge(dead=False)
 
 

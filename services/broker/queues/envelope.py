@@ -29,7 +29,8 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _EMPTY = Envelope()
-_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(Envelope).decode
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Envelope).decode
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
@@ -51,5 +52,6 @@ def message_id(queue_id: bytes, number: int) -> bytes:
 @lru_cache(maxsize=1024)
 def _first_message_id(queue_id: bytes) -> int:
     """Returns the ID of a queue's message 0: the queue's ID with the version and variant bits of a UUID."""
-    version, variant = queue_id[6] & 0x0F | 0x40, queue_id[8] & 0x3F | 0x80
+    version = queue_id[6] & 0x0F | 0x40
+    variant = queue_id[8] & 0x3F | 0x80
     return int.from_bytes(b"%b%c%c%c%b" % (queue_id[:6], version, queue_id[7], variant, queue_id[9:]))

@@ -51,7 +51,9 @@ SET_ASIDE_S = 60.0
 COPY_BYTES_MAX = COMMAND_BYTES_MAX - 4096
 """The maximum size of one copy, which leaves room for the other fields of its command."""
 JOB = "message mover"
-NO_DESTINATION, NO_SOURCE, DENIED = "NonExistentQueue", "CouldNotDetermineMessageSource", "AccessDenied"
+NO_DESTINATION = "NonExistentQueue"
+NO_SOURCE = "CouldNotDetermineMessageSource"
+DENIED = "AccessDenied"
 """The reasons for which a move task fails."""
 
 _log = logging.getLogger(__name__)
@@ -197,7 +199,8 @@ class MessageMover:
 
     async def _advance_move(self, name: str, queue: Queue) -> None:
         """Moves one batch of a task's messages, and then waits as long as the task's rate limit requires."""
-        task, now_ms = queue.record.running_move, self._node.now_ms
+        task = queue.record.running_move
+        now_ms = self._node.now_ms
         assert task is not None
         if task.moved >= task.total or len(queue.live) == len(queue.dead):
             await self._queues.propose(UpdateMove(name, task.id, [], MoveStatus.COMPLETED, "", now_ms()))
@@ -212,7 +215,8 @@ class MessageMover:
         # A message that cannot be copied stays leased, which sets it aside until the lease ends.
         copies = _make_copies(name, messages, partial(_as_new_message, queue.record.id, task.destination, now_ms()))
         receipts = [ReceiptHandle(each.delivery.number, each.delivery.lease) for each in copies]
-        copied, failure = 0, ""
+        copied = 0
+        failure = ""
         try:
             while copied < len(copies) and not failure:
                 count, failure = await self._copy_run(copies[copied:], task.allowed_sources)
@@ -282,7 +286,8 @@ def _copy_options(source_id: bytes, message: DeliveredMessage, purpose: str) -> 
 
 def _as_dead_letter(source: str, queue: QueueRecord, destination: str, message: DeliveredMessage) -> _Copy:
     """Returns a copy of a message that keeps its ID, its send time and its delivery history."""
-    delivery, envelope = message.delivery, decode_envelope(message.record.key)
+    delivery = message.delivery
+    envelope = decode_envelope(message.record.key)
     envelope = replace(
         envelope,
         source_queue=source,

@@ -148,8 +148,10 @@ class Queue:
 
     def _lease_plain_messages(self, count: int, deadline_ms: int, now_ms: int) -> list[Delivery]:
         """The fast path of `lease_messages` while all ready messages are plain. Stops at an expired message."""
-        record, leased = self.record, MessageState.LEASED
-        lease, ttl_ms = record.leases, record.settings.ttl_ms
+        record = self.record
+        leased = MessageState.LEASED
+        lease = record.leases
+        ttl_ms = record.settings.ttl_ms
         taken: list[Delivery] = []
         for priority, (plain, _) in self._ready.items():
             while len(taken) < count and (number := plain.smallest()) is not None:
@@ -197,7 +199,8 @@ class Queue:
 
     def update_lease(self, update: LeaseUpdate, now_ms: int) -> LeaseOutcome:
         """Deletes a delivered message, or sets the remaining time of its lease even if the lease has ended."""
-        number, message = update.number, self.record.messages.get(update.number)
+        number = update.number
+        message = self.record.messages.get(update.number)
         if message is None:
             return LeaseOutcome.NOT_FOUND
         is_latest = 0 < update.lease == message.lease
@@ -318,8 +321,13 @@ class Queue:
             record = self.record
             record.messages = {number: record.messages[number] for number in kept}
             record.copies = {number: offset for number, offset in record.copies.items() if number in kept}
-            record.plain, record.groups, record.followers, record.marks, record.live = {}, {}, {}, [], {}
-            record.predecessors, record.requeued = {}, {}
+            record.plain = {}
+            record.groups = {}
+            record.followers = {}
+            record.marks = []
+            record.live = {}
+            record.predecessors = {}
+            record.requeued = {}
             self._rebuild_indexes()
             for number in kept:
                 self.live.add(record.copies.get(number, number))
@@ -343,7 +351,8 @@ class Queue:
             else:
                 self._schedule_delivery(number, message, now_ms)
         for _ in range(limit):
-            oldest, expiry_ms = self._oldest_untracked_message(), self._next_untracked_expiry_ms()
+            oldest = self._oldest_untracked_message()
+            expiry_ms = self._next_untracked_expiry_ms()
             if oldest is None or expiry_ms is None or expiry_ms > now_ms:
                 break
             self._expire_and_unblock(oldest, self._create_message_record(oldest), now_ms)
@@ -360,7 +369,8 @@ class Queue:
 
     def _next_untracked_expiry_ms(self) -> int | None:
         """Returns the expiry time of the oldest message that has no `MessageRecord`, or None."""
-        ttl_ms, oldest = self.record.settings.ttl_ms, self._oldest_untracked_message()
+        ttl_ms = self.record.settings.ttl_ms
+        oldest = self._oldest_untracked_message()
         return self._send_time_ms(oldest) + SEND_TIME_RESOLUTION_MS + ttl_ms if ttl_ms and oldest is not None else None
 
     def _oldest_untracked_message(self) -> int | None:
@@ -368,7 +378,8 @@ class Queue:
         return min(firsts, default=None)
 
     def _record_send_time(self, first: int, now_ms: int) -> None:
-        marks, oldest = self.record.marks, self._oldest_untracked_message()
+        marks = self.record.marks
+        oldest = self._oldest_untracked_message()
         del marks[
             : len(marks) if oldest is None else max(0, bisect_right(marks, oldest, key=_first_message_number) - 1)
         ]
@@ -415,7 +426,8 @@ class Queue:
 
     def _unlink_follower(self, number: int, group: str) -> None:
         record = self.record
-        previous, following = record.predecessors.pop(number), record.followers.pop(number, None)
+        previous = record.predecessors.pop(number)
+        following = record.followers.pop(number, None)
         if following is None:
             del record.followers[previous]
             record.groups[group] = previous
@@ -498,7 +510,8 @@ class Queue:
 
     def _set_state(self, number: int, message: MessageRecord, state: MessageState, deadline_ms: int) -> None:
         self._remove_from_indexes(number, message)
-        message.state, message.deadline_ms = state, deadline_ms
+        message.state = state
+        message.deadline_ms = deadline_ms
         self._add_to_indexes(number, message)
 
     def _add_message(self, number: int, message: MessageRecord) -> None:

@@ -7,7 +7,9 @@ import msgspec
 
 from services.broker.wire.records import KafkaRecord
 
-TAGS_MAX, TAG_NAME_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX = 50, 128, 256
+TAGS_MAX = 50
+TAG_NAME_CHARACTERS_MAX = 128
+TAG_VALUE_CHARACTERS_MAX = 256
 QUEUE_ARN = "QueueArn"
 """The attribute that stores the ARN of a queue that was created outside the default region."""
 MOVE_DEDUP_PREFIX = "\0"

@@ -180,7 +180,8 @@ class QueueService:
     ) -> MoveTask:
         """Starts a task that moves the queue's messages to `destination` or, if that is empty, to their sources."""
         await self.require_policies()
-        task_id, now_ms = self._node.random.bytes(16), self._node.now_ms()
+        task_id = self._node.random.bytes(16)
+        now_ms = self._node.now_ms()
         return await self.propose(StartMove(name, task_id, destination, rate, now_ms, allowed_sources))
 
     async def cancel_move(self, name: str, task_id: bytes) -> MoveTask:
@@ -392,7 +393,8 @@ class QueueService:
 
     async def _wait_for_message(self, name: str, until_s: float) -> bool:
         """Waits in FIFO order for a message to become ready. Returns False on timeout."""
-        wakeup, waiting = asyncio.Event(), self._waiting.setdefault(name, deque())
+        wakeup = asyncio.Event()
+        waiting = self._waiting.setdefault(name, deque())
         waiting.append(wakeup)
         try:
             return await wait_for_event(wakeup, until_s - asyncio.get_running_loop().time())
@@ -430,10 +432,13 @@ async def _read_records(
 
     Stops after the read with which the records' batches reach `enough_bytes`.
     """
-    log, wanted, found = state.body_log(queue), set(offsets), dict[int, KafkaRecord]()
+    log = state.body_log(queue)
+    wanted = set(offsets)
+    found = dict[int, KafkaRecord]()
     if log is None or not wanted:
         return found
-    first, last = min(wanted), max(wanted)
+    first = min(wanted)
+    last = max(wanted)
     for offset in sorted(wanted):
         if enough_bytes <= 0:
             break
@@ -483,7 +488,8 @@ class _QueueMaintainer:
     async def _tick_or_wait(self) -> None:
         """Proposes the processing of due timers, or else waits for the next deadline or queue change."""
         self.changed.clear()
-        deadline_ms, now_ms = self._state.deadlines.next_deadline(), self._node.now_ms()
+        deadline_ms = self._state.deadlines.next_deadline()
+        now_ms = self._node.now_ms()
         if self._shard.is_active_leader and deadline_ms is not None and deadline_ms <= now_ms:
             await self._shard.propose(ProcessQueueTimers(now_ms))
             return

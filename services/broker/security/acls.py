@@ -35,9 +35,13 @@ COMPARISONS_MAX = 1_000_000
 MATCHED_CHARACTERS_MAX = 64 << 20
 """Maximum length of all names in a DeleteAcls response, which lists an ACL once for each filter that matches it."""
 CLUSTER_NAME = "kafka-cluster"
-ANY, MATCH, LITERAL, PREFIXED = 1, 2, 3, 4
+ANY = 1
+MATCH = 2
+LITERAL = 3
+PREFIXED = 4
 """The pattern types. ANY is also the wildcard of a filter's other fields."""
-DENY, ALLOW = 2, 3
+DENY = 2
+ALLOW = 3
 
 _KINDS = {2: TOPIC, 3: GROUP, 4: CLUSTER, 5: TRANSACTIONAL_ID}
 _ACTIONS = {2: ALL, **{each.value: each.name.lower() for each in Operation}}
@@ -61,7 +65,9 @@ class Acl(NamedTuple):
 
 def _to_grant(acl: CreateAclsRequest.Creation) -> tuple[str, Grant]:
     """Returns the role and the grant that store an ACL. Raises KafkaApiError."""
-    kind, action, name = _KINDS.get(acl.resource_type), _ACTIONS.get(acl.operation), acl.resource_name
+    kind = _KINDS.get(acl.resource_type)
+    action = _ACTIONS.get(acl.operation)
+    name = acl.resource_name
     principal_type, _, user = acl.principal.partition(":")
     is_literal = acl.resource_pattern_type == LITERAL
     if kind is None or action is None or acl.permission_type not in (ALLOW, DENY):
@@ -92,7 +98,8 @@ async def _stored_acls(roles: Mapping[str, Role], pacer: RequestPacer) -> list[t
         if role.scope != SERVICE or role.name != acl_role_name(SERVICE, user):
             continue
         async for grant in pacer.each(role.grants):
-            name, pattern = grant.start.decode(errors="replace"), LITERAL
+            name = grant.start.decode(errors="replace")
+            pattern = LITERAL
             if not grant.start and not grant.end:
                 name = CLUSTER_NAME if grant.kind == CLUSTER else ALL
             elif grant == grant.for_prefix(grant.start):
@@ -100,7 +107,8 @@ async def _stored_acls(roles: Mapping[str, Role], pacer: RequestPacer) -> list[t
             elif grant != grant.for_name(grant.start):
                 continue
             if grant.kind in _KIND_CODES and grant.actions in _ACTION_CODES:
-                kind, operation = _KIND_CODES[grant.kind], _ACTION_CODES[grant.actions]
+                kind = _KIND_CODES[grant.kind]
+                operation = _ACTION_CODES[grant.actions]
                 acl = Acl(kind, name, pattern, f"User:{user}", ALL, operation, DENY if grant.deny else ALLOW)
                 stored.append((acl, role.name, grant))
     return stored
@@ -155,7 +163,8 @@ class StoredAclApi:
         result = DeleteAclsResponse.FilterResult
 
         async def remove_grants(change: Change) -> list[DeleteAclsResponse.FilterResult]:
-            stored, results = await _stored_acls(change.roles, call.pacer), []
+            stored = await _stored_acls(change.roles, call.pacer)
+            results = []
             if len(stored) * len(request.filters) > COMPARISONS_MAX:
                 raise ChangeRejected("limit", "the request has too many filters for the number of ACLs")
             removed: dict[str, set[Grant]] = {}

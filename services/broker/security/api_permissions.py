@@ -31,7 +31,8 @@ from services.broker.wire.messages import cluster as admin
 from services.broker.wire.messages import connection, groups, records, transactions
 from services.broker.wire.messages.topics import ByTopic, PartitionOutcome
 
-_TOPIC, _GROUP = named(TOPIC, "name"), named(GROUP, "group_id")
+_TOPIC = named(TOPIC, "name")
+_GROUP = named(GROUP, "group_id")
 _TRANSACTION = named(TRANSACTIONAL_ID, "transactional_id")
 _TOPIC_DENIED = DENIAL_CODES[TOPIC]
 
@@ -196,7 +197,8 @@ def _add_partitions_to_transaction(handler: Handler) -> Handler:
     async def checked(request: transactions.AddPartitionsToTxnRequest, call: RequestContext) -> Any:
         if call.version >= 4:
             return await between_brokers(request, call)
-        session, topics = session_of(call), request.v3_and_below_topics
+        session = session_of(call)
+        topics = request.v3_and_below_topics
         if session.authorize(Op.WRITE, TRANSACTIONAL_ID, request.v3_and_below_transactional_id):
             denied = {
                 topic.name
@@ -207,7 +209,8 @@ def _add_partitions_to_transaction(handler: Handler) -> Handler:
                 return await handler(request, call)
             others = ErrorCode.OPERATION_NOT_ATTEMPTED
         else:
-            denied, others = set(), DENIAL_CODES[TRANSACTIONAL_ID]
+            denied = set()
+            others = DENIAL_CODES[TRANSACTIONAL_ID]
         errors = await call.pacer.partition_errors(topics, lambda name, _: _TOPIC_DENIED if name in denied else others)
         return transactions.AddPartitionsToTxnResponse(results_by_topic_v3_and_below=errors)
 
@@ -266,7 +269,8 @@ def _reject_acl_deletions(request: connection.DeleteAclsRequest, code: ErrorCode
 def api_permissions(node: BrokerNode) -> dict[type, Sequence[Check]]:
     """Returns the checks of each request type, outermost first."""
     alter_result = admin.AlterConfigsResponse.Response
-    read_group, alter_cluster = require(Op.READ, _GROUP), require(Op.ALTER, cluster)
+    read_group = require(Op.READ, _GROUP)
+    alter_cluster = require(Op.ALTER, cluster)
     return {
         connection.SaslHandshakeRequest: [any_client],
         connection.SaslAuthenticateRequest: [any_client],

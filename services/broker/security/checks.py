@@ -56,7 +56,8 @@ def require_each(operation: Operation, resource_of: ResourceOf, entries: str, re
 
     def check(handler: Handler) -> Handler:
         def checked(request: Any, call: RequestContext) -> Awaitable[Any]:
-            session, requested = session_of(call), getattr(request, entries)
+            session = session_of(call)
+            requested = getattr(request, entries)
             if len(requested) > UNPACED_ENTRIES_MAX:
                 return handle_allowed(request, call)
             for entry in requested:
@@ -65,7 +66,8 @@ def require_each(operation: Operation, resource_of: ResourceOf, entries: str, re
             return handler(request, call)
 
         async def handle_allowed(request: Any, call: RequestContext) -> Any:
-            allowed, errors = [], []
+            allowed = []
+            errors = []
             async for entry in call.pacer.each(getattr(request, entries)):
                 kind, name = resource_of(entry)
                 if session_of(call).authorize(operation, kind, name):

@@ -10,7 +10,10 @@ from cluster.users.policy import Policy
 from cluster.users.records import Grant
 from services.broker.errors import ErrorCode
 
-TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = "topic", "group", "cluster", "transactional_id"
+TOPIC = "topic"
+GROUP = "group"
+CLUSTER = "cluster"
+TRANSACTIONAL_ID = "transactional_id"
 """The values of `Grant.kind` for Kafka's resource types."""
 DENIAL_CODES = {
     TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,

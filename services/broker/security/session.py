@@ -143,7 +143,8 @@ class ClientSession:
             return SaslAuthenticateResponse(ErrorCode.ILLEGAL_SASL_STATE, "SaslHandshake must precede this request.")
         try:
             if not self._algorithm:
-                principal, response = await self._verify_plain(message), b""
+                principal = await self._verify_plain(message)
+                response = b""
             elif self._scram is None:
                 self._scram = self._logins.start_scram(self._algorithm, message, self._peer)
                 return SaslAuthenticateResponse(auth_bytes=self._scram.challenge)

@@ -208,7 +208,8 @@ class Partitions:
 
     def append_batch(self, partition: Partition, batch: memoryview, epoch: int, now_ms: int) -> AppendResult:
         """Checks a batch against the producer state, assigns its offsets and appends it."""
-        header, log = parse_header_at(batch), partition.log
+        header = parse_header_at(batch)
+        log = partition.log
         is_timed = header.attributes & LOG_APPEND_TIME
         checked = partition.producers.check(header)
         if isinstance(checked, DuplicateBatch):
@@ -290,7 +291,8 @@ class ScheduleCompactions(PartitionsCommand[None], tag="Compact"):
         for topic_id, number, end, delete_retention_ms in self.ends:
             partition = state.get(topic_id, number)
             if partition is not None:
-                start, options = partition.log.start, partition.log.options
+                start = partition.log.start
+                options = partition.log.options
                 partition.compactions.append(
                     CommittedCompaction(end, self.now_ms, delete_retention_ms, start, options.segment_bytes)
                 )

@@ -80,11 +80,9 @@ class SegmentReconciler:
         """Evicts segments of unassigned partitions once all assigned replicas have them. Raises SyncFailed."""
         if len(self._node.numbers()) <= REPLICAS_MIN:
             return
-        store, partitions, stored = (
-            local_shard.disk.store,
-            local_shard.disk.partitions,
-            local_shard.disk.checkpointed_logs,
-        )
+        store = local_shard.disk.store
+        partitions = local_shard.disk.partitions
+        stored = local_shard.disk.checkpointed_logs
         evictable: dict[str, list[Segment]] = {}
         for count, partition in enumerate(tuple(partitions)):
             if not count % PARTITIONS_PER_YIELD:

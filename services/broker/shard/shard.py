@@ -63,7 +63,8 @@ class Shard:
     def transfer_leadership(self) -> bool:
         """Transfers leadership to the next in-sync voter. Returns False if there is none or this is not the leader."""
         replica = self.replica
-        own, able = replica.member_id, replica.configuration.voters - replica.lagging_members - {replica.member_id}
+        own = replica.member_id
+        able = replica.configuration.voters - replica.lagging_members - {replica.member_id}
         if not self.leadership.is_self or not able:
             return False
         replica.transfer_leadership(min(able, key=lambda member: (member < own, member)))

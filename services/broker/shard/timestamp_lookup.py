@@ -40,7 +40,8 @@ async def find_by_timestamp(log: Log, timestamp_ms: int) -> tuple[int, int]:
 
 async def _find_max_timestamp(log: Log) -> tuple[int, int]:
     found = -1, -1
-    low, high = 0, max(segment.timestamp_ms for segment in log.capture_state().segments)
+    low = 0
+    high = max(segment.timestamp_ms for segment in log.capture_state().segments)
     # Try the log's maximum first. It may belong to a deleted or compacted record; then bisect.
     timestamp_ms = high
     while low <= high:

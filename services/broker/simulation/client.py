@@ -109,7 +109,8 @@ async def fetch(client: SimClient, partition: int, position: int) -> tuple[list[
 async def read_all(client: SimClient, partition: int) -> list[KafkaRecord]:
     """Reads a partition up to its current end, retrying on failures and while a transaction is open."""
     records: list[KafkaRecord] = []
-    position, end = 0, -1
+    position = 0
+    end = -1
     while position < end or end < 0:
         try:
             if end < 0:

@@ -20,7 +20,8 @@ from services.broker.wire.messages.transactions import (
 from services.broker.wire.records import KafkaRecord, encode_batch
 
 DELIVERY_S = 15.0
-SHORT_TIMEOUT_PROBABILITY, SHORT_TIMEOUT_S_MAX = 0.1, 0.02
+SHORT_TIMEOUT_PROBABILITY = 0.1
+SHORT_TIMEOUT_S_MAX = 0.02
 """The probability that a send uses a very short timeout and is retried, and its maximum in seconds."""
 TRANSACTION_TIMEOUT_MS = 5000
 """Transaction timeout, after which a dead producer's transaction is aborted."""
@@ -36,7 +37,8 @@ class Producer:
         self._client = client
         self._runtime = runtime
         self._name = name
-        self._id, self._epoch = -1, -1
+        self._id = -1
+        self._epoch = -1
         self._sequences: defaultdict[int, int] = defaultdict(int)
 
     async def init(self) -> None:
@@ -45,7 +47,8 @@ class Producer:
         client = self._client
         answer = await (client.call(request) if self._name is None else client.call_coordinator(self._name, request))
         client.raise_for_error(answer.error_code)
-        self._id, self._epoch = answer.producer_id, answer.producer_epoch
+        self._id = answer.producer_id
+        self._epoch = answer.producer_epoch
 
     async def send(self, partition: int, message: int, key: bytes | None = None) -> int:
         """Sends a message and returns its offset, retrying the same batch until a leader responds."""

@@ -16,7 +16,9 @@ from runtime import Runtime
 from runtime.sim import World
 from services.broker.simulation.queues import BROKERS, CONVERGED_S_MAX, LEASE_S, STEADY_S, QueueWorkload
 
-SOURCE, DEAD, DESTINATION = "orders", "orders-dead", "orders-retried"
+SOURCE = "orders"
+DEAD = "orders-dead"
+DESTINATION = "orders-retried"
 DEAD_MESSAGES_MAX = 5
 """The capacity of the dead-letter queue. It is small so that the queue often rejects a copy."""
 FAULTS_S = 15.0
@@ -38,7 +40,8 @@ class MoveWorkload:
     async def send(self, runtime: Runtime) -> None:
         """Sends numbered messages in one group."""
         async with self._new_client(runtime) as queues:
-            number, are_created = 0, False
+            number = 0
+            are_created = False
             while not self.stopping:
                 number += 1
                 with contextlib.suppress(QueueError):
@@ -94,7 +97,8 @@ async def scenario(world: World, histories: HistoryCollection) -> None:
     settings = {"broker.snapshot_log_bytes": world.random.choice((4 << 10, 64 << 20))}
     cluster = SimCluster(world, {"broker": BROKERS}, hosts, {"broker": settings})
     brokers = [str(cluster.address(name, "grpc")) for name in cluster.nodes]
-    batches, moves = QueueWorkload(brokers, group_batches=True), MoveWorkload(brokers)
+    batches = QueueWorkload(brokers, group_batches=True)
+    moves = MoveWorkload(brokers)
     cluster.boot_all()
     programs = (batches.send, moves.send, batches.consume, batches.consume, moves.reject, moves.move)
     clients = [world.host(name).boot(program) for name, program in zip(hosts, programs, strict=False)]

@@ -16,11 +16,13 @@ from runtime import Runtime
 from runtime.sim import World
 
 BROKERS = 3
-SENDERS, CONSUMERS = ("sender-1", "sender-2"), ("consumer-1", "consumer-2", "consumer-3")
+SENDERS = ("sender-1", "sender-2")
+CONSUMERS = ("consumer-1", "consumer-2", "consumer-3")
 NAME = "jobs"
 GROUPS = ("", "", "a", "b")
 LEASE_S = 4.0
-STEADY_S, FAULTS_S = 3.0, 25.0
+STEADY_S = 3.0
+FAULTS_S = 25.0
 CONVERGED_S_MAX = 200.0
 
 

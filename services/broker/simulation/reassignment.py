@@ -30,7 +30,8 @@ FAULT_DURATION_S_MAX = 1.0
 
 async def reassign_partitions(cluster: SimCluster, traffic: TopicWorkload) -> None:
     """Reassigns partitions continuously while injecting a seed-dependent mix of faults."""
-    random, addresses = cluster.world.random, [cluster.address(name) for name in cluster.nodes]
+    random = cluster.world.random
+    addresses = [cluster.address(name) for name in cluster.nodes]
 
     async def reassign_loop(runtime: Runtime) -> None:
         client = SimClient(runtime.net, addresses, traffic.topic)
@@ -82,7 +83,8 @@ async def _restart_and_read_all(cluster: SimCluster, traffic: TopicWorkload) -> 
 
 async def replace_brokers(cluster: SimCluster, traffic: TopicWorkload) -> None:
     """Replaces all brokers with new ones while others are isolated, paused or killed."""
-    random, changes = cluster.world.random, MembershipOperator(cluster, "broker")
+    random = cluster.world.random
+    changes = MembershipOperator(cluster, "broker")
     with unittest.mock.patch.object(segment_reconciler, "RECONCILE_INTERVAL_S", RECONCILE_INTERVAL_S):
         initial_members = [member.name for member in cluster.members]
         for name in JOINING_BROKERS:

@@ -25,7 +25,8 @@ from services.broker.shard.segment_reconciler import SegmentReconciler
 from services.broker.wire.batch import BatchHeader
 from services.broker.wire.records import KafkaRecord
 
-_check, _appended = PartitionProducers.check, PartitionProducers.record_append
+_check = PartitionProducers.check
+_appended = PartitionProducers.record_append
 
 
 def _check_batch_without_dedup(producers: PartitionProducers, header: BatchHeader) -> ErrorCode | DuplicateBatch:
@@ -46,7 +47,8 @@ async def _report_all_logs_stored(reconciler: SegmentReconciler, request: KeptRe
     return KeptAnswer(ends=dict.fromkeys(request.logs, 1 << 62))
 
 
-_send, _do = Queue._send_one, QueueService.propose
+_send = Queue._send_one
+_do = QueueService.propose
 _pending_acks: set[asyncio.Task[list[bool]]] = set()
 
 

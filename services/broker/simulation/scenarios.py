@@ -24,11 +24,14 @@ from services.broker.simulation.workload import BrokerWorkload
 from services.broker.spec import SPEC
 
 BROKERS = 3
-STEADY_S, FAULTS_S, BAD_CLIENTS_S = 3.0, 25.0, 15.0
+STEADY_S = 3.0
+FAULTS_S = 25.0
+BAD_CLIENTS_S = 15.0
 RECOVERY_S_MAX = 120.0
 """Maximum seconds to recover after the faults end."""
 LIMITS = SimLimits(virtual_s_max=600.0)
-POWER_LOSSES, MESSAGES_PER_POWER_LOSS = 5, 20
+POWER_LOSSES = 5
+MESSAGES_PER_POWER_LOSS = 20
 """Number of cluster-wide power losses, and the messages acknowledged before each."""
 COPY_BYTES_PER_S = 1000
 """Copy rate in the reassignment scenario, low enough that partitions are reassigned during a copy."""

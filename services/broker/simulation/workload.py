@@ -16,7 +16,8 @@ from services.broker.wire.client import BrokerResponseError, NoResponseError
 from services.broker.wire.messages.cluster import ElectLeadersRequest
 from services.broker.wire.records import KafkaRecord
 
-SOURCE, TARGETS = 3, (0, 1)
+SOURCE = 3
+TARGETS = (0, 1)
 """The partition that transactions read from, and the partitions that they write to."""
 PAUSE_S_MAX = 4.0
 """Maximum seconds for which a worker pauses: long enough for another worker to fence it."""
@@ -48,7 +49,8 @@ class BrokerWorkload(TopicWorkload):
     async def _produce(self, who: str, producer: Producer, runtime: Runtime) -> None:
         await producer.init()
         while not self.stopping:
-            partition, message = runtime.random.integer(0, PARTITIONS), next(self._messages)
+            partition = runtime.random.integer(0, PARTITIONS)
+            message = next(self._messages)
             invocation = self._recorder.invoke(who, "send", partition, message)
             try:
                 offset = await producer.send(partition, message)
@@ -113,7 +115,8 @@ class BrokerWorkload(TopicWorkload):
 
     async def consume(self, partition: int, runtime: Runtime) -> None:
         """Reads a partition from the beginning until `stopping`."""
-        position, who = 0, f"consumer-{partition + 1}"
+        position = 0
+        who = f"consumer-{partition + 1}"
         with closing(self._new_client(runtime)) as client:
             while not self.stopping:
                 invocation = self._recorder.invoke(who, "poll", partition)

@@ -81,7 +81,8 @@ def check_record(settings: TopicSettings, key: bytes | None, timestamp_ms: int, 
         raise KafkaApiError(ErrorCode.INVALID_RECORD, "records in a compacted topic must have a key")
     if settings.log_append_time or timestamp_ms == NO_TIMESTAMP:
         return
-    first_ms, last_ms = now_ms - settings.timestamp_before_max_ms, now_ms + settings.timestamp_after_max_ms
+    first_ms = now_ms - settings.timestamp_before_max_ms
+    last_ms = now_ms + settings.timestamp_after_max_ms
     if not first_ms <= timestamp_ms <= last_ms:
         reason = f"record timestamp {timestamp_ms} is outside the allowed range {first_ms} to {last_ms}"
         raise KafkaApiError(ErrorCode.INVALID_TIMESTAMP, reason)
@@ -99,7 +100,8 @@ async def _check_records(payload: bytes, header: BatchHeader, settings: TopicSet
         raise MalformedMessage(f"{len(payload) - position} trailing bytes after {header.record_count} records")
     # With inconsistent header timestamps, records would expire too early or be missed by time lookups.
     if settings.compacts or settings.validates_timestamps or header.max_timestamp < header.base_timestamp:
-        greatest_ms, items = NO_TIMESTAMP, 0
+        greatest_ms = NO_TIMESTAMP
+        items = 0
         for span in iter_record_spans(payload, header):
             items += 1 + len(decode_headers(payload, span))
             timestamp_ms = header.base_timestamp + span.timestamp_delta

@@ -40,7 +40,8 @@ TIMEOUT_MS_MAX = 900_000
 """The maximum transaction timeout (`transaction.max.timeout.ms`), for which a dead producer blocks reads."""
 ID_UNUSED_MS_MAX = 7 * 86_400_000
 """Idle time after which a transactional ID is deleted (Kafka's `transactional.id.expiration.ms`)."""
-FIRST_PRODUCER_ID_MIN, FIRST_PRODUCER_ID_MAX = 1 << 32, 1 << 40
+FIRST_PRODUCER_ID_MIN = 1 << 32
+FIRST_PRODUCER_ID_MAX = 1 << 40
 """The range in which a cluster's producer IDs start at random. A producer can outlive a cluster that is reset, and its
 batches must not count as duplicates of those of a new producer with the same ID.
 """
@@ -107,7 +108,8 @@ class TransactionCoordinator:
         async with self._taking_ids:
             fresh = next(self._ids, None)
             if fresh is None:
-                catalog, block = self._node.catalog_shard, AllocateProducerIds(PRODUCER_ID_BLOCK_SIZE)
+                catalog = self._node.catalog_shard
+                block = AllocateProducerIds(PRODUCER_ID_BLOCK_SIZE)
                 while (first := await catalog.propose(block)) < FIRST_PRODUCER_ID_MIN:
                     skipped = self._node.random.integer(FIRST_PRODUCER_ID_MIN, FIRST_PRODUCER_ID_MAX)
                     await catalog.propose(AllocateProducerIds(skipped))
@@ -123,7 +125,8 @@ class TransactionCoordinator:
             return TransactionCommandResult(ErrorCode.NONE, ProducerEpoch(await self._new_producer_id(), 0))
         if not 0 < timeout_ms <= TIMEOUT_MS_MAX:
             return TransactionCommandResult(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
-        fresh_id, now_ms = await self._new_producer_id(), self._node.now_ms()
+        fresh_id = await self._new_producer_id()
+        now_ms = self._node.now_ms()
         command = InitProducer(name, timeout_ms, fresh_id, now_ms, expected)
         answer = await self._propose_decision(name, command)
         if answer.error is ErrorCode.CONCURRENT_TRANSACTIONS:
@@ -135,7 +138,8 @@ class TransactionCoordinator:
         self, name: str, producer: ProducerEpoch, partitions: Mapping[PartitionKey, int]
     ) -> TransactionCommandResult:
         """Adds `partitions` (each mapped to its shard) to the transaction of the transactional ID `name`."""
-        transaction, now_ms = await self._current_transaction_number(name), self._node.now_ms()
+        transaction = await self._current_transaction_number(name)
+        now_ms = self._node.now_ms()
         if transaction is None:
             return TransactionCommandResult(ErrorCode.CONCURRENT_TRANSACTIONS)
         if (record := self.get_state(name)) is None or record.producer.id != producer.id:
@@ -205,7 +209,9 @@ class TransactionCoordinator:
 
         Timeouts count from when this broker first saw a transaction, because the previous leader's clock may differ.
         """
-        now_s, before, self._first_seen_s = self._node.clock.monotonic_s(), self._first_seen_s, {}
+        now_s = self._node.clock.monotonic_s()
+        before = self._first_seen_s
+        self._first_seen_s = {}
         for name, _, record in self.unfinished_transactions():
             key = name, record.transaction
             since_s = self._first_seen_s[key] = before.get(key, now_s)

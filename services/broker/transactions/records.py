@@ -131,7 +131,8 @@ class InitProducer(TransactionsCommand[TransactionCommandResult], tag="InitProdu
             record.previous = self.expected
             record.producer = _next_epoch(record.producer, self.fresh_id)
             record.status = TransactionStatus.EMPTY
-        record.timeout_ms, record.updated_ms = self.timeout_ms, self.now_ms
+        record.timeout_ms = self.timeout_ms
+        record.updated_ms = self.now_ms
         return TransactionCommandResult(ErrorCode.NONE, record.producer)
 
 
@@ -252,7 +253,9 @@ class CompleteTransaction(TransactionsCommand[None], tag="CompleteTransaction"):
         is_committed = record.status is TransactionStatus.PREPARE_COMMIT
         record.status = TransactionStatus.COMPLETE_COMMIT if is_committed else TransactionStatus.COMPLETE_ABORT
         record.updated_ms = self.now_ms
-        record.partitions, record.groups, record.marker = {}, [], None
+        record.partitions = {}
+        record.groups = []
+        record.marker = None
         del state.unfinished[self.transactional_id]
 
 

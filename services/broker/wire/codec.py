@@ -307,7 +307,8 @@ def _emit_read(source: _SourceBuilder, hint: object) -> str:
         with source.block("if data[position - 1] < 0x80:"):
             source.add(f"{value} = {_emit_read_message(source, shape.element)}")
         return value
-    length, value = source.new_variable(), source.new_variable()
+    length = source.new_variable()
+    value = source.new_variable()
     if source.is_flexible:
         source.add(f"{length} = data[position] - 1", "position += 1")
         with source.block(f"if {length} >= 0x7F:"):
@@ -379,7 +380,8 @@ def _emit_read_message(source: _SourceBuilder, kind: type[KafkaMessage]) -> str:
 def _emit_skip_tagged_fields(source: _SourceBuilder) -> None:
     source.add("position += 1")
     with source.block("if data[position - 1]:"):
-        count, size = source.new_variable(), source.new_variable()
+        count = source.new_variable()
+        size = source.new_variable()
         source.add(f"{count}, position = read_varint(data, position - 1)")
         _emit_count_elements(source, count)
         with source.block(f"for _ in range({count}):"):

@@ -2,7 +2,9 @@
 
 import struct
 
-_SEED, _MULTIPLIER, _MASK = 0x9747B28C, 0x5BD1E995, 0xFFFFFFFF
+_SEED = 0x9747B28C
+_MULTIPLIER = 0x5BD1E995
+_MASK = 0xFFFFFFFF
 
 
 def murmur2_partition(key: bytes, partitions: int) -> int:

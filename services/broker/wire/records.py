@@ -176,7 +176,9 @@ def iter_record_spans(payload: bytes, header: BatchHeader, skipped: int = 0) -> 
     """Yields the location of each record in `payload` after the first `skipped`. Raises MalformedMessage on reaching an
     invalid one.
     """
-    size, count, last_delta = len(payload), header.record_count, -1
+    size = len(payload)
+    count = header.record_count
+    last_delta = -1
     if not 0 <= count * RECORD_BYTES_MIN <= size or count > RECORDS_MAX:
         raise MalformedMessage(f"{count} records in {size} bytes")
     position = skip_records(payload, 0, skipped) if skipped else 0

@@ -77,7 +77,8 @@ def build_setuser_command(user: User) -> Sequence[bytes]:
 
 def _enforce_permissions(session: Session, user: User) -> None:
     """Applies a user's new permissions immediately, and disconnects subscribers that lost access to a channel."""
-    node, ended = session.node, list[Session]()
+    node = session.node
+    ended = list[Session]()
     for other in [other for other in node.sessions.values() if other.user is user]:
         other.refresh_fast_path()
         channels = node.channels
@@ -134,7 +135,8 @@ def generate_password(session: Session, argv: Argv) -> Reply:
 @command("ACL DRYRUN", -4, f"admin {_FLAGS}", "server")
 def acl_dryrun(session: Session, argv: Argv) -> Reply:
     """Checks whether a user may run a command, without running it."""
-    user, call = session.node.users.by_name.get(argv[2]), argv[3:]
+    user = session.node.users.by_name.get(argv[2])
+    call = argv[3:]
     if user is None:
         raise CommandError(f"ERR User '{argv[2].decode('utf-8', 'surrogateescape')}' not found")
     entry = lookup_command(call)
@@ -149,7 +151,8 @@ def acl_dryrun(session: Session, argv: Argv) -> Reply:
 @command("ACL LOG", -2, f"admin {_FLAGS}", "server")
 def acl_log(session: Session, argv: Argv) -> Reply:
     """Lists recent ACL denials (default 10), or clears the log with RESET."""
-    denials, now_ms = session.node.users.acl_log, session.keyspace.now_ms
+    denials = session.node.users.acl_log
+    now_ms = session.keyspace.now_ms
     if len(argv) > 2 and argv[2].upper() == b"RESET":
         denials.clear()
         return "OK"

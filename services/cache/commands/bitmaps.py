@@ -29,10 +29,12 @@ def _parse_bit_offset(session: Session, argument: bytes, width: int = 0) -> int:
 @command("SETBIT", 4, "write denyoom", "bitmap", keys=(1, 1, 1))
 def set_bit(session: Session, argv: Argv) -> Reply:
     """Sets a bit and returns its previous value."""
-    offset, bit = _parse_bit_offset(session, argv[2]), parse_integer(argv[3], _BAD_BIT)
+    offset = _parse_bit_offset(session, argv[2])
+    bit = parse_integer(argv[3], _BAD_BIT)
     if bit not in {0, 1}:
         raise CommandError(_BAD_BIT)
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     size = len(database.get_string(key) or b"")
     value = get_mutable_string(database, key, (offset >> 3) + 1)
     mask = 0x80 >> (offset & 7)
@@ -68,7 +70,8 @@ def _parse_bit_range(argv: Argv, value: bytes | bytearray, begin: int) -> tuple[
 def _mask_bit_range(value: bytes | bytearray, first: int, end: int, outside: int) -> bytearray:
     """Returns the bytes that cover bits [`first`, `end`), with the bits out of that range set to `outside`."""
     part = bytearray(value[first >> 3 : (end + 7) >> 3])
-    before, after = 0xFF >> (first & 7) ^ 0xFF, (1 << (-end & 7)) - 1
+    before = 0xFF >> (first & 7) ^ 0xFF
+    after = (1 << (-end & 7)) - 1
     for index, mask in ((0, before), (-1, after)):
         part[index] = part[index] | mask if outside else part[index] & ~mask
     return part
@@ -118,7 +121,8 @@ def bitop(session: Session, argv: Argv) -> Reply:
         raise CommandError(SYNTAX)
     if name == b"NOT" and len(argv) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
-    database, target = session.database, argv[2]
+    database = session.database
+    target = argv[2]
     values = [database.get_string(key) or b"" for key in argv[3:]]
     size = max(map(len, values))
     if size:
@@ -136,7 +140,8 @@ def bitop(session: Session, argv: Argv) -> Reply:
 @command("BITFIELD", -2, "write denyoom", "bitmap", keys=(1, 1, 1))
 def bitfield(session: Session, argv: Argv) -> Reply:
     """Gets, sets and increments integer fields of arbitrary width and bit offset."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     steps = _parse_bitfield_operations(session, argv)
     bits = max((offset + width for name, _, width, offset, _, _ in steps if name != b"GET"), default=0)
     before = database.get_string(key) or b""
@@ -144,7 +149,8 @@ def bitfield(session: Session, argv: Argv) -> Reply:
         return [_get_field(before, offset, width, is_signed) for _, is_signed, width, offset, _, _ in steps]
     size = len(before)
     value = get_mutable_string(database, key, (bits + 7) >> 3)
-    is_changed, replies = len(value) > size, list[Reply]()
+    is_changed = len(value) > size
+    replies = list[Reply]()
     for name, is_signed, width, offset, amount, overflow in steps:
         old = _get_field(value, offset, width, is_signed)
         if name == b"GET":
@@ -170,7 +176,8 @@ def bitfield_ro(session: Session, argv: Argv) -> Reply:
 
 def _parse_bitfield_operations(session: Session, argv: Argv) -> list[tuple[bytes, bool, int, int, int, bytes]]:
     """Parses BITFIELD operations into (name, is signed, width, offset, value or increment, overflow mode)."""
-    steps, overflow = [], b"WRAP"
+    steps = []
+    overflow = b"WRAP"
     rest = list(argv[:1:-1])
     while rest:
         name = rest.pop().upper()
@@ -202,7 +209,9 @@ def _get_field(value: bytes | bytearray, offset: int, width: int, is_signed: boo
 
 
 def _set_field(value: bytearray, offset: int, width: int, number: int) -> None:
-    begin, end, shift = offset >> 3, (offset + width + 7) >> 3, -(offset + width) & 7
+    begin = offset >> 3
+    end = (offset + width + 7) >> 3
+    shift = -(offset + width) & 7
     mask = (1 << width) - 1
     others = int.from_bytes(value[begin:end]) & ~(mask << shift)
     value[begin:end] = (others | (number & mask) << shift).to_bytes(end - begin)

@@ -103,7 +103,8 @@ def format_client_info(session: Session) -> bytes:
         )
         if is_set
     )
-    stats, queued_bytes = session.buffer_stats(), session.queued_bytes
+    stats = session.buffer_stats()
+    queued_bytes = session.queued_bytes
     fields = {
         "id": session.id,
         "addr": session.address,
@@ -175,10 +176,8 @@ def kill_clients(session: Session, argv: Argv) -> Reply:
                     raise CommandError(f"ERR No such user '{value.decode('utf-8', 'surrogateescape')}'")
                 others = [other for other in others if other.user is not None and other.user.name == value]
             case b"MAXAGE":
-                age_s, now_s = (
-                    parse_integer(value, "ERR maxage is not an integer or out of range"),
-                    session.node.clock.monotonic_s(),
-                )
+                age_s = parse_integer(value, "ERR maxage is not an integer or out of range")
+                now_s = session.node.clock.monotonic_s()
                 if age_s < 1:
                     raise CommandError("ERR maxage should be greater than 0")
                 others = [other for other in others if now_s - other.since_s >= age_s]

@@ -89,7 +89,8 @@ def cluster_shards(session: Session, _: Argv) -> Reply:
 @command("CLUSTER NODES", 2, "stale", "cluster")
 def cluster_nodes(session: Session, _: Argv) -> Reply:
     """Describes all nodes, one per line."""
-    topology, lines = _require_cluster_mode(session).topology, list[bytes]()
+    topology = _require_cluster_mode(session).topology
+    lines = list[bytes]()
     for master in _masters(session):
         for node in (master.place, *master.replicas):
             is_master = node is master.place
@@ -112,7 +113,8 @@ def cluster_nodes(session: Session, _: Argv) -> Reply:
 @command("CLUSTER INFO", 2, "stale", "cluster")
 def cluster_info(session: Session, _: Argv) -> Reply:
     """Handles CLUSTER INFO: returns the state of the cluster."""
-    topology, masters = _require_cluster_mode(session).topology, _masters(session)
+    topology = _require_cluster_mode(session).topology
+    masters = _masters(session)
     fields = {
         "cluster_state": "ok" if topology.has_primary() else "fail",
         "cluster_slots_assigned": SLOTS,

@@ -53,10 +53,13 @@ def quit_connection(session: Session, _: Argv) -> Reply:
 @command("RESET", 1, "noscript loading stale fast no_auth allow_busy", "connection")
 def reset(session: Session, _: Argv) -> Reply:
     """Resets the connection to its initial state."""
-    session.queued, session.is_transaction_aborted = None, False
+    session.queued = None
+    session.is_transaction_aborted = False
     session.node.reset_session(session)
     session.database = session.keyspace.databases[0]
-    session.protocol, session.name, session.user = 2, b"", session.node.users.initial_client_user
+    session.user = session.node.users.initial_client_user
+    session.protocol = 2
+    session.name = b""
     session.is_no_evict = session.is_no_touch = False
     session.replies_to_skip = 0
     session.refresh_fast_path()
@@ -80,7 +83,8 @@ def _authenticate_as(
     session: Session, name: bytes, password: bytes, finish: Callable[[], Reply]
 ) -> "Reply | BlockOnKeys":
     """Authenticates the session as an ACL user or else a shared user, and calls `finish`. Raises CommandError."""
-    user, shared = session.node.users.by_name.get(name), session.node.users.shared
+    user = session.node.users.by_name.get(name)
+    shared = session.node.users.shared
     if user is None or not user.accepts_password(password) or (shared is not None and shared.is_disabled(user)):
         if shared is not None:
             return shared.log_in(session, name, password, finish)
@@ -101,13 +105,15 @@ def hello(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
         protocol = parse_integer(argv[1], "ERR Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
             raise CommandError(_NO_PROTOCOL)
-    name, credentials = session.name, list[bytes]()
+    name = session.name
+    credentials = list[bytes]()
     while rest:
         option = rest.pop(0).upper()
         if option == b"SETNAME" and rest:
             name = validate_client_name(rest.pop(0))
         elif option == b"AUTH" and len(rest) > 1:
-            credentials, rest = rest[:2], rest[2:]
+            credentials = rest[:2]
+            rest = rest[2:]
         else:
             raise CommandError(f"ERR Syntax error in HELLO option '{option.decode('utf-8', 'surrogateescape')}'")
     finish = partial(_finish_hello, session, protocol, name)
@@ -122,7 +128,8 @@ def _finish_hello(session: Session, protocol: int, name: bytes) -> Reply:
             "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at the "
             "same time"
         )
-    session.protocol, session.name = protocol, name
+    session.protocol = protocol
+    session.name = name
     return {
         b"server": b"redis",
         b"version": VERSION.encode(),

@@ -63,11 +63,13 @@ def latency_reset(session: Session, argv: Argv) -> Reply:
 @command("LATENCY GRAPH", 3, _FLAGS, "server")
 def latency_graph(session: Session, argv: Argv) -> Reply:
     """Returns an ASCII graph of an event's latency spikes."""
-    spikes, event = session.node.spikes, argv[2].decode("utf-8", "surrogateescape")
+    spikes = session.node.spikes
+    event = argv[2].decode("utf-8", "surrogateescape")
     times = [took_ms for _, took_ms in spikes.by_event.get(event, ())]
     if not times:
         raise CommandError(f"ERR No samples available for event '{event}'")
-    high, low = max(times), min(times)
+    high = max(times)
+    low = min(times)
     lines = [f"{event} - high {high} ms, low {low} ms (all time high {spikes.longest_ms[event]} ms)", "-" * 80]
     lines += [f"{took_ms:8} ms {'#' * (60 * took_ms // max(high, 1))}" for took_ms in times]
     return VerbatimString("\n".join(lines).encode())
@@ -116,7 +118,8 @@ def memory_usage(session: Session, argv: Argv) -> Reply:
 @command("MEMORY STATS", 2, "", "server")
 def memory_stats(session: Session, _: Argv) -> Reply:
     """Returns memory usage statistics."""
-    databases, used = session.keyspace.databases, resident_bytes()
+    databases = session.keyspace.databases
+    used = resident_bytes()
     keys = sum(map(len, databases))
     return {
         b"peak.allocated": peak_rss_bytes(),
@@ -130,7 +133,8 @@ def memory_stats(session: Session, _: Argv) -> Reply:
 @command("MEMORY DOCTOR", 2, "", "server")
 def memory_doctor(session: Session, _: Argv) -> Reply:
     """Returns a human-readable memory report."""
-    used, peak = resident_bytes(), peak_rss_bytes()
+    used = resident_bytes()
+    peak = peak_rss_bytes()
     if peak > 3 * used // 2:
         return VerbatimString(
             b"At its peak the process used %d%% more memory than now.\n" % (100 * (peak - used) // used)

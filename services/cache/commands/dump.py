@@ -21,8 +21,11 @@ def dump(session: Session, argv: Argv) -> Reply:
 @command("RESTORE", -4, "write denyoom", "generic", keys=(1, 1, 1))
 def restore(session: Session, argv: Argv) -> Reply:
     """Creates a key from a DUMP payload."""
-    database, key, data = session.database, argv[1], argv[3]
-    options, numbers = set[bytes](), dict[bytes, int]()
+    database = session.database
+    key = argv[1]
+    data = argv[3]
+    options = set[bytes]()
+    numbers = dict[bytes, int]()
     rest = list(argv[:3:-1])
     while rest:
         option = rest.pop().upper()

@@ -38,7 +38,8 @@ def expire(session: Session, argv: Argv) -> Reply:
     name = argv[0].decode().lower()
     since_ms = 0 if name.endswith("at") else session.keyspace.now_ms
     deadline_ms = parse_deadline_ms(argv[2], _unit_ms(argv), since_ms, name)
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     if database.lookup(key) is None:
         return 0
     before_ms = database.deadlines.get(key)
@@ -69,7 +70,8 @@ def expire_key(database: Database, key: bytes, deadline_ms: int) -> bool:
 @command("PERSIST", 2, "write fast", "generic", keys=(1, 1, 1))
 def persist(session: Session, argv: Argv) -> Reply:
     """Removes the expiration time of a key."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     if database.lookup(key) is None or key not in database.deadlines:
         return 0
     database.deadlines.remove(key)

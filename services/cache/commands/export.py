@@ -99,7 +99,9 @@ async def _send_rdb(session: Session, only: bytes | None, reply: "asyncio.Future
     has_field_deadlines = only is None and any(map(_has_field_deadlines, node.keyspace.databases))
     header = [encode_header(VERSION_7_4 if has_field_deadlines else VERSION_7_0)]
     header += map(encode_library, library_sources(node) if only != b"" else ())
-    keys, now_ms, mark = KeyspaceSnapshot(node.keyspace), node.keyspace.now_ms, node.random.bytes(20).hex().encode()
+    keys = KeyspaceSnapshot(node.keyspace)
+    now_ms = node.keyspace.now_ms
+    mark = node.random.bytes(20).hex().encode()
     try:
         checksum = b""
         await _write_chunk(session, b"$EOF:%b\r\n" % mark)
@@ -131,7 +133,8 @@ async def _write_chunk(session: Session, data: bytes) -> None:
 
 def _rdb_chunks(header: Sequence[bytes], keys: KeyspaceSnapshot | None, now_ms: int) -> Iterator[bytes]:
     """Yields an RDB file in chunks, without its checksum. Each value is encoded before a command can change it."""
-    chunk, selected = bytearray().join(header), None
+    chunk = bytearray().join(header)
+    selected = None
     for database, key, deadline_ms, value in () if keys is None else keys.items():
         if deadline_ms is not None and deadline_ms <= now_ms:
             continue

@@ -152,7 +152,9 @@ def restore_libraries(session: Session, argv: Argv) -> Reply:
 @command("FUNCTION LIST", -2, "noscript", "scripting")
 def list_libraries(session: Session, argv: Argv) -> Reply:
     """Returns the loaded libraries and their functions."""
-    options, has_code, matches = list(argv[2:]), False, None
+    options = list(argv[2:])
+    has_code = False
+    matches = None
     while options:
         option = options.pop(0)
         if option.upper() == b"WITHCODE" and not has_code:
@@ -181,6 +183,7 @@ def _describe_library(library: Library, *, has_code: bool) -> Reply:
 @command("FUNCTION STATS", 2, "noscript allow_busy", "scripting")
 def function_statistics(session: Session, _: Argv) -> Reply:
     """Returns the slow script that is running, and the numbers of libraries and functions."""
-    libraries, running = _function_libraries_of(session), session.node.busy_script
+    libraries = _function_libraries_of(session)
+    running = session.node.busy_script
     counts = {b"libraries_count": len(libraries.by_name), b"functions_count": len(libraries.functions)}
     return {b"running_script": None if running is None else running.describe(), b"engines": {b"LUA": counts}}

@@ -36,7 +36,8 @@ def geoadd(session: Session, argv: Argv) -> Reply:
 
 
 def _parse_coordinates(longitude_word: bytes, latitude_word: bytes) -> tuple[float, float]:
-    longitude, latitude = parse_float(longitude_word), parse_float(latitude_word)
+    longitude = parse_float(longitude_word)
+    latitude = parse_float(latitude_word)
     if abs(longitude) > LONGITUDE_MAX or abs(latitude) > LATITUDE_MAX:
         raise CommandError(f"ERR invalid longitude,latitude pair {longitude:f},{latitude:f}")
     return longitude, latitude
@@ -122,14 +123,13 @@ class _SearchArguments:
         self.width_m = 2 * radius * self.unit_m
 
     def parse_box(self, width_word: bytes, height_word: bytes, unit_word: bytes) -> None:
-        width, height = (
-            parse_float(width_word, "ERR need numeric width"),
-            parse_float(height_word, "ERR need numeric height"),
-        )
+        width = parse_float(width_word, "ERR need numeric width")
+        height = parse_float(height_word, "ERR need numeric height")
         if width < 0 or height < 0:
             raise CommandError("ERR height or width cannot be negative")
         self.unit_m = _parse_unit_m(unit_word)
-        self.width_m, self.height_m = width * self.unit_m, height * self.unit_m
+        self.width_m = width * self.unit_m
+        self.height_m = height * self.unit_m
 
     def parse_common_option(self, option: bytes, rest: list[bytes]) -> bool:
         """Parses an option common to all searches. Returns False for any other option."""
@@ -207,10 +207,13 @@ def _format_match(session: Session, search: _SearchArguments, distance_m: float,
 @command("GEOSEARCHSTORE", -8, "write denyoom", "geo", keys=(1, 2, 1))
 def geosearch(session: Session, argv: Argv) -> Reply:
     """Returns the members in a circle or box; GEOSEARCHSTORE stores them and returns their number."""
-    search, called = _SearchArguments(), argv[0].decode()
+    search = _SearchArguments()
+    called = argv[0].decode()
     if called.upper().endswith("STORE"):
-        search.target, argv = argv[1], argv[1:]
-    key, rest = argv[1], list(argv[:1:-1])
+        search.target = argv[1]
+        argv = argv[1:]
+    key = argv[1]
+    rest = list(argv[:1:-1])
     _require_sorted_set(session, key)
     while rest:
         option = rest.pop().upper()
@@ -239,7 +242,8 @@ def geosearch(session: Session, argv: Argv) -> Reply:
 
 def _georadius_keys(argv: Argv) -> list[bytes]:
     """Returns the keys of GEORADIUS and GEORADIUSBYMEMBER: the source and the last STORE or STOREDIST key."""
-    keys, options = [argv[1]], iter(argv[5:])
+    keys = [argv[1]]
+    options = iter(argv[5:])
     for option in options:
         # The target is consumed here, because a key can be named STORE.
         if option.upper() in (b"STORE", b"STOREDIST") and (target := next(options, None)) is not None:
@@ -267,7 +271,8 @@ def georadius(session: Session, argv: Argv) -> Reply:
             continue
         if option not in (b"STORE", b"STOREDIST") or name.endswith(b"RO") or not rest:
             raise CommandError(SYNTAX)
-        search.target, search.stores_distance = rest.pop(), option == b"STOREDIST"
+        search.target = rest.pop()
+        search.stores_distance = option == b"STOREDIST"
     if search.target is not None and search.shown:
         raise CommandError(
             "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options"

@@ -19,7 +19,11 @@ from services.cache.values.hash import ExpiringHash, Hash
 DEADLINE_MS_MAX = (1 << 46) - 1
 """The latest deadline that Redis accepts in a command."""
 
-_NO_FIELD, _NO_DEADLINE, _NOT_CHANGED, _CHANGED, _DELETED = -2, -1, 0, 1, 2
+_NO_FIELD = -2
+_NO_DEADLINE = -1
+_NOT_CHANGED = 0
+_CHANGED = 1
+_DELETED = 2
 """The per-field reply codes of the HEXPIRE, HTTL and HPERSIST commands."""
 _EXPIRY_OPTIONS = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
 """The time unit in milliseconds of each expiration option, and whether its time is relative."""
@@ -43,7 +47,8 @@ def expire(session: Session, argv: Argv) -> Reply:
     fields, condition = _parse_expire_arguments(argv)
     value = get_hash_for_write(session, key, fields)
     is_past = deadline_ms <= session.keyspace.now_ms
-    replies, accepted = list[int](), dict[bytes, None]()
+    replies = list[int]()
+    accepted = dict[bytes, None]()
     for field in fields:
         if value is None or field not in value or (is_past and field in accepted):
             replies.append(_NO_FIELD)
@@ -71,7 +76,8 @@ def _is_condition_met(condition: bytes, current_ms: int | None, new_ms: int) -> 
 @command("HPEXPIRETIME", -5, "readonly fast", "hash", keys=(1, 1, 1))
 def get_field_expiration(session: Session, argv: Argv) -> Reply:
     """Returns the time to live or the expiration time of fields; -1 for no expiration, -2 for a missing field."""
-    name, value = argv[0].upper(), get_hash_for_read(session, argv[1], argv[4:])
+    name = argv[0].upper()
+    value = get_hash_for_read(session, argv[1], argv[4:])
     unit_ms = 1 if name.startswith(b"HP") else 1000
     since_ms = session.keyspace.now_ms if name.endswith(b"TTL") else 0
     replies = list[int]()
@@ -106,8 +112,10 @@ def get_and_delete(session: Session, argv: Argv) -> Reply:
 @replicate_rewritten_only
 def hgetex(session: Session, argv: Argv) -> Reply:
     """Returns the values of fields, and optionally sets or removes their expiration."""
-    key, options = argv[1], _parse_options(session, argv, is_set=False)
-    fields, deadline_ms = options.cells, options.deadline_ms
+    key = argv[1]
+    options = _parse_options(session, argv, is_set=False)
+    fields = options.cells
+    deadline_ms = options.deadline_ms
     value = get_hash_for_write(session, key, fields)
     if value is None:
         return [None] * len(fields)
@@ -125,8 +133,10 @@ def hgetex(session: Session, argv: Argv) -> Reply:
 @replicate_rewritten_only
 def set_fields_with_expiry(session: Session, argv: Argv) -> Reply:
     """Sets fields and optionally their expiration; with FNX only if none exists, with FXX only if all exist."""
-    key, options = argv[1], _parse_options(session, argv, is_set=True)
-    fields, deadline_ms = options.cells[::2], options.deadline_ms
+    key = argv[1]
+    options = _parse_options(session, argv, is_set=True)
+    fields = options.cells[::2]
+    deadline_ms = options.deadline_ms
     value = get_hash_for_write(session, key, fields)
     must_exist = options.condition == b"FXX"
     if options.condition and any((value is not None and field in value) is not must_exist for field in fields):
@@ -176,7 +186,8 @@ def _set_deadlines(session: Session, key: bytes, value: Hash, fields: Sequence[b
 
 
 def _persist_fields(session: Session, key: bytes, value: Hash, fields: Sequence[bytes]) -> list[int]:
-    replies, persisted = list[int](), list[bytes]()
+    replies = list[int]()
+    persisted = list[bytes]()
     for field in fields:
         if type(value) is ExpiringHash and value.deadlines.remove(field):
             persisted.append(field)
@@ -204,7 +215,8 @@ def _delete_fields(session: Session, key: bytes, value: Hash, fields: Sequence[b
 
 
 def _parse_deadline_ms(session: Session, argv: Argv, option: bytes, argument: bytes) -> int:
-    (unit_ms, is_relative), time = _EXPIRY_OPTIONS[option], parse_integer(argument)
+    unit_ms, is_relative = _EXPIRY_OPTIONS[option]
+    time = parse_integer(argument)
     if time < 0:
         raise CommandError("ERR invalid expire time, must be >= 0")
     deadline_ms = time * unit_ms + (session.keyspace.now_ms if is_relative else 0)
@@ -241,7 +253,8 @@ def _unknown_argument_error(word: bytes) -> CommandError:
 def _parse_expire_arguments(argv: Argv) -> tuple[Sequence[bytes], bytes]:
     """Parses the fields and the condition of an HEXPIRE-style command, which may come in either order."""
     fields: Sequence[bytes] = ()
-    conditions, position = set[bytes](), 3
+    conditions = set[bytes]()
+    position = 3
     while position < len(argv):
         option = argv[position].upper()
         if option == b"FIELDS":
@@ -277,7 +290,9 @@ class _HashExOptions:
 
 
 def _parse_options(session: Session, argv: Argv, *, is_set: bool) -> _HashExOptions:
-    options, position, flag = _HashExOptions(), 2, b"KEEPTTL" if is_set else b"PERSIST"
+    options = _HashExOptions()
+    position = 2
+    flag = b"KEEPTTL" if is_set else b"PERSIST"
     while position < len(argv):
         option = argv[position].upper()
         if option == b"FIELDS":

@@ -126,7 +126,8 @@ def hmset(session: Session, argv: Argv) -> Reply:
 @command("HSETNX", 4, "write denyoom fast", "hash", keys=(1, 1, 1))
 def hsetnx(session: Session, argv: Argv) -> Reply:
     """Sets a hash field unless it exists."""
-    key, field = argv[1], argv[2]
+    key = argv[1]
+    field = argv[2]
     value = _get_or_create(session.database, key, get_hash_for_write(session, key, (field,)))
     added = value.put(field, argv[3], replace=False) is None
     if added:
@@ -137,7 +138,8 @@ def hsetnx(session: Session, argv: Argv) -> Reply:
 @command("HDEL", -3, "write fast", "hash", keys=(1, 1, 1))
 def remove(session: Session, argv: Argv) -> Reply:
     """Deletes fields, and returns the number that existed."""
-    key, fields = argv[1], argv[2:]
+    key = argv[1]
+    fields = argv[2:]
     value = get_hash_for_write(session, key, fields)
     if value is None:
         return 0
@@ -152,7 +154,9 @@ def remove(session: Session, argv: Argv) -> Reply:
 @command("HINCRBY", 4, "write denyoom fast", "hash", keys=(1, 1, 1))
 def hincrby(session: Session, argv: Argv) -> Reply:
     """Adds to the integer in a field. The field keeps its expiration."""
-    key, field, amount = argv[1], argv[2], parse_integer(argv[3])
+    key = argv[1]
+    field = argv[2]
+    amount = parse_integer(argv[3])
     value = get_hash_for_write(session, key, (field,))
     before = None if value is None else value.get(field)
     total = amount + (0 if before is None else parse_integer(before, "ERR hash value is not an integer"))
@@ -166,7 +170,8 @@ def hincrby(session: Session, argv: Argv) -> Reply:
 @command("HINCRBYFLOAT", 4, "write denyoom fast", "hash", keys=(1, 1, 1))
 def hincrbyfloat(session: Session, argv: Argv) -> Reply:
     """Adds to the number in a field. The field keeps its expiration."""
-    key, field = argv[1], argv[2]
+    key = argv[1]
+    field = argv[2]
     if parse_float(argv[3]) in (float("inf"), float("-inf")):
         raise CommandError("ERR value is NaN or Infinity")
     value = get_hash_for_write(session, key, (field,))

@@ -20,11 +20,13 @@ def _get_hyperloglog(database: Database, key: bytes) -> bytes | bytearray | None
 @command("PFADD", -2, "write denyoom fast", "hyperloglog", keys=(1, 1, 1))
 def add(session: Session, argv: Argv) -> Reply:
     """Adds elements, and returns 1 if the HyperLogLog changed."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     is_changed = _get_hyperloglog(database, key) is None
     if is_changed:
         database.put(key, hyperloglog.empty())
-    value, limit = get_mutable_string(database, key), session.node.settings.get_int("hll-sparse-max-bytes")
+    value = get_mutable_string(database, key)
+    limit = session.node.settings.get_int("hll-sparse-max-bytes")
     is_changed |= hyperloglog.add(value, argv[2:], limit)
     if is_changed:
         hyperloglog.invalidate_cached_count(value)
@@ -55,7 +57,8 @@ def count(session: Session, argv: Argv) -> Reply:
 @command("PFMERGE", -2, "write denyoom", "hyperloglog", keys=(1, -1, 1))
 def merge(session: Session, argv: Argv) -> Reply:
     """Merges HyperLogLogs into the destination key."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     values = [value for each in argv[1:] if (value := _get_hyperloglog(database, each)) is not None]
     content = reduce(hyperloglog.merge_registers, map(hyperloglog.unpack_registers, values)) if values else b""
     if database.lookup(key) is None:
@@ -74,7 +77,9 @@ def merge(session: Session, argv: Argv) -> Reply:
 @command("PFDEBUG", 3, "write denyoom admin", "hyperloglog", keys=(2, 2, 1))
 def pfdebug(session: Session, argv: Argv) -> Reply:
     """Returns a key's ENCODING or registers (GETREG), or converts it to the dense encoding (TODENSE)."""
-    database, key, name = session.database, argv[2], argv[1].upper()
+    database = session.database
+    key = argv[2]
+    name = argv[1].upper()
     value = _get_hyperloglog(database, key)
     if value is None:
         raise CommandError("ERR The specified key does not exist")

@@ -26,11 +26,14 @@ def _wrapped_command_keys(argv: Argv) -> list[bytes]:
 @command("IMPORT APPLY", -3, "write denyoom admin noscript movablekeys", "server", find_keys=_wrapped_command_keys)
 def import_apply(session: Session, argv: Argv) -> Reply:
     """Runs a write command as a replica would: no key counts as expired, and all times must be absolute."""
-    keyspace, inner_argv = session.keyspace, argv[2:]
+    keyspace = session.keyspace
+    inner_argv = argv[2:]
     inner = session.node.guard.validate(session, inner_argv, "multi")
     if not _is_importable(inner):
         raise CommandError(f"ERR IMPORT APPLY cannot run '{inner.name}'")
-    now_ms, keyspace.now_ms, changes = keyspace.now_ms, 0, keyspace.changes
+    now_ms = keyspace.now_ms
+    keyspace.now_ms = 0
+    changes = keyspace.changes
     try:
         reply = inner.run(session, inner_argv)
     finally:

@@ -57,7 +57,9 @@ def _clients_section(node: NodeBase) -> Fields:
 
 
 def _memory_section(node: NodeBase) -> Fields:
-    peak, resident, maximum = peak_rss_bytes(), resident_bytes(), node.settings.get_int("maxmemory")
+    peak = peak_rss_bytes()
+    resident = resident_bytes()
+    maximum = node.settings.get_int("maxmemory")
     # With `maxmemory`, report the memory that counts toward it: the keyspace.
     used = resident if node.keyspace.memory is None else node.keyspace.memory.used
     return {
@@ -203,7 +205,8 @@ SECTIONS: dict[str, Callable[[NodeBase], Fields]] = {
 
 def _section_fields(session: Session, name: str) -> Fields:
     """Returns the fields of the INFO section `name`, with addresses for the port that the client uses."""
-    node, view = session.node, session.cluster
+    node = session.node
+    view = session.cluster
     if view is not None and name == "replication":
         return replication_info_fields(node, "cluster")
     if view is not None and name == "server" and (own := view.topology.endpoint(view.topology.own_id, "cluster")):

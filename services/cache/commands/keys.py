@@ -21,7 +21,8 @@ _SCANNED_KEYS_MAX = 4096
 @command("DEL", -2, "write", "generic", keys=(1, -1, 1))
 def delete(session: Session, argv: Argv) -> Reply:
     """Deletes keys and returns the number deleted."""
-    database, removed = session.database, 0
+    database = session.database
+    removed = 0
     for key in argv[1:]:
         if database.lookup(key) is not None:
             database.remove(key)
@@ -78,10 +79,13 @@ def scan(session: Session, argv: Argv) -> Reply:
     """
     cursor = parse_cursor(argv[1])
     options = ScanOptions.parse(argv[2:], b"TYPE")
-    database, found = session.database, list[bytes]()
-    number, passed = cursor % SLOTS if session.lists_all_keys else SLOTS, cursor // SLOTS
+    database = session.database
+    found = list[bytes]()
+    number = cursor % SLOTS if session.lists_all_keys else SLOTS
+    passed = cursor // SLOTS
     while number < SLOTS and len(found) < options.count:
-        slot, slots = database.slots[number], slots_sharing_bucket(database.slots, number)
+        slot = database.slots[number]
+        slots = slots_sharing_bucket(database.slots, number)
         if len(slot) <= _SCANNED_KEYS_MAX:
             found += slot
         else:
@@ -90,7 +94,8 @@ def scan(session: Session, argv: Argv) -> Reply:
             if end < 1 << 32:
                 passed = end
                 break
-        number, passed = slots.stop, 0
+        number = slots.stop
+        passed = 0
     matches = options.matches
     return [
         b"%d" % (passed * SLOTS + number if number < SLOTS else 0),
@@ -107,7 +112,8 @@ def scan(session: Session, argv: Argv) -> Reply:
 @command("RANDOMKEY", 1, "readonly", "generic")
 def random_key(session: Session, _: Argv) -> Reply:
     """Returns a random key."""
-    database, random_integer = session.database, session.node.random.integer
+    database = session.database
+    random_integer = session.node.random.integer
     if len(database) > SLOTS // 16:
         for _attempt in range(256):
             slot = database.slots[random_integer(0, SLOTS)]
@@ -123,7 +129,9 @@ def random_key(session: Session, _: Argv) -> Reply:
 @command("RENAMENX", 3, "write fast", "generic", keys=(1, 2, 1))
 def rename(session: Session, argv: Argv) -> Reply:
     """Renames a key, keeping its expiration; RENAMENX does not overwrite an existing key."""
-    database, source, target = session.database, argv[1], argv[2]
+    database = session.database
+    source = argv[1]
+    target = argv[2]
     is_new = argv[0].upper() == b"RENAMENX"
     value = database.lookup(source)
     if value is None:
@@ -149,7 +157,9 @@ def _overwrite_key(database: Database, key: bytes, value: object, deadline_ms: i
 def move(session: Session, argv: Argv) -> Reply:
     """Moves a key to another database, unless it exists there."""
     session.reject_in_cluster_mode("MOVE")
-    source, target, key = session.database, resolve_database(session, argv[2]), argv[1]
+    source = session.database
+    target = resolve_database(session, argv[2])
+    key = argv[1]
     if source is target:
         raise CommandError("ERR source and destination objects are the same")
     value = source.lookup(key)
@@ -167,7 +177,8 @@ def move(session: Session, argv: Argv) -> Reply:
 def copy(session: Session, argv: Argv) -> Reply:
     """Copies a key's value and expiration to another key."""
     source = target = session.database
-    replaces, options = False, list(argv[:2:-1])
+    replaces = False
+    options = list(argv[:2:-1])
     while options:
         option = options.pop().upper()
         if option == b"REPLACE":
@@ -190,7 +201,9 @@ def copy(session: Session, argv: Argv) -> Reply:
 
 def parse_database_index(argument: bytes, error: str = "") -> int:
     """Parses a database index, which must fit in 32 bits. Raises CommandError, with `error` if it is given."""
-    number, low, high = parse_integer(argument, error or NOT_AN_INTEGER), -(1 << 31), (1 << 31) - 1
+    number = parse_integer(argument, error or NOT_AN_INTEGER)
+    low = -(1 << 31)
+    high = (1 << 31) - 1
     if not low <= number <= high:
         raise CommandError(error or f"ERR value is out of range, value must between {low} and {high}")
     return number

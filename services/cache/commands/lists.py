@@ -54,7 +54,8 @@ def insert(session: Session, argv: Argv) -> Reply:
     where = argv[2].upper()
     if where not in {b"BEFORE", b"AFTER"}:
         raise CommandError(SYNTAX)
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     value = database.get_typed(key, ListValue)
     if value is None:
         return 0
@@ -69,7 +70,8 @@ def insert(session: Session, argv: Argv) -> Reply:
 @command("LSET", 4, "write denyoom", "list", keys=(1, 1, 1))
 def lset(session: Session, argv: Argv) -> Reply:
     """Replaces the element at an index."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     value = database.get_typed(key, ListValue)
     if value is None:
         raise CommandError(NO_SUCH_KEY)
@@ -102,7 +104,8 @@ def lindex(session: Session, argv: Argv) -> Reply:
 @command("LRANGE", 4, "readonly", "list", keys=(1, 1, 1))
 def lrange(session: Session, argv: Argv) -> Reply:
     """Returns a range of elements; negative indexes count from the end."""
-    first, last = parse_integer(argv[2]), parse_integer(argv[3])
+    first = parse_integer(argv[2])
+    last = parse_integer(argv[3])
     value = session.database.get_typed(argv[1], ListValue)
     return [] if value is None else value.get_range(*_normalize_range(first, last, len(value)))
 
@@ -130,11 +133,14 @@ def lpos(session: Session, argv: Argv) -> Reply:
                 "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to "
                 "start from the end of the list"
             )
-    rank, count, length_max = numbers.get(b"RANK", 1), numbers.get(b"COUNT"), numbers.get(b"MAXLEN", 0)
+    rank = numbers.get(b"RANK", 1)
+    count = numbers.get(b"COUNT")
+    length_max = numbers.get(b"MAXLEN", 0)
     if rank < -INTEGER_MAX:
         raise CommandError(f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}")
     value = session.database.get_typed(argv[1], ListValue)
-    wanted, found = 1 if count is None else count or INTEGER_MAX, list[Reply]()
+    wanted = 1 if count is None else count or INTEGER_MAX
+    found = list[Reply]()
     if value is not None:
         size = len(value)
         for number, index in enumerate(value.indexes_of(argv[2], length_max, from_end=rank < 0), 1):
@@ -160,7 +166,9 @@ def _parse_non_negative(argument: bytes, refusal: str) -> int:
 @command("LREM", 4, "write", "list", keys=(1, 1, 1))
 def remove(session: Session, argv: Argv) -> Reply:
     """Removes matching elements: from the head for a positive count, from the tail for a negative one, all for 0."""
-    database, key, count = session.database, argv[1], parse_integer(argv[2])
+    database = session.database
+    key = argv[1]
+    count = parse_integer(argv[2])
     value = database.get_typed(key, ListValue)
     removed = 0 if value is None else value.remove(argv[3], count)
     if value is not None and removed:
@@ -171,7 +179,10 @@ def remove(session: Session, argv: Argv) -> Reply:
 @command("LTRIM", 4, "write", "list", keys=(1, 1, 1))
 def trim(session: Session, argv: Argv) -> Reply:
     """Trims a list to a range of indexes."""
-    database, key, first, last = session.database, argv[1], parse_integer(argv[2]), parse_integer(argv[3])
+    database = session.database
+    key = argv[1]
+    first = parse_integer(argv[2])
+    last = parse_integer(argv[3])
     value = database.get_typed(key, ListValue)
     if value is not None:
         value.trim(*_normalize_range(first, last, len(value)))
@@ -221,7 +232,9 @@ def _is_left_side(side: bytes) -> bool:
 @command("RPOPLPUSH", 3, "write denyoom", "list", keys=(1, 2, 1))
 def move(session: Session, argv: Argv) -> Reply:
     """Pops an element from one list and pushes it to another; RPOPLPUSH moves it from tail to head."""
-    database, source_key, target_key = session.database, argv[1], argv[2]
+    database = session.database
+    source_key = argv[1]
+    target_key = argv[2]
     from_first, to_first = map(_is_left_side, argv[3:] or (b"RIGHT", b"LEFT"))
     source = database.get_typed(source_key, ListValue)
     if source is None:
@@ -236,7 +249,8 @@ def _parse_mpop_arguments(argv: Argv, position: int) -> tuple[list[bytes], bool,
     keys, rest = parse_numkeys(argv, position)
     if not rest:
         raise CommandError(SYNTAX)
-    is_first, count = _is_left_side(rest[0]), 1
+    is_first = _is_left_side(rest[0])
+    count = 1
     if len(rest) > 1:
         if len(rest) != 3 or rest[1].upper() != b"COUNT":
             raise CommandError(SYNTAX)
@@ -264,7 +278,9 @@ def _pop_from_first_nonempty(
 @command("BRPOP", -3, "write noscript blocking", "list", keys=(1, -2, 1))
 def blocking_pop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Pops the head or tail of the first non-empty list, blocking until an element is available."""
-    timeout_s, keys, is_first = parse_timeout_s(argv[-1]), argv[1:-1], _operates_on_list_head(argv)
+    timeout_s = parse_timeout_s(argv[-1])
+    keys = argv[1:-1]
+    is_first = _operates_on_list_head(argv)
     found = _pop_from_first_nonempty(session.database, keys, is_first, 1)
     if found is None:
         return BlockOnKeys(keys, timeout_s)
@@ -291,7 +307,8 @@ def lmpop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
 @command("BRPOPLPUSH", 4, "write denyoom noscript blocking", "list", keys=(1, 2, 1))
 def blocking_move(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Moves an element between lists, blocking until one is available."""
-    timeout_s, inner = parse_timeout_s(argv[-1]), (argv[0].upper()[1:], *argv[1:-1])
+    timeout_s = parse_timeout_s(argv[-1])
+    inner = (argv[0].upper()[1:], *argv[1:-1])
     if session.database.get_typed(argv[1], ListValue) is None:
         return BlockOnKeys(argv[1:2], timeout_s, otherwise=NULL_ARRAY_REPLY if session.may_wait else None)
     try:

@@ -76,7 +76,9 @@ def _extract_migrate_keys(argv: Argv) -> list[bytes]:
 @command("MIGRATE", -6, "write movablekeys", "generic", keys=(3, 3, 1), find_keys=_extract_migrate_keys)
 def migrate(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Moves keys to another server, or copies them with COPY."""
-    options, setup_commands, rest = set[bytes](), list[Argv](), list(argv[:5:-1])
+    options = set[bytes]()
+    setup_commands = list[Argv]()
+    rest = list(argv[:5:-1])
     while rest:
         option = rest.pop().upper()
         if option in {b"COPY", b"REPLACE"}:
@@ -89,7 +91,8 @@ def migrate(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
             raise CommandError("ERR When using MIGRATE KEYS option, the key argument must be set to the empty string")
         else:
             rest.clear()
-    timeout_ms, number = parse_integer(argv[5]), parse_integer(argv[4])
+    timeout_ms = parse_integer(argv[5])
+    number = parse_integer(argv[4])
     keys = [key for key in dict.fromkeys(_extract_migrate_keys(argv)) if session.database.lookup(key) is not None]
     if not keys:
         return "NOKEY"
@@ -102,7 +105,8 @@ def migrate(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
 
     async def run_transfer() -> None:
         node = session.node
-        began_s, reply = node.clock.monotonic_s(), cast("Reply", "OK")
+        began_s = node.clock.monotonic_s()
+        reply = cast("Reply", "OK")
         try:
             async with asyncio.timeout(timeout_s):
                 client = await connections.acquire(node, address)
@@ -131,7 +135,9 @@ async def _transfer_keys(
     timeout_s: float,
 ) -> None:
     """Sends keys to the target server. Raises NoReply, or CommandError if the target replies with an error."""
-    node, database, watcher = session.node, session.database, Session(session.node, 0)
+    node = session.node
+    database = session.database
+    watcher = Session(session.node, 0)
     watcher.database = database
     ending = [b"REPLACE"] if b"REPLACE" in options else []
     for _ in range(ATTEMPTS_MAX):
@@ -139,7 +145,8 @@ async def _transfer_keys(
         watch(watcher, [b"WATCH", *keys])
         restored = []
         for key in keys:
-            value, deadline_ms = database.peek(key), database.deadlines.get(key)
+            value = database.peek(key)
+            deadline_ms = database.deadlines.get(key)
             if value is not None:
                 left_ms = 0 if deadline_ms is None else max(int(deadline_ms) - session.keyspace.now_ms, 1)
                 restored.append([b"RESTORE", key, b"%d" % left_ms, encode_dump(value), *ending])

@@ -23,7 +23,8 @@ def numkeys_extractor(position: int, *, with_target: bool = False) -> Callable[[
     """Returns a key extractor for a command with `numkeys` at `position`. `with_target` adds the destination key."""
 
     def extract_keys(argv: Argv) -> list[bytes]:
-        count, first = int(argv[position]) if is_integer(argv[position]) else 0, position + 1
+        count = int(argv[position]) if is_integer(argv[position]) else 0
+        first = position + 1
         target = list(argv[1:2]) if with_target else []
         return [*target, *argv[first : first + count]] if 0 < count <= len(argv) - first else target
 

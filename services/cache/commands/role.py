@@ -42,7 +42,8 @@ def _replication_offset(node: NodeBase) -> int:
 
 def replication_info_fields(node: NodeBase, protocol: str = "redis") -> Mapping[str, object]:
     """Returns the replication section of INFO for the port of a protocol: `redis` or `cluster`."""
-    master, replicas = _reported_master(node, protocol), _connected_replicas(node, protocol)
+    master = _reported_master(node, protocol)
+    replicas = _connected_replicas(node, protocol)
     fields: dict[str, object] = {"role": "master" if master is None else "slave"}
     if master is not None:
         fields |= {
@@ -69,7 +70,8 @@ def replication_info_fields(node: NodeBase, protocol: str = "redis") -> Mapping[
 @command("ROLE", 1, "noscript loading stale fast", "server")
 def role(session: Session, _: Argv) -> Reply:
     """Returns the replication role, the offset, and the addresses of the master or of the replicas."""
-    node, protocol = session.node, "redis" if session.cluster is None else "cluster"
+    node = session.node
+    protocol = "redis" if session.cluster is None else "cluster"
     master = _reported_master(node, protocol)
     if master is not None:
         return [

@@ -27,7 +27,8 @@ class ScanOptions:
     @classmethod
     def parse(cls, argv: Argv, own: bytes) -> "ScanOptions":
         """Parses scan options. `own` is the command-specific option, such as TYPE. Raises CommandError."""
-        options, rest = cls(), list(reversed(argv))
+        options = cls()
+        rest = list(reversed(argv))
         while rest:
             option = rest.pop().upper()
             if option == b"COUNT" and rest:
@@ -79,7 +80,8 @@ def scan_collection(cursor: int, value: Scannable | None, argv: Argv, own: bytes
     cursor, members, others = value.scan(cursor, options.count)
     if options.matches is not None:
         found = [number for number, member in enumerate(members) if options.matches(member)]
-        members, others = [members[number] for number in found], [others[number] for number in found]
+        members = [members[number] for number in found]
+        others = [others[number] for number in found]
     if own and not options.is_bare:
         texts = [other if isinstance(other, bytes) else format_float(other) for other in others]
         members = [word for pair in zip(members, texts, strict=True) for word in pair]

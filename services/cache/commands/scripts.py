@@ -70,7 +70,8 @@ def script_flags(node: NodeBase, argv: Argv) -> Flags:
 @may_run_long
 def run_script(session: Session, argv: Argv) -> Reply:
     """Runs a Lua script, given as text or by its SHA1. The _RO variants reject write commands."""
-    cache, name = _script_cache(session.node), argv[0].upper()
+    cache = _script_cache(session.node)
+    name = argv[0].upper()
     is_by_digest = name.startswith(b"EVALSHA")
     digest = argv[1].lower() if is_by_digest else sha1_hex(argv[1])
     stored = cache.get(digest)
@@ -88,8 +89,10 @@ def run_script(session: Session, argv: Argv) -> Reply:
 @command("SCRIPT LOAD", 3, "noscript stale", "scripting")
 def load_script(session: Session, argv: Argv) -> Reply:
     """Stores a script until SCRIPT FLUSH, and returns its SHA1."""
-    cache, text = _script_cache(session.node), argv[2]
-    digest, is_evictable = sha1_hex(text), len(argv) > 3
+    cache = _script_cache(session.node)
+    text = argv[2]
+    digest = sha1_hex(text)
+    is_evictable = len(argv) > 3
     if digest not in cache.loaded:
         if session.node.is_primary and not is_evictable:
             cache.check_capacity(text)

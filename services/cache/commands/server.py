@@ -97,7 +97,8 @@ def time(session: Session, _: Argv) -> Reply:
 @command("WAIT", 3, "blocking", "generic")
 def wait_for_replicas(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Blocks until enough replicas have acknowledged the client's writes, and returns their number."""
-    count, timeout_ms = parse_integer(argv[1]), _parse_timeout_ms(argv[2])
+    count = parse_integer(argv[1])
+    timeout_ms = _parse_timeout_ms(argv[2])
     if session.node.replica_acks is not None and session.may_wait:
         return session.node.replica_acks.wait(count, timeout_ms)
     return BlockOnKeys((), timeout_ms / 1000, otherwise=0) if count > 0 else 0

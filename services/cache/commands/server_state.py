@@ -9,7 +9,8 @@ from services.cache.session import NodeBase, Session
 
 def dump_server_state(node: NodeBase) -> list[list[bytes]]:
     """Returns the commands that recreate the node's server state."""
-    changed, users = node.settings.overrides, node.users
+    changed = node.settings.overrides
+    users = node.users
     return [
         *([[b"CONFIG", b"SET", *changed]] if changed else []),
         *(

@@ -68,7 +68,8 @@ def srandmember(session: Session, argv: Argv) -> Reply:
 @command("SADD", -3, "write denyoom fast", "set", keys=(1, 1, 1))
 def add(session: Session, argv: Argv) -> Reply:
     """Adds members to a set, and returns the number of members that were not already in it."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     value = database.get_typed(key, SetValue)
     added = 0
     if value is None:
@@ -103,7 +104,8 @@ def pop(session: Session, argv: Argv) -> Reply:
         count = parse_integer(argv[2], "ERR value is out of range, must be positive")
         if count < 0:
             raise CommandError("ERR value is out of range, must be positive")
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     value = database.get_typed(key, SetValue)
     sample = [] if value is None else [member for member, _ in sample_members(value, count, session.node.random)]
     if value is not None and sample:
@@ -123,7 +125,8 @@ def pop(session: Session, argv: Argv) -> Reply:
 @command("SMOVE", 4, "write fast", "set", keys=(1, 2, 1))
 def move(session: Session, argv: Argv) -> Reply:
     """Moves a member from one set to another."""
-    database, (source_key, target_key, member) = session.database, argv[1:]
+    database = session.database
+    source_key, target_key, member = argv[1:]
     source = database.get_typed(source_key, SetValue)
     target = None if source is None else database.get_typed(target_key, SetValue)
     if source is None or member not in source:

@@ -39,7 +39,8 @@ def _sort_command_keys(argv: Argv) -> list[bytes]:
 
 
 def _parse_options(argv: Argv, *, stores: bool) -> _SortOptions:
-    order, rest = _SortOptions(), list(argv[:1:-1])
+    order = _SortOptions()
+    rest = list(argv[:1:-1])
     while rest:
         option = rest.pop().upper()
         if option in (b"ASC", b"DESC"):
@@ -148,7 +149,8 @@ def _pattern_resolver(session: Session, order: _SortOptions, pattern: bytes) -> 
         return lambda _: None
     key_end, arrow, name = after.partition(b"->")
     if not name:
-        key_end, arrow = after, b""
+        key_end = after
+        arrow = b""
 
     def resolve(element: bytes) -> bytes | None:
         key = before + element + key_end

@@ -102,7 +102,9 @@ def _compute_operation(session: Session, argv: Argv, position: int) -> tuple[Sor
     """Returns the union, intersection or difference, and the WITHSCORES flag. `numkeys` is at `position`."""
     combine = _WEIGHTED_OPERATIONS.get(argv[0].upper().removesuffix(b"STORE"))
     sources, options = _parse_sources(session, argv, position)
-    weights, aggregate, with_scores = [1.0] * len(sources), _AGGREGATES[b"SUM"], False
+    weights = [1.0] * len(sources)
+    aggregate = _AGGREGATES[b"SUM"]
+    with_scores = False
     options.reverse()
     while options:
         option = options.pop().upper()

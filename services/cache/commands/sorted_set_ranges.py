@@ -18,7 +18,8 @@ Range: TypeAlias = Callable[[SortedSet], tuple[int, int]]
 
 
 def _parse_rank_range(first: bytes, last: bytes) -> Range:
-    begin, end = parse_integer(first), parse_integer(last)
+    begin = parse_integer(first)
+    end = parse_integer(last)
 
     def rank_interval(value: SortedSet) -> tuple[int, int]:
         size = len(value)
@@ -29,7 +30,8 @@ def _parse_rank_range(first: bytes, last: bytes) -> Range:
 
 
 def _parse_score_range(low: bytes, high: bytes) -> Range:
-    start, stop = _score_bound(low, is_low=True), _score_bound(high, is_low=False)
+    start = _score_bound(low, is_low=True)
+    stop = _score_bound(high, is_low=False)
     return lambda value: (value.rank(start), value.rank(stop))
 
 
@@ -52,7 +54,8 @@ def _parse_lex_range(low: bytes, high: bytes) -> Range:
         if arg in (b"-", b"+"):
             return len(value) if arg == b"+" else 0
         member = arg[1:] + (b"\0" if (arg[:1] == b"(") == is_low else b"")
-        (first,), (last,) = value.entries(0, 1), value.entries(len(value) - 1)
+        (first,) = value.entries(0, 1)
+        (last,) = value.entries(len(value) - 1)
         score = encode_score(score_of(first))
         if last.startswith(score):
             return value.rank(score + member)
@@ -74,13 +77,18 @@ def _select_range(
     `reverse` are None.
     """
     is_plain = by is None
-    with_scores, offset, limit, from_end, options = False, 0, -1, bool(reverse), list(argv[:2:-1])
+    with_scores = False
+    offset = 0
+    limit = -1
+    from_end = bool(reverse)
+    options = list(argv[:2:-1])
     while options:
         option = options.pop().upper()
         if option == b"WITHSCORES" and not stores:
             with_scores = True
         elif option == b"LIMIT" and len(options) > 1:
-            offset, limit = parse_integer(options.pop()), parse_integer(options.pop())
+            offset = parse_integer(options.pop())
+            limit = parse_integer(options.pop())
         elif option == b"REV" and reverse is None:
             from_end = True
         elif option in (b"BYSCORE", b"BYLEX") and is_plain and by is None:

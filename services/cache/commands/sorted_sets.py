@@ -18,7 +18,8 @@ _ADD_OPTIONS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 @command("ZADD", -4, "write denyoom fast", "sorted_set", keys=(1, 1, 1))
 def add(session: Session, argv: Argv) -> Reply:
     """Adds members with their scores to a sorted set, or updates the scores of existing members."""
-    begin, options = 2, set[bytes]()
+    begin = 2
+    options = set[bytes]()
     while begin < len(argv) and (option := argv[begin].upper()) in _ADD_OPTIONS:
         options.add(option)
         begin += 1
@@ -45,7 +46,8 @@ def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) 
     database = session.database
     scores = list(map(parse_float, pairs[::2]))
     value = database.get_typed(key, SortedSet)
-    adds, increases = 0, b"INCR" in options
+    adds = 0
+    increases = b"INCR" in options
     if value is None:
         if b"XX" in options:
             return None if increases else 0
@@ -56,7 +58,8 @@ def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) 
         if value:
             database.notify_key_changed(key, "z", "zadd")
             return len(value)
-    changes, is_done = 0, False
+    changes = 0
+    is_done = False
     for member, score in zip(pairs[1::2], scores, strict=True):
         if options and (before := value.score(member)) is not None:
             if increases:
@@ -67,7 +70,8 @@ def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) 
                 continue
         elif b"XX" in options:
             continue
-        had, is_done = value.put(member, score), True
+        had = value.put(member, score)
+        is_done = True
         if had is None:
             adds += 1
         elif had != score:
@@ -177,7 +181,8 @@ def _pop(session: Session, key: bytes, value: SortedSet, count: int, *, is_highe
 @command("BZPOPMAX", -3, "write noscript fast blocking", "sorted_set", keys=(1, -2, 1))
 def blocking_pop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Pops the lowest or highest member of the first non-empty sorted set, blocking until one is available."""
-    timeout_s, is_highest = parse_timeout_s(argv[-1]), argv[0].upper().endswith(b"MAX")
+    timeout_s = parse_timeout_s(argv[-1])
+    is_highest = argv[0].upper().endswith(b"MAX")
     found = _pop_from_first_nonempty(session, argv[1:-1], 1, is_highest=is_highest)
     return BlockOnKeys(argv[1:-1], timeout_s) if found is None else [found[0], *found[1][0]]
 

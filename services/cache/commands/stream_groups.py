@@ -126,7 +126,9 @@ def _subcommand_syntax_error(argv: Argv) -> CommandError:
 
 def _parse_group_options(argv: Argv, *, creates: bool) -> tuple[bool, int | None]:
     """Parses the MKSTREAM and ENTRIESREAD options. Raises CommandError."""
-    makes_stream, read, rest = False, None, list(argv[:4:-1])
+    makes_stream = False
+    read = None
+    rest = list(argv[:4:-1])
     while rest:
         option = rest.pop().upper()
         if creates and option == b"MKSTREAM":
@@ -236,9 +238,11 @@ def list_pending_entries(session: Session, argv: Argv) -> Reply:
             format_stream_id(group.pending.last_id),
             counts,
         ]
-    rest, idle_ms = list(argv[3:]), 0
+    rest = list(argv[3:])
+    idle_ms = 0
     if len(argv) > 5 and rest[0].upper() == b"IDLE":
-        idle_ms, rest = parse_integer(rest[1]), rest[2:]
+        idle_ms = parse_integer(rest[1])
+        rest = rest[2:]
     if not 3 <= len(rest) <= 4:
         raise CommandError(SYNTAX)
     count = max(parse_integer(rest[2]), 0)
@@ -286,12 +290,15 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
     stream, group = _require_stream_and_group(session, argv)
     idle_ms = max(parse_integer(argv[4], "ERR Invalid min-idle-time argument for XCLAIM"), 0)
     now_ms = session.keyspace.now_ms
-    ids, rest = list[int](), list(argv[:4:-1])
+    ids = list[int]()
+    rest = list(argv[:4:-1])
     with suppress(CommandError):  # The first non-ID argument starts the options.
         while rest:
             ids.append(parse_stream_id(rest[-1]))
             rest.pop()
-    flags, numbers, last_id = set[bytes](), dict[bytes, int](), 0
+    flags = set[bytes]()
+    numbers = dict[bytes, int]()
+    last_id = 0
     while rest:
         arg = rest.pop()
         option = arg.upper()
@@ -345,7 +352,9 @@ def xautoclaim(session: Session, argv: Argv) -> Reply:
     """Scans for idle pending entries and transfers them to a consumer."""
     idle_ms = max(parse_integer(argv[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM"), 0)
     low, _ = parse_id_range(argv[5], b"+")
-    count, only_ids, rest = 100, False, list(argv[:5:-1])
+    count = 100
+    only_ids = False
+    rest = list(argv[:5:-1])
     while rest:
         option = rest.pop().upper()
         if option == b"COUNT" and rest:
@@ -360,7 +369,9 @@ def xautoclaim(session: Session, argv: Argv) -> Reply:
     stream, group = _require_stream_and_group(session, argv)
     check_claim_names(session, argv[1], argv[2])
     get_or_create_consumer(session, argv[1], argv[2], group, argv[3])
-    now_ms, claimed, deleted = session.keyspace.now_ms, list[int](), list[int]()
+    now_ms = session.keyspace.now_ms
+    claimed = list[int]()
+    deleted = list[int]()
     # Scan as many entries as Redis does. The entry after them is the next cursor.
     scanned = list(islice(group.pending.items(low), min(10 * count, len(group.pending)) + 1))
     next_id = scanned[10 * count][0] if len(scanned) > 10 * count else 0
@@ -395,7 +406,8 @@ def _require_stream(session: Session, argv: Argv) -> Stream:
 @command("XINFO STREAM", -3, "readonly", "stream", keys=(2, 2, 1))
 def describe_stream(session: Session, argv: Argv) -> Reply:
     """Describes a stream; FULL includes its first entries and its groups."""
-    is_full, count = len(argv) > 3, _ENTRIES_SHOWN
+    is_full = len(argv) > 3
+    count = _ENTRIES_SHOWN
     if is_full:
         if argv[3].upper() != b"FULL" or len(argv) not in {4, 6} or (len(argv) == 6 and argv[4].upper() != b"COUNT"):
             raise _subcommand_syntax_error(argv)

@@ -47,7 +47,8 @@ def _stream_keys(argv: Argv) -> list[bytes]:
 
 
 def _parse_read_options(argv: Argv, name: str) -> _ReadOptions:
-    read, rest = _ReadOptions(), list(argv[:0:-1])
+    read = _ReadOptions()
+    rest = list(argv[:0:-1])
     for_group = name == "xreadgroup"
     while rest:
         option = rest.pop().upper()
@@ -65,11 +66,9 @@ def _parse_read_options(argv: Argv, name: str) -> _ReadOptions:
                     f"'{'>' if for_group else '$'}' must be specified."
                 )
             keys_and_ids = rest[::-1]
-            read.keys, read.ids, rest = (
-                keys_and_ids[: len(keys_and_ids) // 2],
-                keys_and_ids[len(keys_and_ids) // 2 :],
-                [],
-            )
+            read.keys = keys_and_ids[: len(keys_and_ids) // 2]
+            read.ids = keys_and_ids[len(keys_and_ids) // 2 :]
+            rest = []
         elif (option == b"GROUP" and len(rest) > 1) or option == b"NOACK":
             if not for_group:
                 raise CommandError(

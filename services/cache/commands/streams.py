@@ -26,7 +26,9 @@ _BAD_ID = "ERR Invalid stream ID specified as stream command argument"
 _LIMIT_MAX = 1_000_000
 _DELETE_POLICIES = frozenset({b"KEEPREF", b"DELREF", b"ACKED"})
 """The deletion policies for consumer groups: keep pending entries, remove them, or skip entries in use."""
-_NOT_FOUND, _DELETED, _STILL_REFERENCED = -1, 1, 2
+_NOT_FOUND = -1
+_DELETED = 1
+_STILL_REFERENCED = 2
 """The per-ID reply codes of XDELEX and XACKDEL."""
 
 
@@ -38,7 +40,8 @@ def parse_stream_id(text: bytes, missing: int = 0) -> int:
     parts = _ID.fullmatch(text)
     if parts is None:
         raise CommandError(_BAD_ID)
-    milliseconds, number = int(parts[1]), missing if parts[2] is None else int(parts[2])
+    milliseconds = int(parts[1])
+    number = missing if parts[2] is None else int(parts[2])
     if max(milliseconds, number) > SEQUENCE_MAX:
         raise CommandError(_BAD_ID)
     return milliseconds << SEQUENCE_BITS | number
@@ -131,10 +134,14 @@ def _parse_add_or_trim_options(session: Session, argv: Argv, *, adds: bool) -> t
     """Returns the position of XADD's ID, the trimming options, and whether to create the stream. Raises
     CommandError.
     """
-    trim, limit, makes_stream, position = None, None, True, 2
+    trim = None
+    limit = None
+    makes_stream = True
+    position = 2
     policy = b""
     while position < len(argv):
-        option, left = argv[position].upper(), len(argv) - position - 1
+        option = argv[position].upper()
+        left = len(argv) - position - 1
         if option in {b"MAXLEN", b"MINID"} and left:
             if trim is not None:
                 raise CommandError("ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
@@ -189,7 +196,9 @@ def add(session: Session, argv: Argv) -> Reply:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     if has_number and not given:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    database, key, keyspace = session.database, argv[1], session.keyspace
+    database = session.database
+    key = argv[1]
+    keyspace = session.keyspace
     stream = database.get_typed(key, Stream)
     if stream is None and not makes_stream:
         return None
@@ -226,7 +235,8 @@ def trim(session: Session, argv: Argv) -> Reply:
     """Removes the oldest entries, by maximum length (MAXLEN) or minimum ID (MINID)."""
     _, trim, _ = _parse_add_or_trim_options(session, argv, adds=False)
     assert trim is not None
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     stream = database.get_typed(key, Stream)
     count = 0 if stream is None else trim.run(key, stream)
     if count:
@@ -238,7 +248,8 @@ def trim(session: Session, argv: Argv) -> Reply:
 @command("XDEL", -3, "write fast", "stream", keys=(1, 1, 1))
 def delete(session: Session, argv: Argv) -> Reply:
     """Deletes stream entries by ID."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     stream = database.get_typed(key, Stream)
     if stream is None:
         return 0
@@ -252,7 +263,8 @@ def delete(session: Session, argv: Argv) -> Reply:
 @replicate_rewritten_only
 def delete_with_policy(session: Session, argv: Argv) -> Reply:
     """Deletes stream entries. KEEPREF, DELREF or ACKED selects how consumer group references are handled."""
-    key, stream = argv[1], session.database.get_typed(argv[1], Stream)
+    key = argv[1]
+    stream = session.database.get_typed(argv[1], Stream)
     policy, texts = _parse_delete_arguments(argv, 2)
     if stream is None:
         return [_NOT_FOUND] * len(texts)
@@ -263,7 +275,8 @@ def delete_with_policy(session: Session, argv: Argv) -> Reply:
 @replicate_rewritten_only
 def acknowledge_and_delete(session: Session, argv: Argv) -> Reply:
     """Acknowledges pending entries of a group and deletes them, with the policies of XDELEX."""
-    key, stream = argv[1], session.database.get_typed(argv[1], Stream)
+    key = argv[1]
+    stream = session.database.get_typed(argv[1], Stream)
     policy, texts = _parse_delete_arguments(argv, 3)
     if stream is None or argv[2] not in stream.groups:
         return [_NOT_FOUND] * len(texts)
@@ -299,7 +312,10 @@ def _delete_entries(
     session: Session, key: bytes, stream: Stream, ids: Sequence[int], policy: bytes, group: bytes | None
 ) -> list[int]:
     """Deletes stream entries. With `group`, acknowledges and deletes only the entries pending in that group."""
-    effects, replies, acknowledged, deleted = session.keyspace.rewrites, list[int](), list[int](), list[int]()
+    effects = session.keyspace.rewrites
+    replies = list[int]()
+    acknowledged = list[int]()
+    deleted = list[int]()
     for entry_id in ids:
         if group is not None:
             if not stream.groups[group].acknowledge(entry_id):
@@ -328,7 +344,9 @@ def _delete_entries(
 @command("XSETID", -3, "write denyoom fast", "stream", keys=(1, 1, 1))
 def set_last_id(session: Session, argv: Argv) -> Reply:
     """Sets the last generated ID of a stream."""
-    last_id, added, deleted_id = parse_stream_id(argv[2]), None, 0
+    last_id = parse_stream_id(argv[2])
+    added = None
+    deleted_id = 0
     for option, value in _iter_option_pairs(argv[3:]):
         if option == b"ENTRIESADDED":
             added = parse_integer(value)
@@ -340,7 +358,8 @@ def set_last_id(session: Session, argv: Argv) -> Reply:
                 raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
         else:
             raise CommandError(SYNTAX)
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     stream = database.get_typed(key, Stream)
     if stream is None:
         raise CommandError(NO_SUCH_KEY)
@@ -377,7 +396,8 @@ def xlen(session: Session, argv: Argv) -> Reply:
 @command("XREVRANGE", -4, "readonly", "stream", keys=(1, 1, 1))
 def xrange(session: Session, argv: Argv) -> Reply:
     """Returns the entries in an ID range, in ascending or descending order."""
-    from_end, count = argv[0].upper() == b"XREVRANGE", None
+    from_end = argv[0].upper() == b"XREVRANGE"
+    count = None
     low, high = parse_id_range(argv[3], argv[2]) if from_end else parse_id_range(argv[2], argv[3])
     for option, value in _iter_option_pairs(argv[4:]):
         if option != b"COUNT":

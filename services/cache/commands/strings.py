@@ -37,14 +37,16 @@ def get(session: Session, argv: Argv) -> Reply:
 @command("SET", -3, "write denyoom", "string", keys=(1, 1, 1))
 def set_string(session: Session, argv: Argv) -> Reply:
     """Sets the value of a key, replacing any existing value."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     if len(argv) == 3:
         _store(database, key, argv[2])
         return "OK"
     parsed = _parse_options(session, argv, 3, {b"NX", b"XX", b"GET", b"KEEPTTL", *_COMPARISONS})
     if parsed.comparison is not None:
         return _set_conditionally(session, argv, parsed)
-    options, deadline_ms = parsed.names, parsed.deadline_ms
+    options = parsed.names
+    deadline_ms = parsed.deadline_ms
     reply = get(session, argv) if b"GET" in options else "OK"
     if options & {b"NX", b"XX"} and (database.lookup(key) is not None) is (b"NX" in options):
         return reply if b"GET" in options else None
@@ -98,7 +100,8 @@ def delete_if_value_matches(session: Session, argv: Argv) -> Reply:
     """Deletes a key, optionally only if its value or digest equals or differs from the argument."""
     if len(argv) not in {2, 4}:
         raise CommandError("ERR wrong number of arguments for 'delex' command")
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     value = database.lookup(key)
     if value is None:
         return 0
@@ -159,7 +162,8 @@ def getdel(session: Session, argv: Argv) -> Reply:
 @command("GETEX", -2, "write fast", "string", keys=(1, 1, 1))
 def get_and_expire(session: Session, argv: Argv) -> Reply:
     """Returns the value of a key, and optionally sets or removes its expiration."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     try:
         parsed = _parse_options(session, argv, 2, {b"PERSIST"})
     except CommandError as error:
@@ -168,7 +172,8 @@ def get_and_expire(session: Session, argv: Argv) -> Reply:
         ):  # Redis looks up the key before it parses the time.
             return None
         raise
-    options, deadline_ms = parsed.names, parsed.deadline_ms
+    options = parsed.names
+    deadline_ms = parsed.deadline_ms
     value = get(session, argv)
     if value is None:
         return None
@@ -221,7 +226,8 @@ def msetex(session: Session, argv: Argv) -> Reply:
     """Sets several keys with a shared expiration; with NX only if none exists, with XX only if all exist."""
     if not is_integer(argv[1]) or not 0 < int(argv[1]) < 1 << 31:
         raise CommandError("ERR invalid numkeys value")
-    database, keys = session.database, _extract_msetex_keys(argv)
+    database = session.database
+    keys = _extract_msetex_keys(argv)
     if not keys:
         raise CommandError("ERR wrong number of key-value pairs")
     options = _parse_options(session, argv, 2 + 2 * len(keys), {b"NX", b"XX", b"KEEPTTL"})
@@ -271,8 +277,10 @@ class _Options:
 
 def _parse_options(session: Session, argv: Argv, begin: int, allowed: set[bytes]) -> _Options:
     """Parses options from `argv[begin:]`, accepting expiry options and those in `allowed`. Raises CommandError."""
-    options, expiry = _Options(), None
-    names, rest = options.names, list(argv[: begin - 1 : -1])
+    options = _Options()
+    expiry = None
+    names = options.names
+    rest = list(argv[: begin - 1 : -1])
     while rest:
         option = rest.pop().upper()
         names.add(option)
@@ -341,7 +349,8 @@ def _increment(session: Session, key: bytes, amount: int) -> int:
 @command("INCRBYFLOAT", 3, "write denyoom fast", "string", keys=(1, 1, 1))
 def incrbyfloat(session: Session, argv: Argv) -> Reply:
     """Increments the floating-point value of a key by an amount."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     value = database.get_string(key)
     sum_ = add_long_doubles(b"0" if value is None else value, argv[2])
     database.put(key, sum_)
@@ -361,7 +370,8 @@ def length(session: Session, argv: Argv) -> Reply:
 @command("APPEND", 3, "write denyoom fast", "string", keys=(1, 1, 1))
 def append(session: Session, argv: Argv) -> Reply:
     """Appends bytes to a string."""
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     value = database.get_string(key)
     if value is None:
         database.put(key, argv[2])
@@ -378,10 +388,12 @@ def append(session: Session, argv: Argv) -> Reply:
 @command("SETRANGE", 4, "write denyoom", "string", keys=(1, 1, 1))
 def setrange(session: Session, argv: Argv) -> Reply:
     """Overwrites part of a string at an offset, padding with zeros if necessary."""
-    offset, part = parse_integer(argv[2]), argv[3]
+    offset = parse_integer(argv[2])
+    part = argv[3]
     if offset < 0:
         raise CommandError("ERR offset is out of range")
-    database, key = session.database, argv[1]
+    database = session.database
+    key = argv[1]
     value = database.get_string(key) or b""
     if not part:
         return len(value)
@@ -395,12 +407,14 @@ def setrange(session: Session, argv: Argv) -> Reply:
 @command("GETRANGE", 4, "readonly", "string", keys=(1, 1, 1))
 def getrange(session: Session, argv: Argv) -> Reply:
     """Returns a substring; negative offsets count from the end."""
-    first, last = parse_integer(argv[2]), parse_integer(argv[3])
+    first = parse_integer(argv[2])
+    last = parse_integer(argv[3])
     value = session.database.get_string(argv[1]) or b""
     if first < 0 and last < 0 and first > last:
         return b""
     size = len(value)
-    first, last = max(first + size, 0) if first < 0 else first, max(last + size, 0) if last < 0 else last
+    first = max(first + size, 0) if first < 0 else first
+    last = max(last + size, 0) if last < 0 else last
     return bytes(value[first : last + 1])
 
 
@@ -431,7 +445,8 @@ def lcs(session: Session, argv: Argv) -> Reply:
         one, other = (bytes(session.database.get_string(key) or b"") for key in argv[1:3])
     except WrongType:
         raise CommandError("ERR The specified keys must contain string values") from None
-    options, length_min = set(), 0
+    options = set()
+    length_min = 0
     rest = list(argv[:2:-1])
     while rest:
         option = rest.pop().upper()

@@ -14,7 +14,8 @@ _FLAGS = "noscript loading stale"
 @command("CLIENT TRACKING", -3, _FLAGS, "connection")
 def client_tracking(session: Session, argv: Argv) -> Reply:
     """Enables or disables invalidation messages for client-side caching."""
-    tracking, node = _parse_options(session, argv[3:]), session.node
+    tracking = _parse_options(session, argv[3:])
+    node = session.node
     if argv[2].upper() == b"ON":
         _validate_options(tracking, session.tracking)
         if tracking.is_broadcast and not tracking.prefixes:
@@ -30,7 +31,8 @@ def client_tracking(session: Session, argv: Argv) -> Reply:
 
 
 def _parse_options(session: Session, options: Argv) -> TrackingOptions:
-    tracking, rest = TrackingOptions(), list(reversed(options))
+    tracking = TrackingOptions()
+    rest = list(reversed(options))
     while rest:
         match rest.pop().upper():
             case b"REDIRECT" if rest:
@@ -82,7 +84,8 @@ def _validate_options(wanted: TrackingOptions, current: TrackingOptions | None) 
 @command("CLIENT CACHING", 3, _FLAGS, "connection")
 def client_caching(session: Session, argv: Argv) -> Reply:
     """Sets whether the next command's keys are tracked, in OPTIN or OPTOUT mode."""
-    tracking, choice = session.tracking, argv[2].upper()
+    tracking = session.tracking
+    choice = argv[2].upper()
     if tracking is None:
         raise CommandError(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode "

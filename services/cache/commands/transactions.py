@@ -20,7 +20,8 @@ def multi(session: Session, _: Argv) -> Reply:
     """Starts a transaction: the following commands are queued until EXEC."""
     if session.queued is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    session.queued, session.is_transaction_aborted = [], False
+    session.queued = []
+    session.is_transaction_aborted = False
     session.refresh_fast_path()
     return "OK"
 
@@ -36,7 +37,9 @@ def execute(session: Session, _: Argv) -> Reply:
     """
     if session.queued is None:
         raise CommandError("ERR EXEC without MULTI")
-    queued, is_changed, is_broken = session.queued, session.is_watched_key_changed, session.is_transaction_aborted
+    queued = session.queued
+    is_changed = session.is_watched_key_changed
+    is_broken = session.is_transaction_aborted
     if is_changed and session.request is not None:
         session.request.find_resources(iter, (key for _, key in session.watched))
     end_transaction(session)
@@ -54,7 +57,8 @@ def execute(session: Session, _: Argv) -> Reply:
     if is_changed:
         session.node.requests.report_watch_conflict(session)
         return NULL_ARRAY_REPLY
-    replies, guard = list[Reply](), session.node.guard
+    replies = list[Reply]()
+    guard = session.node.guard
     bytes_left = effect_bytes_left = reply_bytes_max(session)
     effects = session.keyspace.effects
     counted = len(effects or ())
@@ -140,6 +144,7 @@ def _is_queued_command_denied_on_oom(session: Session, argv: Argv) -> bool:
 
 def end_transaction(session: Session) -> None:
     """Discards a client's queued commands and watches."""
-    session.queued, session.is_transaction_aborted = None, False
+    session.queued = None
+    session.is_transaction_aborted = False
     session.unwatch_all()
     session.refresh_fast_path()

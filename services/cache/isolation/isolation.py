@@ -123,7 +123,8 @@ class NetworkPartitionMode:
     @property
     def _can_enter_partitioned_mode(self) -> bool:
         """Whether there is no leader, this node has applied all committed entries, and the mode is not yet active."""
-        replica, status = self._replica, self._replica.status
+        replica = self._replica
+        status = self._replica.status
         is_behind = replica.group.is_restoring or status.applied_index < status.commit_index
         return not (
             replica.leadership.leader or self.is_open or is_behind or replica.recovery_status or self._primary.is_local
@@ -164,7 +165,8 @@ class NetworkPartitionMode:
 
     async def _send_offline_log(self) -> None:
         """Sends the offline log to the primary, and then advances this member's merge watermark."""
-        state, member = self._state, self._replica.member_id
+        state = self._state
+        member = self._replica.member_id
         await self._log.drop_through(self.merged_until)
         try:
             while entries := self._log.oldest_entries(OFFER_BYTES):
@@ -221,11 +223,13 @@ class NetworkPartitionMode:
 
     def merge_offline_entries(self, offer: MergeOffer) -> None:
         """On the primary, merges the new entries of another member's offline log."""
-        state, member = self._state, offer.member
+        state = self._state
+        member = offer.member
         if not self._primary.is_local or state.node.busy_script is not None:
             return
         if self._merged_epoch != state.epoch:
-            self._merged_epoch, self._merged = state.epoch, dict(state.progress.merged)
+            self._merged_epoch = state.epoch
+            self._merged = dict(state.progress.merged)
         new = [entry for entry in map(decode_entry, offer.entries) if not self.is_merged(member, entry.time)]
         if new:
             state.time.observe(new[-1].time)

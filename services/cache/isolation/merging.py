@@ -72,7 +72,8 @@ class MergeOffer(Command[CacheState, None], tag="Offer"):
 
 def mergeable_effects(keyspace: Keyspace, effects: Sequence[Effect]) -> list[tuple[int, list[bytes]]]:
     """Returns the write commands to merge, excluding expirations and cached HyperLogLog counts."""
-    kept, remaining_bytes = list[tuple[int, list[bytes]]](), LOGGED_VALUES_TOTAL_BYTES_MAX
+    kept = list[tuple[int, list[bytes]]]()
+    remaining_bytes = LOGGED_VALUES_TOTAL_BYTES_MAX
     for number, argv in effects:
         command = lookup_command(argv)
         if command is None or "write" not in command.flags or tuple(argv[::2]) == (b"PEXPIREAT", b"0"):
@@ -92,10 +93,12 @@ def merge_entries(
     node: Node, changes: ChangeHistory, member: int, entries: Sequence[OfflineLogEntry]
 ) -> tuple[list[Effect], MergeRecord]:
     """Merges offline writes into a node's keys. Returns the commands to replicate and the merge record."""
-    session, keyspace = Session(node, 0), node.keyspace
+    session = Session(node, 0)
+    keyspace = node.keyspace
     keyspace.update_time()
     changes.index_batches()
-    effects, times = list[Effect](), list[int]()
+    effects = list[Effect]()
+    times = list[int]()
     kept, keyspace.effects = keyspace.effects, []
     for entry in entries:
         for number, argv in entry.effects:

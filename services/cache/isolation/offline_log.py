@@ -44,7 +44,8 @@ class OfflineLog:
         """Opens the WAL for appending. Raises OSError."""
         numbers = count(1)
         while self._wal is None:
-            runtime, folder = self._runtime, f"{DIRECTORY}/{next(numbers)}"
+            runtime = self._runtime
+            folder = f"{DIRECTORY}/{next(numbers)}"
             try:
                 wal, records = await Wal.open(
                     runtime.disk, folder, random=runtime.random, clock=runtime.clock, segment_bytes_max=SEGMENT_BYTES

@@ -39,7 +39,9 @@ def distinct_buckets(buckets: Sequence[BucketT]) -> Iterator[tuple[int, BucketT]
 
 def slots_sharing_bucket(buckets: Sequence[BucketT], slot: int) -> range:
     """Returns the slots that share a bucket with `slot`."""
-    bucket, begin, end = buckets[slot], slot, slot + 1
+    bucket = buckets[slot]
+    begin = slot
+    end = slot + 1
     while begin and buckets[begin - 1] is bucket:
         begin -= 1
     while end < SLOTS and buckets[end] is bucket:

@@ -57,7 +57,9 @@ class Database:
     def lookup(self, key: bytes) -> Value | None:
         """Returns the value of an unexpired key, and records the access."""
         number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
-        value, keyspace, deadlines = self.slots[number].get(key), self.keyspace, self.deadlines.buckets
+        value = self.slots[number].get(key)
+        keyspace = self.keyspace
+        deadlines = self.deadlines.buckets
         if value is None or (deadlines and deadlines[number].first_ms <= keyspace.now_ms and self._expire_if_due(key)):
             keyspace.misses += 1
             if keyspace.missed_keys is not None:
@@ -166,7 +168,8 @@ class Database:
         """Returns whether a write to `key` may skip `notify_key_changed`. If so, first saves the old value for any
         snapshot in progress.
         """
-        keyspace, db_key = self.keyspace, (self.number, key)
+        keyspace = self.keyspace
+        db_key = (self.number, key)
         if keyspace.listener is not None or db_key in keyspace.watchers or db_key in keyspace.blocked_keys:
             return False
         if keyspace.frozen is not None:
@@ -181,7 +184,8 @@ class Database:
         """
         keyspace = self.keyspace
         number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
-        value, expiring = self.slots[number].get(key), self.deadlines.buckets
+        value = self.slots[number].get(key)
+        expiring = self.deadlines.buckets
         if keyspace.memory is not None or not self.try_prepare_silent_write(key):
             return None
         if type(value) is kind:
@@ -228,7 +232,8 @@ class Database:
     def swap(self, other: "Database") -> None:
         """Swaps the contents of two databases. The caller must call `Keyspace.notify_before_replace`."""
         for name in ("slots", "used_ms", "count", "deadlines", "field_deadlines"):
-            mine, theirs = getattr(self, name), getattr(other, name)
+            mine = getattr(self, name)
+            theirs = getattr(other, name)
             setattr(self, name, theirs)
             setattr(other, name, mine)
 
@@ -268,7 +273,8 @@ class _UnusedDatabase(Database):
     __slots__ = ()
 
     def __getattr__(self, name: str) -> object:
-        self.slots, self.used_ms = buckets.new_bucket_directory(dict), [0] * SLOTS
+        self.slots = buckets.new_bucket_directory(dict)
+        self.used_ms = [0] * SLOTS
         object.__setattr__(self, "__class__", Database)
         return getattr(self, name)
 
@@ -454,7 +460,8 @@ class Keyspace:
     def _expire_due_fields(self, database: Database, limit: int, shards: bytes | None) -> bool:
         """Removes at most `limit` expired hash fields. Returns whether more may be due."""
         while limit > 0 and (due := database.field_deadlines.pop_expired(self.now_ms, 1, shards)):
-            value, removed = database.bucket_of(due[0]).get(due[0]), 1
+            value = database.bucket_of(due[0]).get(due[0])
+            removed = 1
             if type(value) is ExpiringHash:
                 fields = value.expired_fields(self.now_ms, limit)
                 removed = len(fields)

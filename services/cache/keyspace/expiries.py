@@ -143,7 +143,8 @@ class ExpiryIndex:
 
     def _earliest_bucket(self) -> _Bucket | None:
         while self._order:
-            slot, time_ms = self._order[0] & LAST_SLOT, self._order[0] >> _SLOT_BITS
+            slot = self._order[0] & LAST_SLOT
+            time_ms = self._order[0] >> _SLOT_BITS
             bucket = self.buckets[slot]
             if bucket.first_ms == time_ms and time_ms in bucket.times:
                 return bucket

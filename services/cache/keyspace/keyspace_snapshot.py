@@ -84,7 +84,9 @@ class KeyspaceSnapshot:
         """Yields each key once, in no particular order. A value is valid only until the next command runs."""
         saved = self._saved
         for database in self._databases:
-            number, deadlines, changed = database.number, database.deadlines, database.changed
+            number = database.number
+            deadlines = database.deadlines
+            changed = database.changed
             while database.next_slot < SLOTS:
                 unread = database.unread = database.slots[database.next_slot].copy()
                 database.next_slot = slots_sharing_bucket(database.slots, database.next_slot).stop
@@ -97,14 +99,16 @@ class KeyspaceSnapshot:
                     yield saved.popleft()
 
     def __iter__(self) -> Iterator[bytes]:
-        entries, size = list[SnapshotEntry](), 0
+        entries = list[SnapshotEntry]()
+        size = 0
         for number, key, deadline_ms, value in self.items():
             data = encode_value(value)
             entries.append(SnapshotEntry(number, key, deadline_ms, data))
             size += ENTRY_BYTES + len(key) + len(data)
             if size >= CHUNK_BYTES:
                 yield _encode(entries)
-                entries, size = [], 0
+                entries = []
+                size = 0
         if entries:
             yield _encode(entries)
 

@@ -47,16 +47,19 @@ class MemoryLimiter:
         self._score: Callable[[bytes], int] = lambda _: 0
         """The function that scores a key for eviction. The key with the lowest score is evicted first."""
         if policy.endswith(b"lru"):
-            cells, start_ms = array("I", bytes(4 * LRU_CELLS)), keyspace.now_ms - _LRU_TICK_MS
+            cells = array("I", bytes(4 * LRU_CELLS))
+            start_ms = keyspace.now_ms - _LRU_TICK_MS
 
             def record_lru_access(key: bytes) -> None:
                 age_ms = keyspace.now_ms - start_ms  # Negative on a replica, which applies writes at time 0.
                 cells[hash(key) % LRU_CELLS] = age_ms // _LRU_TICK_MS & 0xFFFFFFFF if age_ms > 0 else 0
 
-            self.on_access, self._score = record_lru_access, lambda key: cells[hash(key) % LRU_CELLS]
+            self.on_access = record_lru_access
+            self._score = lambda key: cells[hash(key) % LRU_CELLS]
         elif policy.endswith(b"lfu"):
             sketch = FrequencySketch(LFU_SKETCH_KEYS)
-            self.on_access, self._score = sketch.add, sketch.count
+            self.on_access = sketch.add
+            self._score = sketch.count
         self._pool: dict[DbKey, int] = {}
         """The best eviction candidates from earlier samples, each with its LRU or LFU score when it was sampled."""
         self.is_exhausted = False
@@ -83,7 +86,8 @@ class MemoryLimiter:
 
     def size_of_keys(self, keys: Sequence[bytes]) -> int:
         """Returns the estimated bytes of the named keys in all databases. A repeated name counts once."""
-        weight, names = 0, keys if len(keys) == 1 else set(keys)
+        weight = 0
+        names = keys if len(keys) == 1 else set(keys)
         for database in self._keyspace.databases:
             if database.count:
                 for key in names:
@@ -141,7 +145,8 @@ class MemoryLimiter:
 
     def _choose_random_victim(self, sizes: dict[Database, int], total: int) -> DbKey | None:
         """Returns a random key to evict, or None. Prefers a database chosen in proportion to its size."""
-        position, chosen = self._random.integer(0, total or 1), list[Database]()
+        position = self._random.integer(0, total or 1)
+        chosen = list[Database]()
         for database, size in sizes.items():
             if 0 <= position < size:
                 chosen.append(database)
@@ -178,7 +183,8 @@ class MemoryLimiter:
     def _buckets_from_random_slot(self, database: Database) -> Iterator[Collection[bytes]]:
         """Yields the eviction candidates (keys) of each non-empty hash bucket, starting at a random hash slot."""
         directory = database.deadlines.buckets if self._is_volatile else database.slots
-        slot, seen = self._random.integer(0, SLOTS), set[int]()
+        slot = self._random.integer(0, SLOTS)
+        seen = set[int]()
         end = slot + SLOTS
         while slot < end:
             bucket = directory[slot % SLOTS]

@@ -28,12 +28,14 @@ class CacheTraffic(Traffic):
 
     def __init__(self, site: ClusterAccess, history: OperationHistoryFile) -> None:
         super().__init__(with_password(site), history)
-        self._nodes, self._cluster_nodes = site.addresses["cache"], site.addresses["cache.cluster"]
+        self._nodes = site.addresses["cache"]
+        self._cluster_nodes = site.addresses["cache.cluster"]
         source = random.Random(site.runtime.random.integer(0, 1 << 32))
         self._workloads = [CacheWorkload(history, source, f"{site.run}-{mode}-") for mode in ("plain", "cluster")]
 
     def clients(self) -> Sequence[Coroutine[Any, Any, None]]:
-        runtime, (plain, cluster) = self.site.runtime, self._workloads
+        runtime = self.site.runtime
+        plain, cluster = self._workloads
         return [
             *(run_client(runtime, plain, self._nodes, f"client-{number}", self.stopping) for number in range(CLIENTS)),
             *(

@@ -32,7 +32,8 @@ class KeysView(View):
         async with connect(api, token or configured_password(api)) as connection:
             pattern = re.sub(rb"[*?[\]\\]", rb"\\\g<0>", asked.prefix.encode()) + b"*"
             found = await search(Keys(connection, pattern), asked.start, PAGE, within_s=SEARCH_S_MAX)
-            rows, details = [], None
+            rows = []
+            details = None
             for key, _ in found.rows:
                 rows.append(row := await _key_row(connection, key))
                 if row.name == asked.opened and row.cells[0] in LENGTH_COMMANDS:

@@ -99,9 +99,11 @@ class CommandReader:
         gets = whole.gets
         try:
             whole.feed(data)
-            first, second = gets(), gets()
+            first = gets()
+            second = gets()
             commands = [first] if second is None else [first, second, *iter(gets, None)]
-            count, argv = len(commands), len(first) if second is None else sum(map(len, commands))
+            count = len(commands)
+            argv = len(first) if second is None else sum(map(len, commands))
             # An incomplete command adds markers but yields no result. Few values contain these markers.
             is_whole = (data.count(b"*") == count and data.count(b"$") == argv) or (
                 data.startswith(b"*") and data.count(b"\r\n*") == count - 1 and data.count(b"\r\n$") == argv
@@ -123,11 +125,15 @@ class CommandReader:
             self._partial_argv.append(self._join_chunks())
             self._size += len(self._partial_argv[-1])
             data = data[consumed:]
-        data, self._unparsed, position = self._unparsed + data, b"", 0
+        data = self._unparsed + data
+        self._unparsed = b""
+        position = 0
         while True:
             if self._declared_count and len(self._partial_argv) == self._declared_count:
                 commands.append(self._partial_argv)
-                self._partial_argv, self._size, self._declared_count = [], 0, 0
+                self._partial_argv = []
+                self._size = 0
+                self._declared_count = 0
             if position == len(data):
                 return
             consumed = (

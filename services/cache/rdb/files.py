@@ -18,8 +18,17 @@ from services.cache.rdb.values import OPCODE_FUNCTION, VERSION_VALKEY_9, is_know
 _HEADER_BYTES = 9
 _FIRST_VERSION_WITH_CHECKSUM = 5
 _CHECKSUM_STEP_BYTES = 1 << 20
-_KEY_METADATA, _SLOT_INFO, _MODULE_AUX, _IDLE, _FREQUENCY, _AUX = 243, 244, 247, 248, 249, 250
-_RESIZE_DB, _DEADLINE_MS, _DEADLINE_S, _SELECT_DB, _EOF = 251, 252, 253, 254, 255
+_KEY_METADATA = 243
+_SLOT_INFO = 244
+_MODULE_AUX = 247
+_IDLE = 248
+_FREQUENCY = 249
+_AUX = 250
+_RESIZE_DB = 251
+_DEADLINE_MS = 252
+_DEADLINE_S = 253
+_SELECT_DB = 254
+_EOF = 255
 _SKIPPED_LENGTHS = {_SLOT_INFO: 3, _IDLE: 1, _RESIZE_DB: 2}
 """Opcodes that are only hints, with the number of integers that follow each."""
 
@@ -74,7 +83,9 @@ class RdbFile:
 
     def records(self) -> Iterator[KeyRecord | LibraryRecord]:
         """Yields the keys and libraries in file order. Raises MalformedRdb."""
-        reader, database, deadline_ms = self._reader, 0, None
+        reader = self._reader
+        database = 0
+        deadline_ms = None
         reader.position = _HEADER_BYTES
         while (opcode := reader.read_byte()) != _EOF:
             if opcode < _KEY_METADATA:

@@ -20,12 +20,14 @@ def decode_listpack(data: bytes) -> Iterator[bytes]:
     while (code := data[position]) != _END:
         begin = position
         if code < 0x80:
-            element, position = b"%d" % code, position + 1
+            element = b"%d" % code
+            position = position + 1
         elif code < 0xC0:
             element, position = _read_bytes(data, position + 1, code & 0x3F)
         elif code < 0xE0:
             number = (code & 0x1F) << 8 | data[position + 1]
-            element, position = b"%d" % (number - (number >> 12 << 13)), position + 2
+            element = b"%d" % (number - (number >> 12 << 13))
+            position = position + 2
         elif code < 0xF0:
             element, position = _read_bytes(data, position + 2, (code & 0x0F) << 8 | data[position + 1])
         elif code == 0xF0:
@@ -41,7 +43,8 @@ def decode_listpack(data: bytes) -> Iterator[bytes]:
 
 def encode_listpack(body: bytes, count: int) -> bytes:
     """Returns a listpack of `count` encoded elements."""
-    size, count = _LISTPACK_HEADER_BYTES + len(body) + 1, min(count, _LISTPACK_COUNT_UNKNOWN)
+    size = _LISTPACK_HEADER_BYTES + len(body) + 1
+    count = min(count, _LISTPACK_COUNT_UNKNOWN)
     return b"%b%b%b\xff" % (size.to_bytes(4, "little"), count.to_bytes(2, "little"), body)
 
 
@@ -94,7 +97,8 @@ def decode_ziplist(data: bytes) -> Iterator[bytes]:
         elif code == 0x80:
             element, position = _read_bytes(data, position + 5, int.from_bytes(data[position + 1 : position + 5]))
         elif 0xF1 <= code <= 0xFD:
-            element, position = b"%d" % (code - 0xF1), position + 1
+            element = b"%d" % (code - 0xF1)
+            position = position + 1
         else:
             element, position = _read_integer(data, position + 1, _ZIPLIST_INTEGER_BYTES.get(code, 0))
         yield element

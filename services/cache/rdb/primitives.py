@@ -109,11 +109,15 @@ class RdbReader:
             return b"%d" % int.from_bytes(self.read_bytes(1 << first - 0xC0), "little", signed=True)
         if first > 0xC3:
             raise MalformedRdb("invalid string encoding")
-        compressed_size, size = self.read_length(), self.read_length()
+        compressed_size = self.read_length()
+        size = self.read_length()
         return _decompress(self.read_bytes(compressed_size), size)
 
     def read_strings(self, count: int) -> list[bytes]:
-        data, position, end, strings = self._data, self.position, self.end, list[bytes]()
+        data = self._data
+        position = self.position
+        end = self.end
+        strings = list[bytes]()
         for _ in range(count):
             if position < end and (size := data[position]) < 0x40:  # Short strings, inlined for speed.
                 position += size + 1

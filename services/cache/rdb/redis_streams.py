@@ -29,7 +29,8 @@ NODE_ENTRIES_MAX = 100
 NODE_BYTES_MAX = 64 << 10
 """The size limit of a stream node in bytes. If a node would exceed it, each entry gets its own node."""
 
-_DELETED, _SAME_FIELDS = 1, 2
+_DELETED = 1
+_SAME_FIELDS = 2
 """The flags of an RDB stream entry. `_SAME_FIELDS` means that it reuses the field names of its node."""
 _ID_BYTES = 16
 _UNKNOWN = SEQUENCE_MAX
@@ -79,7 +80,9 @@ def _encode_nodes(stream: Stream) -> Iterator[bytes]:
 
 def _encode_node(ids: Sequence[int], rows: Sequence[Fields]) -> bytes:
     """Encodes a stream's listpack node: the entry count, the first entry's field names, then the entries."""
-    integer, names, count = encode_listpack_integer, rows[0][::2], len(ids)
+    integer = encode_listpack_integer
+    names = rows[0][::2]
+    count = len(ids)
     node_ms, node_sequence = divmod(ids[0], 1 << SEQUENCE_BITS)
     deltas = [
         integer((each >> SEQUENCE_BITS) - node_ms) + integer((each & SEQUENCE_MAX) - node_sequence) for each in ids
@@ -130,7 +133,8 @@ def read_stream(reader: RdbReader, kind: int) -> Stream:
             if entry_id <= stream.last_id or not fields:
                 raise MalformedRdb("invalid stream entry")
             stream.add(entry_id, fields)
-    length, last_id = reader.read_length(), _read_id(reader)
+    length = reader.read_length()
+    last_id = _read_id(reader)
     if length != len(stream) or last_id < stream.last_id:
         raise MalformedRdb("the stream's length or last ID does not match its entries")
     stream.last_id = last_id
@@ -186,7 +190,8 @@ def _read_group(reader: RdbReader, kind: int, stream: Stream) -> ConsumerGroup:
     }
     owners = dict[bytes, bytes]()
     for _ in range(reader.read_length()):
-        name, seen_ms = reader.read_string(), reader.read_time_ms()
+        name = reader.read_string()
+        seen_ms = reader.read_time_ms()
         if name in group.consumers:
             raise MalformedRdb("duplicate consumer")
         group.consumers[name] = Consumer(seen_ms, reader.read_time_ms() if kind >= STREAM_7_2 else seen_ms)
@@ -203,13 +208,15 @@ def _read_group(reader: RdbReader, kind: int, stream: Stream) -> ConsumerGroup:
 
 def _skip_idempotent_producers(reader: RdbReader) -> None:
     """Skips the deduplication state of XADD IDMP, which the cache does not implement."""
-    _duration_s, _entries_max = reader.read_length(), reader.read_length()
+    _duration_s = reader.read_length()
+    _entries_max = reader.read_length()
     for _ in range(reader.read_length()):
         reader.read_string()
         for _ in range(reader.read_length()):
             reader.read_string()
             _read_id(reader)
-    _added, _duplicates = reader.read_length(), reader.read_length()
+    _added = reader.read_length()
+    _duplicates = reader.read_length()
 
 
 def _read_id(reader: RdbReader) -> int:

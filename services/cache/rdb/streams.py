@@ -64,7 +64,8 @@ def decode_native_stream(data: bytes) -> Stream:
                 raise ValueError("invalid stream entry")
             stream.add(int.from_bytes(entry_id), fields)
         stream.last_id = max(stream.last_id, int.from_bytes(read.last_id))
-        stream.deleted_id, stream.added = int.from_bytes(read.deleted_id), read.added
+        stream.deleted_id = int.from_bytes(read.deleted_id)
+        stream.added = read.added
         if max(stream.last_id, stream.deleted_id) > ID_MAX:
             raise ValueError("invalid stream ID")
         for name, about in read.groups.items():

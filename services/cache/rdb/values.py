@@ -29,14 +29,23 @@ from services.cache.values.set import SetValue
 from services.cache.values.sorted_set import SortedSet
 from services.cache.values.stream import Stream
 
-VERSION_5_0, VERSION_7_0, VERSION_7_2, VERSION_7_4, VERSION_8_8 = 9, 10, 11, 12, 14
+VERSION_5_0 = 9
+VERSION_7_0 = 10
+VERSION_7_2 = 11
+VERSION_7_4 = 12
+VERSION_8_8 = 14
 """RDB versions, named after the Redis release that introduced them. Valkey 8 writes VERSION_7_2."""
 VERSION_VALKEY_9 = 80
 """The RDB version of Valkey 9, whose type codes above 21 differ in meaning from those of Redis."""
 OPCODE_FUNCTION = 245
 
 _FOOTER_BYTES = 2 + CHECKSUM_BYTES
-_STRING, _LIST, _SET, _HASH, _SORTED_SET, _HASH_WITH_DEADLINES = 0, 1, 2, 4, 5, 24
+_STRING = 0
+_LIST = 1
+_SET = 2
+_HASH = 4
+_SORTED_SET = 5
+_HASH_WITH_DEADLINES = 24
 _SHARED_TYPE_MAX = 21
 _VALKEY_HASH_WITH_DEADLINES = 22
 _NATIVE_STREAM = 0xE0
@@ -74,7 +83,8 @@ def encode_function_dump(codes: Iterable[bytes]) -> bytes:
 
 
 def _with_footer(parts: Sequence[bytes | bytearray], version: int) -> bytes:
-    parts, checksum = [*parts, version.to_bytes(2, "little")], b""
+    parts = [*parts, version.to_bytes(2, "little")]
+    checksum = b""
     for part in parts:
         checksum = crc64(part, checksum)
     return b"".join([*parts, checksum])
@@ -86,17 +96,21 @@ def encode_value_parts(value: object) -> Sequence[bytes | bytearray]:
         case bytes() | bytearray():
             return bytes([_STRING]), encode_length(len(value)), value
         case ListValue():
-            kind, rows = _LIST, interleave_columns((list(value), True))
+            kind = _LIST
+            rows = interleave_columns((list(value), True))
         case ExpiringHash():
             return _encode_expiring_hash(value)
         case Hash():
             fields, values = value.members_and_values()
-            kind, rows = _HASH, interleave_columns((fields, True), (values, True))
+            kind = _HASH
+            rows = interleave_columns((fields, True), (values, True))
         case SetValue():
-            kind, rows = _SET, interleave_columns((value.keys(), True))
+            kind = _SET
+            rows = interleave_columns((value.keys(), True))
         case SortedSet():
             members, scores = value.members_and_values()
-            kind, rows = _SORTED_SET, interleave_columns((members, True), (list(map(_DOUBLE.pack, scores)), False))
+            kind = _SORTED_SET
+            rows = interleave_columns((members, True), (list(map(_DOUBLE.pack, scores)), False))
         case Stream():
             return bytes([STREAM_7_0]), b"".join(encode_stream(value))
         case _:
@@ -106,7 +120,8 @@ def encode_value_parts(value: object) -> Sequence[bytes | bytearray]:
 
 def _encode_expiring_hash(value: ExpiringHash) -> Sequence[bytes]:
     """Encodes a hash, prefixing each field with its expiry time minus the earliest one plus 1 (0: none)."""
-    first_ms, (fields, values) = value.first_deadline_ms, value.members_and_values()
+    first_ms = value.first_deadline_ms
+    fields, values = value.members_and_values()
     offsets = {
         field: int(score) - first_ms + 1 for field, score in zip(*value.deadlines.members_and_values(), strict=True)
     }
@@ -141,7 +156,8 @@ def decode_value(data: bytes) -> object:
 
 def decode_function_dump(payload: bytes) -> list[bytes]:
     """Returns the source code of the libraries in a payload that `is_valid_dump` has accepted. Raises MalformedRdb."""
-    reader, codes = RdbReader(payload, len(payload) - _FOOTER_BYTES), list[bytes]()
+    reader = RdbReader(payload, len(payload) - _FOOTER_BYTES)
+    codes = list[bytes]()
     while reader.position < reader.end:
         if reader.read_byte() != OPCODE_FUNCTION:
             raise MalformedRdb("given type is not a function")
@@ -221,13 +237,15 @@ def _read_scored_members(reader: RdbReader) -> list[bytes | float]:
 def _read_members_with_text_scores(reader: RdbReader) -> list[bytes | float]:
     cells = list[bytes | float]()
     for _ in range(reader.read_length()):
-        member, size = reader.read_string(), reader.read_byte()
+        member = reader.read_string()
+        size = reader.read_byte()
         cells += member, {254: math.inf, 255: -math.inf}.get(size) or float(reader.read_bytes(size))
     return cells
 
 
 def _read_fields_with_deadlines(reader: RdbReader) -> list[bytes | int]:
-    cells, first_ms = list[bytes | int](), reader.read_time_ms()
+    cells = list[bytes | int]()
+    first_ms = reader.read_time_ms()
     for _ in range(reader.read_length()):
         offset = reader.read_length()
         cells += reader.read_string(), reader.read_string(), offset and first_ms + offset - 1
@@ -242,7 +260,9 @@ def _read_listpack_with_deadlines(reader: RdbReader) -> list[bytes]:
 def _read_valkey_hash(reader: RdbReader) -> Hash:
     cells = list[bytes | int]()
     for _ in range(reader.read_length()):
-        field, value, deadline_ms = reader.read_string(), reader.read_string(), reader.read_time_ms()
+        field = reader.read_string()
+        value = reader.read_string()
+        deadline_ms = reader.read_time_ms()
         cells += field, value, 0 if deadline_ms == -1 else min(max(deadline_ms, 1), FIELD_DEADLINE_MS_MAX)
     return _build_expiring_hash(cells)
 

@@ -34,8 +34,11 @@ _log = logging.getLogger(__name__)
 
 
 def _store_strings(database: Database, argv: Argv) -> None:
-    slots, deadlines, keys = database.slots, database.deadlines, argv[1::2]
-    expiring, added = deadlines.buckets, 0
+    slots = database.slots
+    deadlines = database.deadlines
+    keys = argv[1::2]
+    expiring = deadlines.buckets
+    added = 0
     if database.keyspace.frozen is not None:
         database.keyspace.frozen.save_before_write(list(keys))
     for key, value in zip(keys, argv[2::2], strict=True):
@@ -124,7 +127,8 @@ class EffectApplier:
         self._node.is_partly_applied = False
 
     def _apply_effects(self, effects: Sequence[Effect]) -> None:
-        node, keyspace = self._node, self._node.keyspace
+        node = self._node
+        keyspace = self._node.keyspace
         # This node may be executing commands, even a long script, on other shards.
         own = node.journal, keyspace.effects, keyspace.served_shards, keyspace.ready
         node.journal = keyspace.effects = keyspace.served_shards = None
@@ -132,7 +136,8 @@ class EffectApplier:
         node.channels.is_applying_replicated_writes = True
         keyspace.now_ms = 0  # A key expires only when its writer removes it.
         try:
-            databases, direct = keyspace.databases, 0
+            databases = keyspace.databases
+            direct = 0
             for number, argv in effects:
                 database = databases[number] if number < len(databases) else keyspace.ensure_database(number)
                 if _apply_directly(database, argv):
@@ -146,7 +151,8 @@ class EffectApplier:
             node.journal, keyspace.effects, keyspace.served_shards, keyspace.ready = own
 
     def _run_handler(self, database: Database, argv: Argv) -> None:
-        session, fast_path = self._session, FAST_PATHS.get(argv[0])
+        session = self._session
+        fast_path = FAST_PATHS.get(argv[0])
         session.database = database
         if fast_path is not None and fast_path(session, (argv,), []):
             return

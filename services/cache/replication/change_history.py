@@ -182,7 +182,8 @@ class ChangeHistory:
         while batches and batches[0][0] <= until:
             batches.popleft()
         if 0 < self._known_until <= until:
-            self._last, self._known_until = _new_change_index(), 0
+            self._last = _new_change_index()
+            self._known_until = 0
 
     def index_batches(self, batches_max: int | None = None) -> None:
         """Records the per-key change times of the oldest `batches_max` pending write batches, or of all if None."""
@@ -204,7 +205,8 @@ class ChangeHistory:
 
     def snapshot_chunks(self) -> Iterator[bytes]:
         """Yields the change history in encoded chunks for `load_chunk`, as of the start of the iteration."""
-        batches, places = list(self._batches), self._last.items()
+        batches = list(self._batches)
+        places = self._last.items()
         for at in range(0, len(places), CHUNK_ENTRIES):
             yield _encode(_HistoryChunk(self._known_until, places[at : at + CHUNK_ENTRIES], [], is_last=False))
         yield _encode(_HistoryChunk(self._known_until, [], batches, is_last=True))

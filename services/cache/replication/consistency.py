@@ -75,7 +75,8 @@ class ConsistencyCheck:
         state = self._state
         while True:
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
-            now_s, lagging = self._clock.monotonic_s(), self._replica.lagging_members
+            now_s = self._clock.monotonic_s()
+            lagging = self._replica.lagging_members
             if self._lagging - lagging:
                 self._due_s = min(self._due_s, now_s + REJOIN_DELAY_S)
             self._lagging = lagging
@@ -86,7 +87,8 @@ class ConsistencyCheck:
                 self._repair_if_own_turn()
 
     def _repair_if_own_turn(self) -> None:
-        state, own = self._state, self._replica.member_id
+        state = self._state
+        own = self._replica.member_id
         if self._is_repairing:
             self.needs_repair = self._is_repairing = False
             return
@@ -140,11 +142,13 @@ class ConsistencyCheck:
     def _compare(self) -> None:
         if self._own is None or self._primary is None or self._own[0] != self._primary.mark:
             return
-        pairs, self._own = zip(self._own[1], self._primary.digests, strict=True), None
+        pairs = zip(self._own[1], self._primary.digests, strict=True)
+        self._own = None
         differing = [number for number, (own, primary) in enumerate(pairs) if primary and own != primary]
         self.compared += 1
         if differing:
             self.differences += 1
             self.needs_repair = True
-            first, last = differing[0] * SLOTS_PER_DIGEST, (differing[-1] + 1) * SLOTS_PER_DIGEST - 1
+            first = differing[0] * SLOTS_PER_DIGEST
+            last = (differing[-1] + 1) * SLOTS_PER_DIGEST - 1
             _log.critical("the keys differ from the primary's and will be rebuilt", extra={"slots": f"{first}-{last}"})

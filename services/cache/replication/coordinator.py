@@ -86,8 +86,11 @@ class Coordinator:
             FEATURES: "hash-field-expiration",
         }
         state.node.has_old_release_members = self._has_old_release_members
-        clock, dispatch, election_s = runtime.clock, self.dispatch, section.election_ms / 1000
-        merges, answers_alone = section.isolated == "merge", section.acknowledge == "one"
+        clock = runtime.clock
+        dispatch = self.dispatch
+        election_s = section.election_ms / 1000
+        merges = section.isolated == "merge"
+        answers_alone = section.acknowledge == "one"
         self.journal = journal = Journal(
             state, replica, clock, take_snapshot, dispatch, election_s=election_s, answers_alone=answers_alone
         )
@@ -229,12 +232,14 @@ class Coordinator:
 
     def knows_addresses(self) -> bool:
         """Returns whether the addresses of this node and the primary are known. Sentinel and Cluster need them."""
-        known, own = self._state.addresses, self._replica.member_id
+        known = self._state.addresses
+        own = self._replica.member_id
         return self._state.primary in known and known.get(own, {}).get("redis") == self._addresses["redis"]
 
     def _unannounced(self) -> AnnounceAddresses | None:
         """Returns the command that publishes this node's addresses and status, unless the replicated state has them."""
-        state, member = self._state, self._replica.member_id
+        state = self._state
+        member = self._replica.member_id
         own = self._addresses, self.delegate.incarnation, self.consistency.needs_repair
         known = state.addresses.get(member), state.incarnations.get(member), member in state.repair_queue
         return None if known == own else AnnounceAddresses(member, *own)

@@ -57,7 +57,8 @@ class DelegatedShardHolder:
 
     def reconcile(self) -> None:
         """Starts or ends this node's delegation as the replicated state requires."""
-        roles, delegations = self._roles, self._state.delegations
+        roles = self._roles
+        delegations = self._state.delegations
         if self.has_delegation:
             is_returned = roles.role is Role.RETURNING and roles.stream not in delegations.by_id
             if delegations.get_active(roles.stream) is None and not is_returned:
@@ -104,8 +105,10 @@ class DelegatedShardHolder:
 
     async def run(self) -> None:
         """Hands shards back to the primary if they are idle or were delegated under an earlier process ID."""
-        member, statistics = self._replica.member_id, self._state.node.keyspace.statistics
-        commands, unused_s = 0, 0.0
+        member = self._replica.member_id
+        statistics = self._state.node.keyspace.statistics
+        commands = 0
+        unused_s = 0.0
         while True:
             interval_s = POLL_INTERVAL_S if self._state.delegations.by_id else UNDELEGATED_POLL_INTERVAL_S
             await asyncio.sleep(aligned_delay_s(interval_s))

@@ -72,7 +72,9 @@ class ShardDelegator:
 
     async def run(self) -> None:
         """Delegates, recalls and revokes shards while this node is the primary."""
-        statistics, counted, counted_s = self._state.node.keyspace.statistics, 0, 0.0
+        statistics = self._state.node.keyspace.statistics
+        counted = 0
+        counted_s = 0.0
         is_busy = False
         while True:
             is_idle = not self._state.delegations.by_id and statistics.cluster_commands == counted and not is_busy
@@ -81,7 +83,8 @@ class ShardDelegator:
             is_busy = False
             if now_s - counted_s >= RATE_WINDOW_S - POLL_INTERVAL_S / 2:
                 rate = (statistics.cluster_commands - counted) / (now_s - counted_s)
-                counted, counted_s = statistics.cluster_commands, now_s
+                counted = statistics.cluster_commands
+                counted_s = now_s
                 is_busy = bool(self._lend_at) and rate >= self._lend_at
             if self._is_primary:
                 await self._reclaim_shards()
@@ -122,7 +125,8 @@ class ShardDelegator:
 
     def _rebalance(self, now_s: float) -> None:
         """Delegates shards so that each eligible node serves as many as the primary."""
-        state, replica = self._state, self._replica
+        state = self._state
+        replica = self._replica
         in_use = self._pinned_shards()
         free = [
             shard

@@ -211,7 +211,9 @@ class CommandForwarder:
 
     async def run(self) -> None:
         """Keeps the replicated record of whether this node has subscribers up to date."""
-        state, channels, member = self._state, self._state.node.channels, self._replica.member_id
+        state = self._state
+        channels = self._state.node.channels
+        member = self._replica.member_id
         while True:
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             is_wanted = bool(channels.plain.subscribers or channels.patterns.subscribers)
@@ -237,6 +239,7 @@ class CommandForwarder:
             except ReplicaError:
                 error_message = NO_MAJORITY_ERROR
             for view in views:
-                view.is_informed, view.refusal = True, error_message
+                view.is_informed = True
+                view.refusal = error_message
             del self._awaiting_slot_map[: len(views)]
             self._state.node.retry_paused_commands()

@@ -165,7 +165,8 @@ class Journal:
         If `releases` is set and all writes are committed, sends the delayed replies. Returns whether it sent them;
         otherwise the caller must disconnect the clients.
         """
-        node, self.is_open = self._state.node, False
+        node = self._state.node
+        self.is_open = False
         if node.busy_script is not None:
             node.busy_script.abort()
         self._leased_until_s = 0.0
@@ -253,13 +254,17 @@ class Journal:
         is_mark: bool = False,
         moved: ShardTransfer | None = None,
     ) -> None:
-        state, roles, data, time = self._state, self._roles, encode_effects(effects), self._state.time.next()
+        state = self._state
+        roles = self._roles
+        data = encode_effects(effects)
+        time = self._state.time.next()
         if state.changes is not None:
             state.changes.add(time, data, merged)
         self._batches += 1
         for start in range(0, len(data), PART_BYTES):
             roles.last_local_sequence = number = roles.last_local_sequence + 1
-            part, is_last = data[start : start + PART_BYTES], start + PART_BYTES >= len(data)
+            part = data[start : start + PART_BYTES]
+            is_last = start + PART_BYTES >= len(data)
             self._uncommitted_bytes += len(part)
             self._parts.append(
                 Effects(roles.stream, number, part, is_last, time, merged if is_last else None, is_mark, moved)
@@ -330,7 +335,9 @@ class Journal:
 
     async def _renew_lease_once(self) -> None:
         """Confirms with a majority that this node still serves its keys, and releases the waiting replies."""
-        readers, count, requested_s = self._readers, len(self._readers), self._clock.monotonic_s()
+        readers = self._readers
+        count = len(self._readers)
+        requested_s = self._clock.monotonic_s()
         try:
             # A delegate must also have applied a revocation that was committed before.
             await self._replica.read_barrier(timeout_s=self._timeout_s, applied=self._roles.role is not Role.PRIMARY)

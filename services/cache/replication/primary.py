@@ -52,12 +52,14 @@ class PrimaryRole:
         """The address of the primary: "" if it is this node, None if there is none."""
         if self.is_local:
             return ""
-        state, leader = self._state, self._replica.leadership.leader
+        state = self._state
+        leader = self._replica.leadership.leader
         return (state.address or None) if state.primary == leader != self._replica.member_id else None
 
     def propose_new_epoch(self) -> None:
         """Proposes this node as the primary of a new epoch if it is the Raft leader. Cancels earlier requests."""
-        leadership, self.requested_epoch = self._replica.leadership, 0
+        leadership = self._replica.leadership
+        self.requested_epoch = 0
         if leadership.is_self:
             epoch = max(leadership.term << EPOCHS_PER_TERM_BITS, self._last_epoch + 1)
             self.requested_epoch = self._last_epoch = epoch

@@ -194,7 +194,8 @@ class ClientRelayProtocol(asyncio.Protocol):
             self._primary.close()
 
     async def _connect(self) -> None:
-        loop, transport = asyncio.get_running_loop(), self._transport
+        loop = asyncio.get_running_loop()
+        transport = self._transport
         while loop.time() < self._waits_until_s:
             address = self._relays.primary()
             if address and await self._connect_to(address):

@@ -226,7 +226,8 @@ class RoleStateMachine:
             and (self.has_uncommitted_writes or has_unproposed)
         ):
             kept = (action for action in actions if action is not Action.OPEN_OFFLINE_LOG and action not in _REBUILD)
-            role, actions = Role.REBUILDING, (*kept, *_REBUILD)
+            role = Role.REBUILDING
+            actions = (*kept, *_REBUILD)
         if role not in WRITERS:
             self.stream = self.last_local_sequence = self.last_committed_sequence = 0
         elif before not in WRITERS:

@@ -27,7 +27,9 @@ class ServedShards:
 
     def refresh(self) -> None:
         """Recomputes the shards that this node serves, after its role, the delegations or `leaving` changed."""
-        node, roles, holders = self._state.node, self._state.roles, self._state.delegations.of_shards
+        node = self._state.node
+        roles = self._state.roles
+        holders = self._state.delegations.of_shards
         is_primary = roles.role is Role.PRIMARY
         own = 0 if is_primary else roles.stream if roles.role in DELEGATES else None
         self.leaving = {shard for shard in self.leaving if holders[shard] == own}

@@ -72,7 +72,9 @@ class CacheStateMachine(CommandStateMachine[CacheState]):
         The old keys are freed first, so that a node never holds two copies of the data. They are not needed after an
         error: at startup there are none, and later a failed restore ends the process.
         """
-        state, node, reading = self.state, self.state.node, join_large_chunks(chunks)
+        state = self.state
+        node = self.state.node
+        reading = join_large_chunks(chunks)
         state.notify(Event.RESTORE_STARTED)
         node.is_partly_applied = True
         for database in node.keyspace.databases:
@@ -89,10 +91,16 @@ class CacheStateMachine(CommandStateMachine[CacheState]):
         node.keyspace.replace_databases(databases)
         node.is_partly_applied = False
         restore_server_state(node, header.server_state)
-        state.epoch, state.primary, state.address = header.epoch, header.primary, header.address
-        state.stream, state.delegations = StreamPosition(header.number, header.parts), header.delegations
-        state.addresses, state.incarnations = header.addresses, header.incarnations
-        state.subscribed_members, state.repair_queue = header.subscribed_members, header.repair_queue
-        state.progress, state.changes = header.progress, None if state.changes is None else changes
+        state.epoch = header.epoch
+        state.primary = header.primary
+        state.address = header.address
+        state.stream = StreamPosition(header.number, header.parts)
+        state.delegations = header.delegations
+        state.addresses = header.addresses
+        state.incarnations = header.incarnations
+        state.subscribed_members = header.subscribed_members
+        state.repair_queue = header.repair_queue
+        state.progress = header.progress
+        state.changes = None if state.changes is None else changes
         state.time.observe(header.progress.heard)
         state.notify(Event.RESTORED)

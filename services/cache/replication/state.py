@@ -30,7 +30,8 @@ class CacheState:
     def __init__(self, node: Node, members: Callable[[], Collection[int]] | None = None) -> None:
         """Creates the state. `members` returns the member IDs; it is given only if partitioned nodes accept writes."""
         self.node = node
-        node.is_replicated, node.keyspace.is_merge_enabled = True, members is not None
+        node.is_replicated = True
+        node.keyspace.is_merge_enabled = members is not None
         self.roles = RoleStateMachine()
         """The state machine for this node's replication role. It is not replicated."""
         self.notify: Callable[[Command[CacheState, object] | Event], None] = lambda _: None
@@ -72,7 +73,9 @@ class CacheState:
         if effects.time:
             self.progress.heard = effects.time
             self.time.observe(effects.time)
-        merged, moved, roles = effects.merged, effects.moved, self.roles
+        merged = effects.merged
+        moved = effects.moved
+        roles = self.roles
         if merged is not None:
             self.progress.merged[merged.member] = merged.until
         if roles.role is Role.PARTITIONED:
@@ -108,7 +111,9 @@ class BeginEpoch(Command[CacheState, None], tag="Reign"):
 
     def apply(self, state: CacheState) -> None:
         if self.epoch > state.epoch:
-            state.epoch, state.primary, state.address = self.epoch, self.primary, self.address
+            state.epoch = self.epoch
+            state.primary = self.primary
+            state.address = self.address
             state.stream = StreamPosition()
             state.delegations.end_delegations_of_primary(self.primary)
             state.notify(self)
@@ -126,7 +131,8 @@ class AnnounceAddresses(Command[CacheState, None], tag="Introduction"):
     """Whether the member waits for its turn to rebuild its keys, or is rebuilding them."""
 
     def apply(self, state: CacheState) -> None:
-        state.addresses[self.member], state.incarnations[self.member] = self.addresses, self.incarnation
+        state.addresses[self.member] = self.addresses
+        state.incarnations[self.member] = self.incarnation
         if self.needs_repair and self.member not in state.repair_queue:
             state.repair_queue.append(self.member)
         elif not self.needs_repair and self.member in state.repair_queue:

@@ -36,7 +36,8 @@ def prepare_request(request: RedisRequest, session: Session, argv: Argv) -> None
     request.possible_faults = kinds
     if command is None or session.node.mode == b"sentinel":
         return
-    request.command, request.writes = command, WriteSummary()
+    request.writes = WriteSummary()
+    request.command = command
     for each, call_argv in calls_of(session, command, argv):
         request.writes.add(each, call_argv, session.keyspace.now_ms)
     request.is_conditional = command.name in _CONDITIONAL_WRITES or (

@@ -112,7 +112,8 @@ class ConnectionFaults:
 
     def _choose(self, request: RedisRequest, argv: Argv) -> Coroutine[Any, Any, Fault | None] | None:
         """Sets `request.fault`, or returns the coroutine that does. A command that the node rejects gets no fault."""
-        session, injector = self._session, self._node.requests.pipeline.fault_injector
+        session = self._session
+        injector = self._node.requests.pipeline.fault_injector
         if injector is None or not are_strings(argv) or not self._node.admits(session, argv):
             return None
         if request.operation.name == "HELLO" and argv[-1] == _INTERNAL_CLIENT_NAME:
@@ -127,7 +128,8 @@ class ConnectionFaults:
 
     def _reject(self, argv: Argv, code: str) -> bytes:
         """Returns an error reply, which aborts an open transaction, as `rejectCommand` in Redis does."""
-        session, command = self._session, lookup_command(argv)
+        session = self._session
+        command = lookup_command(argv)
         assert command is not None
         error = CommandError(error_message(command, code))
         session.command = command.name

@@ -115,7 +115,8 @@ class RequestRecorder:
 
     def flush(self, lost_outcome: Outcome | None) -> None:
         """Finishes the requests whose replies have been sent. If the connection is closed, all get `lost_outcome`."""
-        output, held = self._output, self._held
+        output = self._output
+        held = self._held
         held.extend((output.total_bytes, request) for request in self._answered)
         self._answered.clear()
         while held and (lost_outcome is not None or held[0][0] <= output.total_bytes - output.held_bytes):

@@ -81,9 +81,12 @@ def _server_state_codes(command: Command, script_flags: Flags) -> Iterator[str]:
     """Yields the errors that the server's state causes. A script's flags replace those of its command."""
     flags = command.flags
     if script_flags is None:
-        is_write, may_grow, allows_stale = "write" in flags, "denyoom" in flags, "stale" in flags
+        is_write = "write" in flags
+        may_grow = "denyoom" in flags
+        allows_stale = "stale" in flags
     else:
-        is_write, may_grow = "no-writes" not in script_flags, is_script_denied_on_oom(script_flags)
+        is_write = "no-writes" not in script_flags
+        may_grow = is_script_denied_on_oom(script_flags)
         allows_stale = "allow-stale" in script_flags
     if "loading" not in flags:
         yield "LOADING"

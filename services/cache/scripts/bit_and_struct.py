@@ -85,9 +85,11 @@ def unpack_float(data: bytes) -> float:
 
 def _parse_format(template: Any, name: str) -> Iterator[tuple[bytes, int, int, str]]:
     """Yields the letter, size (-1 if omitted), alignment and byte order of each option in a Lua struct format."""
-    order, alignment = "<", 1
+    order = "<"
+    alignment = 1
     for match in _OPTION.finditer(_to_string(template, 1, name)):
-        letter, digits = match[1], match[2]
+        letter = match[1]
+        digits = match[2]
         count = int(digits) if digits else -1
         if letter in b"<>=":
             order = ">" if letter == b">" else "<"
@@ -148,7 +150,8 @@ def pack(template: Any = None, *values: Any) -> bytes:
 
 def unpack(template: Any = None, source: Any = None, start: Any = 1, *_ignored: Any) -> tuple[Any, ...]:
     """Implements Lua's `struct.unpack`: returns the decoded values, followed by the next position."""
-    template, data = _to_string(template, 1, "unpack"), _to_string(source, 2, "unpack")
+    template = _to_string(template, 1, "unpack")
+    data = _to_string(source, 2, "unpack")
     offset = to_number(start, 3, b"unpack")
     at = int(offset) - 1 if math.isfinite(offset) else -1
     if at < 0:

@@ -69,7 +69,8 @@ def may_run_long(run: Handler) -> Handler:
 
     @wraps(run)
     def wrapper(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
-        queued, node = session.queued, session.node
+        queued = session.queued
+        node = session.node
         memory = session.keyspace.memory
         if memory is not None and session.may_wait and node.is_primary:
             memory.evict_if_full()  # No key is evicted during the script or transaction.
@@ -135,14 +136,17 @@ class BusyScript:
 
     def _resume(self) -> None:
         """Runs the command until it yields or ends."""
-        node, session = self._session.node, self._session
+        node = self._session.node
+        session = self._session
         if node.busy_script is not self:
             return
         if self._cpu_s > PROCESSOR_S_MAX:
             self._script.invocation.abort_reason = (
                 b"ERR Script ended: it has used %d s of processor time" % PROCESSOR_S_MAX
             )
-        node.keyspace.now_ms, node.tracker.current_client, session.may_wait = self._now_ms, session, self._may_wait
+        node.keyspace.now_ms = self._now_ms
+        node.tracker.current_client = session
+        session.may_wait = self._may_wait
         began_s = thread_time()
         try:
             reply = self._worker.resume()

@@ -105,7 +105,8 @@ def _read_scalar(tag: bytes, fields: Iterator[Any], protocol: int) -> Reply:
             digits: bytes = next(fields).translate(_SPACES)
             return EncodedReply(b"(%b\r\n" % digits) if protocol == 3 else digits
         case b"verbatim_string":
-            kind, text = next(fields)[:3].ljust(3), next(fields)
+            kind = next(fields)[:3].ljust(3)
+            text = next(fields)
             return EncodedReply(b"=%d\r\n%b:%b\r\n" % (len(text) + 4, kind, text)) if protocol == 3 else bytes(text)
     return None
 

@@ -126,7 +126,8 @@ class Interpreter:
         """Runs a compiled script or a function's callback for a client that speaks `protocol`. Raises CommandError."""
         self._require_memory(estimate_bytes(keys + arguments))
         limit_s = invocation.session.node.settings.get_int("busy-reply-threshold") / 1000 or None
-        table, self._invocation = self._lua.table_from, invocation
+        table = self._lua.table_from
+        self._invocation = invocation
         try:
             outcome, value, *details = self._run(code, table(keys), table(arguments), self.kind == "FUNCTION", limit_s)
         except LuaError as error:

@@ -40,8 +40,12 @@ class Invocation:
         """The reason for aborting the script, if any. It takes effect at the next command or time check."""
         self.session = session = Session(caller.node, caller.id, caller.address)
         """The script's own session, so that SELECT and redis.setresp affect neither the client nor a later script."""
-        session.database, session.user, session.name = caller.database, caller.user, caller.name
-        session.tracking, session.cluster, session.may_wait = caller.tracking, caller.cluster, False
+        session.database = caller.database
+        session.user = caller.user
+        session.name = caller.name
+        session.tracking = caller.tracking
+        session.cluster = caller.cluster
+        session.may_wait = False
         self._caller = caller
         self._is_read_only = is_read_only or (flags is not None and "no-writes" in flags)
         self._denies_oom = is_out_of_memory and flags is None
@@ -63,7 +67,8 @@ class Invocation:
 
     def call(self, argv: Argv) -> Reply:
         """Runs a command for redis.call or redis.pcall. Raises CommandError."""
-        session, guard = self.session, self.session.node.guard
+        session = self.session
+        guard = self.session.node.guard
         try:
             command = guard.validate(session, argv, "lua")
         except CommandError as error:

@@ -44,7 +44,8 @@ class UndoLog:
         keyspace = self._session.keyspace
         if not self.is_possible:
             return
-        memory, keys = keyspace.memory, [key for _, key in self._before]
+        memory = keyspace.memory
+        keys = [key for _, key in self._before]
         weight = memory.size_of_keys(keys) if memory is not None else 0
         for (number, key), (value, deadline_ms) in self._before.items():
             database = keyspace.databases[number]

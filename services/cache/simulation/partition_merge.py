@@ -41,7 +41,8 @@ class PartitionMergeWorkload(CacheWorkload):
         await self._source.choice(work)(client, who)
 
     async def _write_register(self, client: AnyClient, _: str) -> None:
-        value, began_s = next(self._numbers), self._now_s()
+        value = next(self._numbers)
+        began_s = self._now_s()
         register = int(began_s / PERIOD_S) * REGISTERS + self._source.randrange(REGISTERS)
         self._written[register][value] = began_s, float("inf")
         await self._execute_or_raise(client, "SET", f"register-{register}", value)

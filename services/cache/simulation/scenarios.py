@@ -146,7 +146,8 @@ class CacheCluster(SimCluster):
         contents = [dict(_iter_keyspace(service.state)) for service in self.services.values()]
         for other in contents[1:]:
             for place in contents[0].keys() | other.keys():
-                one, another = contents[0].get(place), other.get(place)
+                one = contents[0].get(place)
+                another = other.get(place)
                 if one != another:
                     return f"{place}: {one} and {another}"
         return ""
@@ -168,7 +169,8 @@ async def run_scenario(
 ) -> None:
     """Runs clients while `plan` injects faults, then checks the data on all nodes."""
     cluster = CacheCluster(world, settings)
-    recorder, source = histories.new_recorder("lists", "list-append"), world.random_stream("workload")
+    recorder = histories.new_recorder("lists", "list-append")
+    source = world.random_stream("workload")
     workload = (
         PartitionMergeWorkload(recorder, source, lambda: world.virtual_s)
         if settings is MERGING

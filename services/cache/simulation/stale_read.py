@@ -41,10 +41,8 @@ async def probe_stale_read(cluster: SimCluster, services: Mapping[str, CacheServ
                 await asyncio.sleep(POLL_INTERVAL_S)
             served = services[delegate].replication.shards.served_shards
             key = next(key for key in (b"probe-%d" % number for number in count()) if served[shard_of(key)])
-            reader, writer = (
-                await connect(cluster.address(delegate, "cluster")),
-                await connect(cluster.address(primary)),
-            )
+            reader = await connect(cluster.address(delegate, "cluster"))
+            writer = await connect(cluster.address(primary))
             if await reader.execute(("SET", key, "old")) != b"OK":
                 return
             for other in sorted(services.keys() - {delegate}):

@@ -37,7 +37,9 @@ class CacheWorkload:
         self._numbers = itertools.count(1)
         self._appended: Counter[str] = Counter()
         self._prefix = prefix
-        self._counter, self._jobs, self._members = f"{prefix}counter", f"{prefix}jobs", f"{prefix}members"
+        self._counter = f"{prefix}counter"
+        self._jobs = f"{prefix}jobs"
+        self._members = f"{prefix}members"
         self._locks = [f"{prefix}lock"]
         """The lock keys used so far; the last is current. A key is abandoned when its holder becomes unknown."""
         self._holders: dict[str, int] = {}
@@ -112,7 +114,8 @@ class CacheWorkload:
                 self._removed[member] = True
 
     async def _lock_and_unlock(self, client: AnyClient, _: str) -> None:
-        lock, token = self._locks[-1], next(self._numbers)
+        lock = self._locks[-1]
+        token = next(self._numbers)
         try:
             if await self._execute_or_raise(client, "SET", lock, token, "NX") is None:
                 return

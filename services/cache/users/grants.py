@@ -84,10 +84,8 @@ class GrantSelector(AclSelector):
         super().__init__()
         self._policy = policy
         self._reads_all, self._writes_all = (policy.allows(action, None, "key") for action in ("read", "write"))
-        self._read_prefixes, self._read_write_prefixes = (
-            self._find_prefixes("read"),
-            self._find_prefixes("read", "write"),
-        )
+        self._read_prefixes = self._find_prefixes("read")
+        self._read_write_prefixes = self._find_prefixes("read", "write")
         held = {
             Access.LOGIN: True,
             Access.ANY_GRANT: any(not grant.deny for grant in policy.grants),
@@ -101,7 +99,8 @@ class GrantSelector(AclSelector):
         by_name = [grant for grant in policy.grants if grant.kind == "command"]
         allowed = Policy(grant for grant in by_name if not grant.deny)
         denied = Policy(Grant(each.service, each.actions, each.start, each.end) for each in by_name if each.deny)
-        commands, denied_access = list(iter_all_commands()), _denied_access(policy)
+        commands = list(iter_all_commands())
+        denied_access = _denied_access(policy)
         for command in commands:
             names = {command.name, command.name.partition("|")[0]} if by_name else set()
             access = required_access(command)

@@ -40,8 +40,11 @@ class AclSelector:
 
     def copy(self) -> "AclSelector":
         other = AclSelector()
-        other.allows_all, other.rules = self.allows_all, [*self.rules]
-        other.keys, other.channels, other._allowed = {**self.keys}, {**self.channels}, {*self._allowed}
+        other.allows_all = self.allows_all
+        other.rules = [*self.rules]
+        other.keys = {**self.keys}
+        other.channels = {**self.channels}
+        other._allowed = {*self._allowed}
         return other
 
     # ---- rules

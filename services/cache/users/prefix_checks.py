@@ -22,7 +22,8 @@ def _single_range(prefixes: tuple[bytes, ...]) -> tuple[bytes, bytes]:
 def compile_key_check(positions: tuple[int, int, int], prefixes: tuple[bytes, ...]) -> Callable[[Argv], bool]:
     """Returns a function that tests whether every key of a call has one of the prefixes. See `Command.keys`."""
     first, last, step = positions
-    keys, (start, end) = slice(first, last + 1 or None, step), _single_range(prefixes)
+    keys = slice(first, last + 1 or None, step)
+    start, end = _single_range(prefixes)
 
     def is_key_in_range(argv: Argv) -> bool:
         return len(argv) > first and start <= argv[first] < end
@@ -50,7 +51,8 @@ def restrict_fast_path(run: FastPathHandler, prefixes: tuple[bytes, ...]) -> Fas
 
     def run_restricted(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
         argv = calls[0]
-        name, are_all_allowed = argv[0], False
+        name = argv[0]
+        are_all_allowed = False
         try:
             for argv in calls:
                 if argv[0] != name or not (start <= argv[1] < end if end else argv[1].startswith(prefixes)):

@@ -35,12 +35,15 @@ class SharedUser(User):
         """Replaces the permissions, unless the grants are unchanged."""
         if self._policy is not None and self._policy.grants == policy.grants:
             return
-        self._policy, selector = policy, GrantSelector(policy)
-        self.selectors, self.is_unrestricted = [selector], selector.is_unrestricted
+        selector = GrantSelector(policy)
+        self._policy = policy
+        self.selectors = [selector]
+        self.is_unrestricted = selector.is_unrestricted
         self.unchecked_commands = frozenset(
             name for name, command in SIMPLE_COMMANDS.items() if selector.allows_every_call(command)
         )
-        self.key_checks, self.fast_paths = {}, {}
+        self.key_checks = {}
+        self.fast_paths = {}
         for name, command in SIMPLE_COMMANDS.items():
             run = FAST_PATHS.get(name)
             if name in self.unchecked_commands:
@@ -139,7 +142,8 @@ class SharedUsers:
 
     def _policy_of(self, principal: Principal) -> Policy | None:
         """Returns the grants of a principal, or None if its connections must close."""
-        access, policy = self._access, principal.policy
+        access = self._access
+        policy = principal.policy
         if policy is None or (principal is access.anonymous and not policy.grants):
             return None
         user = access.find_user(principal.name) if principal.user_id else None
@@ -155,7 +159,8 @@ class SharedUsers:
 
     def _apply_change(self) -> None:
         sessions = [session for node in self._nodes for session in node.sessions.values()]
-        connected, revoked = {session.user for session in sessions}, set[User | None]()
+        connected = {session.user for session in sessions}
+        revoked = set[User | None]()
         for key, user in list(self._users.items()):
             policy = self._policy_of(user.principal) if user in connected else None
             is_open_cache = user.principal is self._access.anonymous and not self._access.is_required
@@ -176,7 +181,8 @@ class SharedUsers:
 
 def _has_lost_access(session: Session, user: User) -> bool:
     """Returns whether a session has a subscription, monitor or blocked command that its user may no longer start."""
-    node, channels = session.node, session.node.channels
+    node = session.node
+    channels = session.node.channels
     active: list[Argv] = [
         (command, name)
         for command, kind in (

@@ -46,11 +46,9 @@ class User:
         """The fast paths of a restricted shared user. They stop at the first call that needs a full check."""
 
     def copy_from(self, other: "User") -> None:
-        self.is_enabled, self.needs_password, self.passwords = (
-            other.is_enabled,
-            other.needs_password,
-            {**other.passwords},
-        )
+        self.is_enabled = other.is_enabled
+        self.needs_password = other.needs_password
+        self.passwords = {**other.passwords}
         self.is_sanitized, self.selectors = other.is_sanitized, [selector.copy() for selector in other.selectors]
         self.is_unrestricted = any(selector.is_unrestricted for selector in self.selectors)
 
@@ -116,7 +114,8 @@ class User:
 
     def denial_message(self, command: Command, kind: int, what: bytes = b"") -> str:
         """Returns the message for an ACL denial. `what` names the key or channel if it may be disclosed."""
-        name, resource = _decode_name(self.name), "key" if kind == KEY else "channel"
+        name = _decode_name(self.name)
+        resource = "key" if kind == KEY else "channel"
         if kind == COMMAND:
             return f"User {name} has no permissions to run the '{command.name}' command"
         if not what:
@@ -253,7 +252,8 @@ class Users:
                 refusal.user,
             ) and refusal.last_ms - known.last_ms <= DENIAL_GROUPING_MS:
                 known.count += 1
-                known.last_ms, known.client = refusal.last_ms, refusal.client
+                known.last_ms = refusal.last_ms
+                known.client = refusal.client
                 del self.acl_log[position]
                 self.acl_log.appendleft(known)
                 return

@@ -30,16 +30,19 @@ class _Blocks(list[bytes]):
 
     def replace(self, span: slice, elements: Sequence[bytes]) -> None:
         parts = [elements[at : at + BLOCK_ELEMENTS_MAX] for at in range(0, len(elements), BLOCK_ELEMENTS_MAX)][::-1]
-        blocks, counts = list[bytes](), list[int]()
+        blocks = list[bytes]()
+        counts = list[int]()
         while parts:
             part = parts.pop()
-            block, half = _pack_elements(part), len(part) // 2
+            block = _pack_elements(part)
+            half = len(part) // 2
             if half and len(block) > BLOCK_BYTES_MAX:
                 parts += part[half:], part[:half]
             else:
                 blocks.append(block)
                 counts.append(len(part))
-        self[span], self.counts[span] = blocks, counts
+        self[span] = blocks
+        self.counts[span] = counts
 
 
 class ListValue(CollectionValue, gc=False, eq=False):
@@ -114,7 +117,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
             content.counts[place] += added
 
     def append(self, elements: Sequence[bytes]) -> None:
-        (block, _), packed = self._head_or_tail_block(-1), _pack_elements(elements)
+        block, _ = self._head_or_tail_block(-1)
+        packed = _pack_elements(elements)
         if len(block) + len(packed) <= BLOCK_BYTES_MAX:
             self._replace_head_or_tail_block(-1, block + packed, len(elements))
         else:
@@ -123,7 +127,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
     def prepend(self, elements: Sequence[bytes]) -> None:
         """Prepends elements one at a time, so the last one becomes the head."""
         elements = elements[::-1]
-        (block, _), packed = self._head_or_tail_block(0), _pack_elements(elements)
+        block, _ = self._head_or_tail_block(0)
+        packed = _pack_elements(elements)
         if len(block) + len(packed) <= BLOCK_BYTES_MAX:
             self._replace_head_or_tail_block(0, packed + block, len(elements))
         else:
@@ -163,11 +168,13 @@ class ListValue(CollectionValue, gc=False, eq=False):
                 before += counts[first]
                 first += 1
         else:
-            first, before = len(counts), self._count
+            first = len(counts)
+            before = self._count
             while before > begin:
                 first -= 1
                 before -= counts[first]
-        stop, reached = first, before
+        stop = first
+        reached = before
         while reached < end:
             reached += counts[stop]
             stop += 1
@@ -176,7 +183,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
     def _replace(self, begin: int, end: int, elements: Sequence[bytes]) -> list[bytes]:
         """Replaces the elements in [`begin`, `end`) and returns the old ones."""
         blocks, span, offset = self._locate_range(begin, end)
-        changed, part = _unpack_elements(b"".join(blocks[span])), slice(offset, offset + end - begin)
+        changed = _unpack_elements(b"".join(blocks[span]))
+        part = slice(offset, offset + end - begin)
         taken, changed[part] = changed[part], elements
         blocks.replace(span, changed)
         self._content = blocks if len(blocks) > 1 else b"".join(blocks)
@@ -207,7 +215,9 @@ class ListValue(CollectionValue, gc=False, eq=False):
 
     def indexes_of(self, element: bytes, length_max: int = 0, *, from_end: bool = False) -> Iterator[int]:
         """Yields the indexes of an element. A nonzero `length_max` limits the elements scanned, in whole blocks."""
-        blocks, packed, passed = self._blocks, _pack_elements([element]), 0
+        blocks = self._blocks
+        packed = _pack_elements([element])
+        passed = 0
         step = -1 if from_end else 1
         for block, count in zip(blocks[::step], blocks.counts[::step], strict=True):
             if length_max and passed >= length_max:
@@ -222,7 +232,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
         """Removes matching elements: the first `count`, the last `-count` if negative, or all for 0."""
         gone = set(islice(self.indexes_of(element, from_end=count < 0), abs(count) or None))
         if gone:
-            begin, end = min(gone), max(gone) + 1
+            begin = min(gone)
+            end = max(gone) + 1
             kept = [each for index, each in enumerate(self.get_range(begin, end), begin) if index not in gone]
             self._replace(begin, end, kept)
         return len(gone)

@@ -63,7 +63,8 @@ class SortedSet(CollectionValue, gc=False, eq=False):
     @classmethod
     def from_pairs(cls, members: Iterable[tuple[bytes, float]]) -> Self:
         """Creates a sorted set from distinct members and their scores."""
-        made, entries = cls(), sorted(encode_score(score) + member for member, score in members)
+        made = cls()
+        entries = sorted(encode_score(score) + member for member, score in members)
         if len(entries) <= ENTRIES_PACKED_MAX:
             made._entries = b"".join([b"\xff", *(cls._pack_entry(entry) + b"\xff" for entry in entries)])
         if len(entries) > ENTRIES_PACKED_MAX or len(made._entries) > PACKED_BYTES_MAX:

@@ -171,7 +171,8 @@ class StreamIdMap(Generic[ValueT]):
         for number in range(stop - 1, first - 1, -1) if from_end else range(first, stop):
             ids, values = self._read_block(number)
             part = slice(bisect_left(ids, low), bisect_right(ids, high))
-            ids, values = ids[part], values[part]
+            ids = ids[part]
+            values = values[part]
             if from_end:
                 ids.reverse()
                 values.reverse()
@@ -205,13 +206,16 @@ class StreamIdMap(Generic[ValueT]):
         """Returns a copy that shares no mutable block."""
         copied = StreamIdMap[ValueT](packs=self._packs)
         copied._blocks = [block if type(block) is bytes else (block[0][:], block[1][:]) for block in self._blocks]
-        copied._firsts, copied._counts, copied._count = self._firsts[:], self._counts[:], self._count
+        copied._firsts = self._firsts[:]
+        copied._counts = self._counts[:]
+        copied._count = self._count
         return copied
 
 
 def _pack_block(ids: list[int], values: list[Any]) -> "bytes | tuple[list[int], list[Any]]":
     """Serializes a block of stream entries, compressed if small. Returns a very large block unchanged."""
-    times, numbers = [entry_id >> SEQUENCE_BITS for entry_id in ids], [entry_id & SEQUENCE_MAX for entry_id in ids]
+    times = [entry_id >> SEQUENCE_BITS for entry_id in ids]
+    numbers = [entry_id & SEQUENCE_MAX for entry_id in ids]
     data = _encode((times, numbers, values))
     if len(data) > PACKED_BYTES_MAX:
         return ids, values

@@ -141,7 +141,8 @@ class AdminApi(DocumentsServicer):
         return [(group, progress, await shards.statistics_of(group)) for group, progress in found.items()]
 
     async def SplitShard(self, request: pb.SplitShardRequest, context: Any) -> pb.SplitShardResponse:
-        store, shards = self._store, self._store.shards
+        store = self._store
+        shards = self._store.shards
         if request.group in shards.low_key_by_group and shards.serving(request.group) is None:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "this member has no replica of the shard; ask its leader")
         try:
@@ -180,7 +181,8 @@ class AdminApi(DocumentsServicer):
                 key = b""
             if not 0 < len(key) <= ROUTING_BYTES:
                 raise ValueError(f"the key must be 1 to {ROUTING_BYTES} bytes in hexadecimal")
-        key, descriptor = routing_key(key), shard.state.descriptor
+        key = routing_key(key)
+        descriptor = shard.state.descriptor
         if key <= routing_key(descriptor.low) or (descriptor.high is not None and key >= descriptor.high):
             raise ValueError(f"the key must be between the bounds of shard {request.group}")
         return key

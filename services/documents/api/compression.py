@@ -31,7 +31,8 @@ async def decompressed(http: Request, budget: BodyBudget) -> AsyncIterator[Reque
     if coding in ("", "identity") or _PLAIN_BODY.match(http.body):
         yield http
         return
-    pieces, size = [], 0
+    pieces = []
+    size = 0
     try:
         for piece in decompress_in_steps(http.body, coding):
             if size + len(piece) > REQUEST_BYTES_MAX:

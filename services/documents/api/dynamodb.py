@@ -337,7 +337,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
         return parsed
 
     async def _parse(self, request: DynamoDbRequest, lookup: _TableLookup) -> Operation | RequestError:
-        target, body = self.route(request), request.http.body
+        target = self.route(request)
+        body = request.http.body
         if _parses_inline(target, body):
             parsed = lookup.parse(target, body)
         else:

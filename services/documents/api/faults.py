@@ -35,9 +35,13 @@ from services.documents.requests.tables import ListTables
 Run = Callable[[Operation, ItemExecutor], Awaitable[Response]]
 """Executes an authorized operation without a fault."""
 
-_THROUGHPUT, _THROTTLING = "ProvisionedThroughputExceededException", "ThrottlingException"
-_REQUEST_LIMIT, _INTERNAL, _UNAVAILABLE = "RequestLimitExceeded", "InternalServerError", "ServiceUnavailable"
-_CONFLICT, _CANCELED = "TransactionConflictException", "TransactionCanceledException"
+_THROUGHPUT = "ProvisionedThroughputExceededException"
+_THROTTLING = "ThrottlingException"
+_REQUEST_LIMIT = "RequestLimitExceeded"
+_INTERNAL = "InternalServerError"
+_UNAVAILABLE = "ServiceUnavailable"
+_CONFLICT = "TransactionConflictException"
+_CANCELED = "TransactionCanceledException"
 _MESSAGES = {
     _THROUGHPUT: "The level of configured provisioned throughput for the table was exceeded. Consider increasing your "
     "provisioning level with the UpdateTable API.",

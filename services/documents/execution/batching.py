@@ -86,7 +86,8 @@ class _Round:
 
     def _start(self) -> None:
         self._started.set()
-        self._started, self._expected = asyncio.Event(), self.queued + self.in_flight
+        self._started = asyncio.Event()
+        self._expected = self.queued + self.in_flight
 
 
 class WriteBatcher:
@@ -119,14 +120,19 @@ class WriteBatcher:
         return outcome
 
     async def _run(self, waiting: _Queue) -> None:
-        writer, queue, clock = self._store.new_id(), waiting.writes, self._store.clock
-        expected, commit_s, shared = 0, 0.0, self._round
+        writer = self._store.new_id()
+        queue = waiting.writes
+        clock = self._store.clock
+        expected = 0
+        commit_s = 0.0
+        shared = self._round
         for sequence in count(1):
             is_sparse = self._store.shards.is_sparse
             await waiting.wait_for_writes(0 if is_sparse else expected, min(commit_s, COMMIT_DELAY_S_MAX))
             if is_sparse:
                 await shared.join(min(commit_s, ROUND_DELAY_S_MAX))
-            batch, began_s = pop_batch(queue, items_max=BATCH_WRITES_MAX, size=_write_size), clock.monotonic_s()
+            batch = pop_batch(queue, items_max=BATCH_WRITES_MAX, size=_write_size)
+            began_s = clock.monotonic_s()
             shared.queued -= len(batch)
             shared.in_flight += len(batch)
             try:
@@ -140,7 +146,8 @@ class WriteBatcher:
             finally:
                 shared.in_flight -= len(batch)
             # A log entry costs as much as dozens of writes, and the clients of this batch are about to send their next.
-            expected, commit_s = min(len(batch) + len(queue), BATCH_WRITES_MAX), clock.monotonic_s() - began_s
+            expected = min(len(batch) + len(queue), BATCH_WRITES_MAX)
+            commit_s = clock.monotonic_s() - began_s
             deferred = []
             for number, each in enumerate(batch):
                 outcome = outcomes.get(number, SUCCESS)

@@ -84,7 +84,8 @@ class ItemExecutor:
     async def _observe(self, key: bytes, found: StoredItem | None, *, consistent: bool) -> Observation:
         if found is None:
             raise StaleCatalog
-        seen, lock = Observation(self.visible_item(key, found.stored), found.version), found.lock
+        seen = Observation(self.visible_item(key, found.stored), found.version)
+        lock = found.lock
         if lock is not None and await self.coordinator.has_committed(lock.transaction, fresh=consistent):
             return Observation(lock.new, lock.transaction.id)
         return seen
@@ -99,7 +100,8 @@ class ItemExecutor:
 
     async def read_many(self, gets: Sequence[GetItem]) -> list[bytes | None]:
         """Returns the projected items of as many leading keys as fit in a response. The others are not loaded."""
-        size, items = 0, []
+        size = 0
+        items = []
         async with aclosing(self._read_in_turn(gets)) as reads:
             async for get, found in reads:
                 stored = (await self._observe(get.key, found, consistent=get.consistent)).stored
@@ -141,10 +143,12 @@ class ItemExecutor:
         return await self._read_page(read, consistent=read.consistent)
 
     async def _read_page(self, read: RangeRead, *, consistent: bool) -> Response:
-        page, yielder = Page(read), CooperativeYielder()
+        page = Page(read)
+        yielder = CooperativeYielder()
         current: list[ShardDescriptor] = []  # The key ranges that have passed a read barrier. A split preserves that.
         for first, end in read.ranges:
-            start, prefix = first, first[: ID_BYTES if read.is_scan else ROUTING_BYTES]
+            start = first
+            prefix = first[: ID_BYTES if read.is_scan else ROUTING_BYTES]
             while start < end and not page.is_full and not self.store.shards.is_sparse:
                 fresh = consistent and not any(each.contains(routing_key(start)) for each in current)
                 state = await self.store.state_for(start, fresh=fresh)
@@ -188,13 +192,15 @@ class ItemExecutor:
         consistent: bool,
     ) -> None:
         """Adds a range to the page from shards on any members. Each request can reach another replica."""
-        (start, end), table = bounds, read.table if read.fetches_items else None
+        start, end = bounds
+        table = read.table if read.fetches_items else None
         while start < end and not page.is_full:
             query = ReadRows(keyspace(read.index), start, end, read.reverse, read.limit or ROWS_MAX, prefix, table)
             rows = await self._read_rows(query, consistent=consistent)
             if await self._finish_committed(rows.locks, prefix, consistent=consistent):
                 rows = await self._read_rows(query, consistent=consistent)
-            low, high = rows.start, rows.end
+            low = rows.start
+            high = rows.end
             while (last := _fill_page(page, self.records_of(rows), read, (low, high), yielder)) is not None:
                 await asyncio.sleep(0)
                 low, high = (low, last) if read.reverse else (last + b"\0", high)
@@ -276,7 +282,8 @@ async def _wait_for_all(futures: list[asyncio.Future[Outcome]]) -> list[Outcome]
 
 async def _select_all(gets: Sequence[GetItem], items: Sequence[bytes | None]) -> list[bytes | None]:
     """Applies the projection of each read to its item."""
-    yielder, selected = CooperativeYielder(), []
+    yielder = CooperativeYielder()
+    selected = []
     for get, stored in zip(gets, items, strict=False):
         selected.append(get.select(stored))
         if stored is not None and get.projection:

@@ -101,7 +101,8 @@ class LeaderTasks:
             await store.catalog_group.propose(DeleteStreams(before_ms))
 
     async def _delete_decisions(self, shard: Shard[ItemShard]) -> None:
-        start, before_ms = records.DECISION, self._cutoff_ms(DECISION_RETENTION_S)
+        start = records.DECISION
+        before_ms = self._cutoff_ms(DECISION_RETENTION_S)
         while page := await _read_page(shard, start, records.DECISION):
             start = page[-1][0] + b"\0"
             decided = {key: decode_record(value, Decision).transaction for key, value in page}
@@ -115,9 +116,11 @@ class LeaderTasks:
         return {holder for each in await self._store.all_shards(fresh=True) for holder in each.locks.values()}
 
     async def _trim_streams(self, shard: Shard[ItemShard]) -> None:
-        start, before_ms = records.CHANGE, self._cutoff_ms(self._settings.stream_retention_s)
+        start = records.CHANGE
+        before_ms = self._cutoff_ms(self._settings.stream_retention_s)
         while page := await _read_page(shard, start, records.CHANGE):
-            prefix, last = page[0][0][: 1 + ID_BYTES], b""
+            prefix = page[0][0][: 1 + ID_BYTES]
+            last = b""
             for key, value in page:
                 if not key.startswith(prefix) or decode_record(value, Change).time_ms >= before_ms:
                     break
@@ -143,7 +146,8 @@ async def _read_page(shard: Shard[ItemShard], start: bytes, prefix: bytes) -> Pa
 
 def _expiry(table: Table, key: bytes, stored: bytes, now_s: float) -> Write | None:
     """Returns the deletion of an expired item. Its condition fails if a client has changed the expiry time since."""
-    item, attribute = decode_item(stored), table.ttl_attribute or ""
+    item = decode_item(stored)
+    attribute = table.ttl_attribute or ""
     value = item.get(attribute, {})
     if not now_s or "N" not in value or not now_s - TTL_AGE_S_MAX < float(value["N"]) <= now_s:
         return None

@@ -42,13 +42,15 @@ def _stream_bytes(shard: Shard[ItemShard]) -> tuple[int, int]:
 
 def _is_mostly_garbage(shard: Shard[ItemShard]) -> bool:
     """Returns whether dropped tables and trimmed streams take most of a shard's space."""
-    (entries, dropped), (changes, trimmed) = _entry_bytes(shard), _stream_bytes(shard)
+    entries, dropped = _entry_bytes(shard)
+    changes, trimmed = _stream_bytes(shard)
     return dropped + trimmed > max(GARBAGE_BYTES_MIN, entries + changes)
 
 
 def _keeps_other_half(shard: Shard[ItemShard]) -> bool:
     """Returns whether the records that splits have assigned to other shards take a third of a shard's space."""
-    state, other = shard.state, 0
+    state = shard.state
+    other = 0
     for prefix in (records.ITEM, *records.LOCAL_INDEXES):
         low, high = state.record_range(prefix)
         for bounds in (prefix, low), (high, prefix_end(prefix)):
@@ -82,7 +84,8 @@ class ShardSpace:
             if self._store.shards.is_sparse:  # The next check uses the result.
                 self._scope.spawn(self._measure_remote_shards(), name="live share")
             else:
-                shards, read = self._store.shards.shards, self._read_sizes()
+                shards = self._store.shards.shards
+                read = self._read_sizes()
                 counted = sum(sum(read.answer(each.state)) for each in shards)
                 self._set_live_share(counted, sum(_entry_bytes(each)[0] for each in shards))
         return int(_entry_bytes(shard)[0] * self._live_share) + _stream_bytes(shard)[0]
@@ -97,7 +100,10 @@ class ShardSpace:
         self._live_share = min(1, max(0, counted_bytes) / max(1, stored_bytes))
 
     async def _measure_remote_shards(self) -> None:
-        store, read, counted, stored = self._store, self._read_sizes(), 0, 0
+        store = self._store
+        read = self._read_sizes()
+        counted = 0
+        stored = 0
         with suppress(ReplicaError):
             for group, low in store.shards.low_key_by_group.items():
                 counted += sum(await store.query(low, read, fresh=False))

@@ -63,7 +63,8 @@ class _StaleRecords:
         return self._reader.overrides[key]
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        overrides, keys = self._reader.overrides, self._reader.keys
+        overrides = self._reader.overrides
+        keys = self._reader.keys
         overridden = [(key, b"") for key in keys[bisect_left(keys, low) : bisect_left(keys, high)]]
         current = self._state.scan(low, high, reverse=reverse)
         merged = merge(reversed(overridden) if reverse else overridden, current, key=itemgetter(0), reverse=reverse)
@@ -103,7 +104,8 @@ class WriteHistory:
         return StaleReader(items, overrides)
 
     async def _range_overrides(self, read: RangeRead) -> Overrides:
-        index, space = read.index, keyspace(read.index)
+        index = read.index
+        space = keyspace(read.index)
         is_one_partition = not read.is_scan and len(read.ranges) == 1 and (index is None or index.is_local)
         prefix = read.ranges[0][0][:ROUTING_BYTES] if is_one_partition else read.table.id
         overrides: Overrides = {}

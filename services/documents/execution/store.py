@@ -25,7 +25,8 @@ FIRST_POLL_S = 0.001
 
 ElementT = TypeVar("ElementT")
 ResultT = TypeVar("ResultT")
-_LOCAL_SHARD, _READ_PROGRESS = LocalShard(), ReadProgress()
+_LOCAL_SHARD = LocalShard()
+_READ_PROGRESS = ReadProgress()
 
 
 class StaleCatalog(Exception):
@@ -153,10 +154,12 @@ class Store:
     async def wait_for_delivery(self, shards: Iterable[ShardProgress], poll_s_max: float) -> None:
         """Waits until the shards have delivered the index changes that they had made. It has no time limit."""
         for shard in shards:
-            current, poll_s = shard, FIRST_POLL_S
+            current = shard
+            poll_s = FIRST_POLL_S
             while not current.has_delivered(shard.index):
                 await asyncio.sleep(poll_s)
-                current, poll_s = await self.progress_of(shard.descriptor.low, fresh=False), min(2 * poll_s, poll_s_max)
+                current = await self.progress_of(shard.descriptor.low, fresh=False)
+                poll_s = min(2 * poll_s, poll_s_max)
 
     async def resolve_outcome(self, attempt: Callable[[], Awaitable[ResultT]]) -> ResultT:
         """Repeats an idempotent proposal until its outcome is known, for at most RESOLVE_S_MAX.

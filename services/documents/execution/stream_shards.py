@@ -53,7 +53,8 @@ async def last_splits(store: Store, prefix: bytes) -> dict[int, int]:
 
 def _lineage(descriptors: Sequence[ShardDescriptor], prefix: bytes) -> list[StreamShard]:
     """Returns all past and present stream shards whose key ranges overlap the prefix, parents first."""
-    by_group, found = {each.group: each for each in descriptors}, []
+    by_group = {each.group: each for each in descriptors}
+    found = []
     roots = [each for each in descriptors if not each.parent]
     highs = [*(root.low for root in roots[1:]), None]
     pending = [(root.group, 0, high, "") for root, high in zip(roots, highs, strict=True)]

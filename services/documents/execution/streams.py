@@ -117,7 +117,8 @@ class ReadBounds(Query[ItemShard, StreamBounds], tag="ReadStreamBounds"):
     def answer(self, state: ItemShard) -> StreamBounds:
         prefix = records.CHANGE + records.stream_id(self.stream.table)
         last = next(state.scan(prefix, prefix_end(prefix), reverse=True), (prefix, b""))[0]
-        first, has_ended = _first_retained(state, self.stream), _has_ended(state, self.stream)
+        first = _first_retained(state, self.stream)
+        has_ended = _has_ended(state, self.stream)
         return StreamBounds(state.index, first, int.from_bytes(last[len(prefix) :]), has_ended)
 
 
@@ -140,7 +141,8 @@ class StreamExecutor:
         if shard is None:
             raise not_found("Shard does not exist")
         position = await self._start_position(stream, shard, request)
-        name, now_ms = request.table_name, self._store.now_ms()
+        name = request.table_name
+        now_ms = self._store.now_ms()
         return {"ShardIterator": Iterator(name, request.label, *shard[:2], position, now_ms).encode()}
 
     def _find(self, table_name: str, label: str) -> Stream:
@@ -201,7 +203,8 @@ class StreamExecutor:
 
     async def _start_position(self, stream: Stream, shard: StreamShard, request: StreamRequest) -> int:
         bounds = await self._bounds(stream, shard)
-        first, end = first_position(shard.start_index), first_position(shard.end_index or bounds.log_index + 1)
+        first = first_position(shard.start_index)
+        end = first_position(shard.end_index or bounds.log_index + 1)
         if request.iterator_type == "LATEST":
             return end
         if request.sequence is None:
@@ -212,7 +215,8 @@ class StreamExecutor:
         return position + (request.iterator_type == "AFTER_SEQUENCE_NUMBER")
 
     async def _get_records(self, iterator: Iterator, limit: int) -> Response:
-        stream, now_ms = self._find(iterator.table_name, iterator.label), self._store.now_ms()
+        stream = self._find(iterator.table_name, iterator.label)
+        now_ms = self._store.now_ms()
         if now_ms - iterator.issued_ms > ITERATOR_LIFETIME_MS:
             raise RequestError("ExpiredIteratorException", "The shard iterator has expired")
         read = ReadChanges(stream, iterator.start_index, iterator.position, limit)
@@ -224,7 +228,8 @@ class StreamExecutor:
         table = stream.table
         for position, value in rows:
             change = decode_record(value, Change)
-            images, number = (change.old, change.new), _sequence_number(stream, iterator.group, position)
+            images = (change.old, change.new)
+            number = _sequence_number(stream, iterator.group, position)
             record = describe_change(table, table.stream_view or "", images, number, change.time_ms)
             record["eventID"] += f"{iterator.group:x}"
             found.append(record | _TTL_IDENTITY if change.is_expiry else record)

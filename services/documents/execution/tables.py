@@ -76,7 +76,8 @@ class TableExecutor:
 
         They omit a shard that does not respond in time, because a description must not depend on all shards.
         """
-        shards, parts = self._store.shards, (None, *table.indexes)
+        shards = self._store.shards
+        parts = (None, *table.indexes)
         read = ReadCounters([counter_prefix(table, index) + unit for index in parts for unit in (b"c", b"b")])
 
         async def read_shard(group: int, low: bytes) -> list[int]:
@@ -102,7 +103,8 @@ class TableExecutor:
         self._store.require_space()
         now_ms = self._store.now_ms()
         table = new_table(operation, self._store.new_id(), now_ms, _stream_label(now_ms))
-        full, basic = replace(table, region=region), without_settings(table)
+        full = replace(table, region=region)
+        basic = without_settings(table)
         is_full = (full != basic or operation.policy) and await self._store.is_supported(STORED_SETTINGS)
         table, policy = (full, operation.policy) if is_full else (basic, "")
         # The catalog replaces the end of the ID with a serial number.
@@ -146,7 +148,8 @@ class TableExecutor:
 
     async def change_policy(self, operation: ChangePolicy) -> Response:
         await self._require_stored_settings()
-        table, policy = operation.table, operation.policy
+        table = operation.table
+        policy = operation.policy
         old = await self._propose(SetPolicy(table.name, table.id, policy, operation.expected_revision))
         return {"RevisionId": policy_revision(policy or old)} if policy or old else {}
 

@@ -105,7 +105,8 @@ class Coordinator:
         store = self._store
         deadline_s = store.clock.monotonic_s() + BACKUP_WAIT_S_MAX
         while True:
-            found, now_ms = await store.query(home, ReadHome(home), fresh=False), store.now_ms()
+            found = await store.query(home, ReadHome(home), fresh=False)
+            now_ms = store.now_ms()
             if found.paused_until_ms <= now_ms:
                 return Transaction(store.new_id(), home, max(now_ms, found.horizon_ms))
             if store.clock.monotonic_s() >= deadline_s:
@@ -113,7 +114,8 @@ class Coordinator:
             await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def _prepare(self, transaction: Transaction, operation: WriteItems, writes: list[Write]) -> list[Outcome]:
-        store, actions = self._store, operation.writes
+        store = self._store
+        actions = operation.writes
 
         def make_command(part: list[NumberedWrite]) -> Prepare:
             tables = [actions[each.number].table for each in part]
@@ -206,9 +208,11 @@ def _revise_removals(operation: WriteItems, writes: list[Write], outcomes: list[
         if (error := outcome.error) is None or error.code != CONDITION_FAILED or not skips_missing_item(each.write):
             continue
         if writes[number].kind == "check":
-            writes[number], has_changed = if_present(each.write, each.table), True
+            writes[number] = if_present(each.write, each.table)
+            has_changed = True
         elif found_no_item(error):
-            writes[number], has_changed = check_missing(each.write, each.table), True
+            writes[number] = check_missing(each.write, each.table)
+            has_changed = True
     return has_changed
 
 

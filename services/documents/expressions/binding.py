@@ -42,12 +42,14 @@ def check_paths(paths: Iterable[Path]) -> None:
     complete: dict[Path, Path] = {}
     parents: dict[Path, Path] = {}
     for path in paths:
-        other, problem = complete.get(path) or parents.get(path), "overlap"
+        other = complete.get(path) or parents.get(path)
+        problem = "overlap"
         for length in range(1, len(path)):
             sibling = parents.setdefault(path[:length], path)
             other = other or complete.get(path[:length])
             if other is None and type(sibling[length]) is not type(path[length]):
-                other, problem = sibling, "conflict"
+                other = sibling
+                problem = "conflict"
         if other is not None:
             raise ExpressionError(
                 f"Two document paths {problem} with each other; must remove or rewrite one of these paths; "

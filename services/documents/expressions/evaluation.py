@@ -283,7 +283,8 @@ def _parent(root: Value, path: Path, copied: set[Path]) -> Any:
     """Returns the container of the path's last element, and copies each container on the path at its first use."""
     container = root["M"]
     for length in range(1, len(path)):
-        part, kind = path[length - 1], "M" if isinstance(path[length], str) else "L"
+        part = path[length - 1]
+        kind = "M" if isinstance(path[length], str) else "L"
         if path[:length] not in copied:
             copied.add(path[:length])
             container[part] = {kind: container[part][kind].copy()}

@@ -202,7 +202,8 @@ class _Parser:
         return True
 
     def expression(self, *, is_update: bool) -> Program:
-        self.steps, self.results = [], []
+        self.steps = []
+        self.results = []
         while True:
             self.operand(is_update)
             self.close_parentheses()

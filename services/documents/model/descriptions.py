@@ -32,7 +32,8 @@ def _throughput(units: tuple[int, int] | None) -> Description:
 
 def _describe_capacity(owner: Table | Index, *, is_on_demand: bool) -> Description:
     """Returns the members that describe the throughput of a table or global index."""
-    settings, (read, write) = owner.settings, owner.throughput or ON_DEMAND_WARM_UNITS
+    settings = owner.settings
+    read, write = owner.throughput or ON_DEMAND_WARM_UNITS
     description: Description = {
         "ProvisionedThroughput": _throughput(owner.throughput),
         "WarmThroughput": {
@@ -76,7 +77,9 @@ def _describe_index(table: Table, index: Index, count: int, size: int) -> Descri
 def describe_table(table: Table, sizes: Mapping[str | None, tuple[int, int]]) -> Description:
     """Returns a `TableDescription`. `sizes` has the item count and bytes by index name (None for the table)."""
     count, size = sizes.get(None, (0, 0))
-    arn, digits, settings = table_arn(table), table.id.hex() * 2, table.settings
+    arn = table_arn(table)
+    digits = table.id.hex() * 2
+    settings = table.settings
     description: Description = {
         "TableName": table.name,
         "TableArn": arn,

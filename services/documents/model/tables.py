@@ -227,7 +227,8 @@ def index_entry(table: Table, index: Index, image: Image | None) -> tuple[bytes,
 
 def index_changes(table: Table, index: Index, old: Image | None, new: Image | None) -> list[tuple[bytes, bytes | None]]:
     """Returns the index entries to write when an item changes. None as the value deletes the entry."""
-    before, after = index_entry(table, index, old), index_entry(table, index, new)
+    before = index_entry(table, index, old)
+    after = index_entry(table, index, new)
     changes: list[tuple[bytes, bytes | None]] = []
     if before is not None and (after is None or after[0] != before[0]):
         changes.append((before[0], None))

@@ -90,12 +90,14 @@ class Normalizer:
 
     def item(self, raw: dict[str, Any]) -> Item:
         """Returns the canonical form of a decoded JSON item or key. The caller checks the exact size."""
-        self._remaining_bytes, self._digits_max = ITEM_BYTES_MAX, self._digits + STORED_BYTES_MAX
+        self._remaining_bytes = ITEM_BYTES_MAX
+        self._digits_max = self._digits + STORED_BYTES_MAX
         return self._attributes(raw, 1)
 
     def value(self, raw: Any) -> Value:
         """Returns the canonical form of a decoded JSON attribute value."""
-        self._remaining_bytes, self._digits_max = ITEM_BYTES_MAX, self._digits + STORED_BYTES_MAX
+        self._remaining_bytes = ITEM_BYTES_MAX
+        self._digits_max = self._digits + STORED_BYTES_MAX
         return self._value(raw, 1)
 
     def _count(self, minimum_bytes: int) -> None:

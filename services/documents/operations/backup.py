@@ -51,7 +51,8 @@ class DocumentsBackup(ServiceBackup):
 
     async def back_up(self, source: PeerClient, backup: BackupWriter, scratch: Disk) -> dict[int, GroupRecord]:
         for _ in range(ATTEMPTS_MAX):
-            groups, backup_id = await source.list_groups(), source.random.bytes(16)
+            groups = await source.list_groups()
+            backup_id = source.random.bytes(16)
             await pause(source, backup_id, PAUSE_MS, is_new=True)
             renewal = asyncio.create_task(_renew(source, backup_id))
             try:

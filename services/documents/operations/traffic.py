@@ -10,7 +10,8 @@ from services.documents.simulation.client import RequestFailed, TableClient
 from services.documents.simulation.workload import AccountsWorkload, create_table
 
 CLIENTS = ("client-1", "client-2", "client-3")
-PAUSE_S_MAX, REQUEST_TIMEOUT_S = 0.1, 5.0
+PAUSE_S_MAX = 0.1
+REQUEST_TIMEOUT_S = 5.0
 
 
 class DocumentsTraffic(Traffic):

@@ -40,7 +40,8 @@ class ItemsView(View):
         table, _, index = asked.folder.partition("/")
         limit = FILTERED_PAGE_ITEMS if asked.prefix else PAGE
         query = {"table": table, "index": index, "condition": asked.prefix, "limit": limit, "page_token": asked.start}
-        rows, details = [Row("..", [""], folder="")], None
+        rows = [Row("..", [""], folder="")]
+        details = None
         try:
             page = await _find_items(api, query)
         except HttpError as error:

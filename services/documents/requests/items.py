@@ -81,8 +81,10 @@ def plan_get(
 
 def get_item(fields: Fields, tables: Tables) -> GetItem:
     """Validates GetItem."""
-    name, raw = fields.table_name(), fields.get("Key", dict, required=True)
-    capacity, consistent = fields.capacity(), bool(fields.get("ConsistentRead", bool))
+    name = fields.table_name()
+    raw = fields.get("Key", dict, required=True)
+    capacity = fields.capacity()
+    consistent = bool(fields.get("ConsistentRead", bool))
     projection = _projection(fields)
     key = fields.normalizer.item(raw)
     return plan_get(find_table(tables, name), key, projection, consistent, capacity, fields.table_arn())
@@ -118,7 +120,8 @@ def plan_write(table: Table, item: Item, write: Write) -> Write:
 
 def plan_put(table: Table, item: Item, arn: str = "") -> WriteItem:
     """Checks a canonical item against the table, and returns its unconditional put."""
-    key, stored = checked_key(table, item), encode_item(item)
+    key = checked_key(table, item)
+    stored = encode_item(item)
     if key is None or is_oversized(stored):
         return WriteItem(table, plan_write(table, item, Write("put", b"")), arn=arn)
     check_index_keys(table, item)
@@ -148,7 +151,9 @@ def _parse_write(kind: str, fields: Fields) -> tuple[Item, Write]:
 
 def write_item(kind: str, fields: Fields, tables: Tables) -> WriteItem:
     """Validates PutItem, UpdateItem or DeleteItem."""
-    name, capacity, metrics = fields.table_name(), fields.capacity(), fields.collection_metrics()
+    name = fields.table_name()
+    capacity = fields.capacity()
+    metrics = fields.collection_metrics()
     item, write = _parse_write(kind, fields)
     table = find_table(tables, name)
     return WriteItem(table, plan_write(table, item, write), capacity, metrics, fields.table_arn())
@@ -180,7 +185,8 @@ def batch_get_item(fields: Fields, tables: Tables) -> BatchGet:
         raise invalid("Too many items requested for the BatchGetItem call")
     gets: list[GetItem] = []
     for name, request, keys in requests:
-        projection, consistent = _projection(request), bool(request.get("ConsistentRead", bool))
+        projection = _projection(request)
+        consistent = bool(request.get("ConsistentRead", bool))
         table = find_table(tables, table_name_of(name))
         for raw in keys:
             key = fields.normalizer.item(Fields(raw, "Keys").raw)
@@ -216,7 +222,8 @@ def _write_request(fields: Fields, table_name: str, number: int, entry: Any) -> 
 
 def batch_write_item(fields: Fields, tables: Tables) -> WriteItems:
     """Validates BatchWriteItem."""
-    capacity, metrics = fields.capacity(), fields.collection_metrics()
+    capacity = fields.capacity()
+    metrics = fields.collection_metrics()
     requests = _request_items(fields, "BatchWriteItem")
     for name, entries in requests:
         if type(entries) is not list:
@@ -233,10 +240,12 @@ def batch_write_item(fields: Fields, tables: Tables) -> WriteItems:
         raise invalid("Too many items requested for the BatchWriteItem call")
     writes = []
     for name, entries in requests:
-        table_name, arn = table_name_of(name), arn_or_empty(name)
+        table_name = table_name_of(name)
+        arn = arn_or_empty(name)
         for number, entry in enumerate(entries, 1):
             kind, raw = _write_request(fields, name, number, entry)
-            item, table = fields.normalizer.item(raw), find_table(tables, table_name)
+            item = fields.normalizer.item(raw)
+            table = find_table(tables, table_name)
             if kind == "put":
                 writes.append(plan_put(table, item, arn))
             else:
@@ -252,7 +261,8 @@ def transact_get_items(fields: Fields, tables: Tables) -> TransactGet:
     parsed = []
     for request in [entry.child("Get", required=True) for entry in entries]:
         if request is not None:
-            name, raw = request.table_name(), request.get("Key", dict, required=True)
+            name = request.table_name()
+            raw = request.get("Key", dict, required=True)
             parsed.append((name, request.table_arn(), _projection(request), fields.normalizer.item(raw)))
     fields.check()
     gets = []
@@ -280,7 +290,8 @@ def _write_size(write: Write) -> int:
 
 def plan_transaction(fields: Fields, writes: list[WriteItem]) -> WriteItems:
     """Checks the limits of a write transaction and returns it."""
-    capacity, metrics = fields.capacity(), fields.collection_metrics()
+    capacity = fields.capacity()
+    metrics = fields.collection_metrics()
     token = fields.get("ClientRequestToken", str, 1, 36)
     fields.check()
     check_unique(each.write.key for each in writes)
@@ -298,7 +309,8 @@ def transact_write_items(fields: Fields, tables: Tables) -> WriteItems:
     """Validates TransactWriteItems. An invalid key cancels the transaction."""
     entries = fields.children("TransactItems", 1, TRANSACTION_ACTIONS_MAX, required=True)
     fields.check()
-    parsed, values_bytes = [], 0
+    parsed = []
+    values_bytes = 0
     for entry in entries:
         choice, request = _one_of(
             entry, _ACTION_KINDS, "TransactItems can only contain one of Check, Put, Update or Delete"

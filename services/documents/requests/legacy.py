@@ -35,7 +35,8 @@ def bindings_for(fields: Fields, legacy: tuple[str, ...], expressions: tuple[str
             "Can not use both expression and non-expression parameters in the same request: "
             f"Non-expression parameters: {{{', '.join(old)}}} Expression parameters: {{{', '.join(new)}}}"
         )
-    names, values = fields.get("ExpressionAttributeNames", dict), fields.get("ExpressionAttributeValues", dict)
+    names = fields.get("ExpressionAttributeNames", dict)
+    values = fields.get("ExpressionAttributeValues", dict)
     if names is not None and not new:
         raise invalid("ExpressionAttributeNames can only be specified when using expressions")
     if values is not None and not new:
@@ -71,11 +72,9 @@ def _comparison(name: str, operator: str, values: list[Value]) -> Program:
 
 def _condition(name: str, entry: Fields, is_expected: bool) -> Program:
     operator = entry.choice("ComparisonOperator", tuple(_OPERATORS), required=not is_expected)
-    listed, value, exists = (
-        entry.get("AttributeValueList", list, high=ENTRIES_MAX),
-        entry.get("Value", dict),
-        entry.get("Exists", bool),
-    )
+    listed = entry.get("AttributeValueList", list, high=ENTRIES_MAX)
+    value = entry.get("Value", dict)
+    exists = entry.get("Exists", bool)
     entry.check()
     if value is not None and listed is not None:
         raise invalid_parameter(f"Value and AttributeValueList cannot be used together for Attribute: {name}")
@@ -118,7 +117,8 @@ def legacy_update(fields: Fields) -> tuple[Action, ...]:
     """Translates AttributeUpdates."""
     actions = []
     for name, entry in _entries(fields, "AttributeUpdates"):
-        op, raw = entry.choice("Action", ("ADD", "PUT", "DELETE"), "PUT"), entry.get("Value", dict)
+        op = entry.choice("Action", ("ADD", "PUT", "DELETE"), "PUT")
+        raw = entry.get("Value", dict)
         entry.check()
         if raw is None:
             if op != "DELETE":

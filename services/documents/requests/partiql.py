@@ -238,7 +238,8 @@ class _Reader:
 
     def returning(self, kind: str) -> str:
         """Reads the rest of a RETURNING clause."""
-        scope, image = self.one_of("ALL", "MODIFIED"), self.one_of("OLD", "NEW")
+        scope = self.one_of("ALL", "MODIFIED")
+        image = self.one_of("OLD", "NEW")
         self.expect("*")
         if kind == "delete" and (scope, image) != ("ALL", "OLD"):
             raise invalid(

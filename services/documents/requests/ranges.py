@@ -44,7 +44,8 @@ def key_conditions(program: Program) -> KeyConditions:
         if op in MIRRORED_OPERATORS and operands[0].value:
             op = MIRRORED_OPERATORS[op]
             operands.reverse()
-        path, values = operands[0].path, [step.value for step in operands[1:] if step.value]
+        path = operands[0].path
+        values = [step.value for step in operands[1:] if step.value]
         if not path or len(values) != len(operands) - 1:
             raise invalid("Invalid condition in KeyConditionExpression: A key attribute must be compared with values")
         if len(path) > 1:
@@ -96,7 +97,8 @@ def query_range(table: Table, index: Index | None, conditions: KeyConditions) ->
             stem = prefix + encode_prefix(values[0])
             return stem, prefix_end(stem)
         else:
-            first, beyond = prefix + encode_component(values[0]), prefix_end(prefix + encode_component(values[-1]))
+            first = prefix + encode_component(values[0])
+            beyond = prefix_end(prefix + encode_component(values[-1]))
             start = {">": beyond, ">=": first, "BETWEEN": first}.get(op, prefix)
             return start, {"<": first, "<=": beyond, "BETWEEN": beyond}.get(op, prefix_end(prefix))
     return prefix, prefix_end(prefix)
@@ -174,7 +176,8 @@ def with_index_projection(read: RangeRead, select: str) -> RangeRead:
 
 
 def _segment(fields: Fields) -> tuple[int, int]:
-    segment, total = fields.get("Segment", int, 0, SEGMENTS_MAX - 1), fields.get("TotalSegments", int, 1, SEGMENTS_MAX)
+    segment = fields.get("Segment", int, 0, SEGMENTS_MAX - 1)
+    total = fields.get("TotalSegments", int, 1, SEGMENTS_MAX)
     fields.check()
     if total is None:
         if segment is None:
@@ -198,9 +201,12 @@ def _segment(fields: Fields) -> tuple[int, int]:
 
 def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
     """Validates Query or Scan."""
-    name, index_name = fields.table_name(), fields.name("IndexName")
-    select, capacity = fields.choice("Select", _SELECT), fields.capacity()
-    consistent, start_key = bool(fields.get("ConsistentRead", bool)), fields.get("ExclusiveStartKey", dict)
+    name = fields.table_name()
+    index_name = fields.name("IndexName")
+    select = fields.choice("Select", _SELECT)
+    capacity = fields.capacity()
+    consistent = bool(fields.get("ConsistentRead", bool))
+    start_key = fields.get("ExclusiveStartKey", dict)
     limit = fields.get("Limit", int, 1 if is_scan else None)
     if not is_scan and limit is not None and limit < 1:
         fields.report("Value at 'Limit'", "Member must have value greater than or equal to 1")

@@ -53,8 +53,10 @@ def _is_key_value(schema: Table | Index, name: str, value: Value) -> bool:
 
 def _comparison(schema: Table | Index, op: str, operands: list[Step]) -> list[_Alternative]:
     if op in MIRRORED_OPERATORS and operands[0].value:
-        op, operands = MIRRORED_OPERATORS[op], operands[::-1]
-    path, values = operands[0].path, [step.value for step in operands[1:] if step.value]
+        op = MIRRORED_OPERATORS[op]
+        operands = operands[::-1]
+    path = operands[0].path
+    values = [step.value for step in operands[1:] if step.value]
     if len(values) != len(operands) - 1 or all(path != (key.name,) for key in schema.partition + schema.sort):
         return _ANY_KEY
     name = str(path[0])
@@ -84,13 +86,15 @@ def _alternatives(schema: Table | Index, where: Program) -> list[_Alternative]:
         operands = stack[len(stack) - step.arity :]
         del stack[len(stack) - step.arity :]
         if step.op == "AND":
-            left, right = operands[0][1], operands[1][1]
+            left = operands[0][1]
+            right = operands[1][1]
             if left is _ANY_KEY or right is _ANY_KEY:
                 found = right if left is _ANY_KEY else left
             elif (count := len(left) * len(right)) > min(RANGES_MAX, remaining):
                 found = left if _fixes_partition(schema, left) else right
             else:
-                found, remaining = _both(left, right), remaining - count
+                found = _both(left, right)
+                remaining = remaining - count
         elif step.op == "OR":
             found = operands[0][1] + operands[1][1]
         else:
@@ -137,7 +141,8 @@ def _effective_order(schema: Table | Index, alternatives: list[_Alternative], or
             raise invalid(f"Variable reference {name} in ORDER BY clause must be part of the primary key")
     terms = {name: is_descending for name, is_descending in order.items() if varies(name)}
     partition, sort = ([key.name for key in keys if varies(key.name)] for keys in (schema.partition, schema.sort))
-    leading, remaining = list(terms)[: len(partition)], list(terms)[len(partition) :]
+    leading = list(terms)[: len(partition)]
+    remaining = list(terms)[len(partition) :]
     if any(name not in partition for name in leading):
         raise invalid(
             "Must have hash key first in ORDER BY clause when more than one hash key condition specified in WHERE "

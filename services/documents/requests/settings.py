@@ -14,7 +14,8 @@ DEFAULT_KMS_KEY = "alias/aws/dynamodb"
 
 def index_settings(fields: Fields) -> StoredSettings:
     """Returns the members OnDemandThroughput and WarmThroughput of a table or global index."""
-    limits, warm = fields.child("OnDemandThroughput") or Fields({}), fields.child("WarmThroughput") or Fields({})
+    limits = fields.child("OnDemandThroughput") or Fields({})
+    warm = fields.child("WarmThroughput") or Fields({})
     given = StoredSettings(
         read_units_max=limits.get("MaxReadRequestUnits", int, -1),
         write_units_max=limits.get("MaxWriteRequestUnits", int, -1),

@@ -84,7 +84,8 @@ def _equalities(where: Program, keys: tuple[KeyAttribute, ...]) -> tuple[Item, l
     others = []
     for part in conjuncts(where):
         name, constant = (part[1], part[0]) if part[0].value else (part[0], part[1])
-        key, value = wanted.get(name.path), constant.value
+        key = wanted.get(name.path)
+        value = constant.value
         if len(part) == 3 and part[2].op == "=" and key and value and key.type in value and key.name not in found:
             found[key.name] = value
         else:
@@ -123,8 +124,10 @@ def _plan(fields: Fields, tables: Tables, *, in_transaction: bool = False) -> Ge
 
 def execute_statement(fields: Fields, tables: Tables) -> Statement:
     """Validates ExecuteStatement. A SELECT is a scan unless its condition lists the partition keys."""
-    capacity, consistent = fields.capacity(), bool(fields.get("ConsistentRead", bool))
-    limit, token = fields.get("Limit", int, 1), fields.get("NextToken", str, 1, 32768)
+    capacity = fields.capacity()
+    consistent = bool(fields.get("ConsistentRead", bool))
+    limit = fields.get("Limit", int, 1)
+    token = fields.get("NextToken", str, 1, 32768)
     statement = _parse(fields)
     table = find_table(tables, statement.table)
     if statement.kind != "select":
@@ -170,7 +173,8 @@ def _next_page(read: RangeRead, token: str, fields: Fields, *, is_ordered: bool)
 
 def batch_execute_statement(fields: Fields, tables: Tables) -> StatementBatch:
     """Validates BatchExecuteStatement."""
-    capacity, entries = fields.capacity(), fields.children("Statements", 1, BATCH_WRITES_MAX, required=True)
+    capacity = fields.capacity()
+    entries = fields.children("Statements", 1, BATCH_WRITES_MAX, required=True)
     fields.check()
     operations: list[GetItem | WriteItem | RequestError] = []
     for entry in entries:
@@ -183,10 +187,8 @@ def batch_execute_statement(fields: Fields, tables: Tables) -> StatementBatch:
 
 def execute_transaction(fields: Fields, tables: Tables) -> TransactGet | WriteItems:
     """Validates ExecuteTransaction."""
-    capacity, entries = (
-        fields.capacity(),
-        fields.children("TransactStatements", 1, TRANSACTION_ACTIONS_MAX, required=True),
-    )
+    capacity = fields.capacity()
+    entries = fields.children("TransactStatements", 1, TRANSACTION_ACTIONS_MAX, required=True)
     fields.check()
     operations = [_plan(entry, tables, in_transaction=True) for entry in entries]
     gets = tuple(replace(each, consistent=True) for each in operations if isinstance(each, GetItem))

@@ -48,10 +48,8 @@ def stream_request(action: str, fields: Fields, _: Tables) -> StreamRequest:
         shard_filter.choice("Type", ("CHILD_SHARDS",), required=True)
         request = replace(request, children_of=shard_filter.get("ShardId", str, 28, 65, required=True))
     if action == "GetShardIterator":
-        shard, kind = (
-            fields.get("ShardId", str, 28, 65, required=True),
-            fields.choice("ShardIteratorType", _ITERATOR_TYPES, required=True),
-        )
+        shard = fields.get("ShardId", str, 28, 65, required=True)
+        kind = fields.choice("ShardIteratorType", _ITERATOR_TYPES, required=True)
         sequence = fields.get("SequenceNumber", str, 21, 40) or ""
         fields.check()
         if kind.endswith("SEQUENCE_NUMBER") != bool(sequence) or sequence.strip("0123456789"):

@@ -91,7 +91,8 @@ def _definitions(fields: Fields, *, required: bool) -> _Schema:
 
 def _keys(schema: _Schema, types: dict[str, str], count_max: int) -> tuple[_Keys, _Keys]:
     """Returns the partition key and the sort key."""
-    names, kinds = [name for name, _ in schema], [kind for _, kind in schema]
+    names = [name for name, _ in schema]
+    kinds = [kind for _, kind in schema]
     if kinds[0] != "HASH":
         raise invalid("Invalid KeySchema: The first KeySchemaElement is not a HASH key type")
     if count_max == 1 and kinds[1:] == ["HASH"]:
@@ -141,7 +142,8 @@ def _stream(fields: Fields) -> tuple[bool | None, str | None]:
     stream = fields.child("StreamSpecification")
     if stream is None:
         return None, None
-    enabled, view = stream.get("StreamEnabled", bool, required=True), stream.choice("StreamViewType", _VIEWS)
+    enabled = stream.get("StreamEnabled", bool, required=True)
+    view = stream.choice("StreamViewType", _VIEWS)
     fields.check()
     if enabled and not view:
         raise invalid_parameter("StreamViewType must be specified when StreamEnabled is true")
@@ -170,15 +172,19 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
     name = fields.table_name(3)
     _reject_unsupported(fields, "VectorIndexes", *_GLOBAL_TABLE_PARAMETERS)
     policy = resource_policy(fields, "ResourcePolicy")
-    definitions, schema = _definitions(fields, required=True), _schema(fields, 2)
-    billing, throughput = fields.choice("BillingMode", _BILLING_MODES), _throughput(fields)
+    definitions = _definitions(fields, required=True)
+    schema = _schema(fields, 2)
+    billing = fields.choice("BillingMode", _BILLING_MODES)
+    throughput = _throughput(fields)
     parsed = [
         _parse_index(each, is_local=kind == "Local")
         for kind in ("Local", "Global")
         for each in fields.children(f"{kind}SecondaryIndexes", 1, ELEMENTS_MAX)
     ]
-    tags, table_class = _tags(fields, required=False), fields.choice("TableClass", _TABLE_CLASSES)
-    view, settings = _stream(fields)[1], table_settings(fields)
+    tags = _tags(fields, required=False)
+    table_class = fields.choice("TableClass", _TABLE_CLASSES)
+    view = _stream(fields)[1]
+    settings = table_settings(fields)
     fields.check()
     if billing == "PAY_PER_REQUEST" and throughput is not None:
         raise invalid_parameter(ON_DEMAND_WITH_THROUGHPUT)
@@ -238,10 +244,15 @@ def _existing(tables: Tables, name: str, *, is_backup_request: bool = False) -> 
 
 def update_table(fields: Fields, tables: Tables) -> ChangeTable:
     """Validates UpdateTable. `change_table` checks the change against the current definition."""
-    name, definitions = fields.table_name(3), _definitions(fields, required=False)
+    name = fields.table_name(3)
+    definitions = _definitions(fields, required=False)
     _reject_unsupported(fields, "VectorIndexUpdates", *_GLOBAL_TABLE_PARAMETERS)
-    billing, throughput = fields.choice("BillingMode", _BILLING_MODES), _throughput(fields)
-    created, deleted, updated, settings_by_index = [], [], {}, {}
+    billing = fields.choice("BillingMode", _BILLING_MODES)
+    throughput = _throughput(fields)
+    created = []
+    deleted = []
+    updated = {}
+    settings_by_index = {}
     for update in fields.children("GlobalSecondaryIndexUpdates", None, ELEMENTS_MAX):
         if creation := update.child("Create"):
             created.append(_parse_index(creation, is_local=False))
@@ -255,8 +266,10 @@ def update_table(fields: Fields, tables: Tables) -> ChangeTable:
                 updated[index_name] = units
             if (settings := index_settings(request)) != NO_SETTINGS:
                 settings_by_index[index_name] = settings
-    table_class, protected = fields.choice("TableClass", _TABLE_CLASSES), fields.get("DeletionProtectionEnabled", bool)
-    (enabled, view), settings = _stream(fields), table_settings(fields)
+    table_class = fields.choice("TableClass", _TABLE_CLASSES)
+    protected = fields.get("DeletionProtectionEnabled", bool)
+    enabled, view = _stream(fields)
+    settings = table_settings(fields)
     fields.check()
     if billing == "PAY_PER_REQUEST" and throughput is not None:
         raise invalid_parameter(ON_DEMAND_WITH_THROUGHPUT)
@@ -292,7 +305,8 @@ def update_table(fields: Fields, tables: Tables) -> ChangeTable:
 
 def update_continuous_backups(fields: Fields, tables: Tables) -> ChangeTable:
     """Validates UpdateContinuousBackups."""
-    name, settings = fields.table_name(3), recovery_settings(fields)
+    name = fields.table_name(3)
+    settings = recovery_settings(fields)
     fields.check()
     return ChangeTable(
         "UpdateContinuousBackups", _existing(tables, name, is_backup_request=True).name, settings=settings
@@ -301,7 +315,8 @@ def update_continuous_backups(fields: Fields, tables: Tables) -> ChangeTable:
 
 def update_time_to_live(fields: Fields, tables: Tables) -> ChangeTable:
     """Validates UpdateTimeToLive."""
-    name, ttl = fields.table_name(3), fields.child("TimeToLiveSpecification", required=True) or Fields({})
+    name = fields.table_name(3)
+    ttl = fields.child("TimeToLiveSpecification", required=True) or Fields({})
     setting = (ttl.get("AttributeName", str, 1, 255, required=True), ttl.get("Enabled", bool, required=True))
     fields.check()
     return ChangeTable("UpdateTimeToLive", _existing(tables, name).name, ttl=setting)
@@ -333,10 +348,8 @@ def _name_in_arn(arn: str) -> str:
 
 def policy_request(action: str, fields: Fields, tables: Tables) -> ChangePolicy | TableRequest:
     """Validates PutResourcePolicy, GetResourcePolicy or DeleteResourcePolicy."""
-    arn, revision = (
-        fields.get("ResourceArn", str, 1, 1283, required=True),
-        fields.get("ExpectedRevisionId", str, 1, 255),
-    )
+    arn = fields.get("ResourceArn", str, 1, 1283, required=True)
+    revision = fields.get("ExpectedRevisionId", str, 1, 255)
     policy = resource_policy(fields, "Policy", required=True) if action == "PutResourcePolicy" else ""
     fields.check()
     if "/" in (name := _name_in_arn(arn)):

@@ -31,7 +31,8 @@ async def audit_table(client: TableClient, transfers: Collection[int]) -> None:
 
 async def _compare_index(client: TableClient) -> str:
     """Returns how the index or the item counts differ from the table, or an empty string."""
-    items, entries = await _scan(client, {"ConsistentRead": True}), await _scan(client, {"IndexName": INDEX})
+    items = await _scan(client, {"ConsistentRead": True})
+    entries = await _scan(client, {"IndexName": INDEX})
     if entries != items:
         return f"the index does not converge: it has {_balances(entries)}, and the table has {_balances(items)}"
     table = await _describe(client)
@@ -61,12 +62,15 @@ def check_stream(items: list[Document], changes: list[Document]) -> None:
     replayed: dict[str, Document] = {}
     numbers: dict[str, int] = {}
     for change in changes:
-        account, number = change["Keys"]["account"]["S"], int(change["SequenceNumber"])
-        old, new = change.get("OldImage"), change["NewImage"]
+        account = change["Keys"]["account"]["S"]
+        number = int(change["SequenceNumber"])
+        old = change.get("OldImage")
+        new = change["NewImage"]
         if old != replayed.get(account) or amounts_of(new)[:-1] != amounts_of(old) or number <= numbers.get(account, 0):
             previous = amounts_of(replayed.get(account))
             raise GuaranteeViolation(f"a stream record does not follow {previous} of {account}: {change}")
-        replayed[account], numbers[account] = new, number
+        replayed[account] = new
+        numbers[account] = number
     if (final := sorted(replayed.values(), key=_account)) != items:
         raise GuaranteeViolation(f"the stream ends with {_balances(final)}, but the table has {_balances(items)}")
 
@@ -81,7 +85,8 @@ def _balances(items: list[Document]) -> list[str]:
 
 async def _scan(client: TableClient, options: Document) -> list[Document]:
     """Returns the entries of the table or its index, sorted by account."""
-    request, items = {"TableName": client.table, **options}, []
+    request = {"TableName": client.table, **options}
+    items = []
     while True:
         page = await client.call_until_success("Scan", request)
         items += page["Items"]
@@ -93,7 +98,8 @@ async def _scan(client: TableClient, options: Document) -> list[Document]:
 async def _read_stream(client: TableClient, arn: str) -> list[Document]:
     """Returns all changes in a stream. It reads parent shards first, and starts again if a shard splits meanwhile."""
     while True:
-        shards, changes = await _list_shards(client, arn), []
+        shards = await _list_shards(client, arn)
+        changes = []
         for shard in shards:
             position = {"StreamArn": arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"}
             iterator = (await client.call_until_success("GetShardIterator", position))["ShardIterator"]

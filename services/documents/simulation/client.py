@@ -65,7 +65,9 @@ class TableClient:
 
         Raises RequestFailed, or GuaranteeViolation for an error that a valid request must not get.
         """
-        addresses, body, content = self.addresses(), json.encode(request), b""
+        addresses = self.addresses()
+        body = json.encode(request)
+        content = b""
         address = addresses[self.random.integer(0, len(addresses))]
         headers = [*self._headers(address, action, body).items()]
         try:
@@ -97,7 +99,8 @@ class TableClient:
         headers = {"x-amz-target": f"DynamoDB{'Streams' if action in STREAM_ACTIONS else ''}_20120810.{action}"}
         if self._credentials is not None:
             headers["x-amz-content-sha256"] = sha256(body).hexdigest()
-            signed, now_s = {"host": host, **headers}, self._clock.wall_s()
+            signed = {"host": host, **headers}
+            now_s = self._clock.wall_s()
             headers |= signing_headers(
                 self._credentials, AWS_REGION, "POST", "/", {}, signed, now_s, service="dynamodb"
             )

@@ -17,11 +17,14 @@ from services.documents.state.maintenance import ApplyIndexChanges
 from services.documents.state.shard import ItemShard
 from services.documents.state.writes import Decide, Prepare, WriteBatch
 
-SLOW_QUERY_SHARE, QUERY_DELAY_S_MAX = 0.1, 0.3
+SLOW_QUERY_SHARE = 0.1
+QUERY_DELAY_S_MAX = 0.3
 FAULTY_PROPOSAL_SHARE = 0.04
 """The share of proposals for each of three faults: a delay, a lost result, and a timeout before the proposal."""
 PROPOSAL_DELAY_S_MAX = 3.0
-SPLITS_MAX, SPLIT_INTERVAL_S, SPLIT_WAIT_S = 4, 1.2, 0.4
+SPLITS_MAX = 4
+SPLIT_INTERVAL_S = 1.2
+SPLIT_WAIT_S = 0.4
 SPLIT_TRIGGERS = (WriteBatch, Prepare, Decide, ApplyIndexChanges)
 
 
@@ -38,7 +41,9 @@ class ShardFaults:
 
     def install(self, shards: RangeShards[ItemShard]) -> None:
         """Wraps the request methods of one node's shards."""
-        propose, query, random = shards.propose, shards.query, self._world.random
+        propose = shards.propose
+        query = shards.query
+        random = self._world.random
 
         async def propose_late(keys: bytes | Collection[bytes], command: Command[ItemShard, Any]) -> None:
             await asyncio.sleep(random.uniform(0, PROPOSAL_DELAY_S_MAX))

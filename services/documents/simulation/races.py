@@ -19,7 +19,10 @@ from services.documents.state.queries import ReadItem
 from services.documents.state.shard import ItemShard
 from services.documents.state.writes import Decide, Finish, WriteBatch
 
-POLL_INTERVAL_S, SETTLE_S, ELECTION_S, RECOVERY_S = 0.05, 0.3, 2.0, 4.5
+POLL_INTERVAL_S = 0.05
+SETTLE_S = 0.3
+ELECTION_S = 2.0
+RECOVERY_S = 4.5
 
 Effect = Literal["delay", "apply late", "lose result", "drop all"]
 """The effect of a gate. The first three apply to one request, and last until the gate opens."""
@@ -174,8 +177,10 @@ async def _transfer_during_a_transactional_read(script: Script) -> None:
 
 
 async def _read_from_a_partitioned_node(script: Script) -> None:
-    client, net = script.client, script.cluster.world.net
-    addresses, (isolated, *others) = client.addresses(), script.cluster.nodes
+    client = script.client
+    net = script.cluster.world.net
+    addresses = client.addresses()
+    isolated, *others = script.cluster.nodes
     net.partition([isolated], others)
     await asyncio.sleep(ELECTION_S)
     client.addresses = lambda: addresses[1:]

@@ -15,7 +15,8 @@ from services.documents.model.operations import GetItem
 from services.documents.state import maintenance, records, writes
 from services.documents.state.shard import ItemShard
 
-_query, _on_split = Store.query, ItemShard.on_split
+_query = Store.query
+_on_split = ItemShard.on_split
 
 
 async def _stale_query(store: Store, key: bytes, query: Query[ItemShard, object], *, fresh: bool) -> object:

@@ -29,8 +29,13 @@ from services.documents.simulation.safeguards import SAFEGUARDS
 from services.documents.simulation.workload import AccountsWorkload, create_table
 
 CLIENTS = tuple(f"client-{number}" for number in range(1, 5))
-PAUSE_S_MAX, REQUEST_TIMEOUT_S, AUDIT_TIMEOUT_S = 0.25, 0.7, 10.0
-STEADY_S, FAULTS_S, HOLD_S_MAX, RECOVERY_S_MAX = 1.5, 5.0, 2.5, 300.0
+PAUSE_S_MAX = 0.25
+REQUEST_TIMEOUT_S = 0.7
+AUDIT_TIMEOUT_S = 10.0
+STEADY_S = 1.5
+FAULTS_S = 5.0
+HOLD_S_MAX = 2.5
+RECOVERY_S_MAX = 300.0
 FAULT_KINDS = 6
 SHRINK_SHARE = 0.3
 FAILPOINTS = (
@@ -93,7 +98,8 @@ async def _inject_faults(cluster: DocumentsCluster, more: FaultFactories = ()) -
 
 async def _inject_faults_during_moves(cluster: DocumentsCluster, moves: MoveSchedule) -> None:
     """Grows the cluster, and moves replicas during all other faults, the loss of a disk and the loss of a zone."""
-    random, for_s = cluster.world.random, STEADY_S + FAULTS_S
+    random = cluster.world.random
+    for_s = STEADY_S + FAULTS_S
     async with liveness_deadline(cluster.world, RECOVERY_S_MAX, "the members have not changed"):
         await moves.grow()
         await asyncio.gather(

@@ -91,7 +91,8 @@ class AccountsWorkload:
     async def run_client(self, process: str, client: TableClient) -> None:
         """Runs random operations until `stopping` is set."""
         while not self.stopping:
-            choice, accounts = client.random.random(), self._choose_accounts(client)
+            choice = client.random.random()
+            accounts = self._choose_accounts(client)
             with suppress(RequestFailed):
                 if choice < 0.3:
                     request = await self.transfer(process, client, accounts[0], accounts[1], {})

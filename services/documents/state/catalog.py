@@ -77,8 +77,10 @@ class Catalog(Struct):
 
     def save(self, table: Table, now_ms: int, origin: "AddTable | AlterTable | None" = None) -> Table:
         """Stores the next version of a definition, numbers its new IDs, and opens or closes its stream."""
-        key, is_open = f"{table.name}/stream/{table.stream_label}", table.stream_view and table.status != "DELETING"
-        stream, old = self.streams.get(key), self.tables.get(table.name)
+        key = f"{table.name}/stream/{table.stream_label}"
+        is_open = table.stream_view and table.status != "DELETING"
+        stream = self.streams.get(key)
+        old = self.tables.get(table.name)
         new_ids = [each for each in _ids(table) if old is None or each not in _ids(old)]
         numbered = {each: with_serial(each, serial) for serial, each in enumerate(new_ids, self.serial + 1)}
         indexes = tuple(replace(index, id=numbered.get(index.id, index.id)) for index in table.indexes)
@@ -193,7 +195,8 @@ class CompleteChange(Command[Catalog, None], tag="CompleteTableChange"):
 
     def apply(self, state: Catalog) -> None:
         state.require_unpaused(self.time_ms)
-        done, table = self.table, state.tables.get(self.table.name)
+        done = self.table
+        table = state.tables.get(self.table.name)
         if table is None or table.id != done.id or table.name not in state.pending:
             return
         if done.status == "DELETING":

@@ -94,7 +94,8 @@ class ApplyIndexChanges(Command[ItemShard, bool], tag="ApplyIndexChanges"):
         state.request_keys += (change.key[:ROUTING_BYTES] for change in self.changes)
         applied = applied_position(state, self.source)
         for change in self.changes:
-            identifier, key = change.key[:ID_BYTES], records.ITEM + change.key
+            identifier = change.key[:ID_BYTES]
+            key = records.ITEM + change.key
             if change.position > applied:
                 state.store(records.WATERMARK + self.source.to_bytes(8), change.position)
                 if not state.is_dropped(identifier):

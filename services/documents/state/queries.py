@@ -15,7 +15,8 @@ from services.documents.state import records
 from services.documents.state.records import Decision, Lock, Transaction, first_position
 from services.documents.state.shard import ItemShard
 
-ROWS_MAX, ROWS_BYTES_MAX = 1000, 1 << 20
+ROWS_MAX = 1000
+ROWS_BYTES_MAX = 1 << 20
 FETCHED_ROWS_MAX = 200
 
 
@@ -82,8 +83,12 @@ class ReadRows(Query[ItemShard, Rows | None], tag="ReadRows"):
     def answer(self, state: ItemShard) -> Rows | None:
         if state.is_dropped(self.start[:ID_BYTES]):
             return None
-        start, end, space = self.start, min(state.descriptor.high or self.end, self.end), self.keyspace
-        rows, items, size = [], {}, 0
+        start = self.start
+        end = min(state.descriptor.high or self.end, self.end)
+        space = self.keyspace
+        rows = []
+        items = {}
+        size = 0
         rows_max = min(self.limit, FETCHED_ROWS_MAX if self.fetched_table else ROWS_MAX)
         for key, entry in state.scan(space + start, space + end, reverse=self.reverse):
             rows.append((key, entry))
@@ -165,5 +170,6 @@ class ReadHome(Query[ItemShard, Home], tag="ReadHome"):
     home: bytes
 
     def answer(self, state: ItemShard) -> Home:
-        paused_until_ms, horizon_ms = max(state.pauses().values(), default=0), state.load(records.HORIZON, int) or 0
+        paused_until_ms = max(state.pauses().values(), default=0)
+        horizon_ms = state.load(records.HORIZON, int) or 0
         return Home(paused_until_ms, horizon_ms, state.load(records.DECISION + self.home, Decision))

@@ -40,8 +40,19 @@ from services.documents.model.errors import RequestError
 from services.documents.model.keys import serial_of
 from services.documents.model.tables import Index, Table
 
-ITEM, LOCK, DECISION, DEFINITION, RECEIPT, WATERMARK = b"i", b"x", b"t", b"d", b"r", b"w"
-HORIZON, PAUSES, OUTBOX, DELIVERED, CHANGE, TRIMMED, COUNTER = b"h", b"p", b"o", b"a", b"c", b"m", b"n"
+ITEM = b"i"
+LOCK = b"x"
+DECISION = b"t"
+DEFINITION = b"d"
+RECEIPT = b"r"
+WATERMARK = b"w"
+HORIZON = b"h"
+PAUSES = b"p"
+OUTBOX = b"o"
+DELIVERED = b"a"
+CHANGE = b"c"
+TRIMMED = b"m"
+COUNTER = b"n"
 SUMMARY = b"k"
 LOCAL_INDEXES = tuple(b"l" + bytes([ordinal]) for ordinal in range(5))
 FORMAT_VERSION = b"\x01"

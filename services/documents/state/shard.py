@@ -159,7 +159,8 @@ class ItemShard(RangeState):
 
     def write_item(self, table: Table, key: bytes, change: Change) -> None:
         """Replaces an item, and records the change in its indexes and its stream."""
-        old, new = change.old, change.new
+        old = change.old
+        new = change.new
         if old == new:
             return
         self._versions[crc32(key) % VERSION_BUCKETS] = self.sequence
@@ -172,7 +173,8 @@ class ItemShard(RangeState):
             self.store(position_key(records.CHANGE + records.stream_id(table), self._next_position()), change)
 
     def _update_indexes(self, table: Table, old: bytes | None, new: bytes | None) -> None:
-        before, after = decode_image(old), decode_image(new)
+        before = decode_image(old)
+        after = decode_image(new)
         for index in table.indexes:
             for key, entry in index_changes(table, index, before, after):
                 if index.is_local:

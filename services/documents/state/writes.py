@@ -96,13 +96,15 @@ class WriteBatch(Command[ItemShard, dict[int, Outcome]], tag="WriteBatch"):
         for definition in self.definitions:
             state.install(definition)
         state.request_keys += [each.write.key[:ROUTING_BYTES] for each in self.writes]
-        outcomes, image_bytes = {}, 0
+        outcomes = {}
+        image_bytes = 0
         for each in self.writes:
             if image_bytes >= IMAGE_BYTES_MAX:
                 outcomes[each.number] = Outcome(is_deferred=True)
                 continue
             key = each.write.key
-            old, table = state.get(records.ITEM + key), state.tables.get(key[:ID_BYTES])
+            old = state.get(records.ITEM + key)
+            table = state.tables.get(key[:ID_BYTES])
             if table is not None and _is_plain_put(each) and find_blocker(state, key) is None:
                 image_bytes += len(old or b"") + len(each.write.item)
                 state.write_item(table, key, Change(self.time_ms, old, each.write.item))
@@ -130,7 +132,8 @@ class Prepare(Command[ItemShard, dict[int, Outcome]], tag="PrepareTransaction"):
         for table in self.definitions:
             state.install(table)
         state.request_keys += [each.write.key[:ROUTING_BYTES] for each in self.writes]
-        outcomes, values = {each.number: SUCCESS for each in self.writes}, 0
+        outcomes = {each.number: SUCCESS for each in self.writes}
+        values = 0
         yielder = CooperativeYielder()
         for each in self.writes:
             old = state.get(records.ITEM + each.write.key)

@@ -59,7 +59,8 @@ def is_unsafe_cross_origin(exchange: Exchange, trusted: re.Pattern[bytes] | None
     """Returns whether this is an unsafe request or an upgrade from an untrusted origin."""
     if exchange.method in _SAFE_METHODS and not exchange.is_upgrade:
         return False
-    origin, site = exchange.header(b"origin"), exchange.header(b"sec-fetch-site")
+    origin = exchange.header(b"origin")
+    site = exchange.header(b"sec-fetch-site")
     if origin is not None and trusted is not None and trusted.fullmatch(origin):
         return False
     if site is not None:

@@ -103,7 +103,8 @@ class AuthFilter(Filter):
             key = exchange.header(self._key_header) if self._key_header not in (b"", b"authorization") else None
             if key is None:
                 return self._unauthorized_response()
-            credential, digest = key, b""
+            credential = key
+            digest = b""
         try:
             return self._authenticate(exchange, credential, digest)
         except _KeysNotLoaded as missing:

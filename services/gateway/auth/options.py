@@ -47,7 +47,8 @@ class AuthOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """
 
     def __post_init__(self) -> None:
-        takes_tokens, takes_users = bool(self.issuers or self.api_keys), bool(self.login or self.users)
+        takes_tokens = bool(self.issuers or self.api_keys)
+        takes_users = bool(self.login or self.users)
         if not takes_tokens and not takes_users:
             raise ValueError(
                 "auth: it needs issuers or api_keys, or login or users; otherwise every request is rejected"

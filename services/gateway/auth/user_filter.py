@@ -72,7 +72,8 @@ class UserFilter(AuthFilter):
         return asyncio.ensure_future(self._login(users, exchange, basic, peer))
 
     def _admit_certificate(self, exchange: Exchange) -> GatewayResponse | None:
-        users, name = self._users, exchange.certificate_name
+        users = self._users
+        name = exchange.certificate_name
         principal = users.access.find_certificate(name) if users is not None and name else None
         # Browsers import the operator's certificate to connect at all, so it does not log in to an application.
         if users is None or principal is None or principal.holds_cluster_key:

@@ -59,7 +59,8 @@ class CacheHandler:
         method = exchange.method
         # The key is the URL as the client sees it, because the response may depend on it. For example, a redirect to
         # https must not be served to a client that already uses https.
-        sender, target = exchange.original_client, exchange.target
+        sender = exchange.original_client
+        target = exchange.target
         if target[:1] != b"/":  # Absolute-form target.
             target = b"/" + target.partition(b"://")[2].partition(b"/")[2]
         key = b"%b%b%b%b" % (self._starts[sender.scheme], sender.host.lower(), sender.prefix, target)
@@ -118,7 +119,8 @@ class CacheHandler:
         self, exchange: Exchange, demands: RequestDirectives, reply: StoredResponse, now_s: float, more: Fields = ()
     ) -> None:
         """Serves a stored response, adding the headers in `more` for this client."""
-        head, chunks = reply.head_with_age(reply.age_s(now_s)), reply.chunks
+        head = reply.head_with_age(reply.age_s(now_s))
+        chunks = reply.chunks
         if demands.is_conditional and head.status == 200:
             has_ranges = exchange.method == b"GET" and head.get(b"accept-ranges") != b"none"
             part = evaluate_conditions(demands, reply.validators, reply.length, has_ranges=has_ranges)
@@ -128,7 +130,8 @@ class CacheHandler:
         if more:
             head = head.with_changes(add=more)
         if exchange.method == b"HEAD":
-            head, chunks = ResponseHead(head.status, head.lines, 0), (b"",)
+            head = ResponseHead(head.status, head.lines, 0)
+            chunks = (b"",)
         if len(chunks) == 1:
             exchange.reply.begin_response(head, chunks[0])
             exchange.reply.end()

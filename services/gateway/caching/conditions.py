@@ -72,9 +72,11 @@ def _parse_range(field: bytes, length: int) -> StatusAndRange | None:
     if found is None or found[1] + found[2] == b"":
         return None
     if not found[1]:
-        start, stop = max(0, length - int(found[2])), length
+        start = max(0, length - int(found[2]))
+        stop = length
     else:
-        start, stop = int(found[1]), min(int(found[2] or length) + 1, length)
+        start = int(found[1])
+        stop = min(int(found[2] or length) + 1, length)
         if found[2] and int(found[2]) < start:
             return None
     return StatusAndRange(206, start, stop) if start < stop else StatusAndRange(416)

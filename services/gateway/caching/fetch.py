@@ -267,7 +267,9 @@ class Fetch:
     def end(self, trailers: Fields = ()) -> None:
         if self._has_ended:
             return
-        head, terms, chunks = self._head, self._policy, self._chunks
+        head = self._head
+        terms = self._policy
+        chunks = self._chunks
         self._close()
         if head is not None and terms is not None and chunks is not None and not self.is_outdated:
             reply = StoredResponse.from_response(

@@ -39,8 +39,10 @@ class RequestDirectives:
     def __init__(self, fields: dict[bytes, bytes], *, is_obeyed: bool) -> None:
         """Parses the caching headers in `fields`. Ignores Cache-Control unless `is_obeyed` is true."""
         get = fields.get
-        self.none_match, self.modified_since = get(b"if-none-match"), get(b"if-modified-since")
-        self.range, self.if_range = get(b"range"), get(b"if-range")
+        self.none_match = get(b"if-none-match")
+        self.modified_since = get(b"if-modified-since")
+        self.range = get(b"range")
+        self.if_range = get(b"if-range")
         self.is_conditional = self.none_match is not None or self.modified_since is not None or self.range is not None
         # Only the origin server may evaluate these two (RFC 9111, 4.3.2).
         self.is_bypass = b"if-match" in fields or b"if-unmodified-since" in fields

@@ -53,7 +53,8 @@ class ReflectionCall:
 
     def _send_responses(self) -> None:
         exchange = self._exchange
-        client, reply = exchange.client, exchange.reply
+        client = exchange.client
+        reply = exchange.reply
         while self._requests and not client.is_congested:
             data = _reflection_handler()(self._requests.popleft())
             reply.write(PREFIX.pack(0, len(data)) + data)

@@ -137,7 +137,8 @@ class LateResponse(Relay):
             self._timer.add_done_callback(self._end_delay)
 
     def _end_delay(self, timer: asyncio.Task[None]) -> None:
-        steps, self._held = self._held or [], None
+        steps = self._held or []
+        self._held = None
         if timer.cancelled():
             return
         for step in steps:

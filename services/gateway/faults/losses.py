@@ -106,7 +106,8 @@ class TruncatedResponse(Relay):
         self.has_client = False
         asyncio.get_running_loop().call_soon(self.stop_forwarding)
         exchange = self.exchange
-        exchange.error_code, exchange.error_reason = INJECTED_FAULT, _REASON
+        exchange.error_code = INJECTED_FAULT
+        exchange.error_reason = _REASON
         if exchange.version == b"2":
             exchange.reply.abort()
         else:

@@ -83,7 +83,8 @@ class Relay(Responder, Downstream):
             self.forwarded.responder.set_reading(reads=reads)
 
     def _take_body(self) -> None:
-        exchange, forwarded = self.exchange, self.forwarded
+        exchange = self.exchange
+        forwarded = self.forwarded
         for chunk in exchange.chunks:
             forwarded.chunks.append(chunk)  # A mirror observes `append`.
         exchange.chunks.clear()

@@ -170,7 +170,8 @@ class ClientStream:
         return self._exchange
 
     def check_timeouts(self, now_s: float) -> None:
-        exchange, limits = self._exchange, self.proxy.limits
+        exchange = self._exchange
+        limits = self.proxy.limits
         silent_s = now_s - self._touched_s
         if exchange is None and self._stream.end_sent:
             if silent_s > LINGER_S:
@@ -263,7 +264,8 @@ class ClientStream:
             self._forward_tunnel_data(exchange, b"", 0, ended=False)
 
     def write(self, data: bytes) -> None:
-        stream, exchange = self._stream, self._exchange
+        stream = self._stream
+        exchange = self._exchange
         if stream.closed or exchange is None:
             return
         exchange.reply_bytes += len(data)
@@ -285,7 +287,8 @@ class ClientStream:
         self._finish()
 
     def abort(self) -> None:
-        stream, exchange = self._stream, self._exchange
+        stream = self._stream
+        exchange = self._exchange
         if exchange is not None and not stream.closed:
             if exchange.is_grpc_call and not stream.local_ended:
                 self._http2.send_headers(stream, CONNECTION_LOST_TRAILERS, ends=True)

@@ -49,7 +49,8 @@ def status_only_response(status: Fields, fields: Fields, kind: bytes) -> tuple[R
     """
     data = b""
     if kind.startswith(WEB):
-        status, data = (), encode_web_trailers(status, kind)
+        data = encode_web_trailers(status, kind)
+        status = ()
     lines = [(b"content-type", kind), (b"content-length", b"%d" % len(data)), *status, *fields]
     return ResponseHead(200, b"".join(b"%b: %b\r\n" % line for line in lines), len(data)), data
 

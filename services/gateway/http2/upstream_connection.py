@@ -174,7 +174,8 @@ class UpstreamStream:
             return
         if self._is_tunnel:
             head = to_upgrade_response(head, exchange.header(b"sec-websocket-key"))
-        self._has_begun, self._sent = True, None
+        self._has_begun = True
+        self._sent = None
         exchange.touched_s = exchange.client.proxy.now_s
         if self._due_s is not None and exchange.client.proxy.clock.monotonic_s() > self._due_s:
             self._counts_as_success = False

@@ -99,12 +99,14 @@ def _remove_application(directory: ClusterDirectory, name: str, address: str | N
 
 def _wait_for_gateways(directory: ClusterDirectory, name: str, tag: str, path: str) -> None:
     """Returns when every running gateway has the route and has resolved its upstream. Raises OperatorError."""
-    state, upstream = directory.require_state(), upstream_name(name)
+    state = directory.require_state()
+    upstream = upstream_name(name)
     deadline_s = time.monotonic() + APPLIED_S_MAX
     for node in cluster_nodes(state):
         while node.service.name == "gateway" and state.nodes[node.name].is_active:
             try:
-                routes, upstreams = _get_admin_page(node, "/routes"), _get_admin_page(node, "/upstreams")
+                routes = _get_admin_page(node, "/routes")
+                upstreams = _get_admin_page(node, "/upstreams")
                 for each in routes.get("rejected_tags", ()):
                     if (each["service"], each["tag"]) == (name, tag):
                         raise OperatorError(

@@ -45,7 +45,8 @@ def diff(file: str, data_dir: str, *, as_json: bool) -> int:
 
 def _parse_entries(text: str, file: str) -> Entries:
     """Returns the route file's tables, with the default routes unless it disables them. Raises ValueError."""
-    found, written = parse_routes(text, file), parse_toml(text)
+    found = parse_routes(text, file)
+    written = parse_toml(text)
     entries: dict[str, tuple[msgspec.Struct, Mapping[str, object]]] = {}
     if found.defaults is not False and text != DEFAULTS:
         entries.update(_parse_entries(DEFAULTS, file))

@@ -59,12 +59,14 @@ def _yields_to_aws(routing: CompiledRoutes, route: Route) -> bool:
 
 
 def _names_operation(exchange: Exchange) -> bool:
-    method, target = exchange.method.decode("latin-1"), exchange.target.decode("latin-1")
+    method = exchange.method.decode("latin-1")
+    target = exchange.target.decode("latin-1")
     return bool(find_api_of_operation(method, target, header_lookup(exchange), b""))
 
 
 def _may_name_bucket(exchange: Exchange) -> bool:
-    target, host = exchange.target.decode("latin-1"), exchange.host.decode("latin-1")
+    target = exchange.target.decode("latin-1")
+    host = exchange.host.decode("latin-1")
     return bool(_match_bucket_path(target) or _match_bucket_host(parse_host_header(host)))
 
 

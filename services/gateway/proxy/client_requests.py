@@ -131,7 +131,8 @@ class GatewayRequests:
         request.finish(outcome, status)
 
     def _describe(self, exchange: Exchange) -> ProxiedRequest:
-        client, address = exchange.client, exchange.original_client.address
+        client = exchange.client
+        address = exchange.original_client.address
         connection = join_address(address, client.port if address == client.host else 0)
         request = ProxiedRequest(self._operations[self._method_of(exchange)], connection, exchange)
         request.user = _user_name(exchange)

@@ -151,18 +151,24 @@ class DownstreamConnection(asyncio.Protocol):
         known = heads.whole_requests.get(data)
         if known is not None:
             exchange = self._current = Exchange(self, *known)
-            exchange.touched_s, exchange.keep_alive, exchange.has_ended = self._touched_s, True, True
+            exchange.touched_s = self._touched_s
+            exchange.keep_alive = True
+            exchange.has_ended = True
             self._reader.state = COMPLETE
             self.proxy.dispatch(exchange)
             return True
-        limits, layout = self._limits, self._layout
+        limits = self._limits
+        layout = self._layout
         comes_again = False
         if layout is not None and layout.pattern is not None and (found := layout.pattern.match(data)):
-            parts, end = found.groups(), found.end()
-            method, target = parts[0], parts[1]
+            parts = found.groups()
+            end = found.end()
+            method = parts[0]
+            target = parts[1]
             head = heads.build_request(layout, parts[2:])
         elif found := REQUEST_LINE.match(data):
-            fields_at, end = found.end(), data.find(b"\r\n\r\n") + 4
+            fields_at = found.end()
+            end = data.find(b"\r\n\r\n") + 4
             if not fields_at < end <= limits.header_bytes_max:
                 return False
             method, target = found.groups()
@@ -180,7 +186,8 @@ class DownstreamConnection(asyncio.Protocol):
         if left < 0 or length > limits.body_bytes_max:
             return False
         exchange = self._current = Exchange(self, method, target, head)
-        exchange.touched_s, exchange.keep_alive = self._touched_s, True
+        exchange.touched_s = self._touched_s
+        exchange.keep_alive = True
         if length:
             exchange.has_body = True
             exchange.body_bytes = length - left
@@ -208,7 +215,9 @@ class DownstreamConnection(asyncio.Protocol):
                 current.body_bytes += len(event)
                 current.chunks.append(event)
             elif isinstance(event, MessageEnd):
-                current.has_ended, current.touched_s, current.trailers = True, self._touched_s, event.trailers
+                current.has_ended = True
+                current.touched_s = self._touched_s
+                current.trailers = event.trailers
             else:
                 self._reject(current, event)
                 return
@@ -226,14 +235,16 @@ class DownstreamConnection(asyncio.Protocol):
         exchange.touched_s = self._touched_s
         exchange.keep_alive = request.keep_alive
         if request.version == b"1.0":
-            exchange.is_http_1_0, exchange.version = True, b"1.0"
+            exchange.is_http_1_0 = True
+            exchange.version = b"1.0"
         if fields.has_body:
             exchange.has_body = True
         else:
             exchange.has_ended = True
         offer = fields.upgrade
         if offer and not _HOP_ONLY_UPGRADES(offer) and (offer.lower() != b"websocket" or request.method == b"GET"):
-            exchange.is_upgrade, exchange.protocol = True, offer
+            exchange.is_upgrade = True
+            exchange.protocol = offer
         return exchange
 
     def _reject(self, exchange: Exchange | None, fault: HttpError) -> None:
@@ -384,7 +395,8 @@ class DownstreamConnection(asyncio.Protocol):
         return [] if self._current is None else [self._current]
 
     def check_timeouts(self, now_s: float) -> None:
-        limits, current = self._limits, self._current
+        limits = self._limits
+        current = self._current
         silent_s = now_s - self._touched_s
         if self._lingers_until_s:
             if silent_s > LINGER_S or now_s > self._lingers_until_s:

@@ -308,7 +308,8 @@ class Exchange:
         """
         sender = self.cached_original_client
         if sender is None:
-            client, said = self.client, self.head.forwarded
+            client = self.client
+            said = self.head.forwarded
             proxy = client.proxy
             if said and client.is_trusted:
                 sender = resolve_original_client(
@@ -345,7 +346,8 @@ class Exchange:
         client could hold a server connection indefinitely by trickling bytes.
         """
         if not self.counted_s or self.body_bytes - self.counted_bytes >= PROGRESS_BYTES_MIN:
-            self.counted_bytes, self.counted_s = self.body_bytes, now_s
+            self.counted_bytes = self.body_bytes
+            self.counted_s = now_s
         return now_s - self.counted_s > within_s
 
     def header(self, name: bytes) -> bytes | None:

@@ -167,9 +167,13 @@ class RequestHead:
     @classmethod
     def from_fields(cls, fields: MessageFields[Self]) -> Self:
         head = cls.__new__(cls)
-        head._fields, head.length, head.host, head.forwarded = None, fields.length, fields.host or b"", []
+        head._fields = None
+        head.length = fields.length
+        head.host = fields.host or b""
+        head.forwarded = []
         head.layout = head._hyphenated_names = None
-        lines, cookies = fields.lines.copy(), []
+        lines = fields.lines.copy()
+        cookies = []
         named = fields.connection - _FOR_CONNECTIONS
         if named:
             # Also hide them from the cache, which must not vary on headers that the upstream has not seen.
@@ -224,7 +228,9 @@ class RequestHead:
     def with_fields(self, fields: Fields) -> "RequestHead":
         """Returns a copy with the given parsed header `fields`. The header lines sent upstream are unchanged."""
         head = copy(self)
-        head._fields, head.layout, head._hyphenated_names = list(fields), None, None
+        head._fields = list(fields)
+        head.layout = None
+        head._hyphenated_names = None
         return head
 
     @property
@@ -281,7 +287,8 @@ class ResponseHead:
 
     @classmethod
     def from_fields(cls, fields: MessageFields[Self]) -> Self:
-        lines, named = fields.lines.copy(), fields.connection - _HOP_BY_HOP - {b"close", b"content-length"}
+        lines = fields.lines.copy()
+        named = fields.connection - _HOP_BY_HOP - {b"close", b"content-length"}
         for line, name, _ in fields.interpreted:
             if name != b"content-length":
                 lines.remove(line)

@@ -41,7 +41,9 @@ class WebSocketSink:
     def __init__(self, reply: ResponseSink, data: bytes) -> None:
         """Wraps the sink `reply`, and scans the already received bytes `data` for WebSocket frame boundaries."""
         self._reply = reply
-        self.begin_response, self.end, self.abort = reply.begin_response, reply.end, reply.abort
+        self.begin_response = reply.begin_response
+        self.end = reply.end
+        self.abort = reply.abort
         self._left = 0
         """The number of bytes that remain in the current WebSocket frame."""
         self._head = b""
@@ -59,7 +61,8 @@ class WebSocketSink:
 
     def _track_frames(self, data: bytes) -> None:
         data = self._head + data
-        at, end = self._left, len(data)
+        at = self._left
+        end = len(data)
         while end - at >= 2:
             size = data[at + 1] & 127
             start = at + 2

@@ -99,7 +99,8 @@ class Router:
             host = exchange.host.decode("latin-1")
             reason = f"only local host names are accepted: no route names {host}, and the peer is not a trusted proxy"
             return GatewayResponse(421, reason, in_json=chain.speaks_json)
-        exchange.chain, exchange.upstream_target = chain, onward
+        exchange.chain = chain
+        exchange.upstream_target = onward
         exchange.begun_s = self.clock.monotonic_s()
         exchange.timeout_s = chain.timeout_s
         if not exchange.head.forwarded and not is_refused:
@@ -164,7 +165,8 @@ class Router:
         """Returns the same result as `resolve_route`, from the decision for an earlier path of the same shape if
         possible. The route must not depend on headers other than a signature, which requires `may_be_signed`.
         """
-        routing, target = self.routing, exchange.target
+        routing = self.routing
+        target = exchange.target
         shape = routing.table.path_shape(target)
         if shape is None:
             return self.resolve_route(exchange)

@@ -56,7 +56,9 @@ class UpstreamConnection(asyncio.Protocol):
             lines += b"content-length: %d\r\n" % exchange.head.length
         elif exchange.has_body:
             lines += b"transfer-encoding: chunked\r\n"
-        method, target, host = exchange.method, exchange.upstream_target, exchange.host
+        method = exchange.method
+        target = exchange.upstream_target
+        host = exchange.host
         head = b"".join((method, b" ", target, b" HTTP/1.1\r\nhost: ", host, b"\r\n", lines, b"\r\n"))
         if exchange.has_body:
             self._has_sent = False
@@ -150,7 +152,10 @@ class UpstreamConnection(asyncio.Protocol):
         return True
 
     def _handle_events(self, exchange: Exchange, events: Sequence[Any]) -> None:
-        reader, head, fault, is_taken_back = self._reader, None, "", False
+        reader = self._reader
+        head = None
+        fault = ""
+        is_taken_back = False
         pieces: list[bytes] = []
         trailers: Fields = ()
         for event in events:
@@ -180,7 +185,8 @@ class UpstreamConnection(asyncio.Protocol):
             elif head.length != 0 and not reader.has_body:
                 head = ResponseHead(head.status, head.lines, 0)
             if head.status >= 400 and self._upstream.should_retry(exchange, self.server, head):
-                self._exchange, is_taken_back = None, True
+                self._exchange = None
+                is_taken_back = True
             else:
                 exchange.reply.begin_response(head, body)
         elif body and self._exchange is not None:
@@ -227,7 +233,8 @@ class UpstreamConnection(asyncio.Protocol):
             record.consecutive = 0
         was_taken_back = self._exchange is None
         self._exchange = None
-        self._has_begun, self._status = False, 0
+        self._has_begun = False
+        self._status = 0
         self.touched_s = exchange.client.proxy.now_s
         self._is_reused = True
         if not self._is_reading:

@@ -46,7 +46,8 @@ class BatchedTransport:
         self._deferred = b""
 
     def write(self, data: bytes) -> None:
-        deferred, transports = self._deferred, self._batch.transports
+        deferred = self._deferred
+        transports = self._batch.transports
         if len(deferred) + len(data) > DEFERRED_BYTES_MAX:
             self.flush()
             self.wrapped.write(data)

@@ -73,7 +73,8 @@ class _RouteSelector(Generic[T]):
         best: tuple[int, T] | None = None
         for field in fields:
             for names in self._groups_by_header.get(field, ()):
-                group, values = self._groups[names], tuple(map(fields.get, names))
+                group = self._groups[names]
+                values = tuple(map(fields.get, names))
                 for found in (group.get((method, *values)), group.get((None, *values))):
                     if found is not None and (best is None or found[0] < best[0]):
                         best = found

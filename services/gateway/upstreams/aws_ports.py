@@ -26,7 +26,8 @@ from services.gateway.upstreams.request_copy import DISCARD_SINK
 
 SANDBOX_LINES = b"content-security-policy: sandbox\r\nx-content-type-options: nosniff\r\n"
 """A browser gives a document with these headers an opaque origin, and runs none of its scripts."""
-_FORWARDED_HEADER, _NO_BUCKET_HEADER = FORWARDED_HEADER.encode(), NO_BUCKET_HEADER.encode()
+_FORWARDED_HEADER = FORWARDED_HEADER.encode()
+_NO_BUCKET_HEADER = NO_BUCKET_HEADER.encode()
 _HOPS = {"": Hop.IF_BUCKET, UNKNOWN_QUERY_API: Hop.ANY_API}
 """The instructions for the requests of an `aws_service` route whose API the gateway cannot identify."""
 
@@ -83,7 +84,9 @@ class AwsPortHandler:
         self._added_lines = SANDBOX_LINES if self._api == S3 and not is_site else b""
 
     def handle(self, exchange: Exchange) -> None:
-        upstream, client, address = self._upstream, exchange.client, exchange.original_client.address
+        upstream = self._upstream
+        client = exchange.client
+        address = exchange.original_client.address
         if not upstream.has_servers and upstream.is_resolved and not self._context.may_exist(upstream.spec.service):
             exchange.respond(aws_error_response(exchange, self._api, service_not_enabled(self._api)))
             return
@@ -110,7 +113,9 @@ class _AwsResponseSink:
         may_lack_bucket: bool = False,
     ) -> None:
         self.reply = reply = exchange.reply
-        self.write, self.end, self.abort = reply.write, reply.end, reply.abort
+        self.write = reply.write
+        self.end = reply.end
+        self.abort = reply.abort
         self._exchange: Exchange | None = exchange
         self._api = api
         self._added_lines = added_lines
@@ -132,7 +137,8 @@ class _AwsResponseSink:
             error.status = head.status
             head, data = _render_error(exchange, self._api, error)
         elif self._may_lack_bucket and head.status == 404 and head.get(_NO_BUCKET_HEADER) and head.length == 0:
-            exchange.error_code, exchange.error_reason = NO_ROUTE, NO_ROUTE_TEXT
+            exchange.error_code = NO_ROUTE
+            exchange.error_reason = NO_ROUTE_TEXT
             wall_s = exchange.client.proxy.clock.wall_s()
             head, data = build_gateway_response(404, NO_ROUTE_TEXT, (), wall_s, exchange.method)
         elif self._added_lines:
@@ -140,14 +146,17 @@ class _AwsResponseSink:
         self.reply.begin_response(head, data)
 
     def _disconnect(self, exchange: Exchange) -> None:
-        self.write, self.end, self.abort = DISCARD_SINK.write, DISCARD_SINK.end, DISCARD_SINK.abort
+        self.write = DISCARD_SINK.write
+        self.end = DISCARD_SINK.end
+        self.abort = DISCARD_SINK.abort
         # The response is complete, so the server's connection may serve another request before the client's has closed.
         exchange.responder = None
         exchange.client.disconnect()
 
 
 def _render_error(exchange: Exchange, api: str, error: AwsError) -> tuple[ResponseHead, bytes]:
-    method, target = exchange.method.decode("latin-1"), exchange.target.decode("latin-1")
+    method = exchange.method.decode("latin-1")
+    target = exchange.target.decode("latin-1")
     envelope = Envelope(find_protocol(api, method, target, header_lookup(exchange)))
     response = envelope.error_response(error, exchange.request_id.decode("latin-1"))
     assert isinstance(response.body, bytes)

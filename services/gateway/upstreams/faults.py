@@ -32,7 +32,8 @@ class FaultFilter(Filter):
         self._random = random
 
     def on_request(self, exchange: Exchange) -> "GatewayResponse | asyncio.Future[GatewayResponse | None] | None":
-        options, random = self._options, self._random
+        options = self._options
+        random = self._random
         answer = (
             GatewayResponse(options.abort_status, "injected fault", code=INJECTED_FAULT)
             if random.random() < options.abort_share

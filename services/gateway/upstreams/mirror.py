@@ -65,7 +65,8 @@ class _MirroredRequest(Downstream):
     def __init__(self, original: Exchange, running: "set[_MirroredRequest]") -> None:
         client = original.client
         self.proxy = client.proxy
-        self.host, self.is_trusted = client.host, client.is_trusted
+        self.host = client.host
+        self.is_trusted = client.is_trusted
         self.is_congested = False
         self._is_held = False
         self._running = running
@@ -99,7 +100,8 @@ class _MirroredRequest(Downstream):
         if not original.has_ended:
             self._stop()
             return
-        exchange.has_ended, exchange.trailers = True, original.trailers
+        exchange.has_ended = True
+        exchange.trailers = original.trailers
         if exchange.responder is not None:
             exchange.responder.on_request_body(exchange)
 

@@ -98,7 +98,8 @@ class ClusterServicer:
         return pb.MemberPromoteResponse(header=self._calls.header(0), members=self._list_members())
 
     def _list_members(self) -> list[pb.Member]:
-        table, voters = self._calls.machine.members, self._calls.replica.configuration.voters
+        table = self._calls.machine.members
+        voters = self._calls.replica.configuration.voters
         members = []
         for member in members_of(table) or self._calls.identity.members:
             # A member that never started has published no name, which is how etcd's clients recognize it.

@@ -99,6 +99,7 @@ def _split_fields(serialized: memoryview) -> Iterator[tuple[int, memoryview]]:
         if start and (tag != run_tag or end - run_start > PART_BYTES):
             yield run_tag >> 3, serialized[run_start:start]
             run_start = start
-        run_tag, start = tag, end
+        run_tag = tag
+        start = end
     if start:
         yield run_tag >> 3, serialized[run_start:]

@@ -158,7 +158,8 @@ class LockQueues:
 
     async def _create_entry(self, name: bytes, lease: int, value: bytes | None) -> ClientEntry | EtcdError:
         """Creates or finds the queue entry of `lease`. Returns errors, because raising would end the task scope."""
-        key, prefix = entry_key(name, lease), queue_prefix(name)
+        key = entry_key(name, lease)
+        prefix = queue_prefix(name)
         count = pb.RequestOp(request_range=pb.RangeRequest(key=prefix, range_end=prefix_end(prefix), count_only=True))
         request = pb.TxnRequest(
             compare=[_compare_entry_exists(QueueEntry(key, 0))],

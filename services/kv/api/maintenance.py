@@ -32,7 +32,8 @@ class MaintenanceServicer:
 
     async def snapshot(self, request: pb.SnapshotRequest, context: Context) -> AsyncIterator[pb.SnapshotResponse]:
         """Streams this member's state as an etcd snapshot file. As in etcd, this works without a quorum."""
-        store, left = self._calls.machine.store, 0
+        store = self._calls.machine.store
+        left = 0
         header = self._calls.header(store.revision)
         try:
             self._calls.check_leader(context)
@@ -58,7 +59,8 @@ class MaintenanceServicer:
         await self._calls.read_barrier()
         response = pb.AlarmResponse(header=self._calls.header(self._calls.machine.store.revision))
         self._calls.quota.update_quota_status()
-        identity, full = self._calls.identity, self._calls.full_members
+        identity = self._calls.identity
+        full = self._calls.full_members
         for member in identity.members:
             is_disk_full = member.id in full or (member.id == identity.member.id and self._calls.no_space_reason)
             if is_disk_full and request.memberID in (0, member.id):

@@ -77,7 +77,8 @@ class WatchServicer:
 
     def _enforce_permissions(self, stream: WatchStream, context: Context) -> Callable[[], None] | None:
         """Checks each watcher when it is created and when users change. Returns the function that unsubscribes."""
-        access, principal = self._calls.key_access, principal_of(context)
+        access = self._calls.key_access
+        principal = principal_of(context)
         if access is None or principal is None:
             return None
 

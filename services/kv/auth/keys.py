@@ -112,7 +112,8 @@ def _writable_keys(principal: Principal) -> WritableKeys:
 
 def authorize_lease(calls: RequestContext, context: Context, action: str, lease_id: int) -> None:
     """Raises RequestRejected unless the client may perform an action on all keys of a lease."""
-    principal, lease = principal_of(context), calls.machine.store.leases.get(lease_id)
+    principal = principal_of(context)
+    lease = calls.machine.store.leases.get(lease_id)
     if lease is None or principal.allows(action):
         return
     if not all(authorize_call(context, action, key) for key in lease.keys):

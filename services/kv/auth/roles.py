@@ -5,7 +5,8 @@ from cluster.users.access import ANONYMOUS
 from cluster.users.records import ALL, BUILT_IN_ROLES, Grant, Role, User
 from services.kv.permissions import key_interval
 
-SERVICE, ROOT = "kv", "root"
+SERVICE = "kv"
+ROOT = "root"
 NO_PASSWORD = "kv.no_password"  # noqa: S105 - the name of an attribute
 """The attribute of a user that was created with etcd's option `no_password`."""
 _RENAMED = {name: f"{SERVICE}.{name}" for name in (*BUILT_IN_ROLES, ANONYMOUS)}

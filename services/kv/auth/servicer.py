@@ -269,7 +269,8 @@ class UserStoreAuthServicer:
 
     async def _wait_for_local_copy(self) -> None:
         """Waits until this member enforces the current users, so that a client's next request sees its change."""
-        version, changed = (await self._users.store.load()).version, asyncio.Event()
+        version = (await self._users.store.load()).version
+        changed = asyncio.Event()
         unsubscribe = self._access.subscribe(changed.set)
         try:
             while self._access.directory is None or self._access.directory.version < version:
@@ -282,7 +283,8 @@ class UserStoreAuthServicer:
         self, request: pb.AuthUserAddRequest | pb.AuthUserChangePasswordRequest
     ) -> dict[str, Verifier]:
         """Returns the verifiers of a new password, including the bcrypt hash that snapshots for etcd need."""
-        password, random = request.password.encode(), self._random
+        password = request.password.encode()
+        random = self._random
         _require(not request.hashedPassword, errors.NOT_SUPPORTED)
         _require(len(password) <= CREDENTIAL_BYTES_MAX, errors.REQUEST_TOO_LARGE)
         if not password:

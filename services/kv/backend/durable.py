@@ -95,7 +95,9 @@ class OnDiskState(EngineBackedState):
         The next batch writes the metadata. Once the new state is durable, `retire` is called to remove the previous
         storage.
         """
-        self.store, self.members, self._retire = store, members, retire
+        self.store = store
+        self.members = members
+        self._retire = retire
         store.engine = self.stored.records
         self._mark_all_dirty()
 

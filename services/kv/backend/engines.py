@@ -56,7 +56,8 @@ async def open_state(
 async def _open_and_migrate_state(
     name: EngineChoice, runtime: Runtime, directory: str, progress: Callable[[int, int], None], keep: bool
 ) -> DurableKvState:
-    disk, log_directory = runtime.disk, f"{directory}/{MEMORY_LOG_DIRECTORY}"
+    disk = runtime.disk
+    log_directory = f"{directory}/{MEMORY_LOG_DIRECTORY}"
     has_log = await state_log_exists(disk, log_directory)
     engine = await _detect_engine(disk, directory)
     if name == "auto":

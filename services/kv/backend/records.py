@@ -32,7 +32,9 @@ class BatchedRecords:
         self.engine = engine = paced.engine
         self.snapshot = engine.snapshot
         """The engine's snapshot function. A snapshot includes metadata keys and may include a partial batch."""
-        self.used_bytes, self.flush, self.compact = engine.used_bytes, engine.flush, engine.compact
+        self.used_bytes = engine.used_bytes
+        self.flush = engine.flush
+        self.compact = engine.compact
         self._write_paced = paced.write
         self._pending: dict[bytes, bytes] = {}
         self._is_partly_written = False

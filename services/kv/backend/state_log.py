@@ -219,11 +219,13 @@ class LoggedState:
     def record_applied(self, index: int, note: Callable[[], bytes]) -> None:
         if index > self._index:
             self.store.reclaim_history(RECLAIM_RECORDS_PER_ENTRY * (index - self._index))
-        self._index, self._note = index, note
+        self._index = index
+        self._note = note
 
     async def commit_restore(self, index: int, note: bytes) -> None:
         """Durably replaces the old state with the restored one."""
-        self._index, self._note = index, lambda: note
+        self._index = index
+        self._note = lambda: note
         await self._write_frame_group(whole=True)
 
     async def persist(self) -> None:
@@ -265,7 +267,8 @@ class LoggedState:
         begin_s = self._clock.monotonic_s()
         async with self._writing:
             # Capture a consistent state before the first await, because later batches may be applied during the write.
-            store, first_lsn = self.store, self.wal.next_lsn
+            store = self.store
+            first_lsn = self.wal.next_lsn
             leases_changed, self._leases_changed = self._leases_changed, {}
             leases = _iter_lease_frames(store.leases, [lease.id for lease in store.leases] if whole else leases_changed)
             commit = CommitFrame(
@@ -414,14 +417,18 @@ def _build_rows_frame(rows: IndexRows, records: list[bytes]) -> RowsFrame:
 
 async def _iter_rows_frames(records: Iterable[tuple[bytes, bytes]]) -> AsyncIterator[RowsFrame]:
     """Yields state log frames for `records`, with index rows sorted so that startup need not sort them."""
-    rows, gathered, size = IndexRows([], [], [], [], []), list[bytes](), 0
+    rows = IndexRows([], [], [], [], [])
+    gathered = list[bytes]()
+    size = 0
     for names, values in batch_records(records):
         rows.extend(IndexRows.from_records(names, values))
         gathered += values
         size += sum(map(len, values))
         if len(gathered) >= FRAME_ROWS or size >= APPEND_BYTES:
             yield _build_rows_frame(rows, gathered)
-            rows, gathered, size = IndexRows([], [], [], [], []), [], 0
+            rows = IndexRows([], [], [], [], [])
+            gathered = []
+            size = 0
         await asyncio.sleep(0)
     if gathered:
         yield _build_rows_frame(rows, gathered)

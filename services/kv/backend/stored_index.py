@@ -68,7 +68,8 @@ class IndexCheckpoint:
     async def write_checkpoint(self, store: MvccStore) -> None:
         """Checkpoints the current index. Batches may be applied meanwhile, but no command may be partly applied."""
         records = self.records
-        revision, bound = store.revision, revision_start_key(store.revision + 1)
+        revision = store.revision
+        bound = revision_start_key(store.revision + 1)
         parts = _split_into_parts(((True, store.live.clone()), (False, store.dead.clone())), bound)
         records.written = 0
         records.kept_from = records.kept_from or bound
@@ -117,7 +118,8 @@ class IndexCheckpoint:
                 builder.add(rows)
             await builder.finish(store)
             return
-        self.revision, self.records.kept_from = revision, revision_start_key(revision + 1)
+        self.records.kept_from = revision_start_key(revision + 1)
+        self.revision = revision
         gone = self.paced.scan(
             REMOVED_TOMBSTONE_PREFIX + self.records.kept_from, REMOVED_TOMBSTONE_PREFIX + RECORD_KEYS_END
         )
@@ -166,12 +168,14 @@ class IndexCheckpoint:
 def _split_into_parts(trees: Iterable[tuple[bool, BTree[bytes, KeyHistory]]], bound: bytes) -> Iterator[KeyIndexPart]:
     """Packs key index trees into parts of about PART_BYTES. Each tree's flag says if its keys are live."""
     for exist, tree in trees:
-        part, size = KeyIndexPart(exist, []), 0
+        part = KeyIndexPart(exist, [])
+        size = 0
         for leaf in pack_leaves(tree, bound):
             part.leaves.append(leaf)
             size += len(leaf.data)
             if size >= PART_BYTES:
                 yield part
-                part, size = KeyIndexPart(exist, []), 0
+                part = KeyIndexPart(exist, [])
+                size = 0
         if part.leaves:
             yield part

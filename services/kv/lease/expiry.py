@@ -42,10 +42,12 @@ class LeaseExpiry:
         second = 0.0
         for end, lease_id in ends:
             if end >= second + 1:
-                second, count = end, 0
+                second = end
+                count = 0
             count += 1
             if len(ends) >= SPREAD_FROM_LEASES and count > EXPIRATIONS_PER_SECOND:
-                second, count = second + 1, 1
+                second = second + 1
+                count = 1
             self._set_deadline(lease_id, max(end, second), now_s)
 
     def stop(self) -> None:

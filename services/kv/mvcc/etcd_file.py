@@ -47,7 +47,8 @@ def write_etcd_file(
 
     An empty chunk lets the caller yield to other tasks. The caller must exhaust or close the iterator.
     """
-    compact_revision, end = store.compact_revision, revision_start_key(store.revision + 1)
+    compact_revision = store.compact_revision
+    end = revision_start_key(store.revision + 1)
     leases = [
         (lease.id.to_bytes(8, "big", signed=True), _encode_lease(lease.id, lease.ttl_s, lease.remaining_ttl_s))
         for lease in sorted(store.leases, key=lambda lease: lease.id.to_bytes(8, "big", signed=True))
@@ -83,7 +84,8 @@ def check_etcd_file(file: BinaryIO) -> None:
     if size % SECTOR_BYTES != SUM_BYTES:
         raise BadBoltFile("the file has no checksum at its end; create it with `etcdctl snapshot save`")
     file.seek(0)
-    digest, left = hashlib.sha256(), size - SUM_BYTES
+    digest = hashlib.sha256()
+    left = size - SUM_BYTES
     while left:
         chunk = file.read(min(left, READ_BYTES))
         digest.update(chunk)
@@ -123,7 +125,8 @@ def read_etcd_file(file: BinaryIO) -> Iterator[bytes]:
 
     Raises BadBoltFile for any content that kv would reject when it starts.
     """
-    summary, database = summarize_etcd_file(file), BoltFile(file)
+    summary = summarize_etcd_file(file)
+    database = BoltFile(file)
     header = SnapshotHeader(
         version=FORMAT_VERSION, revision=summary.revision, compact_revision=summary.compact_revision
     )
@@ -140,7 +143,8 @@ def read_etcd_file(file: BinaryIO) -> Iterator[bytes]:
         size += len(record)
         if size >= FRAME_BYTES_TARGET:
             yield encode_frame(SnapshotFrame(revisions=frame))
-            frame, size = Revisions(), 0
+            frame = Revisions()
+            size = 0
     yield encode_frame(SnapshotFrame(revisions=frame))
     yield encode_frame(SnapshotFrame(trailer=SnapshotTrailer(revisions=count, leases=len(leases))))
 

@@ -87,7 +87,9 @@ def batch_records(items: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[list[b
         size += len(value)
         if len(names) == SLICE_ROWS_MAX or size >= SLICE_BYTES_MAX:
             yield names, values
-            names, values, size = [], [], 0
+            names = []
+            values = []
+            size = 0
     if names:
         yield names, values
 

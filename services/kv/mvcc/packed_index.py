@@ -33,7 +33,8 @@ def pack_leaves(tree: BTree[bytes, KeyHistory], bound: bytes) -> Iterator[Packed
         if isinstance(leaf.packed, PackedKeys):
             yield leaf.packed
             continue
-        keys, histories = leaf.keys, leaf.values
+        keys = leaf.keys
+        histories = leaf.values
         if not keys:
             return  # The tree is empty.
         # A key whose history was compacted since the clone may have no records left.

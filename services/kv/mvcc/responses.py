@@ -105,7 +105,8 @@ class LazyRecordsField:
 
     def _chunks(self) -> Iterator[tuple[list[bytes], int]]:
         """Yields the field's bytes in chunks, each as (parts, size)."""
-        tag, record_of = self._tag, self._view.store.get_record
+        tag = self._tag
+        record_of = self._view.store.get_record
         parts: list[bytes] = []
         size = 0
         for name in self._names:

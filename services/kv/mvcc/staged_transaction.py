@@ -34,6 +34,7 @@ class StagedTransaction(WriteTransaction):
 
     def commit(self) -> list[KvChange]:
         """Publishes all writes atomically, and returns the changes."""
-        self.store.live, self.store.dead = self.live, self.dead
+        self.store.live = self.live
+        self.store.dead = self.dead
         self.store.unpin_revision()
         return super().commit()

@@ -336,7 +336,8 @@ class WriteTransaction:
 
     def _index_put(self, name: bytes, key: bytes, fields: bytes, lease: int) -> None:
         """Updates the index and the change list for a put, without storing its record."""
-        main, store = self.main, self.store
+        main = self.main
+        store = self.store
         fresh = KeyHistory()
         history = self.live.setdefault(key, fresh)
         if history is fresh:

@@ -40,9 +40,15 @@ _Operation = tuple[str, Any]
 _ABSENT = KeyHistory()
 """Represents a missing key in transaction comparisons: its version, revisions and lease are all 0."""
 # Reading an enum value from a protobuf class searches its descriptor each time.
-_VERSION, _CREATE, _MOD = pb.Compare.VERSION, pb.Compare.CREATE, pb.Compare.MOD
-_VALUE, _LEASE = pb.Compare.VALUE, pb.Compare.LEASE
-_EQUAL, _NOT_EQUAL, _GREATER, _LESS = pb.Compare.EQUAL, pb.Compare.NOT_EQUAL, pb.Compare.GREATER, pb.Compare.LESS
+_VERSION = pb.Compare.VERSION
+_CREATE = pb.Compare.CREATE
+_MOD = pb.Compare.MOD
+_VALUE = pb.Compare.VALUE
+_LEASE = pb.Compare.LEASE
+_EQUAL = pb.Compare.EQUAL
+_NOT_EQUAL = pb.Compare.NOT_EQUAL
+_GREATER = pb.Compare.GREATER
+_LESS = pb.Compare.LESS
 DELETION_UNITS = 12
 """The cost of deleting a single key, in `WorkBudget` units."""
 RANGE_DELETION_UNITS = 2
@@ -65,7 +71,8 @@ class Branch(msgspec.Struct):
 def put(transaction: WriteTransaction, request: pb.PutRequest, *, needs_response: bool) -> KvResponse:
     """Executes a put that has passed `check_put`."""
     parts: list[Part] = []
-    value, lease = request.value, request.lease
+    value = request.value
+    lease = request.lease
     wants_previous = request.prev_kv and needs_response
     if wants_previous or request.ignore_value or request.ignore_lease:
         history = transaction.live.get(request.key)
@@ -301,20 +308,25 @@ def _compare_key(reader: RecordReader, compare: pb.Compare, history: KeyHistory 
 
 def _compare_attribute(compare: pb.Compare, history: KeyHistory) -> bool:
     if compare.target == _VERSION:
-        found, wanted = history.version, compare.version
+        found = history.version
+        wanted = compare.version
     elif compare.target == _CREATE:
-        found, wanted = history.create_revision, compare.create_revision
+        found = history.create_revision
+        wanted = compare.create_revision
     elif compare.target == _MOD:
-        found, wanted = history.mod_revision if history.records else 0, compare.mod_revision
+        found = history.mod_revision if history.records else 0
+        wanted = compare.mod_revision
     elif compare.target == _LEASE:
-        found, wanted = history.lease, compare.lease
+        found = history.lease
+        wanted = compare.lease
     else:
         found = wanted = 0
     return _satisfies_comparison(compare, (found > wanted) - (found < wanted))
 
 
 def _compare_value(compare: pb.Compare, record: bytes) -> bool:
-    found, wanted = KeyValue.FromString(record).value, compare.value
+    found = KeyValue.FromString(record).value
+    wanted = compare.value
     return _satisfies_comparison(compare, (found > wanted) - (found < wanted))
 
 

@@ -78,8 +78,11 @@ async def _list_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow
 
 
 async def _search_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyRow]:
-    start, end = max(asked.cursor, asked.prefix, b"\0"), _base64(prefix_end(asked.prefix))
-    rows, scanned, end_s = list[_KeyRow](), 0, time.monotonic() + SEARCH_S
+    start = max(asked.cursor, asked.prefix, b"\0")
+    end = _base64(prefix_end(asked.prefix))
+    rows = list[_KeyRow]()
+    scanned = 0
+    end_s = time.monotonic() + SEARCH_S
     while True:
         limit = SCANNED_KEYS if asked.contains else asked.limit
         request = {"key": _base64(start), "range_end": end, "limit": limit, "keys_only": True}
@@ -88,7 +91,8 @@ async def _search_keys(context: CallContext, asked: _ListKeys) -> ListPage[_KeyR
             key = b64decode(each["key"])
             if len(rows) == asked.limit:
                 return ListPage(rows, each["key"], scanned)
-            start, scanned = key + b"\0", scanned + 1
+            start = key + b"\0"
+            scanned = scanned + 1
             if asked.contains in key:
                 rows.append(_key_row(key, each))
         if not response.get("more"):
@@ -104,7 +108,9 @@ async def _read(context: CallContext, key: bytes) -> Any:
 
 
 async def _get_key(context: CallContext, asked: _GetKey) -> _KeyDetails:
-    found, lease, ttl_s = await _read(context, asked.key), "", None
+    found = await _read(context, asked.key)
+    lease = ""
+    ttl_s = None
     if "lease" in found:
         lease = f"{int(found['lease']):x}"
         ttl_s = int((await context.api.query("/v3/lease/timetolive", {"ID": found["lease"]})).get("TTL", 0))

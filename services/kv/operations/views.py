@@ -27,7 +27,8 @@ class KeysView(View):
 
     async def read(self, api: ServiceApiClient, asked: ViewQuery) -> RowPage:
         prefix = asked.prefix.encode()
-        begin, end = _to_base64(prefix or b"\0"), _to_base64(prefix_end(prefix))
+        begin = _to_base64(prefix or b"\0")
+        end = _to_base64(prefix_end(prefix))
         request = {"key": asked.start or begin, "range_end": end, "limit": PAGE, "keys_only": True}
         answer = await read_range(api, request)
         keys = {_to_display_text(b64decode(each["key"])): each for each in answer.get("kvs", ())}

@@ -29,7 +29,8 @@ COMPARE_S = 1.0
 async def check_convergence(workload: KvWorkload) -> None:
     """Waits for the cluster to recover, and reads back all data. Raises InvariantViolation."""
     world = workload.cluster.world
-    started_s, asker = world.virtual_s, world.host("asker")
+    started_s = world.virtual_s
+    asker = world.host("asker")
     async with liveness_deadline(world, workload.cluster.patience_s, "the cluster has not recovered"):
         await asker.boot(lambda runtime: _ConvergenceChecker(runtime, workload).run())
     asker.record_event(f"converged in {world.virtual_s - started_s:.3f} s")

@@ -34,9 +34,11 @@ class LeaseClient(SequentialClient[Iterator[int]]):
 
     async def _run_operation(self, pause_s: float, stopping: asyncio.Event) -> None:
         """Runs the lifecycle of one lease, which may be left to expire."""
-        source, lease = self._source, next(self._shared)
+        source = self._source
+        lease = next(self._shared)
         ttl_s = source.choice(TTL_S)
-        name, prefix = str(lease), f"{PREFIX}{lease}/"
+        name = str(lease)
+        prefix = f"{PREFIX}{lease}/"
         granted = await self._process.record_call("grant", name, {"ttl_s": ttl_s}, self._grant(lease, ttl_s))
         if granted.outcome != "ok":
             return

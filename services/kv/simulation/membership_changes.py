@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 AnswerT = TypeVar("AnswerT")
 
-ANSWER_S_MAX, ASK_AGAIN_S = 8.0, 0.2
+ANSWER_S_MAX = 8.0
+ASK_AGAIN_S = 0.2
 
 
 async def replace_all_members(cluster: KvCluster) -> None:

@@ -81,7 +81,8 @@ class RegisterClient:
         self._last: dict[str, str | None] = {}
 
     async def run(self) -> None:
-        names, weights = list(self._mix.weights), list(self._mix.weights.values())
+        names = list(self._mix.weights)
+        weights = list(self._mix.weights.values())
         while not self._stopping.is_set():
             group = self._groups.pick(self._source)
             await self._run_operation(self._source.choices(names, weights)[0], group)

@@ -33,7 +33,9 @@ async def inject_total_power_loss(cluster: KvCluster) -> None:
 
 async def inject_stale_candidate(cluster: KvCluster) -> None:
     """Reconnects a member that missed writes just as the leader is partitioned, so that it campaigns."""
-    world, random, net = cluster.world, cluster.world.random, cluster.world.net
+    world = cluster.world
+    random = cluster.world.random
+    net = cluster.world.net
     for _ in range(ROUNDS):
         leader = await _wait_for_leader(cluster)
         behind = random.choice([member for member in cluster.members if member is not leader])
@@ -74,7 +76,8 @@ async def uncommitted_log_tail(cluster: KvCluster) -> None:
     """Partitions the leader with all clients, so that it appends entries that it cannot commit. The other members
     change leader twice with almost no entries, and then the old leader rejoins.
     """
-    random, net = cluster.world.random, cluster.world.net
+    random = cluster.world.random
+    net = cluster.world.net
     for _ in range(ROUNDS):
         leader = await _wait_for_leader(cluster)
         await asyncio.sleep(random.uniform(0.2, 0.6))
@@ -95,7 +98,8 @@ async def inject_wiped_voter(cluster: KvCluster) -> None:
     """Wipes the follower that acknowledged the last writes, and isolates the leader as that follower restarts. The
     wiped follower could then elect the lagging third member.
     """
-    random, net = cluster.world.random, cluster.world.net
+    random = cluster.world.random
+    net = cluster.world.net
     for _ in range(ROUNDS):
         await cluster.wait_until_recovered()
         leader = await cluster.wait_for_leader()
@@ -133,7 +137,9 @@ async def raft_figure_8_faults(cluster: KvCluster) -> None:
 
 
 async def _run_raft_figure_8(cluster: KvCluster) -> None:
-    world, random, net = cluster.world, cluster.world.random, cluster.world.net
+    world = cluster.world
+    random = cluster.world.random
+    net = cluster.world.net
     leader = await cluster.wait_for_leader()
     friend, *rest = random.sample([member for member in cluster.members if member is not leader], 4)
     near = [leader.name, friend.name, *(client.name for client in cluster.clients)]

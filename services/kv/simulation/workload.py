@@ -69,7 +69,9 @@ class KvWorkload:
         await access.close()
 
     def _client_coroutines(self, host: str, access: MemberChannels) -> list[Coroutine[Any, Any, None]]:
-        mix, stopping, refusals = self.mix, self._stopping, self.refusals
+        mix = self.mix
+        stopping = self._stopping
+        refusals = self.refusals
         stream = self.cluster.world.random_stream
         work: list[Coroutine[Any, Any, None]] = []
         for number in range(mix.registers):

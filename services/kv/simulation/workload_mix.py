@@ -50,7 +50,10 @@ class WorkloadMix:
         pick = source.choice
         done = [name for name in OPERATIONS if name in ALWAYS or source.random() < 0.5]
         weights = {name: source.choice((1.0, 3.0)) for name in done}
-        registers, lists, locks, leases = pick((1, 2, 2)), pick((0, 1, 1)), pick((0, 1)), pick((0, 1))
+        registers = pick((1, 2, 2))
+        lists = pick((0, 1, 1))
+        locks = pick((0, 1))
+        leases = pick((0, 1))
         calls_per_s = pick(CALLS_PER_S)
         return WorkloadMix(
             weights=weights,

@@ -104,7 +104,8 @@ def split_events(events: list[EventT], sizes: Iterable[int], size_max: int) -> S
         cost = encoded_event_bytes(size)
         if run and total + cost >= size_max:
             runs.append((run, total))
-            run, total = [], 0
+            run = []
+            total = 0
         run.append(event)
         total += cost
         if effort.should_yield(1):

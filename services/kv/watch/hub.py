@@ -116,7 +116,8 @@ class WatchHub(ChangeObserver):
         """Queues each change for the matching live watchers, and wakes each of their streams once."""
         self.is_mid_revision = more
         touched = self._watchers_to_wake
-        by_key, by_range = self._by_key, self._by_range
+        by_key = self._by_key
+        by_range = self._by_range
         store = self._store()
         if not len(by_range):
             # Filter first: few keys of a large deletion are watched.
@@ -172,7 +173,8 @@ class WatchHub(ChangeObserver):
         self._behind.pop(watcher, None)
         self._live[watcher] = None
         watcher.sync = WatcherSyncState.LIVE
-        low, high = watcher.interest.low, watcher.interest.high
+        low = watcher.interest.low
+        high = watcher.interest.high
         if high == low + b"\0":
             self._by_key.setdefault(low, {})[watcher] = None
         else:
@@ -180,7 +182,8 @@ class WatchHub(ChangeObserver):
 
     def _remove_from_index(self, watcher: Watcher) -> None:
         del self._live[watcher]
-        low, high = watcher.interest.low, watcher.interest.high
+        low = watcher.interest.low
+        high = watcher.interest.high
         if high == low + b"\0":
             watchers = self._by_key[low]
             del watchers[watcher]

@@ -92,7 +92,8 @@ class WatchStream:
     def cancel_denied_watchers(self) -> None:
         """Cancels the watchers whose key ranges the client may no longer read."""
         for watcher in list(self._watchers.values()):
-            low, high = watcher.interest.low, watcher.interest.high
+            low = watcher.interest.low
+            high = watcher.interest.high
             if reason := self.denial_reason(low, high):
                 self.on_watcher_error(EtcdError(StatusCode.PERMISSION_DENIED, reason), low, high)
                 self._cancel_watcher(watcher.id, reason)

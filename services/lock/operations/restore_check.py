@@ -23,7 +23,8 @@ class LockRestoreCheck(RestoreCheck):
         return ""
 
     async def _acquire(self) -> int:
-        runtime, endpoints = self.site.runtime, list(self.site.addresses["lock"])
+        runtime = self.site.runtime
+        endpoints = list(self.site.addresses["lock"])
         locks = Locks(endpoints, clock=runtime.clock, random=runtime.random, net=runtime.net, ttl_s=TTL_S)
         # A lock's keys in kv begin with its name and a slash, and kv's own check uses that prefix of `self.name`.
         async with locks, locks.hold(f"{self.name}-lock") as grant:

@@ -15,7 +15,8 @@ from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from runtime import Runtime
 from services.lock.simulation.workload import CALL_S_MAX, DATA, LockWorkload
 
-CLIENTS, LOCKS = 6, 3
+CLIENTS = 6
+LOCKS = 3
 TTL_S = 3
 PAUSE_S_MAX = 0.1
 

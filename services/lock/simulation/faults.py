@@ -48,7 +48,8 @@ async def inject_clock_faults(cluster: LockCluster) -> None:
 
     A client with a slow clock renews too late, and considers its session valid for longer than kv does.
     """
-    world, random = cluster.world, cluster.world.random
+    world = cluster.world
+    random = cluster.world.random
     hosts: list[SimHost] = [*cluster.members, *cluster.clients]
 
     def randomize_clock_rate(host: SimHost) -> None:
@@ -73,7 +74,8 @@ async def inject_long_pauses(cluster: LockCluster) -> None:
 
     There are no other faults, so they catch up soon after resuming. Until then they act on stale state.
     """
-    world, random = cluster.world, cluster.world.random
+    world = cluster.world
+    random = cluster.world.random
     until_s = world.virtual_s + FAULTS_S
     while world.virtual_s < until_s:
         await asyncio.sleep(random.uniform(0.2, 2))

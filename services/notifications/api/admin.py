@@ -19,7 +19,8 @@ from services.notifications.sns.store import TopicStore
 ATTRIBUTES_MAX = 1000
 """More than the parameters of an SNS request can hold."""
 
-RUNNING_BYTES_MAX, CALL_BYTES = 64 << 20, 4096
+RUNNING_BYTES_MAX = 64 << 20
+CALL_BYTES = 4096
 
 
 class NotificationsApi:
@@ -51,7 +52,8 @@ class NotificationsApi:
         return call
 
     async def list_topics(self, request: pb.ListTopicsRequest) -> pb.ListTopicsResponse:
-        state, limit = await self._store.read_for_listing(), min(request.limit or PAGE_ITEMS_MAX, PAGE_ITEMS_MAX)
+        state = await self._store.read_for_listing()
+        limit = min(request.limit or PAGE_ITEMS_MAX, PAGE_ITEMS_MAX)
         names = sorted(name for name in state.topics if name.startswith(request.prefix) and name >= request.page_token)
         topics = [_topic_message(state, state.topics[name]) for name in names[:limit]]
         return pb.ListTopicsResponse(topics=topics, next_page_token="".join(names[limit : limit + 1]))

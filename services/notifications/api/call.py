@@ -77,7 +77,8 @@ class Call(NamedTuple):
 
     async def topic(self, action: str, parameter: str = "TopicArn") -> tuple[Topic, SnsState]:
         """Returns the requested topic and the current state, if the caller may perform `action` on it."""
-        name, state = self.topic_name(action, parameter), await self.store.shard.read()
+        name = self.topic_name(action, parameter)
+        state = await self.store.shard.read()
         if parameter == "ResourceArn" and name not in state.topics:
             raise AwsError("ResourceNotFound", "Resource does not exist", 404)
         return state.require_topic(name), state

@@ -67,7 +67,8 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
     async def authenticate(self, request: SnsRequest) -> None:
         http = request.http
         if request.operation.name in _LINKS and not signed_api(http.headers.get("authorization", ""), http.target):
-            request.is_link, request.user = True, "anonymous"
+            request.is_link = True
+            request.user = "anonymous"
         else:
             await super().authenticate(request)
 

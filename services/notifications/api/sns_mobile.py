@@ -37,7 +37,8 @@ _SMS_PATTERNS = {
     "UsageReportS3Bucket": r"[a-z0-9.-]{0,63}",
 }
 _SMS_DEFAULTS = Resource("sms", "", {"MonthlySpendLimit": "1"})
-_APPLICATION, _ENDPOINT = "PlatformApplication", "Endpoint"
+_APPLICATION = "PlatformApplication"
+_ENDPOINT = "Endpoint"
 
 
 async def _resources(call: Call) -> dict[str, Resource]:
@@ -71,7 +72,8 @@ def _required_attributes(call: Call, parameter: str = "Attributes") -> dict[str,
 
 def _changed(old: Resource, changes: dict[str, str]) -> Resource:
     """Returns an application or an endpoint with changed attributes. An empty value removes an attribute."""
-    kind, attributes = old.path.partition("/")[0], dict(old.attributes)
+    kind = old.path.partition("/")[0]
+    attributes = dict(old.attributes)
     for name, value in changes.items():
         if kind == "app" and name in _CREDENTIALS:
             continue
@@ -96,7 +98,9 @@ async def _save(call: Call, old: Resource | None, new: Resource) -> None:
 
 
 async def _create_application(call: Call) -> Result:
-    resources, name, platform = await _resources(call), call.input.text("Name"), call.input.text("Platform")
+    resources = await _resources(call)
+    name = call.input.text("Name")
+    platform = call.input.text("Platform")
     attributes = _required_attributes(call)
     if not 0 < len(name) <= 256:
         raise invalid(f"{name} Reason: {'must be at most 256 characters long' if name else 'cannot be empty'}")
@@ -117,7 +121,8 @@ async def _create_application(call: Call) -> Result:
 
 
 async def _create_endpoint(call: Call) -> Result:
-    application, resources = await _require(call, _APPLICATION), call.store.shard.state.resources
+    application = await _require(call, _APPLICATION)
+    resources = call.store.shard.state.resources
     attributes = {name: call.input.text(name) for name in ("Token", "CustomUserData")}
     path = f"endpoint{application.path.removeprefix('app')}/{new_id(call.store.random)}"
     new = _changed(_new(call, path), attributes | call.input.mapping("Attributes"))
@@ -134,7 +139,8 @@ async def _get_attributes(call: Call) -> Result:
 
 async def _set_attributes(call: Call) -> Result:
     _path(call, _kind(call))  # AWS reports an invalid ARN first, then missing attributes, then a missing resource.
-    changes, old = _required_attributes(call), await _require(call, _kind(call))
+    changes = _required_attributes(call)
+    old = await _require(call, _kind(call))
     await _save(call, old, _changed(old, changes))
     return None
 
@@ -147,10 +153,13 @@ async def _delete(call: Call) -> Result:
 
 async def _list(call: Call) -> Result:
     if call.request.operation.name == "ListPlatformApplications":
-        kind, resources = _APPLICATION, await _resources(call)
+        resources = await _resources(call)
+        kind = _APPLICATION
         paths = [path for path in resources if path.startswith("app/")]
     else:
-        kind, parent, resources = _ENDPOINT, await _require(call, _APPLICATION), call.store.shard.state.resources
+        parent = await _require(call, _APPLICATION)
+        resources = call.store.shard.state.resources
+        kind = _ENDPOINT
         paths = [path for path, each in resources.items() if each.application == parent.path]
 
     def render(path: str) -> Content:
@@ -160,12 +169,14 @@ async def _list(call: Call) -> Result:
 
 
 async def _get_sms_attributes(call: Call) -> Result:
-    stored, names = (await _resources(call)).get("sms", _SMS_DEFAULTS).attributes, call.input.texts("attributes")
+    stored = (await _resources(call)).get("sms", _SMS_DEFAULTS).attributes
+    names = call.input.texts("attributes")
     return attributes_result({name: stored[name] for name in names or stored if stored.get(name)}, "attributes")
 
 
 async def _set_sms_attributes(call: Call) -> Result:
-    old, changes = (await _resources(call)).get("sms"), _required_attributes(call, "attributes")
+    old = (await _resources(call)).get("sms")
+    changes = _required_attributes(call, "attributes")
     for name, value in changes.items():
         if name not in _SMS_PATTERNS or not re.fullmatch(_SMS_PATTERNS[name], value):
             raise ValueError(f"{name} is {'invalid' if name in _SMS_PATTERNS else 'not a valid attribute'}")

@@ -14,14 +14,16 @@ from services.notifications.sns.records import MESSAGE_BYTES_MAX, Message, seque
 from services.notifications.sns.settings import parse_object
 from services.notifications.sns.store import MessagesTooLong, invalid
 
-BATCH_ENTRIES_MAX, ENTRY_ID_CHARACTERS_MAX = 10, 80
+BATCH_ENTRIES_MAX = 10
+ENTRY_ID_CHARACTERS_MAX = 80
 _PROTOCOLS = ("sqs", "http", "https", "email", "email-json", "sms")
 _is_entry_id = re.compile(r"[A-Za-z0-9_-]+").fullmatch
 _is_trace_header = re.compile(r"[ -~]{1,256}").fullmatch
 
 
 def _parse_message(call: Call, entry: Parameters, position: int | None = None) -> Message:
-    text, texts = entry.text("Message"), {}
+    text = entry.text("Message")
+    texts = {}
     if "Subject" in entry.values and not entry.text("Subject"):
         raise invalid("Subject")
     if len(text) > MESSAGE_BYTES_MAX:
@@ -55,7 +57,8 @@ def _render_receipt(topic: str, receipt: Receipt) -> list[tuple[str, Content]]:
 
 
 async def _publish(call: Call) -> Result:
-    message, parameters = _parse_message(call, call.input), call.input.values
+    message = _parse_message(call, call.input)
+    parameters = call.input.values
     if len({*filter(None, map(call.input.text, ("TopicArn", "TargetArn", "PhoneNumber")))}) > 1:
         raise invalid("TopicArn Reason: only one of TopicArn, TargetArn and PhoneNumber can be set")
     if "PhoneNumber" in parameters:
@@ -86,7 +89,8 @@ async def _publish_to_endpoint(call: Call, path: str, message: Message) -> Resul
 
 
 async def _publish_batch(call: Call) -> Result:
-    name, entries = call.topic_name("write"), call.input.members("PublishBatchRequestEntries")
+    name = call.topic_name("write")
+    entries = call.input.members("PublishBatchRequestEntries")
     if name not in call.store.shard.state.topics:  # A missing topic takes precedence over invalid entries.
         await call.topic("write")
     if not entries:

@@ -114,7 +114,8 @@ def _confirmation(call: Call, topic: Topic, kind: MessageType, text: str) -> Mes
 
 
 async def _subscribe(call: Call) -> Result:
-    (topic, state), protocol = await call.topic("read"), call.input.text("Protocol").lower()
+    topic, state = await call.topic("read")
+    protocol = call.input.text("Protocol").lower()
     endpoint = _checked_endpoint(topic, protocol, call.input.text("Endpoint"))
     host = call.request.http.headers.get("host", "")
     base_url = f"{call.store.scheme}{host if _is_host(host) else 'localhost'}"
@@ -148,7 +149,8 @@ def _has_token(call: Call, subscription: Subscription) -> bool:
 
 
 async def _confirm_subscription(call: Call) -> Result:
-    name, state = ":".join(call.input.arn("TopicArn")), await call.store.shard.read()
+    name = ":".join(call.input.arn("TopicArn"))
+    state = await call.store.shard.read()
     if not _is_token(call.input.text("Token")):
         raise invalid("Token") if call.request.is_link or name not in state.topics else ValueError("Invalid token")
     if name not in state.topics:
@@ -185,7 +187,8 @@ async def _require(call: Call, *, is_change: bool) -> tuple[Topic, Subscription]
 async def _unsubscribe(call: Call) -> Result:
     if (found := await _find(call, is_change=True)) is None:
         return None
-    (topic, subscription), confirmation = found, None
+    topic, subscription = found
+    confirmation = None
     if call.request.is_link:
         needs_signature = subscription.is_authenticated and subscription.protocol not in ("sqs", "sms")
         if (access := call.store.access) is not None:  # The link acts as the owner.

@@ -17,7 +17,9 @@ from services.notifications.sns.delivery_policy import effective_topic_policy
 from services.notifications.sns.records import Topic, new_id
 from services.notifications.sns.store import invalid
 
-TAGS_MAX, TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX = 50, 128, 256
+TAGS_MAX = 50
+TAG_KEY_CHARACTERS_MAX = 128
+TAG_VALUE_CHARACTERS_MAX = 256
 _is_topic_name = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo").fullmatch
 
 
@@ -39,7 +41,8 @@ async def _save(call: Call, topic: Topic) -> None:
 
 
 async def _create_topic(call: Call) -> Result:
-    name, changes = call.input.text("Name"), call.input.mapping("Attributes")
+    name = call.input.text("Name")
+    changes = call.input.mapping("Attributes")
     call.request.require("admin", name, TOPIC)
     if not _is_topic_name(name) or name.endswith(".fifo") != (changes.get("FifoTopic", "").lower() == "true"):
         raise invalid("Topic Name")
@@ -66,7 +69,8 @@ async def _delete_topic(call: Call) -> Result:
 
 
 async def _list_topics(call: Call) -> Result:
-    topics, allows = (await call.store.read_for_listing()).topics, call.request.allows
+    topics = (await call.store.read_for_listing()).topics
+    allows = call.request.allows
     names = (name for name in topics if any(allows(action, name, TOPIC) for action in ("read", "write", "admin")))
     return call.page("Topics", names, lambda name: [("TopicArn", topics[name].arn)])
 
@@ -101,7 +105,8 @@ async def _set_topic_attributes(call: Call) -> Result:
 
 
 async def _change_permission(call: Call) -> Result:
-    (topic, _), label = await call.topic("admin"), call.input.text("Label")
+    topic, _ = await call.topic("admin")
+    label = call.input.text("Label")
     policy = settings.parse_object("Policy", settings.access_policy(topic))
     old = statements if isinstance(statements := policy.get("Statement", []), list) else [statements]
     policy["Statement"] = [each for each in old if not isinstance(each, dict) or each.get("Sid") != label]
@@ -122,7 +127,8 @@ def _one_or_list(values: list[str]) -> Any:
 
 
 async def _change_tags(call: Call) -> Result:
-    (topic, _), removed = await call.topic("admin", "ResourceArn"), call.input.texts("TagKeys")
+    topic, _ = await call.topic("admin", "ResourceArn")
+    removed = call.input.texts("TagKeys")
     tags = {key: value for key, value in _tags(call, topic.tags).items() if key not in removed}
     await _save(call, replace(topic, tags=tags))
     return []

@@ -139,7 +139,8 @@ class MailpitApi(RestDispatcher):
     def _summary(self, mail_id: str) -> dict[str, object]:
         """Returns Mailpit's `MessageSummary` of a message that exists."""
         state = self._inbox.shard.state
-        entry, summary = state.entries[mail_id], state.summary(mail_id)
+        entry = state.entries[mail_id]
+        summary = state.summary(mail_id)
         return {
             "ID": mail_id,
             "MessageID": summary.message_id,
@@ -157,7 +158,8 @@ class MailpitApi(RestDispatcher):
 
     async def _list(self, request: HttpRequest, *, is_search: bool) -> Response:
         query = _query(request)
-        start, limit = _number(query, "start", 0), _number(query, "limit", PAGE_MESSAGES)
+        start = _number(query, "start", 0)
+        limit = _number(query, "limit", PAGE_MESSAGES)
         terms = _terms(query, query.get("query", "")) if is_search else []
         if before := query.get("before"):
             terms += _terms(query, f'before:"{before}"')
@@ -173,7 +175,8 @@ class MailpitApi(RestDispatcher):
 
     async def _list_chunks(self, chunk: bytearray, mail_ids: Sequence[str]) -> AsyncIterator[bytes]:
         """Yields a list as JSON after its start in `chunk`, so that its memory does not depend on its length."""
-        count, yielder = 0, CooperativeYielder(self._inbox.turns)
+        count = 0
+        yielder = CooperativeYielder(self._inbox.turns)
         for mail_id in mail_ids:
             if mail_id in self._inbox.shard.state.entries:
                 encoded = msgspec.json.encode(self._summary(mail_id))
@@ -225,7 +228,8 @@ class MailpitApi(RestDispatcher):
         return self._read(request, name, view=view)
 
     async def _read(self, request: HttpRequest, name: str, part_id: str = "", *, view: str) -> Response:
-        query, mail_id = _query(request), name
+        query = _query(request)
+        mail_id = name
         if name == "latest":
             found = await self._inbox.search(_terms(query, query["query"]) if query.get("query") else ())
             mail_id = found[0] if found else ""
@@ -259,7 +263,8 @@ class MailpitApi(RestDispatcher):
     async def _render(self, mail_id: str, raw: bytes, view: str, part_id: str, image_bytes: int) -> Response:
         from services.notifications.mail import content, mime  # Imported lazily, to keep an idle node small.
 
-        fields, sender = self._summary(mail_id), self._inbox.shard.state.summary(mail_id).sender
+        fields = self._summary(mail_id)
+        sender = self._inbox.shard.state.summary(mail_id).sender
         if view == "headers":
             await CooperativeYielder(self._inbox.turns).wait_for_turn()
             return _json(content.headers_of(mime.Mail(raw)))

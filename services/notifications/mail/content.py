@@ -17,7 +17,8 @@ from services.notifications.mail.mime import Mail, Part
 EMBEDDED_BYTES_MAX = 8 << 20
 """The total size of the images that are embedded in the HTML view."""
 
-_URL_PREFIX_BYTES_MAX, _REFERENCE_LENGTH_MAX = 220, 1000
+_URL_PREFIX_BYTES_MAX = 220
+_REFERENCE_LENGTH_MAX = 1000
 _MEDIA_TYPE = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 _HTML_SLICE = re.compile(r".{1,16384}[^<]{0,16384}", re.DOTALL)
 _CONTENT_ID = re.compile(
@@ -61,7 +62,8 @@ async def details_of(mail: Mail) -> dict[str, object]:
 
 
 async def _describe_part(mail: Mail, part: Part) -> dict[str, object]:
-    size, hashes = 0, {name: hashlib.new(name, usedforsecurity=False) for name in ("md5", "sha1", "sha256")}
+    size = 0
+    hashes = {name: hashlib.new(name, usedforsecurity=False) for name in ("md5", "sha1", "sha256")}
     async for piece in mail.slices(part):
         size += len(piece)
         for each in hashes.values():
@@ -102,7 +104,8 @@ async def part_response(mail: Mail, part_id: str) -> Response:
 
 def _reference_finder(mail: Mail) -> Callable[[str], tuple[Part | None, str]]:
     """Returns a function that gives the embedded part of a `cid:` reference, and the text that follows its name."""
-    parts, left = dict[str, Part](), EMBEDDED_BYTES_MAX
+    parts = dict[str, Part]()
+    left = EMBEDDED_BYTES_MAX
     for part in mail.parts:
         if part.content_id and (size := part.end - part.start) <= left:
             left -= size
@@ -129,7 +132,8 @@ async def embedded_size_max(mail: Mail) -> int:
     """Returns an upper bound for the size of the data URLs in `html_response`, which repeats one for each reference."""
     if not any(part.content_id for part in mail.parts):
         return 0
-    find, size = _reference_finder(mail), 0
+    find = _reference_finder(mail)
+    size = 0
     async for piece in _html_slices(mail, await mail.body("text/html")):
         parts = (find(reference)[0] for reference in _CONTENT_ID.findall(piece))
         size += sum((part.end - part.start) * 4 // 3 + _URL_PREFIX_BYTES_MAX for part in parts if part)
@@ -140,7 +144,10 @@ async def html_response(mail: Mail) -> Response:
     """Returns the HTML with its inline images as data URLs, which need no credentials. Raises HttpError."""
     if not (html := await mail.body("text/html")):
         raise HttpError(404, "the message has no HTML part")
-    find, urls, left, page = _reference_finder(mail), dict[int, bytes](), 2 * EMBEDDED_BYTES_MAX, BytesIO()
+    find = _reference_finder(mail)
+    urls = dict[int, bytes]()
+    left = 2 * EMBEDDED_BYTES_MAX
+    page = BytesIO()
     async for piece in _html_slices(mail, html):
         written = 0
         for reference in _CONTENT_ID.finditer(piece):

@@ -172,7 +172,8 @@ class Header:
 
         With `is_strict`, it raises ValueError for an item that has no address, or that may have more than one.
         """
-        whole, found = ", ".join(_decode_whole(each, "@") for each in self.fields.get(name, ())), list[Address]()
+        whole = ", ".join(_decode_whole(each, "@") for each in self.fields.get(name, ()))
+        found = list[Address]()
         whole = _NAME_WITH_COMMA.sub(lambda word: word[0].replace(",", "=2C").replace(";", "=3B"), whole)
         mailboxes = [*filter(str.strip, _MAILBOX.findall(whole, 0, FIELD_CHARS_MAX))]
         if len(whole) > FIELD_CHARS_MAX:
@@ -181,9 +182,11 @@ class Header:
             display_name, bracket, rest = mailbox.rpartition("<")
             address, _, rest = rest.partition(">")
             if _ENCODED_WORDS.fullmatch(mailbox):
-                display_name, address = mailbox, ""
+                display_name = mailbox
+                address = ""
             elif not bracket or rest.strip()[:1] == ")":
-                display_name, address = " ".join(_COMMENT.findall(mailbox)), _COMMENT.sub("", mailbox)
+                display_name = " ".join(_COMMENT.findall(mailbox))
+                address = _COMMENT.sub("", mailbox)
             if is_strict and not _has_only(mailbox, address.strip()):
                 raise ValueError(f"Illegal address {mailbox[:100]!a} in the header {name.title()!a}.")
             found.append(Address(decode_words(_QUOTING.sub(r"\1", display_name.strip())), address.strip()))

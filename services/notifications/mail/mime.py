@@ -79,7 +79,8 @@ class Mail:
         self.is_truncated = False
         """Whether `body` or `html_as_text` has omitted the end of a text."""
         self.pace = CooperativeYielder(turns).record_work
-        self._parts_left, self._matches_left = PARTS_MAX, BOUNDARY_MATCHES_MAX
+        self._parts_left = PARTS_MAX
+        self._matches_left = BOUNDARY_MATCHES_MAX
 
     @classmethod
     async def parse(cls, raw: bytes, turns: asyncio.Lock | None = None) -> "Mail":
@@ -115,13 +116,17 @@ class Mail:
         encoding = header.get("content-transfer-encoding").lower()
         is_file = bool(name) or kind == "application/octet-stream" or not (path or kind.startswith("text/"))
         is_attachment = header.disposition == "attachment" or (is_file and not header.disposition and not content_id)
-        part_id, charset = ".".join(map(str, path)) or "0", header.parameter("charset")
+        part_id = ".".join(map(str, path)) or "0"
+        charset = header.parameter("charset")
         self.parts.append(Part(part_id, header.end, end, kind, charset, encoding, name, content_id, is_attachment))
 
     async def _split(self, boundary: bytes, start: int, end: int) -> list[tuple[int, int]]:
         """Returns the spans of the children of a multipart body. The closing delimiter may be missing."""
-        raw, delimiter, position = self.raw, b"\n--" + boundary, start - 1
-        spans, child = list[tuple[int, int]](), None
+        raw = self.raw
+        delimiter = b"\n--" + boundary
+        position = start - 1
+        spans = list[tuple[int, int]]()
+        child = None
         while position < end and len(spans) < self._parts_left and self._matches_left:
             found = raw.find(delimiter, position, min(end, position + SLICE_BYTES + len(delimiter)))
             await self.pace(100)
@@ -145,7 +150,8 @@ class Mail:
             if part.encoding == "base64":
                 *blocks, last = data.translate(None, _NOT_BASE64).split(b"=")  # More data can follow the padding.
                 cut = len(last) if end == part.end else len(last) // 4 * 4
-                blocks, rest = [*filter(None, blocks), last[:cut]], last[cut:]
+                blocks = [*filter(None, blocks), last[:cut]]
+                rest = last[cut:]
                 data = b"".join(
                     binascii.a2b_base64(each[: len(each) - (len(each) % 4 == 1)] + b"==") for each in blocks
                 )
@@ -159,7 +165,8 @@ class Mail:
 
     async def body(self, content_type: str) -> str:
         """Returns the text of the unnamed parts that have this type, or else of the first inline file that has it."""
-        pieces, left = list[str](), TEXT_BYTES_MAX
+        pieces = list[str]()
+        left = TEXT_BYTES_MAX
         parts = [part for part in self.parts if part.is_body and part.content_type == content_type]
         for part in [part for part in parts if not part.file_name] or parts[:1]:
             if left <= 0:
@@ -185,7 +192,8 @@ class Mail:
 
     async def html_as_text(self, html: str) -> str:
         """Returns the visible text of the start of an HTML document, with the address of each link after its text."""
-        lines, link = [list[str]()], ""
+        lines = [list[str]()]
+        link = ""
         self.is_truncated |= len(html) > 2 * SEARCH_CHARS_MAX
         for token in _HTML_TOKEN.finditer(html, 0, 2 * SEARCH_CHARS_MAX):
             await self.pace(5 + len(token[0]) // 8 + token[0].count("&"))
@@ -208,7 +216,8 @@ class Mail:
         self, sender: str, recipients: Sequence[str], user: str, created_ms: int
     ) -> tuple[Summary, str, tuple[str, ...]]:
         """Returns the summary, the search text and the tags."""
-        header, addresses = self.header, dict[str, list[Address]]()
+        header = self.header
+        addresses = dict[str, list[Address]]()
         for name in ADDRESS_FIELDS:
             addresses[name] = header.addresses(name)
             if len(header.get(name)) > 1000 or len(header.fields.get(name, ())) > 1:
@@ -216,7 +225,8 @@ class Mail:
         named = {each.address.lower() for name in ("to", "cc", "bcc") for each in addresses[name]}
         hidden = (valid_text(each) for each in dict.fromkeys(recipients) if each.lower() not in named)
         addresses["bcc"] += [Address("", each) for each in hidden]
-        subject, sender = decode_words(header.get("subject")), valid_text(sender)
+        subject = decode_words(header.get("subject"))
+        sender = valid_text(sender)
         html = await self.html_as_text(await self.body("text/html"))
         text = (await self.body("text/plain"))[:SEARCH_CHARS_MAX]
         snippet = " ".join((html or text).split(maxsplit=SNIPPET_CHARS)[:SNIPPET_CHARS])

@@ -91,14 +91,17 @@ def _parse_term(word: str, zone_name: str) -> Term | None:
     if flag := _FLAGS.get(word.removesuffix("s")):
         return flag
     prefix, colon, exact = word.partition(":")
-    prefix, value = prefix if colon else "", normalize(exact)
+    prefix = prefix if colon else ""
+    value = normalize(exact)
     if prefix in ("after", "before") and value:
-        time_ms, sign = parse_time_ms(value, zone_name), 1 if prefix == "after" else -1
+        time_ms = parse_time_ms(value, zone_name)
+        sign = 1 if prefix == "after" else -1
         return lambda mail: sign * (mail.summary.created_ms - time_ms) >= 0
     if prefix in ("larger", "smaller") and value:
         if not (size := _SIZE.fullmatch(value)):
             raise ValueError(f"invalid size {value!r}: use a form such as 500, 2k or 1.5m")
-        limit, sign = float(size[1]) * {None: 1, "k": 1 << 10, "m": 1 << 20}[size[2]], 1 if prefix == "larger" else -1
+        limit = float(size[1]) * {None: 1, "k": 1 << 10, "m": 1 << 20}[size[2]]
+        sign = 1 if prefix == "larger" else -1
         return lambda mail: sign * (mail.entry.size - limit) > 0
     if prefix == "subject":
         return (lambda mail: exact in _lower(mail.summary.subject)) if exact else None

@@ -49,7 +49,8 @@ def _base64(content: str) -> str:
 async def send(inbox: Inbox, message: Message, user: str) -> str:
     """Stores the message of a request, and returns its ID. Raises ValueError, DECODE_ERRORS or ReplicaError."""
     await asyncio.sleep(0)
-    mail_id, headers = inbox.random.bytes(12).hex(), message.headers
+    mail_id = inbox.random.bytes(12).hex()
+    headers = message.headers
     if message.tags:
         headers["X-Tags"] = ", ".join(message.tags)
     attachments = [

@@ -34,14 +34,19 @@ class MailService(Collector):
 
     async def open(self, group: int) -> None:
         """Opens the inbox in a Raft group, and adds the ports to the process."""
-        owner, process = self._owner, self._owner.process
+        owner = self._owner
+        process = self._owner.process
         self._shards = await owner.replicate_shards(group, "inbox", InboxState)
-        clock, random = process.runtime.clock, process.runtime.random
+        clock = process.runtime.clock
+        random = process.runtime.random
         self.inbox = Inbox(self._shards.shards[0], self._config, clock, random, lambda: owner.full_disks.reject_reason)
         self._started_s = clock.monotonic_s()
         process.metrics.register(self)
-        pipeline, budget, is_secure = process.pipeline, process.budget, process.tls is not None
-        net, tls = process.runtime.net, self._tls_context()
+        pipeline = process.pipeline
+        budget = process.budget
+        is_secure = process.tls is not None
+        net = process.runtime.net
+        tls = self._tls_context()
         self._smtp = SmtpPort(
             net, self._smtp_listen, pipeline, self.inbox, budget, _new_session, tls, requires_tls=is_secure
         )
@@ -53,7 +58,8 @@ class MailService(Collector):
         process.http_port(process.net, self._mail_listen, api, LIMITS, handler=handler)
 
     def _tls_context(self) -> ssl.SSLContext | None:
-        process, config = self._owner.process, self._config
+        process = self._owner.process
+        config = self._config
         if process.tls is not None:
             return process.tls.server_context(certificates_required=process.certificates_required)
         if not config.certificate_file:
@@ -67,7 +73,8 @@ class MailService(Collector):
 
     def _statistics(self) -> dict[str, int]:
         """Returns this node's `RuntimeStats` for Mailpit's API."""
-        process, names = self._owner.process, ("SMTPAccepted", "SMTPAcceptedSize", "SMTPRejected", "SMTPIgnored")
+        process = self._owner.process
+        names = ("SMTPAccepted", "SMTPAcceptedSize", "SMTPRejected", "SMTPIgnored")
         return {
             "Uptime": int(process.runtime.clock.monotonic_s() - self._started_s),
             "Memory": int(process.metrics.get_sample_value("process_resident_memory_bytes") or 0),

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     from cluster.users.access import Principal
     from services.notifications.mail.smtp_port import SmtpPort
 
-RECIPIENTS_MAX, RECIPIENT_CHARACTERS_MAX = 1000, 128_000
+RECIPIENTS_MAX = 1000
+RECIPIENT_CHARACTERS_MAX = 128_000
 COMMAND_BYTES_MAX = 1000
 AUTH_BYTES_MAX = 12_288
 """The length of a line that RFC 4954 considers sufficient for authentication."""
@@ -113,7 +114,8 @@ class SmtpSession(SMTP):
 
     def close_when_idle(self, reason: str, *, finishes_transaction: bool) -> None:
         """Closes the connection with status 421 after the current command, or after the current mail transaction."""
-        self._close_reason, self._finishes_transaction = reason, finishes_transaction
+        self._close_reason = reason
+        self._finishes_transaction = finishes_transaction
         self._close_if_idle()
 
     def _close_if_idle(self) -> None:
@@ -206,7 +208,8 @@ class SmtpSession(SMTP):
 
     async def _serve(self, addresses: Sequence[str], execute: Callable[[], Awaitable[str]]) -> str:
         """Authorizes a command of a mail transaction, executes it with its fault, and returns the reply."""
-        request, pipeline = self._request, self._port.pipeline
+        request = self._request
+        pipeline = self._port.pipeline
         assert request is not None, "the library calls its hooks during a command"
         assert self.transport is not None, "the loss of the connection cancels the command"
 
@@ -258,7 +261,8 @@ class SmtpSession(SMTP):
     async def _log_in(self, exchange: Awaitable[AuthResult]) -> AuthResult:
         """Verifies the credentials of an exchange. The library stores the result's data in its session."""
         try:
-            credentials, request = (await exchange).auth_data, self._request
+            credentials = (await exchange).auth_data
+            request = self._request
         except ValueError:
             return AuthResult(success=False, handled=False, message="500 5.5.6 Authentication line is too long")
         if credentials is None or request is None:
@@ -328,7 +332,10 @@ class SmtpSession(SMTP):
 
     async def _read_message(self, content: BytesIO) -> bytes | str:
         """Reads up to the end of the data. Returns the message without dot-stuffing, or the reply that rejects it."""
-        tail, rejection, budget, yielder = b"\r\n", "", self._port.budget, CooperativeYielder()
+        tail = b"\r\n"
+        rejection = ""
+        budget = self._port.budget
+        yielder = CooperativeYielder()
         while tail != b"\r\n.\r\n":
             try:
                 piece = await self._reader.readuntil(b".\r\n")

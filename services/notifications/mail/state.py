@@ -23,7 +23,12 @@ from cluster.replica.record_state import RecordEngine, RecordState
 T = TypeVar("T")
 
 FORMAT_VERSION = b"\x01"
-ENTRY, SUMMARY, TEXT, CHUNK, UPLOAD, EVICTED = b"e", b"s", b"t", b"c", b"u", b"x"
+ENTRY = b"e"
+SUMMARY = b"s"
+TEXT = b"t"
+CHUNK = b"c"
+UPLOAD = b"u"
+EVICTED = b"x"
 MESSAGES_PER_COMMAND_MAX = 500
 
 

@@ -13,7 +13,8 @@ from plugin.errors import OperatorError
 from runtime.terminal import MULTILINE_WHITESPACE, escape_unprintable, print_rows
 
 POLL_INTERVAL_S = 0.2
-_QUERY, _ID = "search terms, such as to:ann subject:welcome", "the ID of a message, or `latest`"
+_QUERY = "search terms, such as to:ann subject:welcome"
+_ID = "the ID of a message, or `latest`"
 _WHOLE_QUERY = re.compile(
     r'"| [-!]?(?:addressed|after|b?cc|before|from|has|is|larger|message-id|reply-to|smaller|subject|tag|to):\S',
     re.IGNORECASE,
@@ -92,7 +93,8 @@ def _request(data_dir: str, path: str, method: str = "GET", body: bytes = b"") -
     from plugin.service_api import ServiceApiClient, call_blocking
 
     async def send(client: ServiceApiClient) -> tuple[int, bytes]:
-        client.port, client.reads_from_ready_node = "mail", True
+        client.port = "mail"
+        client.reads_from_ready_node = True
         return await client.forward(f"/api/v1/{path}", method, body)
 
     status, response = call_blocking("notifications", data_dir, send)

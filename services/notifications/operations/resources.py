@@ -28,7 +28,8 @@ def validate(resource: Resource) -> None:
     assert isinstance(resource, SnsTopic)
     if not _TOPIC_NAME.fullmatch(resource.name):
         raise ValueError("a topic name has 1 to 256 letters, digits, hyphens or underscores, and may end with .fifo")
-    topic, attributes = Topic(resource.name, "", ""), _topic_attributes(resource)
+    topic = Topic(resource.name, "", "")
+    attributes = _topic_attributes(resource)
     if topic.is_fifo != (attributes.get("FifoTopic", "").lower() == "true"):
         raise ValueError("FifoTopic is true if and only if the name ends with .fifo")
     if len(resource.subscriptions) > TOPIC_SUBSCRIPTIONS_MAX:

@@ -25,7 +25,9 @@ from services.notifications.ses.faults import SesFaultSupport
 from services.notifications.ses.message import NO_STORED_TEMPLATES, Mail, Origin, compose, raw_mail, render
 
 _V2 = Envelope(AwsProtocol.REST_JSON)
-LARGE_REQUESTS_MAX, SMALL_REQUESTS_MAX, SMALL_REQUEST_BYTES = 4, 64, 1 << 20
+LARGE_REQUESTS_MAX = 4
+SMALL_REQUESTS_MAX = 64
+SMALL_REQUEST_BYTES = 1 << 20
 """The requests that a node decodes and stores at a time. One with a template is large: it can hold 25 MiB of mail."""
 _ESCAPED_LETTER = re.compile(rb"\\u00[4-7]")
 _QUOTA = {"Max24HourSend": 1e9, "MaxSendRate": 1e4, "SentLast24Hours": 0.0}
@@ -172,7 +174,8 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         return [raw_mail(shape.raw_message.data, shape.source, shape.destinations, self._new_id())]
 
     async def _single(self, shape: shapes.SendEmail) -> _Messages:
-        origin, to = _origin(shape), shape.destination
+        origin = _origin(shape)
+        to = shape.destination
         match msgspec.structs.astuple(shape.content):
             case shapes.Simple() as simple, None, None:
                 return [await self._compose(origin, to, simple)]

@@ -16,7 +16,8 @@ from structures.json_values import decode_json_object
 RECIPIENTS_MAX = 50
 ADDRESS_BYTES_MAX = 500
 HEADER_CHARACTERS_MAX = 2000
-COMPOSED_HEADER_BYTES_MAX, COMPOSED_HEADER_LINES_MAX = 120 << 10, 1900
+COMPOSED_HEADER_BYTES_MAX = 120 << 10
+COMPOSED_HEADER_LINES_MAX = 1900
 """They leave room for the fields of the content within the header that the inbox reads."""
 RAW_HEADER_BYTES_MAX = 64 << 10
 RAW_ADDRESS_CHARACTERS_MAX = 8 << 10
@@ -99,7 +100,8 @@ async def compose(
     reserved: re.Pattern[str] = _RESERVED_HEADERS,
 ) -> Mail:
     """Returns a new message. `message_id` is random, so that no content contains the boundaries derived from it."""
-    to, cc = destination.to_addresses, destination.cc_addresses
+    to = destination.to_addresses
+    cc = destination.cc_addresses
     recipients = _recipients(destination.addresses)
     lines = [
         f"{name}: " + ",\r\n ".join(formataddr(parse_address(each)) for each in addresses) + "\r\n"

@@ -212,7 +212,8 @@ async def decode_form(http: Request, shape: type[T], yielder: CooperativeYielder
 
 
 async def _unquote(value: bytes, yielder: CooperativeYielder) -> str:
-    decoded, start = bytearray(), 0
+    decoded = bytearray()
+    start = 0
     while start < len(value):
         end = start + _SLICE_BYTES
         await yielder.record_work(20 + min(len(value) - start, _SLICE_BYTES) // 128 + value.count(b"%", start, end))

@@ -23,8 +23,10 @@ from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from net.s3.signature import Credentials, signing_headers
 from runtime import Net, Runtime
 
-REQUEST_TIMEOUT_S, RETRY_PAUSE_S = 5.0, 0.2
-ADDRESS, PHONE_NUMBER = "chaos@orrery.invalid", "+15555550100"
+REQUEST_TIMEOUT_S = 5.0
+RETRY_PAUSE_S = 0.2
+ADDRESS = "chaos@orrery.invalid"
+PHONE_NUMBER = "+15555550100"
 Outcome: TypeAlias = Literal["ok", "fail", "info"]
 """Acknowledged, definitely rejected, or unknown."""
 
@@ -74,7 +76,8 @@ class Client(NamedTuple):
         if self.grpc_net is not self.runtime.net or default_headers(self.grpc_net) or self.runtime.random.integer(0, 2):
             response = await self.attempt("SendRawEmail", {"RawMessage.Data": b64encode(raw.encode()).decode()}, "ses")
             return "ok" if _is_success("SendRawEmail", *response) else "info"
-        reader, (host, port) = asyncio.StreamReader(), split_address(self._address("notifications.smtp"))
+        reader = asyncio.StreamReader()
+        host, port = split_address(self._address("notifications.smtp"))
         with suppress(OSError):
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 transport, _ = await self.runtime.net.connect(lambda: asyncio.StreamReaderProtocol(reader), host, port)
@@ -104,7 +107,9 @@ class Client(NamedTuple):
     async def read_queue(self, name: str) -> list[str]:
         """Empties a queue, and returns its messages in the order of their first delivery."""
         bodies: dict[int, str] = {}
-        clock, random, brokers = self.runtime.clock, self.runtime.random, [*self.addresses["broker.grpc"]]
+        clock = self.runtime.clock
+        random = self.runtime.random
+        brokers = [*self.addresses["broker.grpc"]]
         async with Queues(brokers, clock=clock, random=random, net=self.grpc_net) as queues:
             while True:
                 with suppress(QueueError):

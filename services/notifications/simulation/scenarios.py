@@ -28,7 +28,11 @@ from services.notifications.sns.records import Subscription
 from services.notifications.sns.sending import MessageSender
 from services.notifications.sns.state import DELIVERY, MESSAGE, REFERENCES, SnsState
 
-PAUSE_S_MAX, STEADY_S, FAULTS_S, RECOVERY_S_MAX, CLEAN_UP_S_MAX = 0.8, 2.0, 15.0, 900.0, 100
+PAUSE_S_MAX = 0.8
+STEADY_S = 2.0
+FAULTS_S = 15.0
+RECOVERY_S_MAX = 900.0
+CLEAN_UP_S_MAX = 100
 
 
 class NotificationsCluster(SimCluster):

@@ -17,7 +17,8 @@ from net.http import HttpServer, Request, Response
 from runtime import Runtime
 from services.notifications.simulation.client import PHONE_NUMBER, Client, Outcome, arn
 
-ENDPOINTS, QUEUES = ("flaky", "hanging"), ("filtered", "ordered.fifo", "flaky")
+ENDPOINTS = ("flaky", "hanging")
+QUEUES = ("filtered", "ordered.fifo", "flaky")
 """The queue `flaky` has the dead letters of that endpoint, which rejects every first attempt and the kind `dead`."""
 TARGETS = {
     **dict.fromkeys(("plain", "dead"), ENDPOINTS),
@@ -42,9 +43,15 @@ class NotificationsWorkload:
         """Creates the workload. `run` is the prefix of its topics, queues and messages."""
         self.stopping = False
         self.workers: tuple[Worker, ...] = (self._publish_standard, *[self._publish_fifo] * 2, self._send_mail)
-        self._history, self._run, self._pause_s_max = history, run, pause_s_max
-        self._topic, self._fifo_topic, self._groups = arn("sns", run), arn("sns", f"{run}.fifo"), iter("ab")
-        self._numbers, self._inbox_messages, self._hang_ended = count(), count(), asyncio.Event()
+        self._history = history
+        self._run = run
+        self._pause_s_max = pause_s_max
+        self._topic = arn("sns", run)
+        self._fifo_topic = arn("sns", f"{run}.fifo")
+        self._groups = iter("ab")
+        self._numbers = count()
+        self._inbox_messages = count()
+        self._hang_ended = asyncio.Event()
         self._outcomes: dict[str, Outcome] = {}
         self._arrived: defaultdict[str, list[str]] = defaultdict(list)
         self._tokens: dict[str, str] = {}
@@ -55,7 +62,8 @@ class NotificationsWorkload:
         await self._server.start()
 
     async def _handle(self, request: Request) -> Response:
-        endpoint, document = request.path[1:], json.decode(request.body)
+        endpoint = request.path[1:]
+        document = json.decode(request.body)
         if "Token" in document:
             self._tokens[endpoint] = document["Token"]
         elif endpoint == "hanging" and not self._hang_ended.is_set():
@@ -75,7 +83,8 @@ class NotificationsWorkload:
         await client.call("CreateTopic", Name=self._run)
         await client.call("CreateTopic", {"FifoTopic": True}, Name=f"{self._run}.fifo")
         filtered, ordered, dead_letters = (arn("sqs", f"{self._run}-{name}") for name in QUEUES)
-        raw, matching = {"RawMessageDelivery": True}, {"FilterPolicy": {"kind": ["matching"]}}
+        raw = {"RawMessageDelivery": True}
+        matching = {"FilterPolicy": {"kind": ["matching"]}}
         await client.call("Subscribe", {**raw, **matching}, TopicArn=self._topic, Protocol="sqs", Endpoint=filtered)
         await client.call("Subscribe", matching, TopicArn=self._topic, Protocol="sms", Endpoint=PHONE_NUMBER)
         await client.call("Subscribe", TopicArn=self._fifo_topic, Protocol="sqs", Endpoint=ordered)
@@ -98,7 +107,8 @@ class NotificationsWorkload:
 
     async def _publish(self, client: Client, kind: str) -> Outcome:
         async def send(text: str) -> Outcome:
-            entry, attribute = "PublishBatchRequestEntries.member", "1.MessageAttributes.entry.1"
+            entry = "PublishBatchRequestEntries.member"
+            attribute = "1.MessageAttributes.entry.1"
             fields = {"1.Id": "1", "1.Message": text, f"{attribute}.Name": "kind"}
             fields |= {f"{attribute}.Value.DataType": "String", f"{attribute}.Value.StringValue": kind}
             if kind == "invalid":  # The second entry is valid only in a FIFO topic, so the batch is rejected.
@@ -137,7 +147,8 @@ class NotificationsWorkload:
     async def audit(self, client: Client) -> None:
         """Measures the delay of new messages while one endpoint still hangs, and then checks all targets."""
         await self._wait_for_deliveries(client, ignored=("hanging",))
-        delays_s, now_s = list[float](), client.runtime.clock.monotonic_s
+        delays_s = list[float]()
+        now_s = client.runtime.clock.monotonic_s
         retried = len(self._arrived["flaky"])
         while len(delays_s) < 3:
             began_s = now_s()
@@ -161,7 +172,8 @@ class NotificationsWorkload:
 
     async def _wait_for_deliveries(self, client: Client, ignored: Container[str] = ()) -> None:
         for name in (self._run, f"{self._run}.fifo"):
-            pause_s, end_s = 0.25, client.runtime.clock.monotonic_s() + DRAIN_S_MAX
+            pause_s = 0.25
+            end_s = client.runtime.clock.monotonic_s() + DRAIN_S_MAX
             while True:
                 topic = json.decode(await client.request("notifications", "GET", f"/v1/notifications/topics/{name}"))
                 checked = [each for each in topic["subscriptions"] if each["endpoint"].split("/")[-1] not in ignored]

@@ -18,7 +18,9 @@ from services.notifications.sns.state import DEDUPLICATION, PERIOD, RESOURCE, SI
 
 CONFLICT = "ConcurrentAccess"
 """The code of a command that is based on an outdated record. The proposer reads the record again."""
-TOPIC_SUBSCRIPTIONS_MAX, FILTER_POLICIES_MAX, LARGE_TOPIC_QUEUES_MAX = 500, 200, 100
+TOPIC_SUBSCRIPTIONS_MAX = 500
+FILTER_POLICIES_MAX = 200
+LARGE_TOPIC_QUEUES_MAX = 100
 DEDUPLICATION_MS = 300_000
 
 
@@ -38,7 +40,8 @@ class PutTopic(Command[SnsState, None], tag="PutTopic"):
     topic: Topic
 
     def apply(self, state: SnsState) -> None:
-        topic, old = self.topic, state.topics.get(self.topic.name)
+        topic = self.topic
+        old = state.topics.get(self.topic.name)
         if (topic.id, topic.revision) != ((old.id, old.revision) if old else (topic.id, 0)):
             raise CommandRefused(CONFLICT, "The topic was changed concurrently.")
         _check_large_topic(topic, state.by_topic.get(topic.name, {}).values())
@@ -104,7 +107,8 @@ class PutResource(Command[SnsState, None], tag="PutResource"):
     new: Resource | None
 
     def apply(self, state: SnsState) -> None:
-        resources, new = state.resources, self.new
+        resources = state.resources
+        new = self.new
         is_outdated = resources.get(self.path) != self.old
         if new and new.application and not self.old:
             is_outdated |= new.application not in resources or any(map(new.has_same_token, resources.values()))
@@ -147,9 +151,12 @@ class Publish(Command[SnsState, list[Receipt]], tag="Publish"):
     def apply(self, state: SnsState) -> list[Receipt]:
         if state.require_topic(self.topic).id != self.topic_id:
             raise CommandRefused("NotFound", "Topic does not exist")
-        receipts, changed, seen = [], dict[str, None](), dict[bytes, Receipt]()
+        receipts = []
+        changed = dict[str, None]()
+        seen = dict[bytes, Receipt]()
         for each in self.publications:
-            message, key = each.message, (self.topic_id + each.deduplication_key).encode()
+            message = each.message
+            key = (self.topic_id + each.deduplication_key).encode()
             receipt = (seen.get(key) or _find_original(state, key, message.time_ms)) if each.deduplication_key else None
             if receipt is None:
                 ids = [name for name in each.subscription_ids if name in state.by_topic[self.topic]]

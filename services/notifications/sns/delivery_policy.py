@@ -56,7 +56,8 @@ class _Retries(_Section, frozen=True):
 
     def delays_s(self) -> list[float]:
         """Returns the delay before each retry: none, then the minimum, the backoff phase and the maximum."""
-        low, high = self.min_delay_target, self.max_delay_target
+        low = self.min_delay_target
+        high = self.max_delay_target
         function = _BACKOFF[(self.backoff_function or "linear").lower()]
         before = [0.0] * (self.num_no_delay_retries or 0) + [low] * (self.num_min_delay_retries or 0)
         after = [float(high)] * (self.num_max_delay_retries or 0)

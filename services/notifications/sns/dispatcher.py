@@ -27,7 +27,8 @@ from services.notifications.sns.store import TopicStore
 from services.notifications.sns.wakeups import Wakeups
 
 BATCH_MESSAGES_MAX = 100
-ENDPOINT_REQUESTS_MAX, SHARED_REQUESTS = 16, 1024
+ENDPOINT_REQUESTS_MAX = 16
+SHARED_REQUESTS = 1024
 """A subscription starts at most its share of the requests, and at least one. The sender limits their total."""
 SHARED_BYTES = 32 << 20
 """The total size of the batches, which the subscriptions share. Each may always have one message."""
@@ -48,7 +49,9 @@ class Dispatcher:
         repeat_delivery: RepeatDelivery,
     ) -> None:
         """Creates the dispatcher of one term. `results` counts attempts by their label `result`."""
-        self._store, self._state, self._results = store, store.shard.state, results
+        self._store = store
+        self._state = store.shard.state
+        self._results = results
         self._retries = Retries(store.random)
         self._sender = MessageSender(store, sender, self._retries, public_url, repeat_delivery)
         self._wakeups = Wakeups(store.now_ms)
@@ -80,7 +83,10 @@ class Dispatcher:
 
         Returns when no message is due or in progress.
         """
-        state, wakeup, busy, abandonment = self._state, self._active[subscription_id], dict[int, int](), ""
+        state = self._state
+        wakeup = self._active[subscription_id]
+        busy = dict[int, int]()
+        abandonment = ""
         batch_messages = BATCH_MESSAGES_MAX
 
         async def post(subscription: Subscription, policy: DeliveryPolicy, request: list[HttpRequest]) -> None:
@@ -116,7 +122,8 @@ class Dispatcher:
                     requests = await self._sender.prepare_requests(subscription, due, bytes_max)
                     policy = state.delivery_policy(subscription := self._sender.current(subscription))
                     start(subscription, policy, requests)
-                    started, requests = len(requests), []
+                    started = len(requests)
+                    requests = []
                     if policy.receives_per_s_max and not abandonment:
                         await asyncio.sleep(started / policy.receives_per_s_max)
                 else:
@@ -170,7 +177,10 @@ class Dispatcher:
         self, subscription: Subscription, policy: DeliveryPolicy, outcomes: list[Outcome]
     ) -> tuple[list[Attempt], str]:
         """Schedules retries and sends dead letters. Returns the results to record, and the last error."""
-        attempts, undeliverable, error, is_deleted = [], [], "", subscription.state == "deleted"
+        attempts = []
+        undeliverable = []
+        error = ""
+        is_deleted = subscription.state == "deleted"
         for delivery, failure, is_notification in outcomes:
             error = str(failure or error)
             if failure is None:

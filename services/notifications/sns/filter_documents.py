@@ -98,7 +98,8 @@ class Document:
         self._values: dict[str, Values] = {}
         self._objects = Counter[str | bytes]()
         """The number of objects at each path within an array."""
-        self._with_scalars, self._with_objects = Counter[str | bytes](), Counter[str | bytes]()
+        self._with_scalars = Counter[str | bytes]()
+        self._with_objects = Counter[str | bytes]()
         """The number of those objects in which a path's last key has scalars, and in which it has objects."""
         pending = [("", key, child, False) for key, child in root.items()]  # Siblings share their prefix.
         while pending:
@@ -106,8 +107,12 @@ class Document:
             if len(prefix) + len(name) > PATH_CHARACTERS_MAX:
                 continue
             path = prefix + name
-            stored, prefix, is_array = _key(path), f"{path}.", isinstance(node, list)
-            items, scalars, objects = node if is_array else [node], list[Any](), 0
+            stored = _key(path)
+            prefix = f"{path}."
+            is_array = isinstance(node, list)
+            items = node if is_array else [node]
+            scalars = list[Any]()
+            objects = 0
             for item in items:
                 if (kind := type(item)) is list:
                     items += item

@@ -32,7 +32,8 @@ JSON_DEPTH_MAX = 400
 """The limit for the JSON of every attribute. Each of 150 nested `$or` keys takes two levels."""
 WILDCARDS_MAX = 3
 WILDCARD_POINTS_MAX = 100
-_SHORT_PART_MAX, _LINEAR_TEXT_MIN = 99, 2500
+_SHORT_PART_MAX = 99
+_LINEAR_TEXT_MIN = 2500
 """CPython searches for a longer part in linear time, if the text has this length and is far longer than the part."""
 _STRING_OPERATORS = ("prefix", "suffix", "equals-ignore-case", "wildcard")
 _OPERATORS = frozenset((*_STRING_OPERATORS, "anything-but", "cidr", "exists", "numeric"))
@@ -79,7 +80,8 @@ class FilterPolicy:
         """Returns the conjunction of an object's keys, and its combinations. Unlike `depth`, `nesting` counts `$or`."""
         if not policy:
             raise _invalid("Empty objects are not allowed")
-        rules, combinations = [], 1
+        rules = []
+        combinations = 1
         if steps is None and prefix and len(policy) > 1:
             steps = ()
         for key, value in policy.items():
@@ -98,9 +100,11 @@ class FilterPolicy:
                 raise _invalid(_TOO_COMPLEX if value else "Empty arrays are not allowed")
             elif key == "$or" and len(value) > 1 and all(_is_branch(each) for each in value):
                 branches = [self._compile_object(each, prefix, depth, nesting + 1, steps) for each in value]
-                rule, count = _any_rule([branch for branch, _ in branches]), sum(count for _, count in branches)
+                rule = _any_rule([branch for branch, _ in branches])
+                count = sum(count for _, count in branches)
             else:
-                rule, count = self._compile_key(path, value, own_steps or ()), len(value) * depth
+                rule = self._compile_key(path, value, own_steps or ())
+                count = len(value) * depth
             rules.append(rule)
             if (combinations := combinations * count) > COMBINATIONS_MAX:
                 raise _invalid(_TOO_COMPLEX)
@@ -244,7 +248,8 @@ def _compile_numeric(terms: list[Any]) -> _Condition:
     if operator not in ("<", "<=", "=", ">=", ">"):
         raise _invalid(f"Unrecognized numeric range operator: {operator}")
     bound = _bound(terms)
-    bottom, top = -inf if "<" in operator else bound, inf if ">" in operator else bound
+    bottom = -inf if "<" in operator else bound
+    top = inf if ">" in operator else bound
     if rest := terms[2:]:
         if ">" not in operator:
             raise _invalid("Too many elements in numeric expression")
@@ -282,7 +287,8 @@ def _compile_cidr(text: str) -> _Condition:
     if int(bits) > address.max_prefixlen:
         raise _invalid(f"IPv{address.version} mask bits must be at most {address.max_prefixlen}")
     network = ip_network((address, int(bits)), strict=False)
-    first, last = (address.version, int(network[0])), (address.version, int(network[-1]))
+    first = (address.version, int(network[0]))
+    last = (address.version, int(network[-1]))
     return lambda values: bisect_left(values.addresses, first) < bisect_right(values.addresses, last)
 
 

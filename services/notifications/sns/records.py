@@ -8,7 +8,8 @@ from cluster.aws.sts import ACCOUNT_ID
 from net.http.url import split_credentials
 from runtime import Randomness
 
-DEFAULT_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX = 256 << 10, 1 << 20
+DEFAULT_MESSAGE_BYTES_MAX = 256 << 10
+MESSAGE_BYTES_MAX = 1 << 20
 MessageType: TypeAlias = Literal["Notification", "SubscriptionConfirmation", "UnsubscribeConfirmation"]
 
 

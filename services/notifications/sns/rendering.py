@@ -37,7 +37,8 @@ class Rendering(NamedTuple):
 
     def body(self, message: Message, sequence: int) -> str:
         """Returns the text that the endpoint receives."""
-        subscription, is_notification = self.subscription, message.type == "Notification"
+        subscription = self.subscription
+        is_notification = message.type == "Notification"
         text = message.texts.get(subscription.protocol, message.text)
         if subscription.protocol == "email":
             footer = f"\n--\nTo unsubscribe, visit {self.unsubscribe_url}" if is_notification else self.subscribe_url
@@ -81,7 +82,8 @@ class Rendering(NamedTuple):
         return SqsMessage(body, attributes, group, message.deduplication_id, message.trace_header, delivery_id)
 
     def http_headers(self, message: Message, content_type: str) -> tuple[tuple[str, str], ...]:
-        subscription, is_notification = self.subscription, message.type == "Notification"
+        subscription = self.subscription
+        is_notification = message.type == "Notification"
         headers = {
             "x-amz-sns-message-type": message.type,
             "x-amz-sns-message-id": message.id,

@@ -15,7 +15,8 @@ T = TypeVar("T")
 BACKOFF = Backoff(base_delay_s=0.1, delay_s_max=2.0)
 RETRYING_TASKS_MAX = 250
 """Beyond this number of tasks that wait to retry, their delays grow, which limits the total rate of retries."""
-REPORT_AFTER, REPORT_INTERVAL = 5, 100
+REPORT_AFTER = 5
+REPORT_INTERVAL = 100
 """The number of consecutive failures before the first report, and between reports."""
 
 _log = logging.getLogger(__name__)

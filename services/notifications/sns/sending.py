@@ -34,11 +34,13 @@ QUEUE_REQUEST_BYTES = 128 << 10
 """What a request to the brokers counts besides its messages, which also limits the number of requests."""
 HTTP_BYTES_MAX = 512 << 20
 """The total size of the requests to HTTP endpoints, beyond which one that is not small waits for others to finish."""
-MESSAGE_BYTES, ATTRIBUTE_BYTES = 2000, 500
+MESSAGE_BYTES = 2000
+ATTRIBUTE_BYTES = 500
 """What a message and each of its attributes count besides their text."""
 REQUEST_COST_US = 300
 INBOX_WRITES_MAX = 8
-HTTP_TIMEOUT_S, QUEUE_TIMEOUT_S = 15.0, 5.0
+HTTP_TIMEOUT_S = 15.0
+QUEUE_TIMEOUT_S = 5.0
 USERS_RETRY_S = 5.0
 
 
@@ -109,12 +111,17 @@ class MessageSender:
         public_url: str,
         repeat_delivery: RepeatDelivery,
     ) -> None:
-        self._store, self._sender, self._retries = store, sender, retries
+        self._store = store
+        self._sender = sender
+        self._retries = retries
         self.state = store.shard.state
         """The state from which the dispatcher selects the deliveries."""
-        self._public_url, self._repeat_delivery = public_url, repeat_delivery
-        self._queue_lane, self._retry_lane = _Lane(QUEUE_BYTES_MAX), _Lane(RETRY_BYTES_MAX)
-        self._http_lane, self._yielder = _Lane(HTTP_BYTES_MAX), CooperativeYielder()
+        self._public_url = public_url
+        self._repeat_delivery = repeat_delivery
+        self._queue_lane = _Lane(QUEUE_BYTES_MAX)
+        self._retry_lane = _Lane(RETRY_BYTES_MAX)
+        self._http_lane = _Lane(HTTP_BYTES_MAX)
+        self._yielder = CooperativeYielder()
         self._inbox_slots = asyncio.Semaphore(INBOX_WRITES_MAX)
 
     def current(self, subscription: Subscription) -> Subscription:
@@ -137,7 +144,8 @@ class MessageSender:
         self, subscription: Subscription, queue: str, due: list[Delivery], bytes_max: int, is_dead_letter: bool = False
     ) -> tuple[list[Delivery], DeliveryFailed | None]:
         """Returns the first deliveries once the queue has accepted them, or with the reason why it never will."""
-        rendering, failures = await self._rendering(subscription), 0
+        rendering = await self._rendering(subscription)
+        failures = 0
         while True:
             if denial := await self._denial(subscription, is_dead_letter=is_dead_letter):
                 return due, denial
@@ -206,7 +214,8 @@ class MessageSender:
                     return Outcome(delivery, denial, is_notification)
                 if not self._denial_reason(subscription):
                     kind = "Message" if is_notification else "- Subscription Confirmation"
-                    subject, mail_id = message.subject or f"AWS Notification {kind}", f"{message.id}.{subscription.id}"
+                    subject = message.subject or f"AWS Notification {kind}"
+                    mail_id = f"{message.id}.{subscription.id}"
                     await self._store.store_mail(mail_id, subscription.endpoint, subject, body)
                     return Outcome(delivery, None, is_notification)
                 del message, body
@@ -231,7 +240,8 @@ class MessageSender:
                     for delivery, message, body, _ in await self._render(rendering, due, bytes_max)
                 ]
 
-        budget, reserved = self._http_lane.budget, 0
+        budget = self._http_lane.budget
+        reserved = 0
         while True:  # A change of RawMessageDelivery during the wait can enlarge the requests.
             async with budget.reserve(reserved):
                 requests = await render()
@@ -300,7 +310,8 @@ class MessageSender:
 
     def _denial_reason(self, subscription: Subscription, *, is_dead_letter: bool = False) -> str:
         """Returns why the local copy of the users forbids a delivery, or an empty string if it allows it."""
-        access, checked = self._store.access, self.current(subscription)
+        access = self._store.access
+        checked = self.current(subscription)
         if access is None or not (reason := delivery_denial(access, checked, is_dead_letter=is_dead_letter)):
             return ""
         others = self.state.subscriptions.values() if checked.state == "deleted" else ()
@@ -316,7 +327,8 @@ class MessageSender:
         """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant."""
         access = self._store.access
         while access and (reason := self._denial_reason(subscription, is_dead_letter=is_dead_letter)):
-            checked, directory = self.current(subscription), access.directory
+            checked = self.current(subscription)
+            directory = access.directory
             if not await self._store.are_users_current():
                 await self._retries.wait(USERS_RETRY_S)
             elif access.directory is directory and self.current(subscription) is checked:

@@ -12,7 +12,8 @@ from hashlib import sha256
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
-EXPONENT, PRIME_BYTES = 65537, 128
+EXPONENT = 65537
+PRIME_BYTES = 128
 RECENT_SIGNATURES_MAX = 1024
 _SIGNED_FIELDS = ("Message", "MessageId", "Subject", "SubscribeURL", "Timestamp", "Token", "TopicArn", "Type")
 
@@ -27,7 +28,8 @@ class Signer:
     """A key with its self-signed certificate, which is the same on every member."""
 
     def __init__(self, key: bytes) -> None:
-        p, q = int.from_bytes(key[:PRIME_BYTES]), int.from_bytes(key[PRIME_BYTES:])
+        p = int.from_bytes(key[:PRIME_BYTES])
+        q = int.from_bytes(key[PRIME_BYTES:])
         d = rsa.rsa_recover_private_exponent(EXPONENT, p, q)
         factors = rsa.rsa_crt_dmp1(d, p), rsa.rsa_crt_dmq1(d, q), rsa.rsa_crt_iqmp(p, q)
         numbers = rsa.RSAPrivateNumbers(p, q, d, *factors, rsa.RSAPublicNumbers(EXPONENT, p * q))

@@ -36,13 +36,24 @@ T = TypeVar("T")
 _Definition: TypeAlias = Topic | Subscription | Resource
 
 FORMAT_VERSION = b"\x01"
-TOPIC, SUBSCRIPTION, MESSAGE, REFERENCES, DELIVERY, BACKLOG, DEDUPLICATION = b"t", b"s", b"m", b"n", b"d", b"b", b"u"
-SEQUENCE, PERIOD, SIGNING_KEY, RESOURCE, MESSAGE_BYTES = b"q", b"p", b"k", b"r", b"z"
+TOPIC = b"t"
+SUBSCRIPTION = b"s"
+MESSAGE = b"m"
+REFERENCES = b"n"
+DELIVERY = b"d"
+BACKLOG = b"b"
+DEDUPLICATION = b"u"
+SEQUENCE = b"q"
+PERIOD = b"p"
+SIGNING_KEY = b"k"
+RESOURCE = b"r"
+MESSAGE_BYTES = b"z"
 DEFINITION_BYTES_MAX = 32 << 20
 """The maximum total size of the topics, subscriptions and resources. Each counts as at least RECORD_BYTES_MIN."""
 SHARE_BYTES_MAX = 8 << 20
 """The maximum size of one user's topics and subscriptions, and of all resources. The root key has no share."""
-RECORD_BYTES_MIN, DELIVERY_BYTES = 1024, 64
+RECORD_BYTES_MIN = 1024
+DELIVERY_BYTES = 64
 
 
 class Backlog(Struct, array_like=True, gc=False):
@@ -157,7 +168,8 @@ class SnsState(RecordState):
         """Accounts for a changed record, whose share is constant. Raises CommandRefused if it grows beyond a limit."""
         record = new or old
         assert record is not None
-        growth, share = _size(new) - _size(old), _share(record)
+        growth = _size(new) - _size(old)
+        share = _share(record)
         is_confirmation_or_deletion = (
             isinstance(old, Subscription) and isinstance(new, Subscription) and old.state != new.state
         )
@@ -187,7 +199,8 @@ class SnsState(RecordState):
 
     def save_backlog(self, subscription_id: str) -> None:
         """Stores a changed backlog, or removes a deleted subscription whose backlog is empty."""
-        key, backlog = subscription_id.encode(), self.backlogs[subscription_id]
+        key = subscription_id.encode()
+        backlog = self.backlogs[subscription_id]
         if backlog.pending or self.subscriptions[subscription_id].state != "deleted":
             self.save(BACKLOG + key, backlog)
         else:
@@ -213,7 +226,8 @@ class SnsState(RecordState):
 
     def replace_delivery(self, subscription_id: str, old: Delivery, new: Delivery | None) -> bool:
         """Replaces a delivery with its retry, or removes it. Returns False if it is no longer pending."""
-        key, suffix = _delivery_key(subscription_id, old.due_ms, old.sequence), old.sequence.to_bytes(8)
+        key = _delivery_key(subscription_id, old.due_ms, old.sequence)
+        suffix = old.sequence.to_bytes(8)
         if self.load(key, Delivery) != old:
             return False
         self.delete(key)

@@ -37,7 +37,8 @@ INLINE_FILTER_BYTES_MAX = 32 << 10
 """The estimated work above which a thread compiles and evaluates the filter policies, in bytes that they read."""
 TURN_BYTES_MAX = 512 << 10
 """The work after which a request gives its thread to the next one, and ends if it has been cancelled."""
-LONG_MATCHES_MAX, TURNS_PER_SLOT = 8, 16
+LONG_MATCHES_MAX = 8
+TURNS_PER_SLOT = 16
 """The requests that keep their indexed messages between turns, and the turns after which one waits without them."""
 FILTER_THREADS_MAX = 3
 """The threads that evaluate filter policies. The pool has at least nine, and password checks need one."""
@@ -170,7 +171,8 @@ class TopicStore:
 
 def _prepare(topic: Topic, message: Message) -> Publication:
     """Returns a publication that has no subscriptions yet."""
-    message, is_per_group = _complete(topic, message), topic.attributes.get("FifoThroughputScope") == "MessageGroup"
+    message = _complete(topic, message)
+    is_per_group = topic.attributes.get("FifoThroughputScope") == "MessageGroup"
     key = message.deduplication_id and f"{message.group if is_per_group else ''} {message.deduplication_id}"
     return Publication(message, [], key)
 
@@ -209,7 +211,8 @@ def _match(publications: list[Publication], subscriptions: list[Subscription], s
         if work > TURN_BYTES_MAX:
             if turns % TURNS_PER_SLOT == 0:
                 documents.clear()
-            work, turns = 0, turns + 1
+            work = 0
+            turns = turns + 1
             yield True
         policy = _compile_filter(text, each.attributes.get("FilterPolicyScope", "MessageAttributes"))
         work += len(text) + size * policy.wildcard_count

@@ -37,7 +37,8 @@ class Wakeups:
 
     async def run(self, first: Iterable[str], handle: Callable[[str], None]) -> None:
         """Calls `handle` for `first` and then for each wakeup, but only a few times in one iteration of the loop."""
-        ready, yielder = [*first], CooperativeYielder()
+        ready = [*first]
+        yielder = CooperativeYielder()
         while True:
             for each in ready:
                 handle(each)
@@ -45,7 +46,8 @@ class Wakeups:
             wait_ms = min(WAIT_MS_MAX, self._heap[0][0] - self._now_ms()) if self._heap else None
             await wait_for_event(self._is_changed, wait_ms and wait_ms / 1000)
             self._is_changed.clear()
-            ready, now_ms = [*self._ready], self._now_ms()
+            ready = [*self._ready]
+            now_ms = self._now_ms()
             self._ready.clear()
             while self._heap and self._heap[0][0] <= now_ms:
                 time_ms, each = heappop(self._heap)

@@ -132,7 +132,8 @@ def acl_from_headers(headers: Mapping[str, str], owner: str, bucket_owner: str, 
     known = _GranteeResolver(users)
     grants: list[Grant] = []
     for header, permission in _GRANT_HEADERS.items():
-        value, position = headers.get(header, ""), 0
+        value = headers.get(header, "")
+        position = 0
         while position < len(value):
             found = _GRANTEE.match(value, position)
             if found is None:
@@ -149,7 +150,8 @@ def from_document(document: bytes, owner: str, users: Sequence[User]) -> bytes:
     UnresolvableGrantByEmailAddress; AccessDenied for another owner.
     """
     policy = parse(document, "AccessControlPolicy")
-    named, grants = policy.find("Owner"), policy.find("AccessControlList")
+    named = policy.find("Owner")
+    grants = policy.find("AccessControlList")
     if named is None or grants is None:
         raise S3Error(ErrorCode.MALFORMED_ACL_ERROR)
     if named.child_text("ID") != owner:
@@ -159,7 +161,8 @@ def from_document(document: bytes, owner: str, users: Sequence[User]) -> bytes:
 
 
 def _read_grant(grant: Element, known: "_GranteeResolver") -> Grant:
-    grantee, permission = grant.find("Grantee"), Permission.__members__.get(grant.child_text("Permission") or "")
+    grantee = grant.find("Grantee")
+    permission = Permission.__members__.get(grant.child_text("Permission") or "")
     if grantee is not None and permission is not None:
         for element, kind in (("ID", "id"), ("URI", "uri"), ("EmailAddress", "emailaddress")):
             value = grantee.child_text(element)

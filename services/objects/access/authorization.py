@@ -85,7 +85,8 @@ def _denial_of(request: AccessRequest) -> S3Error:
 
 def is_allowed(request: AccessRequest) -> bool:
     """Returns whether the user's grants and the bucket's ownership, policy and ACLs allow an S3 request."""
-    user, bucket = request.user, request.bucket
+    user = request.user
+    bucket = request.bucket
     if user is not None and user.is_root:
         return True
     granted = user.evaluate(request) if isinstance(user, SharedUser) else PolicyVerdict.SILENT
@@ -140,14 +141,16 @@ def can_reveal_missing_key(request: AccessRequest) -> bool:
 
 def _resource_owner(request: AccessRequest) -> str:
     """Returns the owner of the action's target: the object if it exists, otherwise the bucket."""
-    version, bucket = request.version, request.bucket
+    version = request.version
+    bucket = request.bucket
     if version is None or request.action in BUCKET_ACL_ACTIONS or version.owner == bucket.owner:
         return bucket.owner
     return bucket.owner if ownership_of(bucket) is Ownership.BUCKET_OWNER_ENFORCED else version.owner
 
 
 def _is_granted_by_acl(request: AccessRequest, owner: str) -> bool:
-    bucket, version = request.bucket, request.version
+    bucket = request.bucket
+    version = request.version
     if ownership_of(bucket) is Ownership.BUCKET_OWNER_ENFORCED:
         return False
     permission = BUCKET_ACL_ACTIONS.get(request.action)

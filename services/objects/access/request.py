@@ -126,11 +126,13 @@ def is_known_condition_key(name: str) -> bool:
 
 def form_signature_context(fields: Mapping[str, str], now_ms: int) -> ConditionContext:
     """Returns the condition keys that describe the verified signature of a POST form."""
-    version, age_ms = _SIGNATURE_V2, "0"
+    version = _SIGNATURE_V2
+    age_ms = "0"
     if "x-amz-signature" in fields:
         # A form without a time was signed no earlier than the day in its credential.
         day = fields["x-amz-credential"].split("/")[-4]
-        version, age_ms = _SIGNATURE_V4, _age_ms(fields.get("x-amz-date", f"{day}T000000Z"), now_ms)
+        version = _SIGNATURE_V4
+        age_ms = _age_ms(fields.get("x-amz-date", f"{day}T000000Z"), now_ms)
     return {"s3:authtype": ["POST"], "s3:signatureversion": [version], "s3:signatureage": [age_ms]}
 
 
@@ -204,7 +206,8 @@ def _remaining_retention_days(request: AccessRequest) -> str | None:
     return None if until_ms is None else str(-((request.now_ms - until_ms) // _DAY_MS))
 
 
-_SIGNATURE_V2, _SIGNATURE_V4 = "AWS", "AWS4-HMAC-SHA256"
+_SIGNATURE_V2 = "AWS"
+_SIGNATURE_V4 = "AWS4-HMAC-SHA256"
 IDENTITY_KEYS = frozenset(
     {"aws:principalaccount", "aws:principalarn", "aws:resourceaccount", "aws:userid", "s3:resourceaccount"}
 )

@@ -32,7 +32,8 @@ class SharedUser(User, frozen=True, kw_only=True):
 
     def evaluate(self, request: AccessRequest) -> PolicyVerdict:
         """Returns the combined result of the user's grants and IAM policies."""
-        action, resource = REQUIRED_GRANTS.get(request.action, "admin"), _grant_resource(request)
+        action = REQUIRED_GRANTS.get(request.action, "admin")
+        resource = _grant_resource(request)
         if not self.policies and self.grants.allows(action, resource):
             return PolicyVerdict.ALLOWED
         verdicts = [policy.evaluate(request) for policy in self.policies]
@@ -75,7 +76,8 @@ class SharedUsers:
     def find_access_key(self, key_id: str, session_token: str) -> tuple[AccessKey, User] | None:
         """Returns an access key and its user, or None if it is unknown, expired or revoked."""
         if self._epoch != self.access.epoch or len(self._found) >= CACHED_KEYS_MAX:
-            self._epoch, self._found = self.access.epoch, {}
+            self._epoch = self.access.epoch
+            self._found = {}
         known = self._found.get((key_id, session_token))
         if known is not None and (not session_token or known[1].principal.policy is not None):  # Sessions expire.
             return known

@@ -14,7 +14,8 @@ from contextlib import contextmanager
 import grpc
 import grpc.aio
 
-SERVICE, METHOD = "orrery.objects.v1.Readers", "Reading"
+SERVICE = "orrery.objects.v1.Readers"
+METHOD = "Reading"
 ID_BYTES = 16
 RPC_TIMEOUT_S = 5.0
 UNKNOWN_BLOBS = bytes(ID_BYTES)

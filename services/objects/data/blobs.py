@@ -213,7 +213,8 @@ class BlobStore:
         lacking: set[int] = set()
         sender = _Uploader(arrived or (lambda: total))
         total = stripe = 0
-        is_safe, is_last = True, size == 0
+        is_safe = True
+        is_last = size == 0
         latest: list[bytearray] = []
         """The most recently filled buffer. It may still be hashed until the next one is filled, so it is not reused."""
         try:

@@ -39,7 +39,8 @@ class IsaLCodec:
         self._tables = lru_cache(maxsize=4096)(self._make_tables)
 
     def __call__(self, have: Mapping[int, Fragment], wanted: Mapping[int, memoryview]) -> None:
-        sources, targets = [*map(_pin_buffer, have.values())], [*map(_pin_buffer, wanted.values())]
+        sources = [*map(_pin_buffer, have.values())]
+        targets = [*map(_pin_buffer, wanted.values())]
         self._library.ec_encode_data(
             len(next(iter(wanted.values()))),
             len(sources),

@@ -55,7 +55,10 @@ class DriveSet:
         if known is None:
             self._known[record.number] = _DriveStatus(record, access, is_local)
         else:
-            before, known.record, known.access, known.is_local = known.record, record, access, is_local
+            before = known.record
+            known.record = record
+            known.access = access
+            known.is_local = is_local
             if before == record:
                 return
         active = [known.record for known in self._known.values() if known.record.state is DriveState.ACTIVE]
@@ -124,7 +127,8 @@ class DriveSet:
 
     def record_success(self, number: int) -> None:
         known = self._known[number]
-        known.failures, known.is_away = 0, False
+        known.failures = 0
+        known.is_away = False
 
     def record_failure(self, number: int, error: OSError) -> None:
         known = self._known.get(number)

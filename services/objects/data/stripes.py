@@ -67,7 +67,8 @@ class StripeIo:
             for task in tasks.values():
                 task.cancel()
         if len(found) < len(parts):
-            first, last = min(part[0] for part in parts.values()), max(part[1] for part in parts.values())
+            first = min(part[0] for part in parts.values())
+            last = max(part[1] for part in parts.values())
             have = {index: fragment for index, fragment in found.items() if parts[index] == (first, last)}
             made = await self.reconstruct(blob, stripe, parts.keys() - found.keys(), first, last, have)
             found |= {
@@ -165,7 +166,8 @@ class StripeIo:
         return True
 
     def _encode_fragments(self, blob: Blob, buffer: bytearray, length: int) -> list[memoryview]:
-        count, data_shards = len(blob.drives), blob.data_shards
+        count = len(blob.drives)
+        data_shards = blob.data_shards
         view = memoryview(buffer)
         if data_shards == 1:
             return [view[:length]] * count

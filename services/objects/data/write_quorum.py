@@ -21,5 +21,6 @@ def has_safe_redundancy(drives: Sequence[Drive], data_shards: int, lacking: Coll
 def _survives_node_and_zone_loss(drives: Sequence[Drive], data_shards: int) -> tuple[bool, bool]:
     """Returns whether the stripe survives the loss of any one node, and of any one zone."""
     spare = len(drives) - data_shards
-    nodes, zones = Counter(drive.node for drive in drives), Counter(drive.zone for drive in drives)
+    nodes = Counter(drive.node for drive in drives)
+    zones = Counter(drive.zone for drive in drives)
     return max(nodes.values()) <= spare, max(zones.values()) <= spare

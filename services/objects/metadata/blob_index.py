@@ -63,7 +63,8 @@ class CountBlobs(Query[int], kw_only=True, tag="CountBlobs"):
         return None
 
     def answer(self, state: ShardState) -> Steps[int]:
-        wanted, found = set(self.drives), 0
+        wanted = set(self.drives)
+        found = 0
         rest: bytes | None = keys.blob(self.start)
         while rest is not None:
             rows, rest = state.engine.scan_page(rest, keys.blob(self.until))

@@ -136,7 +136,8 @@ class ListBuckets(Query[list[Bucket]], kw_only=True, tag="ListBuckets"):
     limit: int = BUCKETS_LISTED_MAX
 
     def answer(self, state: ShardState) -> list[Bucket]:
-        low, begin = keys.bucket(self.after) + b"\0" if self.after else b"", keys.bucket(self.prefix)
+        low = keys.bucket(self.after) + b"\0" if self.after else b""
+        begin = keys.bucket(self.prefix)
         found = (_decode_bucket(data) for _, data in state.scan(max(low, begin), begin + keys.ABOVE_UTF8_BYTE))
         own = (bucket for bucket in found if self.owner in ("", bucket.owner))
         return list(islice(own, min(self.limit, BUCKETS_LISTED_MAX)))

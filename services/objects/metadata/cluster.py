@@ -12,8 +12,13 @@ from services.objects.records import AccessKey, Drive, DriveState, User
 
 RecordT = TypeVar("RecordT")
 
-_USERS, _ACCESS_KEYS, DRIVES, _SECRETS = b"u", b"k", b"d", b"s"
-_user, _access_key, _drive = Decoder(User), Decoder(AccessKey), Decoder(Drive)
+_USERS = b"u"
+_ACCESS_KEYS = b"k"
+DRIVES = b"d"
+_SECRETS = b"s"
+_user = Decoder(User)
+_access_key = Decoder(AccessKey)
+_drive = Decoder(Drive)
 
 
 def _read_all_records(state: ShardState, kind: bytes, decoder: Decoder[RecordT]) -> list[RecordT]:

@@ -34,7 +34,8 @@ class ListGarbage(Query[list[UnreferencedBlob]], kw_only=True, tag="ListGarbage"
         return self.number
 
     def answer(self, state: ShardState) -> Steps[list[UnreferencedBlob]]:
-        limit, held = min(self.limit, LISTED_MAX), set(self.held)
+        limit = min(self.limit, LISTED_MAX)
+        held = set(self.held)
         found: list[UnreferencedBlob] = []
         rest: bytes | None = keys.garbage(0)
         while rest is not None:

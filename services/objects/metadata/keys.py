@@ -26,7 +26,9 @@ with any suffix sorts before "a\\0" and "ab".
 
 ABOVE_UTF8_BYTE = b"\xff"
 """A byte greater than any byte in UTF-8."""
-_ZERO, _ESCAPED_ZERO, _END = b"\0", b"\0\xff", b"\0\x01"
+_ZERO = b"\0"
+_ESCAPED_ZERO = b"\0\xff"
+_END = b"\0\x01"
 SEQUENCE_MAX = (1 << 64) - 1
 SEQUENCE_BYTES = 8
 KEY_OFFSET = 9

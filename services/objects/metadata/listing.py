@@ -73,7 +73,8 @@ class ListingCursor:
     def read_batch(self) -> None:
         assert self.rest is not None, "the source is exhausted"
         part, self.rest = self._state.engine.scan_page(self.rest, self._high)
-        self.rows, self.at = self._parse(part), 0
+        self.rows = self._parse(part)
+        self.at = 0
 
     def skip_to(self, low: bytes) -> None:
         """Seeks to the first row whose key is at least `low`."""
@@ -97,22 +98,31 @@ def collect_page(
     sources: Sequence[ListingCursor], prefix: str, delimiter: str, after: str, after_place: bytes | None, limit: int
 ) -> Steps[Page]:
     """Collects up to `limit` rows and common prefixes after key `after`, or its row at position `after_place`."""
-    page, limit = Page(), min(limit, LIMIT_MAX)
+    page = Page()
+    limit = min(limit, LIMIT_MAX)
     if limit <= 0:
         return page
-    start, fold = prefix.encode(), delimiter.encode()
-    low, place = after.encode(), after_place
+    start = prefix.encode()
+    fold = delimiter.encode()
+    low = after.encode()
+    place = after_place
     if after and (folded := _common_prefix(low, start, fold)):
-        low, place = folded + keys.ABOVE_UTF8_BYTE, None
+        low = folded + keys.ABOVE_UTF8_BYTE
+        place = None
     elif after and place is None:
         low += b"\0"
     if low < start:
-        low, place = start, None
+        low = start
+        place = None
     for source in sources:
         source.seek(low, place or b"", start + keys.ABOVE_UTF8_BYTE)
     # A version that became current since the last page may lie before that position.
-    seen, last_key = (low, place or b""), None if place is None else low
-    last, is_prefix, count, effort = (b"", b""), False, 0, 0
+    seen = (low, place or b"")
+    last_key = None if place is None else low
+    last = (b"", b"")
+    is_prefix = False
+    count = 0
+    effort = 0
     while True:
         for source in sources:
             while source.at == len(source.rows) and source.rest is not None:
@@ -128,7 +138,8 @@ def collect_page(
         key, place, data = source.rows[source.at]
         source.at += 1
         effort += 1
-        is_latest, last_key = key != last_key, key
+        is_latest = key != last_key
+        last_key = key
         if place and (key, place) <= seen:
             continue
         folded = _common_prefix(key, start, fold) if fold else b""

@@ -26,7 +26,8 @@ class PutObject(Command[Version], kw_only=True, tag="PutObject"):
     condition: WriteCondition = ALWAYS
 
     def apply(self, state: ShardState, origin: EventOrigin = UNKNOWN_ORIGIN) -> Version:
-        bucket, key = state.get_bucket(self.bucket), self.key.encode()
+        bucket = state.get_bucket(self.bucket)
+        key = self.key.encode()
         before = versions.get_current(state, bucket, key)
         if self.condition != ALWAYS:
             versions.check_condition(self.condition, before)
@@ -58,7 +59,8 @@ class DeleteObject(Command[DeleteResult], kw_only=True, tag="DeleteObject"):
     """The precondition of the deletion. It is considered satisfied if the object does not exist."""
 
     def apply(self, state: ShardState, origin: EventOrigin = UNKNOWN_ORIGIN) -> DeleteResult:
-        bucket, key = state.get_bucket(self.bucket), self.key.encode()
+        bucket = state.get_bucket(self.bucket)
+        key = self.key.encode()
         group = LIFECYCLE if origin.operation == LIFECYCLE else "ObjectRemoved"
         found = None
         if self.version_id is not None or self.condition != ALWAYS or bucket.versioning is Versioning.NEVER:
@@ -145,7 +147,8 @@ class SetRetention(_VersionChange[Version], kw_only=True, tag="SetRetention"):
         return self._update_version(state, self._with_retention)
 
     def _with_retention(self, version: Version) -> Version:
-        old, new = version.retention, self.retention
+        old = version.retention
+        new = self.retention
         if old is not None and old.until_ms > self.now_ms:
             is_weaker = new is None or new.mode != old.mode or new.until_ms < old.until_ms
             if is_weaker and not (old.mode == "GOVERNANCE" and self.bypasses_governance):
@@ -186,9 +189,11 @@ class GetObject(Query[VersionLookup], kw_only=True, tag="GetObject"):
     """Whether to load the data of `Inline` content."""
 
     def answer(self, state: ShardState) -> VersionLookup:
-        bucket, key = state.get_bucket(self.bucket), self.key.encode()
+        bucket = state.get_bucket(self.bucket)
+        key = self.key.encode()
         if self.version_id is None:
-            version, is_latest = versions.get_latest(state, bucket, key), True
+            version = versions.get_latest(state, bucket, key)
+            is_latest = True
         else:
             found = versions.find(state, bucket, key, self.version_id)
             version = None if found is None else found[1]

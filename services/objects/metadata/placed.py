@@ -79,7 +79,8 @@ class PlacedMetadata:
         """Returns a recent result of a query. The absence of a record is never cached."""
         if (loading := self._loading.get(query)) is not None:
             await loading.wait()  # Concurrent requests would otherwise each read the record when it expires.
-        cache, now_s = self._cache, asyncio.get_running_loop().time()
+        cache = self._cache
+        now_s = asyncio.get_running_loop().time()
         if (cached := cache.get(query)) is not None and cached.expires_s > now_s:
             return cached.value
         while cache and next(iter(cache.values())).expires_s <= now_s:

@@ -124,7 +124,8 @@ def count_degraded_blobs(walks: Iterable[ScanProgress]) -> Counter[int] | None:
     return None if None in counted else sum(map(Counter, filter(None, counted)), Counter[int]())
 
 
-_walk, _time = Decoder(ScanProgress), Decoder(int)
+_walk = Decoder(ScanProgress)
+_time = Decoder(int)
 
 
 class SetScanProgress(Command[None], kw_only=True, tag="SetWalk"):

@@ -65,7 +65,8 @@ class BeginUpload(Command[None], kw_only=True, tag="BeginUpload"):
     upload: Upload
 
     def apply(self, state: ShardState) -> None:
-        bucket, upload = state.get_bucket(self.bucket), self.upload
+        bucket = state.get_bucket(self.bucket)
+        upload = self.upload
         if len(upload.id) != UPLOAD_ID_BYTES or state.get(keys.upload(upload.id)) is not None:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The upload's id cannot be used.")
         if upload.checksum_algorithm not in ("", *(SIZES if upload.checksum_is_composite else FULL_OBJECT)):
@@ -82,7 +83,8 @@ class PutPart(Command[None], kw_only=True, tag="PutPart"):
     part: Part
 
     def apply(self, state: ShardState) -> None:
-        bucket, part = state.get_bucket(self.bucket), self.part
+        bucket = state.get_bucket(self.bucket)
+        part = self.part
         entry = _get_index_entry(state, bucket, self.upload)
         if not 1 <= part.number <= PART_NUMBER_MAX:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, f"Part numbers are from 1 to {PART_NUMBER_MAX}.")
@@ -140,7 +142,8 @@ class CompleteUpload(Command[Version], kw_only=True, tag="CompleteUpload"):
     condition: WriteCondition = ALWAYS
 
     def apply(self, state: ShardState, origin: EventOrigin = UNKNOWN_ORIGIN) -> Version | Steps[Version]:
-        bucket, key = state.get_bucket(self.bucket), self.key.encode()
+        bucket = state.get_bucket(self.bucket)
+        key = self.key.encode()
         data = state.get(keys.upload(self.upload))
         entry = None if data is None else _decode_index_entry(data)
         if entry is None or entry.bucket != bucket.number or entry.key != self.key:

@@ -15,11 +15,14 @@ from services.objects.records import NULL_VERSION, Blob, BlobIndexEntry, Bucket,
 
 decode_version = Decoder(Version).decode
 _PARTS = Decoder(Parts)
-VERSIONS, BYTES, MARKERS_AND_UPLOADS = b"v", b"b", b"o"
+VERSIONS = b"v"
+BYTES = b"b"
+MARKERS_AND_UPLOADS = b"o"
 """Per-bucket counter names: versions, bytes, and the delete markers and uploads that block deletion."""
 SEQUENCE_OFFSET = "sequence-offset"
 """The name of the bucket setting that is added to a log index to form the sequence number of a version."""
-_LOG_INDEX_BITS, _OFFSET_BITS = 40, 23
+_LOG_INDEX_BITS = 40
+_OFFSET_BITS = 23
 
 
 def random_sequence_offset(random: Randomness) -> bytes:
@@ -107,7 +110,9 @@ def check_condition(condition: WriteCondition, version: Version | None) -> None:
 
 def add_version(state: ShardState, bucket: Bucket, key: bytes, version: Version, before: Version | None) -> Version:
     """Adds a version or delete marker as the object's latest. `before` is the version that it supersedes."""
-    number, versioning, sequence = bucket.number, bucket.versioning, new_sequence(state, bucket)
+    number = bucket.number
+    versioning = bucket.versioning
+    sequence = new_sequence(state, bucket)
     version_id = sequence if versioning is Versioning.ENABLED else NULL_VERSION
     top = keys.current_version_key(number, key)
     if before is not None:
@@ -161,7 +166,8 @@ def _remove_noncurrent_null_version(state: ShardState, bucket: Bucket, key: byte
 
 def remove(state: ShardState, bucket: Bucket, key: bytes, place: bytes, version: Version, now_ms: int) -> None:
     """Permanently deletes a version or delete marker. The next older version may become current."""
-    number, top = bucket.number, keys.current_version_key(bucket.number, key)
+    number = bucket.number
+    top = keys.current_version_key(bucket.number, key)
     pointer = keys.latest_delete_marker_key(number, key)
     is_latest = place == top or state.get(pointer) == keys.encode_sortable_number(version.sequence)
     risen = _next_older_version(state, bucket, key, version.sequence) if is_latest else None
@@ -184,10 +190,8 @@ def _next_older_version(state: ShardState, bucket: Bucket, key: bytes, sequence:
     """Returns the key's newest version older than `sequence`, or None. It never scans newer tombstones."""
     if bucket.versioning is Versioning.NEVER:
         return None
-    begin, end = (
-        keys.noncurrent_version_key(bucket.number, key, sequence) + b"\0",
-        keys.noncurrent_version_key(bucket.number, key) + keys.ABOVE_UTF8_BYTE * 9,
-    )
+    begin = keys.noncurrent_version_key(bucket.number, key, sequence) + b"\0"
+    end = keys.noncurrent_version_key(bucket.number, key) + keys.ABOVE_UTF8_BYTE * 9
     return next((decode_version(data) for _, data in state.scan(begin, end)), None)
 
 

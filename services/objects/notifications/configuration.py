@@ -100,7 +100,8 @@ def _parse_rule(element: Element, new_id: Callable[[], str]) -> Rule:
     for event in events:
         if event not in _EVENTS:
             raise _invalid("The event is not supported for notifications", ArgumentName="Event", ArgumentValue=event)
-    rule_id, filters = element.child_text("Id") or new_id(), _parse_filters(element)
+    rule_id = element.child_text("Id") or new_id()
+    filters = _parse_filters(element)
     if max(map(len, (rule_id, destination, *filters.values()))) > FIELD_CHARACTERS_MAX:
         raise _invalid(f"An ID, a destination or a filter value has more than {FIELD_CHARACTERS_MAX} characters.")
     # Filter values are URL-encoded like the keys in event messages.
@@ -113,7 +114,8 @@ def _parse_filters(element: Element) -> dict[str, str]:
     filters: dict[str, str] = {}
     key_filters = (key for each in element.find_all("Filter") for key in each.find_all("S3Key"))
     for rule in (rule for key in key_filters for rule in key.find_all("FilterRule")):
-        sent, value = rule.child_text("Name"), rule.find("Value")
+        sent = rule.child_text("Name")
+        value = rule.find("Value")
         if sent is None or value is None:
             raise malformed_xml_error()
         name = sent.capitalize()

@@ -14,7 +14,8 @@ import grpc.aio
 MARKS_MAX = 10_000
 """The number of requests that a member remembers. Request IDs are unique, so a mark needs no expiry."""
 RESPONSE_S_MAX = 1.0
-_SERVICE, _METHOD = "orrery.objects.v1.DuplicateEvents", "Mark"
+_SERVICE = "orrery.objects.v1.DuplicateEvents"
+_METHOD = "Mark"
 
 _log = logging.getLogger(__name__)
 

@@ -16,7 +16,8 @@ def sequencer(event: Event) -> str:
 
 def event_message(bucket: str, event: Event, region: str) -> bytes:
     """Returns the message for an event."""
-    origin, group = event.origin, event.name.partition(":")[0]
+    origin = event.origin
+    group = event.name.partition(":")[0]
     details: dict[str, object] = {"key": quote_plus(event.key, safe="/")}
     if group == "ObjectCreated":
         details["size"] = event.size

@@ -54,7 +54,10 @@ class Notifier(Collector):
         duplicates: DuplicateEvents | None = None,
     ) -> None:
         self._duplicates = duplicates or DuplicateEvents()
-        self._metadata, self._sender, self._runtime, self._region = metadata, sender, runtime, region
+        self._metadata = metadata
+        self._sender = sender
+        self._runtime = runtime
+        self._region = region
         self._active: dict[bytes, tuple[Backlog, int]] = {}
         """The backlogs that this process delivers, each with the time of its oldest event."""
         self._results = Counter({"delivered": 0, "failed": 0, "discarded": 0})
@@ -88,7 +91,10 @@ class Notifier(Collector):
 
         A pass continues after failed events, so that events which the target always rejects do not block the others.
         """
-        failures, start, is_target_missing, region = 0, 0, False, self._region
+        failures = 0
+        start = 0
+        is_target_missing = False
+        region = self._region
         while True:
             try:
                 if is_target_missing and await self._discard_if_bucket_deleted(backlog):
@@ -143,7 +149,8 @@ class Notifier(Collector):
         return [error for error in errors if error]
 
     async def _send(self, backlog: Backlog, event: Event, region: str) -> DeliveryFailed | None:
-        target, body = backlog.target, event_message(backlog.bucket, event, region)
+        target = backlog.target
+        body = event_message(backlog.bucket, event, region)
         if isinstance(target, TopicTarget):
             target = replace(target, key=f"{backlog.bucket}/{event.key}")
         # The time distinguishes events that have the same sequencer after a restore.

@@ -34,7 +34,8 @@ from services.objects.records import Blob, BlobIndexEntry, Drive, DriveState
 
 ATTEMPTS_MAX = 5
 DATA_BYTES_MAX = 128 << 20
-_known, _drive = Decoder(BlobIndexEntry), Decoder(Drive)
+_known = Decoder(BlobIndexEntry)
+_drive = Decoder(Drive)
 
 
 class ObjectsBackup(ServiceBackup):
@@ -54,7 +55,8 @@ class ObjectsBackup(ServiceBackup):
             states = [
                 (await self.read_group_snapshot(backup, group, record, scratch))[1] for group, record in records.items()
             ]
-            drives, channels = DriveSet(), list[BulkChannel]()
+            drives = DriveSet()
+            channels = list[BulkChannel]()
             for drive in await _read_drives(states):
                 address = next((member.address for member in source.members if member.node == drive.node), None)
                 if address is not None:
@@ -103,7 +105,9 @@ class ObjectsBackup(ServiceBackup):
         self, backup: BackupReader, members: Sequence[RestoredMember], seeds: Sequence[BootstrapState]
     ) -> None:
         states = [seed.state for seed in seeds if seed.state is not None]
-        numbers, drives, opened = defaultdict[str, int](int), DriveSet(), []
+        numbers = defaultdict[str, int](int)
+        drives = DriveSet()
+        opened = []
         runtimes = {
             member.node: (member.runtime, f"{member.cluster_id:016x}")
             for member in members
@@ -180,7 +184,8 @@ async def _restore_blob(stripes: StripeIo, backup: BackupReader, blob: Blob, own
     """
     if own and own.isdisjoint(blob.drives):
         return
-    waiting, stripe = bytearray(), 0
+    waiting = bytearray()
+    stripe = 0
     async for chunk in backup.read(_blob_file_name(blob)):
         waiting += chunk
         while len(waiting) >= min(blob.stripe_bytes, blob.size - stripe * blob.stripe_bytes) > 0:

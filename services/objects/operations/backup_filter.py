@@ -72,7 +72,8 @@ class RowFilter:
 
     def _is_excluded_upload(self, key: bytes) -> bool:
         """Whether `key` is the row of an excluded multipart object's upload, or of one of its parts."""
-        upload, part = key[1:], key[1:-2]
+        upload = key[1:]
+        part = key[1:-2]
         return (upload in self._uploads and key == keys.upload(upload)) or (
             part in self._uploads and key[:-2] == keys.part(part)[:-2]
         )
@@ -80,7 +81,8 @@ class RowFilter:
 
 async def filter_snapshot(scratch: Disk, path: str, excluded: InClusterRepository) -> AsyncIterator[bytes]:
     """Yields the snapshot file at `path` without the excluded objects. Raises ReplicaCorrupted, OSError."""
-    store, rows = SnapshotStore(scratch, "filtered"), RowFilter(excluded)
+    store = SnapshotStore(scratch, "filtered")
+    rows = RowFilter(excluded)
     group, meta = await store.read_header(path)
     chunks = store.read(path, group, meta)
     sessions = await anext(chunks)

@@ -7,7 +7,8 @@ from plugin.chaos.restore_check import ALL_NETWORKS, BROKERS, CALL_S_MAX, Restor
 from services.objects.simulation.client import IndefiniteError, S3Client, S3RejectedError
 from services.objects.spec import REGION
 
-LARGE_EVERY, LARGE_REPEATS = 10, 50_000
+LARGE_EVERY = 10
+LARGE_REPEATS = 50_000
 """Every tenth object is too large to be stored with its metadata."""
 
 

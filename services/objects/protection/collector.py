@@ -29,7 +29,8 @@ UNKNOWN_READS_GRACE_MS = 15 * 60 * 1000
 COLLECT_INTERVAL_S = 30.0
 CONCURRENT_DELETIONS = 16
 
-DELETED, DROPPED = register("objects.garbage.deleted"), register("objects.garbage.dropped")
+DELETED = register("objects.garbage.deleted")
+DROPPED = register("objects.garbage.dropped")
 
 
 @dataclass(slots=True)

@@ -62,8 +62,11 @@ async def compare_metadata_with_drives(
     async for known in _list_blobs(metadata, first_bytes):
         if known.place:
             found.blobs.append(known)
-        digest, blob_id, names = 0, known.blob.id, layout.fragment_names(known.blob)
-        first, stripes = blob_id[0], len(names)
+        digest = 0
+        blob_id = known.blob.id
+        names = layout.fragment_names(known.blob)
+        first = blob_id[0]
+        stripes = len(names)
         for name in names:
             digest ^= name_hash(name)
         for number in known.blob.drives:
@@ -141,7 +144,9 @@ async def _compare_drive(
 
 async def count_missing_fragments(drives: DriveSet, blob: Blob) -> tuple[dict[int, int], bool]:
     """Returns the number of missing fragments by drive, and whether all drives responded."""
-    lacking, names, all_asked = dict[int, int](), layout.fragment_names(blob), True
+    lacking = dict[int, int]()
+    names = layout.fragment_names(blob)
+    all_asked = True
     for number in blob.drives:
         if not drives.is_reachable(number):
             all_asked = False
@@ -168,7 +173,8 @@ async def find_unreferenced_fragments(
 
 
 async def _list_blobs(metadata: Metadata, first_bytes: range) -> AsyncIterator[BlobIndexEntry]:
-    after, until = bytes([first_bytes.start]), bytes([first_bytes.stop]) if first_bytes.stop < 256 else b"\xff" * 17
+    after = bytes([first_bytes.start])
+    until = bytes([first_bytes.stop]) if first_bytes.stop < 256 else b"\xff" * 17
     while page := await metadata.query(ListBlobs(after=after, until=until)):
         stripes = 0
         for known in page:
@@ -194,7 +200,8 @@ async def _list_fragments(drive: FragmentDrive, first: int, last: int) -> AsyncI
 
 
 async def _find_blobs(metadata: Metadata, ids: Iterable[bytes]) -> dict[bytes, BlobIndexEntry]:
-    found, rest = dict[bytes, BlobIndexEntry](), sorted(ids)
+    found = dict[bytes, BlobIndexEntry]()
+    rest = sorted(ids)
     for at in range(0, len(rest), LISTED_MAX):
         for known in await metadata.query(FindBlobs(ids=rest[at : at + LISTED_MAX])):
             found[known.blob.id] = known

@@ -90,7 +90,8 @@ class DriveMonitor:
         return False
 
     async def _check_drive(self, drive: Drive) -> None:
-        now_s, number = self._clock.monotonic_s(), drive.number
+        now_s = self._clock.monotonic_s()
+        number = drive.number
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 await self._drives.get_drive(number).usage()

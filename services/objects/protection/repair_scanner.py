@@ -183,10 +183,12 @@ class RepairScanner:
             walk = replace(walk, position=some.stop)
         if self._spare is None:
             self._saved_s = -SAVE_S
-        self._spare, self._away = self._spare_so_far, self._unreachable_by_drive
+        self._spare = self._spare_so_far
+        self._away = self._unreachable_by_drive
         if self._repairs.has_first_attempts(self._firsts):  # Retries can continue indefinitely.
             return walk
-        self._saved_s, self._unrepairable_by_drive = -SAVE_S, self._stuck_so_far
+        self._saved_s = -SAVE_S
+        self._unrepairable_by_drive = self._stuck_so_far
         is_spread = walk.spread is None or (self._is_fully_rebalanced and not self._repairs.failure_count(self._firsts))
         active = [record.number for record, _ in self._drives_at_scan_start if record.state is DriveState.ACTIVE]
         spread = tuple(number for number in active if is_spread or number in (walk.spread or ()))
@@ -195,11 +197,14 @@ class RepairScanner:
     def _start_scan(self, walk: ScanProgress) -> ScanProgress:
         if self._scan is None or self._drive_states() != self._drives_at_scan_start:
             self._spare = None
-        self._scan, self._drives_at_scan_start = walk, self._drive_states()
+        self._drives_at_scan_start = self._drive_states()
+        self._scan = walk
         self._repaired_at_scan_start = self._repaired_count()
         self._retry_delay_s = 2 * self._retry_delay_s if self._repairs.failure_count(self._firsts) else RETRY_DELAY_S
         self._repairs.clear_failures(self._firsts)
-        self._stuck_so_far, self._unreachable_by_drive, self._spare_so_far = Counter(), Counter(), Counter()
+        self._stuck_so_far = Counter()
+        self._unreachable_by_drive = Counter()
+        self._spare_so_far = Counter()
         self._awaiting_drives.clear()
         self._is_fully_rebalanced = walk.rebalances and not walk.position
         # Save immediately, so that a later operator request is ordered after this scan.
@@ -243,7 +248,8 @@ class RepairScanner:
             if not count % BLOBS_PER_YIELD:
                 await asyncio.sleep(0)
             blob = known.blob
-            plan, lacking = planner.plan(blob), found.lacking.get(blob.id, {})
+            plan = planner.plan(blob)
+            lacking = found.lacking.get(blob.id, {})
             leaving = inactive.intersection(blob.drives).union(plan.moves)
             renews_id = blob.id in abandoned and not lacking
             if plan != IN_PLACE or lacking or renews_id:

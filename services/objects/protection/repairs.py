@@ -31,7 +31,8 @@ from services.objects.records import Blob, BlobIndexEntry
 WORKERS = 4
 QUEUED_REPAIRS_MAX = 10_000
 """Maximum number of queued blob repairs. `RepairQueue.add` blocks while the queue is full."""
-BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 60.0
+BACKOFF_S_MIN = 0.5
+BACKOFF_S_MAX = 60.0
 """The range of the delay before a reported blob is repaired again. It doubles with each failure."""
 
 _log = logging.getLogger(__name__)
@@ -95,7 +96,8 @@ class RepairQueue:
             if blob.id in self._repairs_by_blob_id:
                 return
             there = sum(self._drives.is_reachable(drive) and drive not in lacking for drive in blob.drives)
-            spare, is_whole = there - blob.data_shards, there == len(blob.drives)
+            spare = there - blob.data_shards
+            is_whole = there == len(blob.drives)
             self._repairs_by_blob_id[blob.id] = _Repair(spare, {*lacking, *leaving}, is_whole, rebalances, renews_id)
             heappush(self._priority_heap, (spare, room, blob.id))
             self._changed.notify_all()
@@ -190,7 +192,8 @@ class RepairQueue:
         found = await self._metadata.query(FindBlobs(ids=[blob_id]))
         if not found or not found[0].place:
             return
-        known, blob = found[0], found[0].blob
+        known = found[0]
+        blob = found[0].blob
         wanted = PlacementPlanner(self._drives, self._usual, rebalances=rebalances).plan(blob)
         if renews_id:
             wanted = RepairPlan(recodes=True)

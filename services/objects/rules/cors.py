@@ -56,7 +56,8 @@ class CorsRule:
 
 def cors_headers(bucket: Bucket, method: str, headers: Mapping[str, str]) -> dict[str, str]:
     """Returns the CORS response headers for a request to `bucket`. Header names are in lower case."""
-    document, origin = bucket.settings.get(SETTING), headers.get("origin")
+    document = bucket.settings.get(SETTING)
+    origin = headers.get("origin")
     if document is None or origin is None:
         return {}
     names = [name.strip().lower() for name in headers.get("access-control-request-headers", "").split(",")]
@@ -104,7 +105,9 @@ def _parse_rule(element: Element) -> CorsRule:
     def child_texts(name: str) -> tuple[str, ...]:
         return tuple(child.text.strip() for child in element.find_all(name))
 
-    origins, methods, headers = child_texts("AllowedOrigin"), child_texts("AllowedMethod"), child_texts("AllowedHeader")
+    origins = child_texts("AllowedOrigin")
+    methods = child_texts("AllowedMethod")
+    headers = child_texts("AllowedHeader")
     max_age_s = element.child_text("MaxAgeSeconds")
     exposed = child_texts("ExposeHeader")
     if not all(name.isascii() and name.isprintable() for name in exposed):

@@ -26,10 +26,13 @@ SETTING = "encryption"
 SECRET = "encryption"  # noqa: S105 (its name)
 """The name of the cluster secret from which the server-side encryption keys are derived."""
 NONCE_BYTES = 16
-SSE_C, SSE_S3, SSE_KMS = "SSE-C", "SSE-S3", "SSE-KMS"
+SSE_C = "SSE-C"
+SSE_S3 = "SSE-S3"
+SSE_KMS = "SSE-KMS"
 _MANAGED = {"AES256": SSE_S3, "aws:kms": SSE_KMS}
 _DEFAULT_KMS_KEY = "orrery"
-TARGET, SOURCE = "x-amz-", "x-amz-copy-source-"
+TARGET = "x-amz-"
+SOURCE = "x-amz-copy-source-"
 """Header name prefixes for a request's target object and for its copy source."""
 _HEADER = f"{TARGET}server-side-encryption"
 _KMS_KEY = f"{_HEADER}-aws-kms-key-id"
@@ -87,7 +90,9 @@ def encryption_of_new_version(bucket: Bucket, headers: Mapping[str, str], nonce:
 
     Raises S3Error (AccessDenied, InvalidArgument, InvalidEncryptionAlgorithmError).
     """
-    customer, managed, kms_key = parse_customer_key(headers), headers.get(_HEADER), headers.get(_KMS_KEY)
+    customer = parse_customer_key(headers)
+    managed = headers.get(_HEADER)
+    kms_key = headers.get(_KMS_KEY)
     if customer is not None:
         if managed is not None or kms_key is not None:
             raise _invalid_argument_error(

@@ -34,10 +34,12 @@ class LifecycleEvaluator:
 
     def expired_versions(self, versions: Iterable[ListedVersion]) -> Iterator[ExpiredVersion]:
         for listed in versions:
-            key, version = listed.key, listed.version
+            key = listed.key
+            version = listed.version
             if key != self._key:
                 yield from self.finish()
-                self._key, self._noncurrent = key, 0
+                self._key = key
+                self._noncurrent = 0
                 if listed.is_latest and version.is_delete_marker:
                     self._marker = version
                 elif listed.is_latest and self._is_current_expired(key, version):

@@ -167,7 +167,8 @@ def parse_lifecycle(document: bytes) -> tuple[LifecycleRule, ...]:
 
 
 def _parse_rule(element: Element) -> LifecycleRule:
-    rule_id, status = element.child_text("ID") or "", element.child_text("Status")
+    rule_id = element.child_text("ID") or ""
+    status = element.child_text("Status")
     if len(rule_id) > ID_CHARACTERS_MAX:
         raise _invalid_argument_error(f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}")
     if status not in ("Enabled", "Disabled"):
@@ -233,7 +234,8 @@ def _parse_actions(rule: Element) -> Iterator[tuple[str, object]]:
             raise malformed_xml_error()
     noncurrent = rule.find("NoncurrentVersionExpiration")
     if noncurrent is not None:
-        days, newer = noncurrent.find("NoncurrentDays"), noncurrent.find("NewerNoncurrentVersions")
+        days = noncurrent.find("NoncurrentDays")
+        newer = noncurrent.find("NewerNoncurrentVersions")
         if days is None:
             raise malformed_xml_error()
         yield "noncurrent_days", _parse_int(days)

@@ -50,7 +50,9 @@ def parse_lock_configuration(document: bytes) -> DefaultRetention | None:
     default = rule.find("DefaultRetention")
     if default is None:
         raise malformed_xml_error()
-    mode, days, years = default.child_text("Mode"), default.child_text("Days"), default.child_text("Years")
+    mode = default.child_text("Mode")
+    days = default.child_text("Days")
+    years = default.child_text("Years")
     if mode not in _MODES or (days is None) == (years is None):
         raise malformed_xml_error()
     return DefaultRetention(mode, days=_parse_period(days, DAYS_MAX), years=_parse_period(years, YEARS_MAX))
@@ -88,7 +90,9 @@ def resolve_version_lock(bucket: Bucket, headers: Mapping[str, str], now_ms: int
     """Returns a new version's retention and legal hold, from the request's headers or the bucket's default. Raises
     S3Error (InvalidRequest, InvalidArgument).
     """
-    mode, until, hold = headers.get(_MODE), headers.get(_UNTIL), headers.get(_HOLD)
+    mode = headers.get(_MODE)
+    until = headers.get(_UNTIL)
+    hold = headers.get(_HOLD)
     if mode is None and until is None and hold is None:
         if not bucket.object_lock or SETTING not in bucket.settings:
             return None, False
@@ -121,7 +125,8 @@ def parse_retention(document: bytes, now_ms: int) -> Retention | None:
     read = check_elements(parse(document, "Retention"))
     if not read.children:
         return None
-    mode, until = read.child_text("Mode"), read.child_text("RetainUntilDate")
+    mode = read.child_text("Mode")
+    until = read.child_text("RetainUntilDate")
     if mode not in _MODES or until is None:
         raise malformed_xml_error()
     return Retention(mode, _parse_future_date(until, now_ms))

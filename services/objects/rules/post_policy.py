@@ -41,7 +41,8 @@ class PostPolicy:
             raise _invalid_policy_error(f"Invalid Policy: Invalid 'expiration' value: '{read.expiration}'")
         self._conditions: list[tuple[str, str, str]] = []
         """The policy's conditions, as (operator, lower-case form field name, value) tuples."""
-        self.size_min, self.size_max = 0, 1 << 63
+        self.size_min = 0
+        self.size_max = 1 << 63
         """The minimum and maximum allowed size of the uploaded file, in bytes."""
         for condition in read.conditions:
             self._add_condition(condition)
@@ -61,7 +62,8 @@ class PostPolicy:
         operator = str(operator).lower()
         if operator == _LENGTH:
             try:
-                self.size_min, self.size_max = int(name_or_least), int(value_or_most)
+                self.size_min = int(name_or_least)
+                self.size_max = int(value_or_most)
             except ValueError:
                 self.size_min = -1
             if not 0 <= self.size_min <= self.size_max:

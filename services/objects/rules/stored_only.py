@@ -64,7 +64,8 @@ def parse_stored_only(document: bytes, root: str) -> Element:
     """Parses and validates a request's document. Raises S3Error (EntityTooLarge, MalformedXML)."""
     if len(document) > DOCUMENT_BYTES_MAX:
         raise S3Error(ErrorCode.ENTITY_TOO_LARGE, MaxSizeAllowed=str(DOCUMENT_BYTES_MAX))
-    element, constraints = check_elements(parse(document, root)), _CONSTRAINTS[root]
+    element = check_elements(parse(document, root))
+    constraints = _CONSTRAINTS[root]
     for path in constraints.required:
         _check_required(element, path)
     _check_values(element, dict(constraints.values))

@@ -27,7 +27,8 @@ def read_tags(elements: Iterable[Element], tags_max: int = OBJECT_TAGS_MAX) -> d
     """Parses Tag elements. Raises S3Error (MalformedXML, InvalidTag)."""
     pairs = []
     for tag in elements:
-        key, value = tag.find("Key"), tag.find("Value")
+        key = tag.find("Key")
+        value = tag.find("Value")
         if key is None or value is None:
             raise malformed_xml_error()
         pairs.append((key.text, value.text))

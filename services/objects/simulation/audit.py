@@ -19,7 +19,8 @@ from services.objects.xml_documents import parse
 
 CLOCK_JUMP_S = 2 * 24 * 3600.0
 """A clock jump in seconds that is longer than every grace period of the object store."""
-GONE_S_MAX, POLL_INTERVAL_S = 300.0, 5.0
+GONE_S_MAX = 300.0
+POLL_INTERVAL_S = 5.0
 POLLS_PER_CLOCK_STEP = 8
 PERMANENT_KEY_PREFIXES = frozenset({b"s", b"c", b"w"})
 """First key bytes of records that may remain without buckets: users and drives, counters, and scan progress."""

@@ -32,10 +32,12 @@ async def inject_stale_move(cluster: SimCluster) -> None:
 
     The paused node is then resumed, and killed before it writes its first fragment. It is still down on return.
     """
-    world, initial_nodes = cluster.world, list(cluster.nodes)
+    world = cluster.world
+    initial_nodes = list(cluster.nodes)
     planned: asyncio.Future[tuple[SimHost, Blob]] = asyncio.get_running_loop().create_future()
     killed = asyncio.Event()
-    rebuild, missing = BlobStore.rebuild, BlobStore._missing_fragments
+    rebuild = BlobStore.rebuild
+    missing = BlobStore._missing_fragments
 
     async def pause_first_mover(data: BlobStore, blob: Blob, moves: Mapping[int, int], pace: Throttle) -> Blob:
         host = _current_host(cluster)

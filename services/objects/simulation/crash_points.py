@@ -19,7 +19,8 @@ from storage.volume.writer import VolumeOptions
 FAILPOINT_HITS_MAX = 3
 """The maximum number of times that an armed failpoint is hit before it crashes the process."""
 PASSED_S_MAX = 120.0
-DOWN_S, UP_S = 0.3, 1.5
+DOWN_S = 0.3
+UP_S = 1.5
 VOLUME_BYTES = 200_000
 
 

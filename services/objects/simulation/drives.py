@@ -23,7 +23,8 @@ async def inject_drive_faults(cluster: SimCluster) -> None:
     """Repeatedly damages a drive of a random node."""
     random = cluster.world.random
     for _ in range(DAMAGES):
-        victim, directory = random.choice(cluster.members), random.choice(DIRECTORIES)
+        victim = random.choice(cluster.members)
+        directory = random.choice(DIRECTORIES)
         damage = random.choice((_wipe_drive, _inject_bit_rot, _roll_back_drive))
         await damage(cluster, victim, directory)
         await asyncio.sleep(RECOVERY_S)
@@ -31,7 +32,8 @@ async def inject_drive_faults(cluster: SimCluster) -> None:
 
 async def inject_full_drive(cluster: SimCluster) -> None:
     """Fills one drive, so that it cannot be repaired, and then wipes both drives of another node."""
-    random, put = cluster.world.random, LocalDrive.put
+    random = cluster.world.random
+    put = LocalDrive.put
     full, lost = random.sample(cluster.members, 2)
 
     async def put_or_raise_full(
@@ -56,7 +58,8 @@ async def _wipe_drive(cluster: SimCluster, victim: SimHost, directory: str) -> N
 
 
 async def _inject_bit_rot(cluster: SimCluster, victim: SimHost, directory: str) -> None:
-    random, disk = cluster.world.random, victim.disk
+    random = cluster.world.random
+    disk = victim.disk
     victim.record_event(f"bits flip in {directory}")
     for path in _files_in(victim, directory):
         if path.endswith(".volume"):

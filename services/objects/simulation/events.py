@@ -12,7 +12,8 @@ from net.s3.signature import Credentials
 from runtime import Runtime
 from services.objects.simulation.client import KEY, RETRY_DELAY_S, IndefiniteError, S3Client, S3RejectedError
 
-CREATED, REMOVED = "ObjectCreated:Put", "ObjectRemoved:Delete"
+CREATED = "ObjectCreated:Put"
+REMOVED = "ObjectRemoved:Delete"
 REJECTED_SHARE = 0.1
 PAUSE_S_MAX = 0.4
 DELIVERY_S_MAX = 120
@@ -23,7 +24,9 @@ class EventWorkload:
 
     def __init__(self, nodes: Callable[[], list[str]], bucket: str, credentials: Credentials = KEY) -> None:
         self.stopping = False
-        self._nodes, self._bucket, self._credentials = nodes, bucket, credentials
+        self._nodes = nodes
+        self._bucket = bucket
+        self._credentials = credentials
         self._numbers = count()
         self._acknowledged: set[tuple[str, str]] = set()
         self._received: dict[tuple[str, str], str] = {}
@@ -65,9 +68,11 @@ class EventWorkload:
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def run(self, runtime: Runtime) -> None:
-        s3, random = S3Client(runtime, self._credentials), runtime.random
+        s3 = S3Client(runtime, self._credentials)
+        random = runtime.random
         while not self.stopping:
-            key, nodes = str(next(self._numbers)), self._nodes()
+            key = str(next(self._numbers))
+            nodes = self._nodes()
             node = nodes[int(random.random() * len(nodes))]
             self._indefinite.append(key)
             with suppress(IndefiniteError, S3RejectedError):
@@ -81,7 +86,8 @@ class EventWorkload:
 
     async def audit(self, runtime: Runtime) -> None:
         """Waits for the event of every change that took effect. Raises GuaranteeViolation."""
-        s3, expected = S3Client(runtime, self._credentials), set(self._acknowledged)
+        s3 = S3Client(runtime, self._credentials)
+        expected = set(self._acknowledged)
         for key in self._indefinite:
             if await s3.request_with_retry(self._nodes()[0], "GET", f"/{self._bucket}/{key}") is not None:
                 expected.add((key, CREATED))
@@ -97,7 +103,8 @@ class EventWorkload:
 
     async def close(self, runtime: Runtime) -> None:
         """Removes the notification configuration, and stops the webhook."""
-        target, document = f"/{self._bucket}?notification", b"<NotificationConfiguration/>"
+        target = f"/{self._bucket}?notification"
+        document = b"<NotificationConfiguration/>"
         try:
             await S3Client(runtime, self._credentials).request_with_retry(self._nodes()[0], "PUT", target, document)
         finally:

@@ -11,7 +11,8 @@ from lab.sim.membership_changes import MembershipOperator
 from services.objects.simulation.audit import CLOCK_JUMP_S
 
 JOINING_NODES = ("objects-4", "objects-5")
-FAULT_AFTER_S_MAX, FAULT_S_MAX = 10.0, 5.0
+FAULT_AFTER_S_MAX = 10.0
+FAULT_S_MAX = 5.0
 """Maximum seconds from the start of a membership change to a fault, and maximum seconds that it lasts."""
 ResultT = TypeVar("ResultT")
 
@@ -31,7 +32,8 @@ async def replace_nodes(cluster: SimCluster) -> None:
 
 
 async def _run_change_under_fault(cluster: SimCluster, change: Coroutine[Any, Any, ResultT]) -> ResultT:
-    random, changing = cluster.world.random, asyncio.create_task(change)
+    random = cluster.world.random
+    changing = asyncio.create_task(change)
     await asyncio.sleep(random.uniform(0, FAULT_AFTER_S_MAX))
     async with random.choice((Kill, Pause, Isolate, PowerLoss))().on(cluster):
         await asyncio.sleep(random.uniform(0, FAULT_S_MAX))

@@ -25,7 +25,9 @@ class Content(NamedTuple):
 
     @property
     def parts(self) -> list[bytes]:
-        data, parts, start = self.data, list[bytes](), 0
+        data = self.data
+        parts = list[bytes]()
+        start = 0
         for size in self.part_sizes:
             parts.append(data[start : start + size])
             start += size

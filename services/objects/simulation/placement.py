@@ -20,7 +20,9 @@ from services.objects.simulation.safeguards import use_small_stripes_and_parts
 
 SHARD_COUNTS = (2, 3, 4)
 FAULT_KINDS = 6
-FAULTS_S, HOLD_S_MAX, CHANGES_S_MAX = 10.0, 2.5, 300.0
+FAULTS_S = 10.0
+HOLD_S_MAX = 2.5
+CHANGES_S_MAX = 300.0
 SHRINK_SHARE = 0.3
 AGING_S = 45.0
 """Seconds after a step of all clocks within which the nodes agree on the new time and start a repair scan."""
@@ -70,7 +72,8 @@ class PlacementCluster(SimCluster):
 async def move_replicas(cluster: SimCluster) -> None:
     """Grows the cluster, and moves replicas during other faults, the loss of a disk and the loss of a zone."""
     assert isinstance(cluster, PlacementCluster)
-    random, moves = cluster.world.random, cluster.moves
+    random = cluster.world.random
+    moves = cluster.moves
     menu = [*random.sample(ALL_FAULTS, FAULT_KINDS), *MOVE_FAULTS]
     async with liveness_deadline(cluster.world, CHANGES_S_MAX, "the members have not changed"):
         await moves.grow()

@@ -29,12 +29,15 @@ from services.objects.protection import collector, comparison
 from services.objects.records import Blob
 from storage.volume import needle_reader
 
-STRIPE_BYTES, PART_BYTES_MIN = 64 << 10, 1 << 10
+STRIPE_BYTES = 64 << 10
+PART_BYTES_MIN = 1 << 10
 """The stripe size and minimum part size in the simulation. They are small to make large-object paths cheap."""
 GARBAGE_S = 5.0
 WRITTEN_AFTER_S = 2.0
 
-_put, _ask, _rebuild = LocalDrive.put, PlacedMetadata.query, blobs.BlobStore.rebuild
+_put = LocalDrive.put
+_ask = PlacedMetadata.query
+_rebuild = blobs.BlobStore.rebuild
 
 
 async def _put_without_sync(

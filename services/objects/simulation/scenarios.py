@@ -37,10 +37,12 @@ from services.objects.simulation.workload import (
 
 NODES = 3
 CLIENTS = ("client-1", "client-2", "client-3")
-STEADY_S, FAULTS_S = 2.0, 15.0
+STEADY_S = 2.0
+FAULTS_S = 15.0
 CONVERGED_S_MAX = 300.0
 LIMITS = SimLimits(virtual_s_max=1200.0)
-POWER_LOSSES, UPTIME_S_MAX = 4, 4.0
+POWER_LOSSES = 4
+UPTIME_S_MAX = 4.0
 """The number of cluster-wide power losses, and the maximum extra uptime in seconds between them."""
 CALM_S = 10.0
 FIRST_REPAIR_SCAN_S = 10.0

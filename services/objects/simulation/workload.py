@@ -22,7 +22,8 @@ from services.objects.xml_documents import parse
 
 BUCKETS = ("apples", "pears")
 KEYS = ("a", "b/c", "d")
-CALLS_MAX, INDETERMINATE_MAX = 60, 6
+CALLS_MAX = 60
+INDETERMINATE_MAX = 6
 """The numbers of calls and of indeterminate results after which the workload switches to new keys."""
 SIZES = (30, 2_000, 16_384, 16_385, 16_385, 40_000, 131_073)
 """Object sizes that cover inline, replicated and erasure-coded storage."""
@@ -110,7 +111,8 @@ class ObjectsWorkload:
             await self.verify_node(node, runtime)
 
     async def verify_node(self, node: str, runtime: Runtime) -> None:
-        client, s3 = self.new_client(f"auditor of {node}", runtime), S3Client(runtime, self.credentials)
+        client = self.new_client(f"auditor of {node}", runtime)
+        s3 = S3Client(runtime, self.credentials)
         for group in self.groups:
             for key in group.keys:
                 if not await _retry_until_success(partial(client.get, group, key, node)):
@@ -180,7 +182,8 @@ class ObjectsClient:
     async def run_operation(self) -> None:
         """Performs one random operation. Raises InvariantViolation."""
         source = self._source
-        group, mix = self._work.pick_key_group(source), self._work.mix
+        group = self._work.pick_key_group(source)
+        mix = self._work.mix
         what = source.choices(list(mix), list(mix.values()))[0]
         key = source.choice(group.keys)
         last = group.last.get(key)
@@ -269,7 +272,10 @@ class ObjectsClient:
         return self._record_object_version(key, await self._request("DELETE", f"/{key}"), None)
 
     async def _get(self, group: KeyGroup, key: str, node: str | None) -> Json:
-        source, headers, start, end = self._source, dict[str, str](), 0, None
+        source = self._source
+        headers = dict[str, str]()
+        start = 0
+        end = None
         if node is None and source.random() < 0.3:
             start = source.choice((0, 10, 29))
             end = start + source.choice((1, 70_000))
@@ -281,7 +287,8 @@ class ObjectsClient:
                 raise
             group.last[key] = None
             return None
-        tag, version = etag_of(reply), reply.headers.get("x-amz-version-id")
+        tag = etag_of(reply)
+        version = reply.headers.get("x-amz-version-id")
         group.last[key] = tag
         found: dict[str, Json] = {"value": self._work.contents.check(key, tag, reply.body, start, end).name}
         return found if version is None else {**found, "mod_revision": int(version, 16)}
@@ -290,7 +297,8 @@ class ObjectsClient:
         reply = await self._request("GET", f"/{group.bucket}?list-type=2&prefix={group.prefix}", node=node)
         found: dict[str, Json] = {}
         for each in parse(reply.body, "ListBucketResult").find_all("Contents"):
-            key, tag = f"{group.bucket}/{each.child_text('Key')}", each.child_text("ETag") or ""
+            key = f"{group.bucket}/{each.child_text('Key')}"
+            tag = each.child_text("ETag") or ""
             content = self._work.contents.find(f"{key} in a listing", tag)
             if each.child_text("Size") != str(content.size):
                 raise GuaranteeViolation(f"{key} is listed with {each.child_text('Size')} bytes, not {content.size}")
@@ -325,7 +333,8 @@ class ObjectsClient:
 
     async def _complete_upload(self, group: KeyGroup, key: str, upload: str, content: Content) -> Json:
         """Completes an upload, retrying indefinite failures as real clients do. It must take effect at most once."""
-        tag, target = self._work.contents.add(content), f"/{key}?uploadId={upload}"
+        tag = self._work.contents.add(content)
+        target = f"/{key}?uploadId={upload}"
         reply: FetchResponse | None = None
         attempts = 0
         while reply is None:

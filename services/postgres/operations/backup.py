@@ -21,7 +21,8 @@ from runtime.decode_errors import DECODE_ERRORS
 from services.postgres.server.installation import DATA, INITIAL_DATA, Installation, find_installation
 
 FORMAT = 1
-CONTENTS, FILES = "postgres/contents.json", "postgres/data/"
+CONTENTS = "postgres/contents.json"
+FILES = "postgres/data/"
 FAILOVER_S_MAX = 60.0
 
 
@@ -44,7 +45,8 @@ class PostgresBackup(ServiceBackup):
 
     async def back_up(self, source: PeerClient, backup: BackupWriter, scratch: Disk) -> dict[int, GroupRecord]:
         async def download(member: PeerReplicaHost) -> GroupRecord:
-            stub, began_ms = SnapshotsStub(member.channel), int(source.clock.wall_s() * 1000)
+            stub = SnapshotsStub(member.channel)
+            began_ms = int(source.clock.wall_s() * 1000)
             await stub.Groups(pb.GroupsRequest(), timeout=RPC_TIMEOUT_S)  # A paused node would block the stream.
             call = stub.Read(pb.ReadSnapshotRequest(group=1))
             try:
@@ -63,7 +65,8 @@ class PostgresBackup(ServiceBackup):
     async def restore(
         self, backup: BackupReader, groups: Mapping[int, GroupRecord], members: Sequence[RestoredMember], scratch: Disk
     ) -> None:
-        first, contents = members[0], await _read_contents(backup)
+        first = members[0]
+        contents = await _read_contents(backup)
         assert first.runtime is not None, "the other members are not restored, but clone the first"
         installation = _require_version(contents.major, str(first.settings.get("postgres.bin_dir", "")))
         data = Path(first.data_dir, INITIAL_DATA)

@@ -125,7 +125,8 @@ async def _session(
         raise HttpError(
             400, f"the user, the password and the database must have 1 to {LOGIN_CHARACTERS_MAX} characters"
         )
-    (client, tls), key = await _choose_client(context), statement_id or object()
+    client, tls = await _choose_client(context)
+    key = statement_id or object()
     if len(_sessions) >= SESSIONS_MAX or key in _sessions:
         raise HttpError(429, f"the console runs at most {SESSIONS_MAX} statements at a time; try again later")
     _sessions[key] = client

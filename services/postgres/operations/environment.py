@@ -17,10 +17,12 @@ def derived_variables(
     user = chosen_value(state, "postgres.user") or "postgres"
     password = chosen_value(state, "postgres.password") or variables.get("PGPASSWORD", "")
     database = chosen_value(state, "postgres.database") or user
-    primary, path = Address(variables["DATABASE_URL"]), "/" + quote(database, safe="")
+    primary = Address(variables["DATABASE_URL"])
+    path = "/" + quote(database, safe="")
     found = {"PGHOST": primary.host, "PGPORT": str(primary.port), "PGUSER": user, "PGPASSWORD": password}
     found["PGDATABASE"] = database
-    query, jdbc = "", {"user": user, "password": password}
+    query = ""
+    jdbc = {"user": user, "password": password}
     if certificate is not None:
         tls_variables = {"PGSSLMODE": "verify-full", "PGSSLROOTCERT": certificate.ca}
         tls_variables |= {"PGSSLCERT": certificate.certificate, "PGSSLKEY": certificate.key}

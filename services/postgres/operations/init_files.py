@@ -65,7 +65,8 @@ def copy_init_files(
     The copy replaces MOUNT_POINT. The server must read it for `COPY FROM`, so only its random name protects it.
     `passwords` has those of the existing roles, and under `*` that of any other.
     """
-    folder, files = Path(tempfile.mkdtemp(dir=scratch)), list_init_files(entries)
+    folder = Path(tempfile.mkdtemp(dir=scratch))
+    files = list_init_files(entries)
 
     def correct(text: bytes, file: Path) -> bytes:
         is_utf16 = text.startswith((BOM_UTF16_LE, BOM_UTF16_BE))

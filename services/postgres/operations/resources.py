@@ -95,7 +95,8 @@ class Psql:
             return f"{error}\nEvery connection needs a password; use SET ROLE, or give the role's in PGPASSWORD"
         if not (missing := re.search(r'extension "([\w-]++)" is not available|/extension/([\w-]++)\.control', error)):
             return error
-        name, major = missing[1] or missing[2], self.installation.major
+        name = missing[1] or missing[2]
+        major = self.installation.major
         package = _PACKAGES.get(name.partition("_")[0]) or _PACKAGES.get(name)
         is_debian = str(self.installation.bin_dir).startswith("/usr/lib/postgresql/") and shutil.which("apt-get")
         how = f"run `sudo apt-get install postgresql-{major}-{package}`" if package and is_debian else ""

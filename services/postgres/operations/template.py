@@ -22,7 +22,8 @@ def save_template(directory: ClusterDirectory, variables: Mapping[str, str], cop
 
     The server keeps running. A copy after a checkpoint is consistent if the WAL has not grown in the meantime.
     """
-    psql, copy = Psql(directory, variables), next(iter(copies.values()))
+    psql = Psql(directory, variables)
+    copy = next(iter(copies.values()))
     members = [directory.root / "data" / node / DATA for node in copies]
     primaries = [each for each in members if each.exists() and not (each / "standby.signal").exists()]
     if len(primaries) != 1 or _has_unlogged_rows(primaries[0]):

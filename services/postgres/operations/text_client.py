@@ -27,11 +27,16 @@ from services.postgres.proxy.messages import encode_message
 
 COPY_ROWS_MAX = 100_000
 """The most rows of `COPY TO STDOUT`. The server cannot skip them, so each costs the console's CPU time."""
-NOTICES_MAX, NOTICE_CHARACTERS_MAX = 20, 1000
+NOTICES_MAX = 20
+NOTICE_CHARACTERS_MAX = 1000
 CANCEL_TIMEOUT_S = 2.0
 SCRAM_ITERATIONS_MAX = 1_000_000
 _PROTOCOL_VERSION = (3 << 16).to_bytes(4)
-_AUTHENTICATED, _MD5, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 5, 10, 11, 12
+_AUTHENTICATED = 0
+_MD5 = 5
+_SASL = 10
+_SASL_CONTINUE = 11
+_SASL_FINAL = 12
 _PORTAL = "orrery_console"
 _COLUMN = struct.Struct(">IhIhih")
 
@@ -263,10 +268,12 @@ class TextClient:
         fields = {each[:1]: each[2:] for each in challenge.split(b",")}
         if not fields[b"r"].startswith(nonce) or (iterations := int(fields[b"i"])) > SCRAM_ITERATIONS_MAX:
             raise ConnectionError("the server's SCRAM challenge has a wrong nonce or too many iterations")
-        prepared, salt = _saslprep(password).encode(), b64decode(fields[b"s"])
+        prepared = _saslprep(password).encode()
+        salt = b64decode(fields[b"s"])
         salted = await asyncio.to_thread(hashlib.pbkdf2_hmac, "sha256", prepared, salt, iterations)
         final = b"c=biws,r=" + fields[b"r"]
-        transcript, key = b",".join((first, challenge, final)), hmac.digest(salted, b"Client Key", "sha256")
+        transcript = b",".join((first, challenge, final))
+        key = hmac.digest(salted, b"Client Key", "sha256")
         signature = hmac.digest(hashlib.sha256(key).digest(), transcript, "sha256")
         self._send(b"p", final + b",p=" + b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True))))
         expected = hmac.digest(hmac.digest(salted, b"Server Key", "sha256"), transcript, "sha256")
@@ -289,7 +296,8 @@ def _parse_fields(body: bytes) -> dict[str, str]:
 
 
 def _parse_columns(body: bytes) -> list[tuple[str, int, int]]:
-    columns, start = [], 2
+    columns = []
+    start = 2
     for _ in range(int.from_bytes(body[:2])):
         end = body.index(0, start)
         _, _, type_oid, _, modifier, _ = _COLUMN.unpack_from(body, end + 1)

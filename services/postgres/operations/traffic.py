@@ -19,8 +19,15 @@ from services.postgres.server.instance import CONNECTION_ERRORS
 Step: TypeAlias = list[Any]
 """`["append", key, element]` or `["r", key, elements]`."""
 
-CLIENTS, ACTIVE_KEYS, APPENDS_PER_KEY, STEPS_MAX, AUDIT_KEYS_MAX = 4, 8, 16, 4, 200
-PAUSE_MS_MAX, RETRY_PAUSE_S, TIMEOUT_S, DDL_TIMEOUT_S = 40, 0.2, 3.0, 30.0
+CLIENTS = 4
+ACTIVE_KEYS = 8
+APPENDS_PER_KEY = 16
+STEPS_MAX = 4
+AUDIT_KEYS_MAX = 200
+PAUSE_MS_MAX = 40
+RETRY_PAUSE_S = 0.2
+TIMEOUT_S = 3.0
+DDL_TIMEOUT_S = 30.0
 ROLLBACKS = (asyncpg.SerializationError, asyncpg.DeadlockDetectedError, asyncpg.LockNotAvailableError)
 READ = "SELECT elements FROM lists WHERE key = $1"
 APPEND = (
@@ -62,7 +69,8 @@ class PostgresTraffic(Traffic):
 
     async def audit(self) -> None:
         found: set[tuple[int, int]] = set()
-        acknowledged, keys = set(self._acknowledged), range(self._last_key + 1)
+        acknowledged = set(self._acknowledged)
+        keys = range(self._last_key + 1)
         for first in keys[::AUDIT_KEYS_MAX]:
             reads: list[Step] = [["r", key, None] for key in keys[first : first + AUDIT_KEYS_MAX]]
             while not (steps := await self.transact("auditor", [*reads, ["append", 0, next(self._elements)]])):  # noqa: ASYNC110

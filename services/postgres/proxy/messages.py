@@ -33,8 +33,12 @@ class Framer:
     def split(self, data: bytes) -> tuple[bytes, list[Message]]:
         """Returns the bytes that can be forwarded, and the selected messages that start in them."""
         if self.held:
-            data, self.held = self.held + data, b""
-        start, size, kinds, messages = self._remaining, len(data), self._kinds, []
+            data = self.held + data
+            self.held = b""
+        start = self._remaining
+        size = len(data)
+        kinds = self._kinds
+        messages = []
         while start + 5 <= size:
             kind, length = read_header(data, start)
             end = start + 1 + length

@@ -57,7 +57,8 @@ class ProxyPort:
         self._routing = routing
         self._upstreams = upstreams
         self._protocol = protocol
-        files, is_strict = process.tls, name == "peer" or process.certificates_required
+        files = process.tls
+        is_strict = name == "peer" or process.certificates_required
         self._tls = files.new_context(ALPN_PROTOCOL, is_server=True, certificates_required=is_strict) if files else None
         self._listener: asyncio.Server | None = None
         self._targets: dict[asyncio.Task[None], str] = {}
@@ -155,7 +156,8 @@ class ProxyPort:
 
     def _candidates(self) -> tuple[str, ...]:
         """Returns the members that can serve a new connection, in order of preference."""
-        node, roles = self._upstreams.node, self._routing.roles
+        node = self._upstreams.node
+        roles = self._routing.roles
         if self.name == "peer":
             return (node,)
         replicas = roles.replicas if self.name == "replica" else ()
@@ -165,7 +167,8 @@ class ProxyPort:
         return (*replicas, roles.primary) if roles.primary else replicas
 
     async def _connect(self, *, uses_tls: bool) -> RelayEnd:
-        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        loop = asyncio.get_running_loop()
+        task = asyncio.current_task()
         assert task is not None
         self._turn += 1
         until_s = loop.time() + (0 if self.name == "peer" else PRIMARY_WAIT_S)

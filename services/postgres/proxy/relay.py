@@ -43,7 +43,8 @@ class SessionRelay:
     """
 
     def __init__(self, protocol: PostgresProtocol, session: Session, client: RelayEnd, server: RelayEnd) -> None:
-        self._pipeline, self._replayers = protocol.pipeline, protocol.replayers
+        self._pipeline = protocol.pipeline
+        self._replayers = protocol.replayers
         self._now_s = self._pipeline.now_s
         self._is_bypassing = not self._pipeline.is_active
         self._journal: list[Read] = []
@@ -98,7 +99,9 @@ class SessionRelay:
             self._replay()
 
     def _replay(self) -> None:
-        session, journal, at = self._session, self._journal, 0
+        session = self._session
+        journal = self._journal
+        at = 0
         while at < len(journal):
             if journal[at][0] and self._requests.is_between_messages and self._responses.is_between_messages:
                 at = session.count_round_trips(journal, at)
@@ -108,7 +111,9 @@ class SessionRelay:
             else:
                 session.track_responses(*self._responses.split(data))
             at += 1
-        self._journal, self._journal_bytes, session.replayed_s = [], 0, None
+        self._journal = []
+        self._journal_bytes = 0
+        session.replayed_s = None
 
     def _on_requests(self, data: bytes) -> None:
         data, messages = self._requests.split(data)
@@ -119,7 +124,8 @@ class SessionRelay:
             self._session.track_requests(data, messages)
 
     async def _forward_requests(self, data: bytes, messages: list[m.Message]) -> None:
-        pending, sent = self._session.pending, self._replaced_bytes
+        pending = self._session.pending
+        sent = self._replaced_bytes
         boundary = sent  # The start of the current statement's messages. A delay includes its Bind, which takes locks.
         for message in messages:
             kind, start, end = message
@@ -131,7 +137,8 @@ class SessionRelay:
             count = len(pending)
             self._session.track_requests(data, (message,))
             for request in filter(None, [*islice(reversed(pending), max(0, len(pending) - count))][::-1]):
-                injector, request.finished = self._pipeline.fault_injector, asyncio.Event()
+                injector = self._pipeline.fault_injector
+                request.finished = asyncio.Event()
                 if self._closing or injector is None or (fault := await injector.choose(request)) is None:
                     continue
                 self._server.write(data[sent:boundary])
@@ -199,7 +206,8 @@ class SessionRelay:
                 self._disconnect()
                 return
             elif fault.kind == DELAY_RESPONSE and is_result and fault is not self._delayed:
-                self._delayed, delay = fault, asyncio.ensure_future(fault.wait())
+                delay = asyncio.ensure_future(fault.wait())
+                self._delayed = fault
                 self._output.add(lambda: delay)
             elif fault.kind == ERROR:
                 if kind != m.ERROR_RESPONSE:
@@ -218,7 +226,8 @@ class SessionRelay:
         if _NAME not in error:  # The statement has failed for another reason.
             fault.withdraw()
         else:
-            error, request.message = encode_error(*INJECTED_ERRORS[fault.code]), INJECTED_ERRORS[fault.code][2]
+            error = encode_error(*INJECTED_ERRORS[fault.code])
+            request.message = INJECTED_ERRORS[fault.code][2]
             if request.operation.name == "COMMIT":
                 for own in (_ROLLED_BACK,) if request.is_in_simple_query else _EXTENDED_ROLLED_BACK:
                     before, _, after = held.rpartition(own)

@@ -13,7 +13,9 @@ from services.postgres.proxy.statements import ROW_WRITES, VERBS, WRITES, Statem
 
 CONNECT = "CONNECT"
 """The operation of a login."""
-SERIALIZATION_FAILURE, DEADLOCK, SHUTDOWN = "serialization_failure", "deadlock_detected", "admin_shutdown"
+SERIALIZATION_FAILURE = "serialization_failure"
+DEADLOCK = "deadlock_detected"
+SHUTDOWN = "admin_shutdown"
 INJECTED_ERRORS = {
     SERIALIZATION_FAILURE: ("ERROR", "40001", "could not serialize access due to concurrent update"),
     DEADLOCK: ("ERROR", "40P01", "deadlock detected"),
@@ -57,7 +59,8 @@ class PostgresProtocol(FaultSupport):
     def __init__(self, pipeline: Pipeline) -> None:
         self.pipeline = pipeline
         protocol = pipeline.protocol("postgres")
-        protocol.fault_support, protocol.own_counts = self, self._own_counts
+        protocol.fault_support = self
+        protocol.own_counts = self._own_counts
         self.count = RequestMetrics(pipeline).on_finish
         self.replayers: set[Callable[[], None]] = set()
         """For each connection, the function that counts the requests that have bypassed the pipeline."""
@@ -88,7 +91,8 @@ class PostgresProtocol(FaultSupport):
 
     def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
         assert isinstance(request, StatementRequest)
-        verb, tables = request.operation.name, request.statement.tables
+        verb = request.operation.name
+        tables = request.statement.tables
         is_catalog = any(name.startswith(("pg_", "information_schema.")) for name in tables)
         if request.outcome != OK or verb not in _DATA_VERBS or is_catalog or not (tables or request.is_write):
             return False

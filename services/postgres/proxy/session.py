@@ -63,7 +63,8 @@ class Session:
     """The prepared statements, the transaction and the unanswered requests of a connection."""
 
     def __init__(self, protocol: PostgresProtocol, connection: str, parameters: dict[str, str]) -> None:
-        self._count, self._durations = protocol.count, protocol.durations
+        self._count = protocol.count
+        self._durations = protocol.durations
         self._operations = protocol.operations
         self._connection = connection
         self._user = parameters.get("user", "")
@@ -87,7 +88,8 @@ class Session:
         """The transaction status that is expected after the pending requests."""
         self._isolation = self._default_isolation = isolation_level(" ".join(map("=".join, parameters.items())))
         self._written: dict[str, None] = {}
-        self._has_written, self._is_idempotent = False, True
+        self._has_written = False
+        self._is_idempotent = True
 
     def track_requests(self, data: bytes, messages: Iterable[m.Message]) -> None:
         """Follows messages of the client. The protocol allows no request before the first ReadyForQuery."""
@@ -141,7 +143,8 @@ class Session:
             elif pending and (request := pending[0]) is not None:
                 if self._last is not None:
                     self._end(self._last)
-                self._last, self._is_copying = pending.popleft(), False
+                self._last = pending.popleft()
+                self._is_copying = False
                 if request.operation.name == "COMMIT" and data.startswith(b"ROLLBACK", start + 5):
                     request.code = "25P02"  # The transaction had failed.
 
@@ -154,9 +157,11 @@ class Session:
         """
         if self.pending or self._last is not None or self._awaits_sync:
             return at
-        durations, last = self._durations, len(reads) - 2
+        durations = self._durations
+        last = len(reads) - 2
         while at < last:
-            (is_request, request, sent_s), (is_pipelined, response, received_s) = reads[at], reads[at + 1]
+            is_request, request, sent_s = reads[at]
+            is_pipelined, response, received_s = reads[at + 1]
             if not is_request or is_pipelined or not reads[at + 2][0] or len(request) < 5:
                 break
             kind, length = m.read_header(request)
@@ -207,7 +212,8 @@ class Session:
         if code := request.code:
             outcome = _OUTCOMES.get(code) or _OUTCOMES.get(code[:2], REJECTED)
         if self.replayed_s is not None:
-            request.outcome, request.duration_s = outcome, self.replayed_s - request.started_s
+            request.outcome = outcome
+            request.duration_s = self.replayed_s - request.started_s
             self._count(request)
             return
         if request.finished is not None:
@@ -219,14 +225,17 @@ class Session:
     def _on_ready(self, status: str) -> None:
         if self._last is not None:
             self._end(self._last)
-        self._last, self._awaits_sync, self._is_logged_in = None, False, True
+        self._last = None
+        self._awaits_sync = False
+        self._is_logged_in = True
         self._skip()
         if self.pending:
             self.pending.popleft()
         if not self.pending:
             if status == "I" and self._status != "I":
                 self._end_transaction()
-            self._status, self._parsed = status, b""
+            self._status = status
+            self._parsed = b""
 
     def _skip(self) -> None:
         """Ends the requests before the next ReadyForQuery, which the server does not execute."""
@@ -277,7 +286,8 @@ class Session:
                 request.offset = offset
             else:
                 request = StatementRequest(self._operations[statement.verb], self._connection)
-                request.user, request.started_s = self._user, self.replayed_s
+                request.user = self._user
+                request.started_s = self.replayed_s
             request.is_in_simple_query = is_simple
             self.pending.append(request)
             self._follow_transaction(statement)
@@ -295,16 +305,21 @@ class Session:
     def _describe(self, statement: Statement) -> StatementRequest:
         is_commit = statement.ends_transaction and statement.verb == "COMMIT"
         request = self._new_request(statement.verb, self._written if is_commit else statement.tables)
-        request.statement, request.status_before, request.isolation = statement, self._status, self._isolation
+        request.statement = statement
+        request.status_before = self._status
+        request.isolation = self._isolation
         request.is_write = self._has_written if is_commit else statement.is_write
         if is_commit or self._status == "I":
             request.has_effects = request.is_write
             request.is_idempotent = self._is_idempotent if is_commit else statement.is_idempotent
         elif statement.is_write:
-            self._has_written, self._is_idempotent = True, self._is_idempotent and statement.is_idempotent
+            self._has_written = True
+            self._is_idempotent = self._is_idempotent and statement.is_idempotent
             self._written |= dict.fromkeys(statement.tables[: TABLES_MAX - len(self._written)])
         return request
 
     def _end_transaction(self, *, is_chained: bool = False) -> None:
         self._status, self._isolation = ("T", self._isolation) if is_chained else ("I", self._default_isolation)
-        self._written, self._has_written, self._is_idempotent = {}, False, True
+        self._written = {}
+        self._has_written = False
+        self._is_idempotent = True

@@ -86,13 +86,15 @@ def _split(query: bytes) -> Iterator[tuple[list[str], list[int]]]:
     offsets: list[int] = []
     position = depth = 0
     while found := _TOKEN.match(query, position):
-        kind, position = found.lastgroup or "", found.end()
+        kind = found.lastgroup or ""
+        position = found.end()
         text = b"'" if kind == "literal" else found[kind].upper() if kind == "word" else found[kind]
         word = text.decode(errors="replace")
         if word == "/*":
             nesting = 1
             while nesting and (mark := _COMMENT_MARK.search(query, position)):
-                nesting, position = nesting + (1 if mark[0] == b"/*" else -1), mark.end()
+                nesting = nesting + (1 if mark[0] == b"/*" else -1)
+                position = mark.end()
             position = len(query) if nesting else position
         elif word != ";" or depth > 0:
             # The body of an SQL function (BEGIN ATOMIC ... END) contains semicolons.
@@ -104,18 +106,22 @@ def _split(query: bytes) -> Iterator[tuple[list[str], list[int]]]:
                 position = rows.end()
         elif words:
             yield words, [*offsets, position]
-            words, offsets = [], []
+            words = []
+            offsets = []
     if words:
         yield words, [*offsets, len(query)]
 
 
 def _describe(query: bytes, words: list[str], offsets: list[int]) -> Statement:
-    verb, offset, text = _SYNONYMS.get(words[0], words[0]), offsets[0], query[offsets[0] : offsets[-1]]
+    verb = _SYNONYMS.get(words[0], words[0])
+    offset = offsets[0]
+    text = query[offsets[0] : offsets[-1]]
     if verb in _QUERIES or verb in ("WITH", "("):
         return _describe_query(words, offset)
     if verb in ("COMMIT", "ROLLBACK"):
         is_prepared = "PREPARED" in words
-        ends, is_chained = not is_prepared and "TO" not in words, words[-2:] == ["AND", "CHAIN"]
+        ends = not is_prepared and "TO" not in words
+        is_chained = words[-2:] == ["AND", "CHAIN"]
         return Statement(verb, offset, is_write=is_prepared, ends_transaction=ends, is_chained=is_chained)
     if verb in ("BEGIN", "SET"):
         is_for_session = "CHARACTERISTICS" in words or "DEFAULT_TRANSACTION_ISOLATION" in words
@@ -130,12 +136,14 @@ def _describe(query: bytes, words: list[str], offsets: list[int]) -> Statement:
 
 
 def _describe_query(words: list[str], offset: int) -> Statement:
-    verb, verb_depth = UNKNOWN, len(words)
+    verb = UNKNOWN
+    verb_depth = len(words)
     levels = [""]  # The verb in each open parenthesis, or SET within assignments.
     written: list[str] = []
     read: list[tuple[int, str]] = []
     aliases: set[str] = set()
-    inserts, accumulates = 0, False
+    inserts = 0
+    accumulates = False
     for at, (previous, word) in enumerate(pairwise(["(", *words])):
         if word == "(":
             levels.append("")
@@ -146,14 +154,17 @@ def _describe_query(words: list[str], offset: int) -> Statement:
         elif word in _QUERIES and (previous == "(" or (previous == ")" and levels[-1] == "WITH")):
             levels[-1] = word
             if len(levels) < verb_depth or verb == UNKNOWN:
-                verb, verb_depth = _SYNONYMS.get(word, word), len(levels)
+                verb = _SYNONYMS.get(word, word)
+                verb_depth = len(levels)
             if word in ROW_WRITES:
                 written += _table_at(words, at + 1)
                 inserts += word == "INSERT"
         elif levels[-1] == "WITH" and previous in ("WITH", "RECURSIVE", ","):
             aliases.update(_table_at(words, at))
         elif levels[-1] == "WITH" and word == "SELECT":  # It follows a SEARCH or CYCLE clause.
-            levels[-1], verb, verb_depth = word, word, len(levels)
+            verb_depth = len(levels)
+            levels[-1] = word
+            verb = word
         elif word == "SET" and levels[-1] in ROW_WRITES:
             levels[-1] = word
         elif word in ("WHERE", "RETURNING") and levels[-1] == "SET":
@@ -169,12 +180,14 @@ def _describe_query(words: list[str], offset: int) -> Statement:
 
 def _table_at(words: list[str], at: int, *, is_call_possible: bool = False) -> tuple[str, ...]:
     """Returns the name that follows any keywords at a position, or nothing. Only a system schema is kept."""
-    words, at = words[at : at + 12], 0
+    words = words[at : at + 12]
+    at = 0
     while at < len(words) and words[at] in _BEFORE_TABLE:
         at += 1
     schema = ""
     while words[at + 1 : at + 2] == ["."]:
-        schema, at = words[at].strip('"').lower(), at + 2
+        schema = words[at].strip('"').lower()
+        at = at + 2
     if at >= len(words) or not _NAME.match(words[at]) or (is_call_possible and words[at + 1 : at + 2] == ["("]):
         return ()
     name = words[at][1:-1].replace('""', '"') if words[at][0] == '"' else words[at].encode().lower().decode()

@@ -33,7 +33,10 @@ class LeaderGuard:
     """Checks the transactions with which this member's Patroni takes the leader key."""
 
     def __init__(self, node: str, links: Links, kv: KvClient, clock: Clock) -> None:
-        self._node, self._links, self._kv, self._clock = node, links, kv, clock
+        self._node = node
+        self._links = links
+        self._kv = kv
+        self._clock = clock
         self._rejected_s = -math.inf
 
     async def admit(self, request: pb.TxnRequest) -> bool:

@@ -54,7 +54,10 @@ class Links:
 
     def __init__(self, process: Process, config: PostgresConfig, instance: Instance, kv: KvClient) -> None:
         section = config.postgres
-        self._process, self._node, self._instance, self._kv = process, config.node, instance, kv
+        self._process = process
+        self._node = config.node
+        self._instance = instance
+        self._kv = kv
         self.password = derive_password(section, "rest")
         self.peers = dict(member.split("=", 1) for member in section.members)
         """The address of each member's `peer` port."""
@@ -86,7 +89,8 @@ class Links:
 
     def own_status(self) -> MemberStatus:
         """Returns this member's status, including the fields that describe its data."""
-        status, data = self.statuses.get(self._node, MemberStatus()), self._instance
+        status = self.statuses.get(self._node, MemberStatus())
+        data = self._instance
         timeline = 0 if data.is_backup else data.wal_timeline  # A backup has confirmed no commit, so it does not vote.
         status = replace(status, is_older_copy=self.is_older_copy)
         return replace(status, has_data=data.has_data, system_id=data.system_id, wal_timeline=timeline)
@@ -149,7 +153,8 @@ class Links:
                     self.has_failed_promotion = was_promoting and has_lost
                     if status.is_leader:
                         self.end_promotion()
-                self.statuses[member], self._polled_s[member] = status, self._process.runtime.clock.monotonic_s()
+                self._polled_s[member] = self._process.runtime.clock.monotonic_s()
+                self.statuses[member] = status
         if self._process.runtime.clock.monotonic_s() - self._polled_s.get(member, 0.0) > STATUS_AGE_S_MAX:
             self.statuses.pop(member, None)
 

@@ -49,7 +49,8 @@ from services.postgres.server.parameters import format_parameters, server_parame
 from services.postgres.server.system_settings import MEMBER_PARAMETERS, reset_member_parameters, start_with_fallback
 from services.postgres.spec import PATRONI_PREFIX
 
-POLL_S, UNREADY_POLL_S = 1.0, 0.2
+POLL_S = 1.0
+UNREADY_POLL_S = 0.2
 KV_S_MAX = 2.5
 """The timeout of a call to kv. Patroni waits for a third of its `retry_timeout`."""
 PEERS_S_MAX = 10.0
@@ -83,10 +84,13 @@ class PatroniServer:
 
     def __init__(self, process: Process, config: PostgresConfig, instance: Instance, routing: Routing) -> None:
         self.instance = instance
-        self._config, self._node, self._routing = config, config.node, routing
+        self._config = config
+        self._node = config.node
+        self._routing = routing
         instance.login = settings.ROLE, settings.derive_password(config.postgres, settings.ROLE)
         instance.database = settings.DATABASE
-        net, runtime = process.inner_net, process.runtime
+        net = process.inner_net
+        runtime = process.runtime
         peers = KvPeerSource(config.postgres.kv_peers, net=net, random=runtime.random)
         self._kv = KvClient(peers, net=net, random=runtime.random, clock=runtime.clock, within_s=KV_S_MAX)
         self.links = Links(process, config, instance, self._kv)
@@ -109,7 +113,8 @@ class PatroniServer:
         return "applying the settings" if is_primary and not self._has_applied_settings else ""
 
     async def start(self) -> None:
-        instance, tls = self.instance, self._config.tls
+        instance = self.instance
+        tls = self._config.tls
         await asyncio.gather(instance.open(python_directories()), cache_bytecode(*settings.PATRONI_MODULES))
         if any(instance.node_dir.glob(f"{DATA}/pg_tblspc/*")):
             raise ServerError(
@@ -140,7 +145,8 @@ class PatroniServer:
                 for member in self.links.peers:
                     scope.spawn(self._observe(member), name=member)
                 while await self._start_patroni():
-                    started_s, code = clock(), await self.instance.keeper.wait()
+                    started_s = clock()
+                    code = await self.instance.keeper.wait()
                     if self.links.is_stopping:
                         break
                     if clock() - started_s < RUN_S_MIN and code >= 0:
@@ -156,7 +162,8 @@ class PatroniServer:
 
     async def _start_patroni(self) -> bool:
         """Prepares the files and the keys, and starts Patroni. Returns False if the node is stopping."""
-        instance, links = self.instance, self.links
+        instance = self.instance
+        links = self.links
         links.local_address = ""
         if self._needs_clone:
             await self._discard_data()
@@ -213,9 +220,11 @@ class PatroniServer:
             variables = instance.environment | variables | {"PGAPPNAME": self._node}
             # Patroni's driver parses no other style. The server inherits the variable, but its files take precedence.
             variables["PGDATESTYLE"] = "ISO"
-            command, pid_file = [*python, "-m", "patroni", path], f"{instance.data}/postmaster.pid"
+            command = [*python, "-m", "patroni", path]
+            pid_file = f"{instance.data}/postmaster.pid"
             instance.keeper.spawn(command, variables, abort_signal=signal.SIGKILL, pid_file=pid_file)
-            links.local_address, self._waiting_for = address, ""
+            links.local_address = address
+            self._waiting_for = ""
         return not links.is_stopping
 
     @property
@@ -228,7 +237,8 @@ class PatroniServer:
 
     async def _is_origin(self) -> bool:
         """Returns whether the others must clone this member: it has the only data, or is first and none has any."""
-        has_data, waited_s = self.instance.has_data, 0.0
+        has_data = self.instance.has_data
+        waited_s = 0.0
         # The keys in kv may be those of the cluster that a restored backup replaces, and would prevent its promotion.
         is_restored = self.instance.is_backup
         while has_data or self._node == next(iter(self.links.peers)):
@@ -250,7 +260,8 @@ class PatroniServer:
         report proves nothing either, because crash recovery appends WAL. Data on a timeline that kv never recorded is
         treated alike.
         """
-        links, instance = self.links, self.instance
+        links = self.links
+        instance = self.instance
         reason = "this member's promotion was interrupted" if links.is_promoting else "this member is an older copy"
         while links.is_older_copy:
             primary = self._routing.roles.primary  # A status can be several seconds old, unlike the key.

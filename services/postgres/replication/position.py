@@ -43,7 +43,8 @@ def position_key(member: str) -> str:
 
 async def record_positions(node: str, instance: Instance, links: Links, kv: KvClient) -> None:
     """Records each position that the server reports. An older copy keeps its record until it has caught up."""
-    key, recorded = PATRONI_PREFIX + position_key(node).encode(), (0, "")
+    key = PATRONI_PREFIX + position_key(node).encode()
+    recorded = (0, "")
     while True:
         if links.is_older_copy and not unready_reason(node, links.statuses):
             links.is_older_copy = False
@@ -59,7 +60,8 @@ async def record_positions(node: str, instance: Instance, links: Links, kv: KvCl
 
 def begin_run(instance: Instance, stored: bytes) -> bool:
     """Returns whether the directory is an older copy, given the member's record, and adds a run identifier to it."""
-    record, file = _decode(instance, stored), instance.node_dir / RUN_FILE
+    record = _decode(instance, stored)
+    file = instance.node_dir / RUN_FILE
     is_copy = bool(
         record and instance.system_id and (record.run not in _runs(instance) or ends_before(instance, stored))
     )
@@ -86,7 +88,8 @@ def ends_before(instance: Instance, stored: bytes) -> bool:
 
 def encode_record(instance: Instance, position: int) -> bytes:
     """Returns the record of a position that the server has reported."""
-    run, digest = _runs(instance)[-1], _digest(instance, position)
+    run = _runs(instance)[-1]
+    digest = _digest(instance, position)
     return msgspec.json.encode(Record(instance.system_id, run, instance.wal_timeline, position, digest))
 
 

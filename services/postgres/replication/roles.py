@@ -102,7 +102,8 @@ def has_same_parent(history_key: bytes, history_file: bytes) -> bool:
 
 def unready_reason(node: str, members: Mapping[str, MemberStatus], fatal_line: str = "") -> str:
     """Returns why a commit through a node would not return, or why its replica cannot take over; otherwise ""."""
-    own, roles = members.get(node, MemberStatus()), derive_roles(members)
+    own = members.get(node, MemberStatus())
+    roles = derive_roles(members)
     if WAL_MISSING.match(fatal_line) and roles.primary not in ("", node) and not own.replication_state:
         return f"{roles.primary} lacks WAL that it needs; it is cloned when another replica has more WAL"
     if own.state != "running":

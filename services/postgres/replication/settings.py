@@ -11,7 +11,8 @@ from services.postgres.server.parameters import HBA_RULES
 from services.postgres.spec import PATRONI_PREFIX
 
 NAMESPACE, SCOPE = PATRONI_PREFIX.decode().strip("/").split("/")
-ROLE, ROLE_OID = "pg_orrery", 9999
+ROLE = "pg_orrery"
+ROLE_OID = 9999
 """The superuser for Patroni, replication and the node. As with a predefined role, the prefix makes the server reject
 ALTER ROLE and pg_dumpall omit it, and the OID prevents DROP ROLE. No release of PostgreSQL assigns 8000 to 9999."""
 DATABASE = "orrery_patroni"

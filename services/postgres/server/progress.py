@@ -44,4 +44,5 @@ class Progress:
 
     def _update(self, text: str) -> None:
         if text != self._text:
-            self._text, self._changed_s = text, time.monotonic()
+            self._changed_s = time.monotonic()
+            self._text = text

@@ -38,7 +38,8 @@ async def start_with_fallback(
     instance: Instance, options: Sequence[str], start: Callable[..., Awaitable[None]]
 ) -> None:
     """Calls `start` with the server's command. If FILE is the proven cause of a failure, moves it and tries again."""
-    program, directory = instance.installation.program("postgres"), instance.node_dir / HOME
+    program = instance.installation.program("postgres")
+    directory = instance.node_dir / HOME
     command = program, *options, "-D", instance.data
     try:
         await start(*command)
@@ -60,7 +61,8 @@ async def _reproduces_only_with_file(instance: Instance, command: Sequence[str])
     The stub has no WAL, so a server reads its settings, loads libraries, allocates memory, and then exits. A trial with
     the real data would blame FILE for a transient failure, and would run without settings such as `archive_command`.
     """
-    expected, stub = instance.fatal_line, f"{instance.socket_dir}/stub"
+    expected = instance.fatal_line
+    stub = f"{instance.socket_dir}/stub"
     recurs = []
     for files in ((), (FILE,)):
         with suppress(ServerError):

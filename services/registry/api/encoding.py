@@ -146,11 +146,13 @@ def collect_up_to(parts: Iterable[bytes], bytes_max: int) -> list[bytes] | None:
 def _split_into_responses(
     pieces: Iterable[bytes], head: bytes, index: int, staleness: CatalogueStaleness
 ) -> Iterator[bytes]:
-    part, size = [head], 0
+    part = [head]
+    size = 0
     for piece in pieces:
         if size and size + len(piece) > WATCH_RESPONSE_BYTES_MAX:
             yield b"".join(part)
-            part, size = [], 0
+            part = []
+            size = 0
         part.append(piece)
         size += len(piece)
     freshness = freshness_message(index, staleness).SerializeToString()

@@ -203,7 +203,8 @@ class ConsulApi(RestDispatcher):
         return await super().serve_unrouted(request, routes)
 
     async def serve_unknown(self, request: HttpRequest, routes: Mapping[str, Route]) -> Response:
-        method, path = request.http.method, request.http.path
+        method = request.http.method
+        path = request.http.path
         if path == prometheus.PATH:
             return Response(405, b"method not allowed\n", headers=(("allow", "GET, HEAD"), _NO_SNIFF))
         if not path.startswith("/v1/"):

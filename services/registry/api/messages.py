@@ -58,7 +58,9 @@ def _check_from_message(message: pb.CheckDefinition, field: str) -> domain.Check
     kind = message.WhichOneof("kind")
     if kind is None:
         raise InvalidRequest(f"{field}.kind: is missing: ttl, http, tcp or grpc")
-    http, tcp, grpc = message.http, message.tcp, message.grpc
+    http = message.http
+    tcp = message.tcp
+    grpc = message.grpc
     return domain.CheckDefinition(
         id=message.id,
         name=message.name,
@@ -143,7 +145,8 @@ def _check_definition_to_message(check: domain.CheckDefinition) -> pb.CheckDefin
 
 def check_to_message(check: HealthCheck) -> pb.Check:
     """Converts a health check and its state to a protobuf message."""
-    definition, state = check.definition, check.state
+    definition = check.definition
+    state = check.state
     return pb.Check(
         id=definition.id,
         node=check.node,

@@ -118,7 +118,8 @@ def _scrape_address(endpoint: Endpoint, port_name: str) -> str:
 
 
 def _target_labels(endpoint: Endpoint) -> dict[str, Json]:
-    instance, node = endpoint.instance, endpoint.node
+    instance = endpoint.instance
+    node = endpoint.node
     labels: dict[str, Json] = {
         _PREFIX + "service": instance.service,
         _PREFIX + "service_id": instance.id,

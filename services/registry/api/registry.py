@@ -87,7 +87,8 @@ class RegistryServicer:
             return _with_error_mapping(method)
 
         async def handle(request: Any, context: Any) -> object:
-            principal, servicer = context.principal, self
+            principal = context.principal
+            servicer = self
             caller = caller_of_call(context)
             if not principal.holds_cluster_key:
                 servicer = copy_object(self)
@@ -146,7 +147,8 @@ class RegistryServicer:
     async def set_maintenance(self, request: pb.SetMaintenanceRequest) -> pb.SetMaintenanceResponse:
         """Enables or disables maintenance mode for a node or instance, by adding or removing a critical check."""
         self._check_ready()
-        node, instance_id = self._node_name_or_default(request.node), request.instance_id
+        node = self._node_name_or_default(request.node)
+        instance_id = request.instance_id
         check_id = domain.INSTANCE_MAINTENANCE_ID.format(id=instance_id) if instance_id else domain.NODE_MAINTENANCE_ID
         if request.enabled:
             definition = domain.CheckDefinition(
@@ -235,7 +237,8 @@ class RegistryServicer:
         await context.abort(StatusCode.UNAVAILABLE, reason)
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusResponse:
-        copy, checks = self.copy, self.checks()
+        copy = self.copy
+        checks = self.checks()
         return pb.StatusResponse(
             node=self.node,
             freshness=self._freshness(interface.WatchTopic(interface.WatchTopicKind.ALL)),

@@ -256,14 +256,16 @@ class CheckRunner:
             self._preservation.may_become_critical(key, self._now_s())
 
     def _reconcile_owned_check(self, key: str, check: interface.HealthCheck) -> None:
-        definition, state = check.definition, check.state
+        definition = check.definition
+        state = check.state
         owned = self._owned_checks.get(key)
         if owned is None or owned.definition != definition:
             owned = self._start_check(key, check)
         critical = state.health is domain.Health.CRITICAL
         if definition.kind is not domain.CheckKind.NODE:
             self._preservation.record_check_state(key, critical=critical)
-        now_s, now_ms = self._now_s(), self._now_ms()
+        now_s = self._now_s()
+        now_ms = self._now_ms()
         if state.held:
             wait_ms = max(0, self._options.damping.held_until_ms(state) - now_ms)
             # Cap the hold, in case the wall clock was set back.

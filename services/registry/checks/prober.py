@@ -63,7 +63,8 @@ class ProbeSchedule:
         """Schedules a check's next probe, and returns the number of intervals missed because the last probe was late or
         slow. Ignores a key that was removed or rescheduled in the meantime.
         """
-        plan, missed = self._plans.get(key), 0
+        plan = self._plans.get(key)
+        missed = 0
         if plan is None or key in self._heap:
             return missed
         due_s = plan.due_s + plan.interval_s

@@ -153,7 +153,8 @@ def srv_records(endpoints: Iterable[Endpoint], suffixes: NameSuffixes, ttl_s: in
     """Returns an SRV record for each address and port, with an additional record for the address."""
     places: dict[SrvInputs, int] = {}
     for endpoint in endpoints:
-        instance, node = endpoint.instance, endpoint.node
+        instance = endpoint.instance
+        node = endpoint.node
         weight = weight_of(endpoint)
         if instance.address:
             if parse_ip(instance.address) is None and parse_host(instance.address) is None:

@@ -109,7 +109,8 @@ def _parse_additional_records(data: bytes, offset: int, count: int) -> tuple[Edn
     for _ in range(count):
         if data[offset : offset + 1] == wire.ROOT:
             # Fast path for OPT: the general name parser would take longer than the rest of the query.
-            name, offset = wire.ROOT, offset + 1
+            name = wire.ROOT
+            offset = offset + 1
         else:
             name, offset = wire.read_name(data, offset)
         start = offset + _RECORD.size

@@ -20,11 +20,14 @@ from services.registry.dns.wire import encode_name, join_name, split_name
 
 IP: TypeAlias = IPv4Address | IPv6Address
 
-_SERVICE, _NODE, _ADDRESS = b"service", b"node", b"addr"
+_SERVICE = b"service"
+_NODE = b"node"
+_ADDRESS = b"addr"
 _KINDS = frozenset({_SERVICE, _NODE, _ADDRESS})
 _ANY_TAG = frozenset({"tcp", "udp"})
 """The protocol labels that may take a service tag's position in a DNS name. They match all instances."""
-_IN_ADDR, _IP6 = (b"in-addr", b"arpa"), (b"ip6", b"arpa")
+_IN_ADDR = (b"in-addr", b"arpa")
+_IP6 = (b"ip6", b"arpa")
 CACHE_ENTRIES_MAX = 16_384
 """The capacity of each cache of parsed addresses and names. An entry takes about 300 bytes."""
 
@@ -107,7 +110,8 @@ class NameParser:
             labels = labels[:-1]
             if not labels:
                 return BuiltinNameKind.BETWEEN
-        kind, rest = labels[-1], labels[:-1]
+        kind = labels[-1]
+        rest = labels[:-1]
         if kind not in _KINDS:
             return BuiltinNameKind.NOTHING
         if not rest:

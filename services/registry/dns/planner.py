@@ -43,7 +43,9 @@ VALUE_ONLY_PREFIX = "rfc1035-"
 """The prefix of metadata keys whose TXT records contain only the value, as in Consul."""
 TEXTS_MAX = 64
 
-REFRESH_S, RETRY_S, EXPIRE_S = 3600, 600, 86_400
+REFRESH_S = 3600
+RETRY_S = 600
+EXPIRE_S = 86_400
 """The SOA refresh, retry and expire timers in seconds. They have no effect without zone transfers."""
 
 REVERSE_TABLE_AGE_S_MAX = 1.0
@@ -127,7 +129,8 @@ class AnswerPlanner:
     def _plan_service(
         self, wanted: ServiceName, name: bytes, domain: bytes, record_type: int, *, is_stale: bool, follow: bool
     ) -> AnswerPlan:
-        index, topic = self._catalogue.last_change_revision, WatchTopic(WatchTopicKind.SERVICE, wanted.service)
+        index = self._catalogue.last_change_revision
+        topic = WatchTopic(WatchTopicKind.SERVICE, wanted.service)
         dependencies: Dependencies = ((topic, index(topic)),)
         healthy = [one for one in self._catalogue.endpoints(wanted.service) if self._is_servable(one)]
         endpoints = [one for one in healthy if _has_tag(one, wanted.tag)] if wanted.tag else healthy
@@ -208,9 +211,11 @@ class AnswerPlanner:
         if view is None:
             return EMPTY if self._parents.is_parent_domain(folded) else NAME_ERROR
         node = view.node
-        index, topic = self._catalogue.last_change_revision, WatchTopic(WatchTopicKind.NODE, folded)
+        index = self._catalogue.last_change_revision
+        topic = WatchTopic(WatchTopicKind.NODE, folded)
         dependencies: Dependencies = ((topic, index(topic)),)
-        ip, host = parse_ip(node.address), parse_host(node.address)
+        ip = parse_ip(node.address)
+        host = parse_host(node.address)
         choices: tuple[AnswerRecord, ...] = ()
         has_aliases = False
         if record_type == wire.TYPE_TXT:
@@ -314,10 +319,12 @@ class ReverseDnsTable:
 
         O(1), except for an O(instances) rebuild at most once a second.
         """
-        index, now_s = self._catalogue.last_change_revision(_ALL), self._clock.monotonic_s()
+        index = self._catalogue.last_change_revision(_ALL)
+        now_s = self._clock.monotonic_s()
         if index != self._index and (not self._index or now_s - self._made_s >= REVERSE_TABLE_AGE_S_MAX):
             self._rebuild()
-            self._index, self._made_s = index, now_s
+            self._index = index
+            self._made_s = now_s
         return list(self._names.get(packed, ()))
 
     def _rebuild(self) -> None:

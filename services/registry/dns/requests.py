@@ -60,7 +60,8 @@ class DnsRequests:
         return ClientRequest(operation, join_address(*peer[:2]) if peer[0] else "")
 
     def _counts(self) -> Iterator[OperationCounts]:
-        counters, results = self._counters, defaultdict[int, list[tuple[Outcome, str, int]]](list)
+        counters = self._counters
+        results = defaultdict[int, list[tuple[Outcome, str, int]]](list)
         for (record_type, rcode), count in (counters.udp_answers + counters.tcp_answers).items():
             results[record_type].append((*_result_of(rcode), count))
         for record_type, durations in counters.durations.items():

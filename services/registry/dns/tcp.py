@@ -94,7 +94,8 @@ class TcpConnection(asyncio.Protocol):
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        received, offset = self._received, 0
+        received = self._received
+        offset = 0
         answers: list[bytes] = []
         size_of_answers = 0
         is_more = False

@@ -14,7 +14,8 @@ from lab.checkers.history import Json
 from lab.sim.scenario_config import poll_until
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 
-CLIENTS, INSTANCES = 4, 5
+CLIENTS = 4
+INSTANCES = 5
 """The number of traffic clients, and the number of service instances that each client owns."""
 PAUSE_S_MAX = 0.2
 CALL_S_MAX = 2.0

@@ -44,7 +44,8 @@ ASK_AGAIN_S = 0.5
 LIMITS = SimLimits(virtual_s_max=600.0)
 
 
-_put, _commit = WritePlan.put, KvStore.commit
+_put = WritePlan.put
+_commit = KvStore.commit
 
 
 def _put_without_tombstones(plan: WritePlan, key: Key, value: Record) -> None:

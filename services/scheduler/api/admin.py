@@ -33,7 +33,8 @@ class SchedulerApi:
     """Converts between protobuf messages and the operations of the store."""
 
     def __init__(self, store: ScheduleStore, access: "AccessControl | None" = None) -> None:
-        self._store, self._access = store, access
+        self._store = store
+        self._access = access
 
     def register(self, server: grpc.aio.Server) -> None:
         add_servicer(server, pb.DESCRIPTOR.services_by_name["Scheduler"], self, self._make_behavior)
@@ -93,7 +94,9 @@ class SchedulerApi:
 
     async def list_runs(self, request: pb.ScheduleRequest) -> pb.ListRunsResponse:
         schedule, cursor = await self._store.get(request.name)
-        state, due_ms, upcoming = self._store.shard.state, cursor.due_ms, []
+        state = self._store.shard.state
+        due_ms = cursor.due_ms
+        upcoming = []
         for _ in range(UPCOMING_RUNS):
             if due_ms:
                 upcoming.append(pb.Run(due_time=format_time(due_ms), state="upcoming"))
@@ -105,7 +108,8 @@ class SchedulerApi:
 
 def _parse_schedule(message: pb.Schedule) -> Schedule:
     time_zone = message.time_zone or "UTC"
-    zone, target = load_zone(time_zone), _parse_target(message.target)
+    zone = load_zone(time_zone)
+    target = _parse_target(message.target)
     if target is None:
         raise ValueError("a schedule needs an http, queue, topic or sns target")
     return Schedule(

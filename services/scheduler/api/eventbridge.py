@@ -216,9 +216,11 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         return (await self._store.read()).require_group(name)
 
     async def _create_group(self, call: _Call) -> Output:
-        name, shape = call.group_name("write"), call.input(shapes.TagsInput)
+        name = call.group_name("write")
+        shape = call.input(shapes.TagsInput)
         self._store.require_free_space()
-        tags, region = {tag.key: tag.value for tag in shape.tags}, await self._store.storable_region(call.region)
+        tags = {tag.key: tag.value for tag in shape.tags}
+        region = await self._store.storable_region(call.region)
         group = Group(name, await self._store.now_ms(), tags, shape.client_token, region)
         await self._store.replicas.propose(CreateGroup(group))
         return {"ScheduleGroupArn": shapes.group_output(group, call.region)["Arn"]}
@@ -236,7 +238,9 @@ class EventBridgeApi(AwsHandler[AwsRequest, _Call]):
         return {}
 
     async def _list_groups(self, call: _Call) -> Output:
-        prefix, start, size = call.parameter("NamePrefix"), call.parameter("NextToken"), call.page_size()
+        prefix = call.parameter("NamePrefix")
+        start = call.parameter("NextToken")
+        size = call.page_size()
         groups = (await self._store.read()).groups
         names = [name for name in sorted(groups) if name.startswith(prefix) and name >= start]
         names = [name for name in names if call.caller.allows("read", f"{name}/")]

@@ -120,7 +120,9 @@ def schedule_arn(region: str, name: str) -> str:
 
 def parse_schedule(name: str, shape: ScheduleInput, region: str) -> Schedule:
     """Returns the schedule with the qualified `name`. Raises ValueError."""
-    expression, target, window = shape.schedule_expression, shape.target, shape.flexible_time_window
+    expression = shape.schedule_expression
+    target = shape.target
+    window = shape.flexible_time_window
     if not expression.startswith(("at(", "rate(", "cron(")):
         raise ValueError("ScheduleExpression must be at(...), rate(...) or cron(...)")
     if (window.mode == "FLEXIBLE") != (window.maximum_window_in_minutes is not None):

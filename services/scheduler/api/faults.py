@@ -67,7 +67,8 @@ class SchedulerFaultSupport(HttpFaultSupport):
 
     async def repeat_delivery(self, schedule: Schedule, deliver_again: Callable[[], Awaitable[None]]) -> None:
         """Calls `deliver_again` if a rule duplicates the run that the schedule's target has just accepted."""
-        injector, target = self._invoke.pipeline.fault_injector, schedule.target
+        injector = self._invoke.pipeline.fault_injector
+        target = schedule.target
         if injector is None or (isinstance(target, QueueTarget | SnsTarget) and target.name.endswith(".fifo")):
             return  # A FIFO queue or topic discards duplicates.
         request = ClientRequest(self._invoke, "")

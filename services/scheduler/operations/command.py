@@ -63,7 +63,8 @@ def run(action: str, name: str, data_dir: str, *, json: bool, **options: Any) ->
     path = f"{PATH}/{quote(name, safe='')}"
     result: Any
     if action == "list":
-        result, token = [], ""
+        result = []
+        token = ""
         while True:
             page = request_blocking("scheduler", data_dir, f"{PATH}?{urlencode({'prefix': name, 'page_token': token})}")
             result += page["schedules"]

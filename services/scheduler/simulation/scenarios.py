@@ -27,7 +27,10 @@ from services.scheduler.simulation.workload import SchedulerWorkload
 from services.scheduler.state import SchedulerState
 
 CLIENTS = ("client-1", "client-2")
-PAUSE_S_MAX, STEADY_S, FAULTS_S, RECOVERY_S_MAX = 1.5, 3.0, 20.0, 300.0
+PAUSE_S_MAX = 1.5
+STEADY_S = 3.0
+FAULTS_S = 20.0
+RECOVERY_S_MAX = 300.0
 STEP_S_MAX = 1000.0
 
 
@@ -56,7 +59,8 @@ class SchedulerCluster(SimCluster):
 
 
 async def _inject_all_faults(cluster: SchedulerCluster) -> None:
-    random, host = cluster.world.random, await poll_until(cluster.leader)
+    random = cluster.world.random
+    host = await poll_until(cluster.leader)
     menu = [fault for fault in ALL_FAULTS if not isinstance(fault(), ClockStep | ClockDrift)]
     faults = asyncio.ensure_future(inject_faults(cluster, random.sample(menu, 8), for_s=FAULTS_S))
     while not faults.done():

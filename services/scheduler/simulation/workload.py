@@ -43,8 +43,11 @@ class SchedulerWorkload:
         """Creates the workload. `run` is the prefix of its schedule names."""
         self.stopping = False
         self.delivered: set[str] = set()
-        self._addresses, self._history, self._run = addresses, history, run
-        self._true_time_s, self._pause_s_max = true_time_s, pause_s_max
+        self._addresses = addresses
+        self._history = history
+        self._run = run
+        self._true_time_s = true_time_s
+        self._pause_s_max = pause_s_max
         self._due_ms: dict[str, int] = {}
         self._attempted: set[str] = set()
         self._names: list[str] = []
@@ -52,7 +55,8 @@ class SchedulerWorkload:
 
     async def start_webhook(self, runtime: Runtime, listen: str) -> None:
         async def handle(request: Request) -> Response:
-            run_id, now_ms = request.headers.get("idempotency-key") or "", self._true_time_s() * 1000
+            run_id = request.headers.get("idempotency-key") or ""
+            now_ms = self._true_time_s() * 1000
             if run_id not in self._due_ms:
                 self._violations.append(f"the webhook received the unknown run ID {run_id!r}")
             elif now_ms < self._due_ms[run_id] - 1:
@@ -74,7 +78,8 @@ class SchedulerWorkload:
         for number in count():
             if self.stopping:
                 return
-            name, runs = f"{self._run}-{client}-{number}", random.integer(1, 5)
+            name = f"{self._run}-{client}-{number}"
+            runs = random.integer(1, 5)
             start_ms = int(self._true_time_s() * 1000) + random.integer(0, 3000)
             times_ms = range(start_ms, start_ms + 1000 * runs, 1000)
             self._due_ms.update({f"{name}@{format_time(time_ms)}": time_ms for time_ms in times_ms})

@@ -66,7 +66,9 @@ def _needs_scores(aggregations: list[Aggregation]) -> bool:
 
 def _next_batch(selection: Selection, buckets: Iterator[Array], first: int, has_members: bool) -> Groups | None:
     """Returns the next listed buckets, ordered by code, or None after the last. `first` is the code of the first."""
-    counts, members, entries = [], [np.zeros((2, 0), np.int64)], 0
+    counts = []
+    members = [np.zeros((2, 0), np.int64)]
+    entries = 0
     for at, positions in enumerate(buckets):
         if (first + at + 1) * selection.size > 4 * SHARD_BUCKETS_MAX:
             raise too_many_buckets()
@@ -119,7 +121,8 @@ class ColumnCollector:
         return [partial for half in halves for partial in self._collect(aggregation, selection.part(*half))]
 
     def _collect_at_once(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
-        kind, options = aggregation.kind, aggregation.options
+        kind = aggregation.kind
+        options = aggregation.options
         if kind in kinds.PIPELINES or not selection.size:
             return [Partial()] * selection.size
         if aggregation.page is not None:
@@ -239,7 +242,8 @@ class ColumnCollector:
     def _listed(self, aggregation: Aggregation, selection: Selection, buckets: Iterable[Array]) -> list[Partial]:
         """Collects the buckets that the request lists, given the positions of the entries of each."""
         partials = [Partial(buckets=[]) for _ in range(selection.size)]
-        remaining, first = iter(buckets), 0
+        remaining = iter(buckets)
+        first = 0
         while (groups := _next_batch(selection, remaining, first, bool(aggregation.children))) is not None:
             first += len(groups.codes) // selection.size
             kept = np.argsort(groups.owners, kind="stable")
@@ -299,7 +303,8 @@ class ColumnCollector:
         return keys.take(is_own), np.bincount(keys.codes[~is_own], minlength=keys.size)
 
     def _terms(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
-        options, empty = aggregation.options, None
+        options = aggregation.options
+        empty = None
         order, limit = options["order"] or [("_key", False)], options["shard_size"]  # Older nodes can send no order.
         if options["min_doc_count"] == 0:
             keys, background = self._with_background(aggregation, selection, self._snapshot.matches(q.All()).rows)
@@ -312,7 +317,8 @@ class ColumnCollector:
         groups = Groups.of(selection, keys, empty)
         if "shard_min_doc_count" in options:
             groups = groups.take(np.flatnonzero(groups.counts >= options["shard_min_doc_count"]))
-        totals, errors = np.bincount(groups.owners, groups.counts, selection.size), np.zeros(selection.size, np.int64)
+        totals = np.bincount(groups.owners, groups.counts, selection.size)
+        errors = np.zeros(selection.size, np.int64)
         is_local = order[0][0] == "_key" or tuple(order[0]) == ("_count", True)
         is_pruned = np.bincount(groups.owners, minlength=selection.size) > limit
         if is_pruned.any() and (is_local or len(groups.codes) > UNPRUNED_TERMS_MAX):
@@ -324,7 +330,8 @@ class ColumnCollector:
         others = totals - np.bincount(groups.owners, groups.counts, selection.size)
         partials = self._partials(aggregation, selection, groups, keys.decode)
         for partial, other, error in zip(partials, others.tolist(), errors.tolist(), strict=True):
-            partial.count, partial.values = int(other), [error]
+            partial.count = int(other)
+            partial.values = [error]
         return partials
 
     def _criterion(
@@ -333,7 +340,8 @@ class ColumnCollector:
         """Returns values whose ascending order is that of one entry of `order`."""
         values = groups.codes if text == "_key" else groups.counts
         if text not in ("_key", "_count"):
-            path, own = resolve(parent.children, text), groups.selection(selection)
+            path = resolve(parent.children, text)
+            own = groups.selection(selection)
             for step, _ in path.steps:
                 if step.kind in kinds.METRICS:
                     values = metric_values(self._snapshot, step, path.metric, own, self._size)
@@ -342,29 +350,32 @@ class ColumnCollector:
         return -values if descending else values
 
     def _significant(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
-        options, rows = aggregation.options, self._snapshot.matches(aggregation.filters[0][1]).rows
+        options = aggregation.options
+        rows = self._snapshot.matches(aggregation.filters[0][1]).rows
         keys, background = self._with_background(aggregation, selection, rows)
-        groups, sizes = Groups.of(selection, keys), selection.counts()
+        groups = Groups.of(selection, keys)
+        sizes = selection.counts()
         groups = groups.take(np.flatnonzero(groups.counts >= options.get("shard_min_doc_count", 0)))
         if len(groups.codes) > UNPRUNED_TERMS_MAX:
             others = background[groups.codes].astype(float)
             scores = significance(options, groups.counts.astype(float), sizes[groups.owners], others, len(rows))
             criteria = [groups.counts < options["min_doc_count"], -scores]
             groups = groups.take(first_of_each(groups.owners, criteria, options["shard_size"]))
-        partials, counts = (
-            self._partials(aggregation, selection, groups, keys.decode),
-            iter(background[groups.codes].tolist()),
-        )
+        partials = self._partials(aggregation, selection, groups, keys.decode)
+        counts = iter(background[groups.codes].tolist())
         for partial, size in zip(partials, sizes.tolist(), strict=True):
-            partial.count, partial.values = size, [len(rows)]
+            partial.count = size
+            partial.values = [len(rows)]
             for _, bucket in partial.buckets:
                 bucket.values = [next(counts)]
         return partials
 
     def _auto_histogram(self, aggregation: Aggregation, selection: Selection) -> list[Partial]:
         """Collects buckets of one calendar unit for each owner. The reduction merges them into longer ones."""
-        options, found = aggregation.options, read_values(self._snapshot, aggregation, selection.rows)
-        owners, values = selection.owners[found.positions], found.values.astype(np.float64)
+        options = aggregation.options
+        found = read_values(self._snapshot, aggregation, selection.rows)
+        owners = selection.owners[found.positions]
+        values = found.values.astype(np.float64)
         lowest, highest = extremes(owners, values, selection.size)
         levels = np.array([auto_level(options, span) for span in (highest - lowest).tolist()])
         starts = np.zeros(len(values), np.int64)

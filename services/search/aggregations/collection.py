@@ -20,7 +20,8 @@ EXACT_TERMS_MAX = 65_000
 
 def is_single_pass(aggregation: Aggregation) -> bool:
     """Returns whether an aggregation reads only the matches, and returns few buckets."""
-    kind, options = aggregation.kind, aggregation.options
+    kind = aggregation.kind
+    options = aggregation.options
     if (kind != "terms" and kind not in kinds.STATISTICS) or options["missing"] is not None:
         return False
     if kind != "terms":
@@ -60,7 +61,8 @@ class Collector:
         if aggregation.kind != "terms":
             count, *values = self._snapshot.statistics(query, aggregation.key)
             return Partial(int(count), values)
-        size, other = aggregation.options["shard_size"], 0
+        size = aggregation.options["shard_size"]
+        other = 0
         rows: list[tuple[int, q.Value]] = []
         for limit in (4 * size, EXACT_TERMS_MAX):
             pairs, other = self._snapshot.value_counts(query, aggregation.key, limit)

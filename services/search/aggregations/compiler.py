@@ -138,7 +138,8 @@ class AggregationCompiler:
 
     def _join(self, name: str, kind: str, options: Options, scope: str) -> tuple[Aggregation, str]:
         """Returns a `nested` or `reverse_nested` aggregation, and the scope of its sub-aggregations."""
-        objects, path = self._queries.mapping.objects, options.text("path", None if kind == "nested" else "")
+        objects = self._queries.mapping.objects
+        path = options.text("path", None if kind == "nested" else "")
         is_nested = path in objects and objects[path].is_nested
         if kind == "nested":
             own: dict[str, Any] = {"link": [NODE, self._queries.link(path, scope) if is_nested else ROOT]}

@@ -35,7 +35,8 @@ _VALUE_TYPES = {
     **{name: (name, "i:") for name in ("date", "boolean", "geo_point")},
 }
 """The type and key of an unmapped field, by `value_type`."""
-_DOUBLE, _IP = Field("", "double", "f:"), Field("", "ip", "k:")
+_DOUBLE = Field("", "double", "f:")
+_IP = Field("", "ip", "k:")
 _ORDER_ALIASES = {"_term": "_key", "_time": "_key"}
 _HEURISTICS = ("jlh", "percentage", "chi_square")
 
@@ -133,13 +134,17 @@ class FieldCompiler:
     """Compiles one aggregation, or one source of an aggregation that reads several fields."""
 
     def __init__(self, queries: QueryCompiler, name: str, kind: str, options: Options) -> None:
-        self._queries, self._name, self._kind, self._options = queries, name, kind, options
+        self._queries = queries
+        self._name = name
+        self._kind = kind
+        self._options = options
         self._own: dict[str, Any] = {}
         """The compiled options."""
         self._field = self._find_field()
 
     def _find_field(self) -> Field:
-        kind, options = self._kind, self._options
+        kind = self._kind
+        options = self._options
         reject_script(self._name, options)
         if options.unread.get("field") is None:
             raise illegal("Required one of fields [field, script], but none were specified.")
@@ -165,8 +170,12 @@ class FieldCompiler:
 
     def source(self) -> Aggregation:
         """Reads the options that every kind has: the field, its format and the substitute for a missing value."""
-        kind, options, field, own = self._kind, self._options, self._field, self._own
-        own["format"], field_type = field.format, field.type
+        kind = self._kind
+        options = self._options
+        field = self._field
+        own = self._own
+        own["format"] = field.format
+        field_type = field.type
         if pattern := options.text("format", ""):
             if field.type in kinds.DATES or kind.endswith("date_histogram"):
                 own["format"] = dates.check_format(pattern)
@@ -192,7 +201,8 @@ class FieldCompiler:
         return Aggregation(self._name, kind, field.key, field_type, own)
 
     def compile(self) -> Aggregation:
-        result, kind = self.source(), self._kind
+        result = self.source()
+        kind = self._kind
         if kind in kinds.TERMS:
             return self._terms(result)
         if kind in kinds.RANGES:
@@ -230,7 +240,9 @@ class FieldCompiler:
 
     def _metric(self) -> None:
         """Reads the options of a metric. Those that tune an approximation are only validated, as results are exact."""
-        name, options, own = self._name, self._options, self._own
+        name = self._name
+        options = self._options
+        own = self._own
         match self._kind:
             case "extended_stats":
                 own["sigma"] = non_negative(name, options, "sigma", 2.0)
@@ -255,7 +267,8 @@ class FieldCompiler:
                 method.finish()
 
     def _terms(self, result: Aggregation) -> Aggregation:
-        options, own = self._options, self._own
+        options = self._options
+        own = self._own
         for key in ("include", "exclude"):
             self._term_filter(key, options.get(key))
         if self._kind == "rare_terms":
@@ -281,7 +294,8 @@ class FieldCompiler:
         own[key] = [self.term(each) for each in value] if isinstance(value, list) else None
         if isinstance(value, dict) and key == "include":
             partition = Options(key, value)
-            number, count = partition.integer("partition", -1), partition.integer("num_partitions", 0, 1)
+            number = partition.integer("partition", -1)
+            count = partition.integer("num_partitions", 0, 1)
             partition.finish()
             if not 0 <= number < count:
                 raise illegal("[include] requires [num_partitions], and a [partition] that is less than it")
@@ -296,14 +310,16 @@ class FieldCompiler:
             compile_regexp("", own.setdefault(f"{key}_pattern", as_text(value)))
 
     def _histogram(self) -> None:
-        options, own = self._options, self._own
+        options = self._options
+        own = self._own
         own |= {"min_doc_count": options.integer("min_doc_count", 0), "keyed": options.flag("keyed")}
         own["order"] = order_option(options, ("_key", False))
         if self._kind == "histogram":
             own["width"] = options.number("interval", 0, 1e-9, 1e18)
             own["offset"] = options.number("offset", 0.0, -1e18, 1e18)
         else:
-            fixed, interval = options.text("fixed_interval", ""), options.text("interval", "")
+            fixed = options.text("fixed_interval", "")
+            interval = options.text("interval", "")
             calendar = options.text("calendar_interval", interval if interval in CALENDAR else "")
             if calendar and calendar not in CALENDAR:
                 raise options.error(f"interval [{calendar}] is not a calendar interval")
@@ -326,8 +342,11 @@ class FieldCompiler:
         return bounds
 
     def _ranges(self) -> None:
-        kind, options, own = self._kind, self._options, self._own
-        own["keyed"], own["ranges"] = options.flag("keyed"), []
+        kind = self._kind
+        options = self._options
+        own = self._own
+        own["keyed"] = options.flag("keyed")
+        own["ranges"] = []
         for each in as_list(options.required("ranges")):
             self._queries.leaves.count_clauses()
             entry = Options("ranges", each)
@@ -351,11 +370,13 @@ class FieldCompiler:
             own["is_plane"] = options.choice("distance_type", ("arc", "plane"), "arc") == "plane"
 
     def _grid(self) -> None:
-        options, own = self._options, self._own
+        options = self._options
+        own = self._own
         limits = (5, 1, geo.GEOHASH_LENGTH_MAX) if self._kind == "geohash_grid" else (7, 0, 29)
         own["precision"], own["size"] = options.integer("precision", *limits), options.integer("size", 10_000, 1)
         own["shard_size"] = max(own["size"], options.integer("shard_size", int(own["size"] * 1.5 + 10), -1))
-        own["order"], own["min_doc_count"] = [("_count", True), ("_key", True)], 1
+        own["order"] = [("_count", True), ("_key", True)]
+        own["min_doc_count"] = 1
         if box := options.object("bounds"):
             corners = Options("bounds", box)
             own["box"] = [geo.decode_point(_point(corners.required(key))) for key in ("top_left", "bottom_right")]

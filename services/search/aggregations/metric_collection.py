@@ -16,7 +16,8 @@ from services.search.result_size import ITEM_BYTES, ResultSize
 
 def extremes(owners: Array, values: Array, size: int) -> list[Array]:
     """Returns the lowest and the highest value of each owner. They are infinite if it has no values."""
-    lowest, highest = np.full(size, np.inf), np.full(size, -np.inf)
+    lowest = np.full(size, np.inf)
+    highest = np.full(size, -np.inf)
     np.minimum.at(lowest, owners, values)
     np.maximum.at(highest, owners, values)
     return [lowest, highest]
@@ -39,7 +40,8 @@ def _weighted(snapshot: Snapshot, aggregation: Aggregation, selection: Selection
 
 def _summary(snapshot: Snapshot, aggregation: Aggregation, selection: Selection) -> tuple[Array, list[Array]]:
     """Returns the `count` and each of the `values` of a metric whose partial result has a fixed size."""
-    kind, size = aggregation.kind, selection.size
+    kind = aggregation.kind
+    size = selection.size
     if kind == "weighted_avg":
         return np.zeros(size, np.int64), _weighted(snapshot, aggregation, selection)
     found = read_values(snapshot, aggregation, selection.rows)

@@ -54,10 +54,14 @@ def _distribution(aggregation: Aggregation, partials: list[Partial]) -> dict[str
 
 def statistics(aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
     """Reduces partial results whose values are a sum, a minimum, a maximum and optionally a sum of squares."""
-    count, total, lowest, highest = 0, 0.0, None, None
+    count = 0
+    total = 0.0
+    lowest = None
+    highest = None
     for each in partials:
         if each.count:
-            count, total = count + each.count, total + each.values[0]
+            count = count + each.count
+            total = total + each.values[0]
             lowest = each.values[1] if lowest is None else min(lowest, each.values[1])
             highest = each.values[2] if highest is None else max(highest, each.values[2])
     result = {"count": count, "min": lowest, "max": highest, "avg": total / count if count else None, "sum": total}
@@ -75,7 +79,8 @@ def _deviations(count: int, total: float, squares: float, sigma: float) -> dict[
     for suffix, divisor in (("", count), ("_population", count), ("_sampling", count - 1)):
         variance = max(0.0, (squares - total * total / count) / divisor) if divisor > 0 else None
         deviation = None if variance is None else math.sqrt(variance)
-        result[f"variance{suffix}"], result[f"std_deviation{suffix}"] = variance, deviation
+        result[f"variance{suffix}"] = variance
+        result[f"std_deviation{suffix}"] = deviation
         if deviation is not None:
             bounds[f"upper{suffix}"] = total / count + sigma * deviation
             bounds[f"lower{suffix}"] = total / count - sigma * deviation
@@ -87,9 +92,11 @@ def _geo_bounds(aggregation: Aggregation, rows: list[list[float]]) -> dict[str, 
     south, north, west_low, west_high, east_low, east_high = (
         (max if at % 2 else min)(column) for at, column in enumerate(zip(*rows, strict=True))
     )
-    left, right = min(west_low, east_low), max(west_high, east_high)
+    left = min(west_low, east_low)
+    right = max(west_high, east_high)
     if aggregation.options["wraps"] and 360 - east_low + west_high < right - left and left < 0 <= right:
-        left, right = east_low, west_high
+        left = east_low
+        right = west_high
     return {"bounds": {"top_left": {"lat": north, "lon": left}, "bottom_right": {"lat": south, "lon": right}}}
 
 

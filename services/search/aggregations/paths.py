@@ -49,12 +49,14 @@ def resolve(aggregations: list[Aggregation], text: str) -> Path:
     is_name = any(each.name in (text, text.rpartition(".")[0]) for each in aggregations)
     parts = [text] if is_name else _parts(text)  # A name can contain the separators of a path.
     while parts and parts[0] not in ("_count", "_key", "_bucket_count"):
-        by_name, name = {each.name: each for each in aggregations}, parts.pop(0)
+        by_name = {each.name: each for each in aggregations}
+        name = parts.pop(0)
         if steps and steps[-1][0].kind in kinds.SINGLE_BUCKET and name == "doc_count" and name not in by_name:
             break
         if name not in by_name and "." in name:  # A name can contain dots, and so can a percent.
             start = max((each for each in by_name if name.startswith(f"{each}.")), key=len, default=name)
-            name, parts = start, [name[len(start) + 1 :], *parts]
+            parts = [name[len(start) + 1 :], *parts]
+            name = start
         if (found := by_name.get(name)) is None:
             raise SearchError(ILLEGAL_ARGUMENT, f"No aggregation [{name}] found for path [{text}]")
         has_key = kinds.is_multi_bucket(found) and parts and len(parts[0]) > 1 and parts[0][0] == parts[0][-1] == "'"

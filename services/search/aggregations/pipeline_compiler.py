@@ -62,7 +62,8 @@ def _sort_options(options: Options) -> dict[str, Any]:
         entry = Options("sort", body if isinstance(body, dict) else {"order": body})
         descending.append(entry.choice("order", ("asc", "desc"), "asc") == "desc")
         entry.finish()
-    start, size = options.integer("from", 0), options.integer("size", 2**31, 1)
+    start = options.integer("from", 0)
+    size = options.integer("size", 2**31, 1)
     return {"paths": [path for path, _ in entries], "descending": descending, "start": start, "size": size}
 
 
@@ -111,7 +112,8 @@ def _check_path(pipeline: Aggregation, path: Path) -> None:
             f"The first aggregation in the buckets_path of [{pipeline.name}] must be a multi-bucket aggregation"
         )
     if lists or not path.metric:
-        step, found = (lists or [steps[-1][0]])[0], "Object[]"
+        step = (lists or [steps[-1][0]])[0]
+        found = "Object[]"
         if step.kind == "terms" and not path.metric:
             found = {"i": "LongTerms", "f": "DoubleTerms"}.get(step.key[0], "StringTerms")
         raise illegal(

@@ -103,7 +103,8 @@ class Pipelines:
 
     def sibling(self, aggregation: Aggregation, path: Path, results: dict[str, Any]) -> dict[str, Any]:
         """Returns the result of an aggregation such as `max_bucket`. `results` has those of its siblings."""
-        options, inner = aggregation.options, Path(path.steps[1:], path.metric)
+        options = aggregation.options
+        inner = Path(path.steps[1:], path.metric)
         buckets = _keyed_buckets(results[self._name(path.steps[0][0])])
         inputs = [(key, self._input(bucket, inner, options["gaps"])) for key, bucket in buckets]
         values = sorted(value for _, value in inputs if value is not None)
@@ -132,11 +133,13 @@ class Pipelines:
 
     def extend(self, aggregation: Aggregation, path: Path, buckets: list[Bucket]) -> None:
         """Adds the values of an aggregation such as `derivative` to the buckets of a histogram."""
-        options, name = aggregation.options, self._name(aggregation)
+        options = aggregation.options
+        name = self._name(aggregation)
         gaps = "insert_zeros" if aggregation.kind == "cumulative_sum" else options["gaps"]
         values = [self._input(bucket, path, gaps) for bucket in buckets]
         present = [value for value in values if value is not None]
-        total, seen = 0.0, 0
+        total = 0.0
+        seen = 0
         for at, (bucket, value) in enumerate(zip(buckets, values, strict=True)):
             result: float | None
             if aggregation.kind == "cumulative_sum":

@@ -164,7 +164,8 @@ class Reducer:
         return self._buckets_of(aggregation, [(known[key].copy(), groups[key]) for key in keys])
 
     def _reduce(self, aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
-        kind, options = aggregation.kind, aggregation.options
+        kind = aggregation.kind
+        options = aggregation.options
         if aggregation.page is not None:
             return {"hits": merge_hits(aggregation.page, [each.hits for each in partials if each.hits], 2**63)}
         if kind in kinds.METRICS:
@@ -199,7 +200,9 @@ class Reducer:
 
     def _listed(self, aggregation: Aggregation, groups: _Groups) -> dict[str, Any]:
         """Reduces an aggregation whose request lists the buckets. The keys in `groups` are their positions."""
-        kind, options, names = aggregation.kind, aggregation.options, [name for name, _ in aggregation.filters]
+        kind = aggregation.kind
+        options = aggregation.options
+        names = [name for name, _ in aggregation.filters]
         if kind == "adjacency_matrix":
             pairs = [*((name,) for name in names), *combinations(names, 2)]
             self._size.add(sum(len(options["separator"]) + sum(map(len, pairs[at])) for at in groups))
@@ -235,7 +238,8 @@ class Reducer:
         if (minimum := options["min_doc_count"]) > 1:  # As in OpenSearch, rarer terms are not "other" terms.
             groups = {key: own for key, own in groups.items() if _count(own) >= minimum}
         ordered = self._ordered(aggregation, groups, options["order"])
-        keys, others = ordered[: options["size"]], ordered[options["size"] :]
+        keys = ordered[: options["size"]]
+        others = ordered[options["size"] :]
         errors = [each.values[0] for each in partials] if len(partials) > 1 else []
         rows = [(key_fields(aggregation, key), groups[key]) for key in keys]
         if "shows_errors" in options:
@@ -262,10 +266,13 @@ class Reducer:
         }
 
     def _significant(self, aggregation: Aggregation, partials: list[Partial], groups: _Groups) -> dict[str, Any]:
-        options, size = aggregation.options, _count(partials)
-        background_size, rows = sum(each.values[0] for each in partials), []
+        options = aggregation.options
+        size = _count(partials)
+        background_size = sum(each.values[0] for each in partials)
+        rows = []
         for key in self._ordered(aggregation, groups, []):
-            count, background_count = _count(groups[key]), sum(each.values[0] for each in groups[key])
+            count = _count(groups[key])
+            background_count = sum(each.values[0] for each in groups[key])
             score = significance(options, count, size, background_count, background_size)
             if score > 0 and count >= options["min_doc_count"]:
                 rows.append(
@@ -276,7 +283,8 @@ class Reducer:
         return {"doc_count": size, "bg_count": background_size, "buckets": buckets}
 
     def _histogram(self, aggregation: Aggregation, groups: _Groups) -> list[Bucket]:
-        options, intervals = aggregation.options, Intervals(aggregation.options)
+        options = aggregation.options
+        intervals = Intervals(aggregation.options)
         # As in OpenSearch, the offset of a date histogram also moves its extended bounds.
         shift = options["offset"] if aggregation.kind == "date_histogram" else 0
         lows, highs = ([*groups] if n is None else [*groups, intervals.key(n + shift)] for n in options["bounds"])
@@ -290,9 +298,11 @@ class Reducer:
 
     def _auto_histogram(self, aggregation: Aggregation, partials: list[Partial], groups: _Groups) -> dict[str, Any]:
         """Merges the shards' buckets into those of the first unit and multiple that give few enough buckets."""
-        options, units = aggregation.options, list(AUTO_UNITS.values())
+        options = aggregation.options
+        units = list(AUTO_UNITS.values())
         for level in range(max([options["level"], *(each.values[0] for each in partials)]), len(units)):
-            (unit, multiples), intervals = units[level], auto_intervals(options, level)
+            unit, multiples = units[level]
+            intervals = auto_intervals(options, level)
             limit = options["buckets"] * multiples[-1] if level < len(units) - 1 else BUCKETS_MAX
             if edges := intervals.edges(intervals.key(min(groups)), max(groups), limit) if groups else [0]:
                 break
@@ -306,7 +316,8 @@ class Reducer:
         return {"buckets": self._keyed(aggregation, list(merged), merged), "interval": f"{multiple}{unit}"}
 
     def _composite(self, aggregation: Aggregation, groups: _Groups) -> dict[str, Any]:
-        keys, sources = list(groups), aggregation.sources
+        keys = list(groups)
+        sources = aggregation.sources
         order = [
             SortKey("", "", each.options["descending"], missing_first=kinds.is_missing_first(each)) for each in sources
         ]
@@ -330,7 +341,8 @@ def _order_value(parent: Aggregation, path: Path, partials: list[Partial]) -> An
     """Returns the value of an order path for one bucket of `parent`."""
     for step, _ in path.steps:
         at = next(at for at, each in enumerate(parent.children) if each is step)
-        partials, parent = [each.children[at] for each in partials if each.children], step
+        partials = [each.children[at] for each in partials if each.children]
+        parent = step
         if step.kind in kinds.METRICS:
             value = metric_value(step, reduce_metric(step, partials), path.metric)
             name = step.kind if path.metric == "value" else path.metric

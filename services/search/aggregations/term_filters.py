@@ -32,7 +32,8 @@ def _hash_strings(terms: list[str]) -> Array:
     words = _rotated(words * np.uint32(0xCC9E2D51), 15) * np.uint32(0x1B873593)
     hashes: Array = np.full(len(terms), _STRING_SEED, np.uint32)
     starts = np.cumsum(sizes) - sizes
-    active, position = np.flatnonzero(sizes), 0
+    active = np.flatnonzero(sizes)
+    position = 0
     while len(active):
         mixed = hashes[active] ^ words[starts[active] + position]
         position += 1
@@ -68,7 +69,8 @@ def _windows(lines: bytes) -> Iterator[tuple[int, int]]:
 def _matching_lines(pattern: str, lines: bytes) -> Array:
     """Returns whether a pattern matches each line. One search finds a run of lines, which saves a call for each."""
     options = re2.Options()
-    options.max_mem, options.log_errors = 4 * REGEXP_BYTES_MAX, False
+    options.max_mem = 4 * REGEXP_BYTES_MAX
+    options.log_errors = False
     options.never_capture = options.never_nl = True  # Only `\C` then matches a line feed.
     compiled = re2.compile(rf"(?m)^(?:(?:{pattern})$\C)+".encode(), options)
     re2.purge()
@@ -81,7 +83,8 @@ def _matching_lines(pattern: str, lines: bytes) -> Array:
 
 def _matching(text: str, terms: list[str]) -> Array:
     """Returns whether a regular expression matches each term."""
-    query, result = compile_regexp("", text), np.ones(len(terms), bool)
+    query = compile_regexp("", text)
+    result = np.ones(len(terms), bool)
     lines = "\n".join([*terms, ""]).encode()
     multiline = [at for at, term in enumerate(terms) if "\n" in term] if lines.count(b"\n") > len(terms) else []
     if multiline:

@@ -42,7 +42,9 @@ def _read_column(snapshot: Snapshot, key: str, rows: Array) -> Column:
 def read_values(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Values:
     """Returns the values of an aggregation's field. A row without any has the option `missing`, if that is set."""
     column = _read_column(snapshot, aggregation.key, rows)
-    positions, values, terms = column.owners, column.values, column.terms
+    positions = column.owners
+    values = column.values
+    terms = column.terms
     if aggregation.type == "date_nanos":
         values = values // NANOS_PER_MS
     elif kinds.is_float(aggregation):
@@ -51,12 +53,14 @@ def read_values(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Va
         if terms is not None:
             at = bisect_left(terms, missing)
             if terms[at : at + 1] != [missing]:
-                terms, values = [*terms[:at], missing, *terms[at:]], values + (values >= at)
+                terms = [*terms[:at], missing, *terms[at:]]
+                values = values + (values >= at)
             missing = at
         elif values.dtype.kind == "i" and (missing % 1 or not -(2**63) <= missing < 2**63):
             values = values.astype(np.float64)
         gaps = column.offsets[absent]
-        positions, values = np.insert(positions, gaps, absent), np.insert(values, gaps, missing)
+        positions = np.insert(positions, gaps, absent)
+        values = np.insert(values, gaps, missing)
     return Values(positions, values, terms)
 
 
@@ -78,7 +82,10 @@ def rounded_dates(intervals: Intervals, values: Array) -> Array:
     if step := intervals.step():
         rounded: Array = values - (values - step[1]) % step[0]
         return rounded
-    ordered, at, firsts, keys = np.sort(values), 0, [], []
+    ordered = np.sort(values)
+    at = 0
+    firsts = []
+    keys = []
     while at < len(ordered):
         firsts.append(first := int(ordered[at]))
         keys.append(key := intervals.key(first))
@@ -118,7 +125,8 @@ def _range_histogram(snapshot: Snapshot, aggregation: Aggregation, rows: Array) 
     columns = [[_read_column(snapshot, key, rows) for key in pair] for pair in aggregation.options["range_keys"]]
     positions = np.concatenate([lower.owners for lower, _ in columns])
     lowers, uppers = (np.concatenate([pair[side].values for pair in columns]) for side in (0, 1))
-    lowers, uppers = np.maximum(lowers, lowest), np.minimum(uppers, highest)
+    lowers = np.maximum(lowers, lowest)
+    uppers = np.minimum(uppers, highest)
     if not len(kept := np.flatnonzero(lowers <= uppers)):
         return Values(kept, kept)
     intervals = Intervals(aggregation.options)
@@ -142,13 +150,15 @@ def _cells(aggregation: Aggregation, found: Values) -> Values:
         x, y = (np.clip(np.floor(each * 2**precision), 0, 2**precision - 1).astype(np.int64) for each in shares)
         codes = x << TILE_BITS | y
     else:
-        halves, codes = (found.values & 0xFFFFFFFF, (found.values >> 32) + 2**31), np.zeros_like(found.values)
+        halves = (found.values & 0xFFFFFFFF, (found.values >> 32) + 2**31)
+        codes = np.zeros_like(found.values)
         for bit in range(5 * precision):
             codes = codes << 1 | halves[bit % 2] >> (31 - bit // 2) & 1
     order = np.lexsort((codes, found.positions))
     if "box" in aggregation.options:
         (north, west), (south, east) = aggregation.options["box"]
-        after, before = longitudes >= west, longitudes <= east
+        after = longitudes >= west
+        before = longitudes <= east
         inside = (after | before if west > east else after & before) & (latitudes >= south) & (latitudes <= north)
         order = order[inside[order]]
     return Values(found.positions, codes).take(order)
@@ -174,7 +184,8 @@ def ordered_for_composite(source: Aggregation, keys: Keys, size: int) -> tuple[K
 
     That code has a fraction if no key equals the value.
     """
-    options, count = source.options, keys.size
+    options = source.options
+    count = keys.size
     absent_code = 0 if kinds.is_missing_first(source) else count + 1
 
     def arranged(codes: Any) -> Any:
@@ -185,11 +196,14 @@ def ordered_for_composite(source: Aggregation, keys: Keys, size: int) -> tuple[K
         present = iter(keys.decode((count - own if options["descending"] else own - 1)[own != absent_code]))
         return [None if code == absent_code else next(present) for code in own.tolist()]
 
-    positions, codes, after = keys.positions, arranged(keys.codes), float(absent_code)
+    positions = keys.positions
+    codes = arranged(keys.codes)
+    after = float(absent_code)
     if options["missing_bucket"]:
         absent = np.flatnonzero(np.bincount(positions, minlength=size) == 0)
         gaps = np.searchsorted(positions, absent)
-        positions, codes = np.insert(positions, gaps, absent), np.insert(codes, gaps, absent_code)
+        positions = np.insert(positions, gaps, absent)
+        codes = np.insert(codes, gaps, absent_code)
     if "after" in options:
         lower, upper = (
             search(range(count), options["after"], key=lambda code: keys.decode(np.array([code]))[0])
@@ -204,15 +218,18 @@ def combined_keys(parts: list[Keys], stored: int, after: list[float] | None = No
 
     `stored` is the argument of `check_entries`.
     """
-    positions, columns = parts[0].positions, [parts[0].codes]
+    positions = parts[0].positions
+    columns = [parts[0].codes]
     for part in parts[1:]:
         left, right = join(positions, part.positions, stored)
-        positions, columns = positions[left], [*(each[left] for each in columns), part.codes[right]]
+        positions = positions[left]
+        columns = [*(each[left] for each in columns), part.codes[right]]
     if after is not None:
         is_later = np.zeros(len(positions), bool)
         for column, bound in zip(reversed(columns), reversed(after), strict=True):
             is_later = (column > bound) | ((column == bound) & is_later)
-        positions, columns = positions[is_later], [each[is_later] for each in columns]
+        positions = positions[is_later]
+        columns = [each[is_later] for each in columns]
     distinct = codes = np.zeros(len(positions), np.int64)
     for part, column in zip(parts, columns, strict=True):
         distinct, codes = enumerate_values(codes * part.size + column)

@@ -21,7 +21,8 @@ WORK_MAX = 1_000_000
 """The maximum work of one request. Comparing a short pattern with a name is one unit, or about a microsecond."""
 _NAME_WORK = 20
 """The work of one name of an action, for one index."""
-_PATTERN_CHARACTERS_PER_UNIT, _FILTER_BYTES_PER_UNIT = 16, 2
+_PATTERN_CHARACTERS_PER_UNIT = 16
+_FILTER_BYTES_PER_UNIT = 2
 _EXPANSION = Expansion(allow_none=False, states=("open",), aliases=False, is_strict=True)
 
 
@@ -84,7 +85,8 @@ class AliasActions:
         """Returns False if the action finds no alias to remove and has no `must_exist`."""
         kind, body = Options("actions", action).only_entry()
         options = Options(kind, body)
-        one, several = options.texts("index"), options.texts("indices")
+        one = options.texts("index")
+        several = options.texts("indices")
         expression = ",".join(one + several)
         if kind == "remove_index" and expression:
             if (one and several) or len(one) > 1 or any("," in each for each in one + several):
@@ -98,7 +100,8 @@ class AliasActions:
         names = options.texts("alias") + options.texts("aliases")
         if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
             raise unsupported(f"the alias action [{kind}] with these options")
-        is_effective, must_exist = kind == "add" or "must_exist" in options.unread, False
+        is_effective = kind == "add" or "must_exist" in options.unread
+        must_exist = False
         if kind == "remove":
             must_exist = options.flag("must_exist")
             options.finish()

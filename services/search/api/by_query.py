@@ -29,10 +29,12 @@ from services.search.result_size import NODE_BYTES_MAX, ResultSize, is_node_full
 from services.search.tasks import Task
 from services.search.writes import CONFLICT, Operation
 
-BATCH_DOCUMENTS, BATCH_BYTES = 1000, 16 << 20
+BATCH_DOCUMENTS = 1000
+BATCH_BYTES = 16 << 20
 """The limits of one batch."""
 DESCRIPTION_LENGTH_MAX = 4096
-SEARCH_RETRIES_MAX, RETRY_DELAY_S = 60, 1.0
+SEARCH_RETRIES_MAX = 60
+RETRY_DELAY_S = 1.0
 """How often a page is requested again while the node has no memory for it."""
 _STRICT = Expansion(states=("open",), is_strict=True)
 _COMMON_PARAMETERS = "max_docs refresh requests_per_second scroll slices wait_for_completion"
@@ -82,7 +84,8 @@ class _Change(msgspec.Struct):
 
 def _search_failure(call: Call, error: SearchError) -> dict[str, Any]:
     """Makes an error the status of an operation, and returns its entry of `failures`."""
-    call.failure, call.status = error.cause(), error.status
+    call.failure = error.cause()
+    call.status = error.status
     return {"shard": -1, "reason": call.failure, "status": call.status}
 
 
@@ -95,7 +98,8 @@ class _Destination:
 
     def __init__(self, value: Any, requires_alias: bool) -> None:
         options = Options("dest", value, ILLEGAL_ARGUMENT)
-        self.index, self.requires_alias = options.text("index"), requires_alias
+        self.index = options.text("index")
+        self.requires_alias = requires_alias
         self._action = options.choice("op_type", ("index", "create"), "index")
         self._version_type = options.choice("version_type", ("internal", "external", "external_gte"), "internal")
         self._routing = routing = options.text("routing", "keep")
@@ -110,7 +114,8 @@ class _Destination:
         routing = {"keep": match.routing, "discard": None}.get(self._routing, self._routing[1:] or None)
         write = Write(match.id, bytes(match.source), routing, must_create=self._action == "create")
         if self._version_type != "internal":
-            write.external_version, write.allows_equal_version = match.version, self._version_type == "external_gte"
+            write.external_version = match.version
+            write.allows_equal_version = self._version_type == "external_gte"
         return Operation(self._action, self.index, write, requires_alias=self.requires_alias)
 
 
@@ -277,7 +282,9 @@ class ByQueryApi:
 
     async def _write_pages(self, change: _Change) -> Any:
         """Writes until `total` documents have succeeded, or the matches end. A version conflict does not count."""
-        task, pending, failures = change.task, change.hits, list[dict[str, Any]]()
+        task = change.task
+        pending = change.hits
+        failures = list[dict[str, Any]]()
         remaining = task.status["total"]
         while pending and remaining and not (failures or task.is_cancelled):
             self._count_rankings(change)
@@ -306,14 +313,16 @@ class ByQueryApi:
             change.scroll.release_rankings()
 
     async def _next_hits(self, change: _Change) -> list[msgspec.Raw]:
-        status, attempt = change.task.status, 0
+        status = change.task.status
+        attempt = 0
         while True:
             try:
                 return cast("list[msgspec.Raw]", (await self._runner.searches.next_page(change.scroll))["hits"]["hits"])
             except SearchError as error:
                 if not is_node_full(error) or attempt == SEARCH_RETRIES_MAX or change.task.is_cancelled:
                     raise
-            attempt, change.rankings.used_bytes = attempt + 1, 0
+            attempt = attempt + 1
+            change.rankings.used_bytes = 0
             change.scroll.release_rankings()
             status["retries"] = status["retries"] | {"search": status["retries"]["search"] + 1}
             await asyncio.sleep(RETRY_DELAY_S)
@@ -323,14 +332,17 @@ class ByQueryApi:
 
         It removes the deletions of documents with other routing values from `operations`.
         """
-        call, counts, failures = change.call, change.task.status, []
+        call = change.call
+        counts = change.task.status
+        failures = []
         if any(each.action != "delete" and not each.write.source for each in operations):  # It would be a deletion.
             raise SearchError(ILLEGAL_ARGUMENT, "a matching document has no [_source]")
         try:
             require_scroll(change.reader, change.scroll.index_ids, change.scroll.aliases)
         except AccessDenied as denial:  # The client may no longer see the IDs of this batch.
             error = to_search_error(denial)
-            call.failure, call.status = error.cause(), error.status
+            call.failure = error.cause()
+            call.status = error.status
             return [{"cause": call.failure, "status": call.status}]
         if change.routing:  # OpenSearch's hash function can assign the other documents to other shards.
             counts["noops"] += len(operations)

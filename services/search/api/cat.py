@@ -57,7 +57,8 @@ def _table(call: Call, columns: str, rows: Sequence[Sequence[Any]]) -> Any:
 
     if call.flag("help"):
         return "".join(f"{name}\n" for name in names)
-    wanted, keys = call.names("h") or columns.partition("|")[0].split(), call.names("s")
+    wanted = call.names("h") or columns.partition("|")[0].split()
+    keys = call.names("s")
     if len(wanted) + len(keys) > COLUMNS_MAX:
         raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {COLUMNS_MAX} columns")
     header = [name for each in wanted for name in ([n for n in names if glob_matches(each, n)] or [each])]
@@ -115,8 +116,11 @@ class CatApi:
         return "".join(f"{line}\n" for line in ("=^.^=", *self._paths))
 
     async def cat_indices(self, call: Call, index: str = "") -> Any:
-        found, live, rows = await find_indexes(self._catalog, call, index), await self._nodes.live(), []
-        wanted, replicas = call.options.choice("health", ("", *STATUSES), ""), self._nodes.copies() - 1
+        found = await find_indexes(self._catalog, call, index)
+        live = await self._nodes.live()
+        rows = []
+        wanted = call.options.choice("health", ("", *STATUSES), "")
+        replicas = self._nodes.copies() - 1
         headers = await self._reads.available_headers(key for each in found for key in each.shard_keys)
         for each in found:
             if wanted in ("", health := self._nodes.health([each], live).status):
@@ -130,11 +134,14 @@ class CatApi:
 
     async def cat_shards(self, call: Call, index: str = "") -> Any:
         """Lists the copies of each shard on the live members, all with the sizes of one copy."""
-        found, live, rows = await find_indexes(self._catalog, call, index), await self._nodes.live(), []
+        found = await find_indexes(self._catalog, call, index)
+        live = await self._nodes.live()
+        rows = []
         headers = await self._reads.available_headers(key for each in found for key in each.shard_keys)
         for each in found:
             for number, key in enumerate(each.shard_keys):
-                holders, leader = [node for node in live if node.holds(key)], self._nodes.leader(key, live)
+                holders = [node for node in live if node.holds(key)]
+                leader = self._nodes.leader(key, live)
                 for node in sorted(holders, key=lambda node: node.member.id != leader):
                     copy = each.name, number, "p" if node.member.id == leader else "r", "STARTED"
                     host = node.member.peer_address.rpartition(":")[0]
@@ -150,7 +157,8 @@ class CatApi:
         return _table(call, "epoch timestamp count", [(*_time(call), sum(each.documents for each in headers.values()))])
 
     async def cat_aliases(self, call: Call, name: str = "*") -> Any:
-        rows, patterns = [], split_patterns(name)
+        rows = []
+        patterns = split_patterns(name)
         for each in await find_indexes(self._catalog, call, ""):
             for alias in select_aliases(patterns, each.aliases):
                 definition = each.aliases[alias]
@@ -169,7 +177,8 @@ class CatApi:
         )
 
     async def cat_nodes(self, call: Call) -> Any:
-        rows, version = [], call.elasticsearch_version or API_VERSION
+        rows = []
+        version = call.elasticsearch_version or API_VERSION
         for node in await self._nodes.live():
             host, _, port = node.member.peer_address.rpartition(":")
             mark = "*" if node.member.id == self._nodes.manager() else "-"

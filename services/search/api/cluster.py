@@ -132,9 +132,11 @@ class ClusterApi:
 
     async def info(self, call: Call) -> Any:
         if number := call.elasticsearch_version:
-            product, tagline = {"build_flavor": "default"}, "You Know, for Search"
+            product = {"build_flavor": "default"}
+            tagline = "You Know, for Search"
         else:
-            product, tagline = {"distribution": "opensearch"}, "The OpenSearch Project: https://opensearch.org/"
+            product = {"distribution": "opensearch"}
+            tagline = "The OpenSearch Project: https://opensearch.org/"
         version = {
             **product,
             "number": number or API_VERSION,
@@ -163,7 +165,9 @@ class ClusterApi:
             except SearchError as error:
                 if error.status != 404:
                     raise
-                found, health, is_done = [], Health("red", 0, 0, 0, 0), False
+                health = Health("red", 0, 0, 0, 0)
+                found = []
+                is_done = False
             # Only a request that must wait needs a valid timeout, because earlier releases accept any.
             if is_done or call.now_s() - call.started_s >= min(parse_seconds(timeout), WAIT_S_MAX):
                 break
@@ -209,7 +213,9 @@ class ClusterApi:
             raise unsupported(f"the request [_nodes/{metrics or name}]")
         if not metrics and _NODE_METRICS.issuperset(name.split(",")):
             name, metrics = "_all", name
-        filters, sections, found = split_patterns(name), set((metrics or "_all").split(",")), {}
+        filters = split_patterns(name)
+        sections = set((metrics or "_all").split(","))
+        found = {}
         for node in await self._nodes.live():
             if not any(glob_matches(pattern, each) for pattern in filters for each in self._names(node)):
                 continue
@@ -270,9 +276,12 @@ class ClusterApi:
         return state
 
     async def search_shards(self, call: Call, index: str = "") -> Any:
-        live, routing = await self._nodes.live(), [*filter(None, split_patterns(call.options.text("routing", "")))]
+        live = await self._nodes.live()
+        routing = [*filter(None, split_patterns(call.options.text("routing", "")))]
         patterns = split_patterns(",".join(each for each in index.split(",") if "*" in each))
-        shards, indexes, names = [], {}, set(index.split(","))
+        shards = []
+        indexes = {}
+        names = set(index.split(","))
         for entry, query in (await self._catalog.read()).resolve(index, call.caller, "read", call.expansion()):
             if entry.is_closed:
                 continue
@@ -301,6 +310,7 @@ class ClusterApi:
             changed.update(update_settings(catalog, body))
 
         call.caller.require("admin", None)
-        body, changed = call.json(), dict[str, dict[str, Any]]()
+        body = call.json()
+        changed = dict[str, dict[str, Any]]()
         await self._catalog.change(edit)
         return ACKNOWLEDGED | {scope: render_settings(call, values) for scope, values in changed.items()}

@@ -19,7 +19,8 @@ from services.search.searches import Searches
 
 def add_data_routes(rest: RestApi, catalog: CatalogStore, documents: DocumentStore, searches: Searches) -> None:
     """Adds the operations on documents to the REST API."""
-    selector, runner = SourceSelector(), SearchRunner(catalog, searches, Lookups(catalog, documents))
+    selector = SourceSelector()
+    runner = SearchRunner(catalog, searches, Lookups(catalog, documents))
     DocumentApi(rest, documents, selector)
     ReadApi(rest, catalog, documents, selector)
     SearchApi(rest, runner)

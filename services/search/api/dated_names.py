@@ -14,7 +14,8 @@ def resolve_dated_names(expression: str, now_ms: int) -> str:
     """Replaces the date math in a comma-separated list of names. Raises SearchError."""
 
     def render(match: re.Match[str]) -> str:
-        pattern, zone = check_format(match[2] or _DEFAULT_FORMAT), time_zone(match[3] or "")
+        pattern = check_format(match[2] or _DEFAULT_FORMAT)
+        zone = time_zone(match[3] or "")
         try:
             return format_date(parse_date_math(match[1], pattern, zone, False, now_ms), pattern, zone)
         except ValueError:

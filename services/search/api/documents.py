@@ -107,7 +107,8 @@ def _operation(action: str, index: str, document_id: str, source: bytes, options
             write.if_sequence = min(sequence + 1, VERSION_MAX)
             operation.if_primary_term = long_option(options, "if_primary_term") or 0
         kind = options.choice("version_type", ("internal", "external", "external_gte"), "internal")
-        write.external_version, write.allows_equal_version = long_option(options, "version"), kind == "external_gte"
+        write.external_version = long_option(options, "version")
+        write.allows_equal_version = kind == "external_gte"
         if (kind == "internal") != (write.external_version is None) or (kind != "internal" and action == "update"):
             raise SearchError(INVALID, "[version] requires an external [version_type]; otherwise use [if_seq_no]")
         if kind != "internal" and action == "create":
@@ -126,7 +127,8 @@ def _operation(action: str, index: str, document_id: str, source: bytes, options
         fields = Options("doc", body.required("doc")).unread
         upsert = body.object("upsert") if body.unread.get("upsert") is not None else None
         upsert = fields if body.flag("doc_as_upsert") else upsert
-        retries, returned = options.integer("retry_on_conflict", 0), body.get("_source", options.get("_source", False))
+        retries = options.integer("retry_on_conflict", 0)
+        returned = body.get("_source", options.get("_source", False))
         source_patterns(returned)  # An invalid option must fail before the write.
         operation.update = Update(fields, upsert, body.flag("detect_noop", True), retries, returned)
     return operation
@@ -152,7 +154,8 @@ def _result(operation: Operation) -> dict[str, Any]:
 def _reject_later_documents(operations: list[Operation]) -> None:
     """Fails the operations on the second half of the IDs. As in OpenSearch, those on one document fail together."""
     ids = [*dict.fromkeys(each.write.id for each in operations)]
-    rejected, error = set(ids[len(ids) // 2 :]), rejected_execution("write")
+    rejected = set(ids[len(ids) // 2 :])
+    error = rejected_execution("write")
     for each in operations:
         if each.write.id in rejected:
             each.error = each.error or error
@@ -210,7 +213,8 @@ class DocumentApi:
         if action == "update" and len(call.body) <= JSON_BYTES_MAX:
             call.input_size.add(decoded_size(call.body))
         operation = _operation(action, index, name, b"" if action == "delete" else call.body.strip(), call.options)
-        refresh, is_forced = call.flag("refresh"), _forces_refresh(call)
+        refresh = call.flag("refresh")
+        is_forced = _forces_refresh(call)
         await self._store.execute([operation], call.caller, refresh=refresh)
         if operation.error is not None:
             raise operation.error
@@ -220,7 +224,9 @@ class DocumentApi:
 
     async def bulk(self, call: Call, index: str = "") -> Any:
         index = index[: NAME_BYTES_MAX + 1]  # It stays invalid, and each item of the response repeats it.
-        refresh, is_forced, defaults = call.flag("refresh"), _forces_refresh(call), _returned_source(call)
+        refresh = call.flag("refresh")
+        is_forced = _forces_refresh(call)
+        defaults = _returned_source(call)
         if routing := call.options.text("routing", ""):
             defaults["routing"] = routing
         if call.flag("require_alias"):
@@ -232,12 +238,14 @@ class DocumentApi:
                 raise SearchError(INVALID, f"a bulk request can have at most {BULK_ITEMS_MAX} items", 413)
             if not count % 1000 or lines.tell() > yielded_at + BULK_SLICE_BYTES:
                 call.input_size.add(OPERATION_BYTES * (len(operations) - counted))
-                yielded_at, counted = lines.tell(), len(operations)
+                yielded_at = lines.tell()
+                counted = len(operations)
                 await asyncio.sleep(0)
             if line.isspace():
                 continue
             if not defaults and (plain := _plain_index_target(line)) is not None:
-                name, source = plain.id or self._new_id(call), next(lines, b"").strip()
+                name = plain.id or self._new_id(call)
+                source = next(lines, b"").strip()
                 operations.append(
                     _operation("index", index if plain.index is None else plain.index, name, source, _NO_OPTIONS)
                 )

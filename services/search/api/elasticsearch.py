@@ -44,7 +44,8 @@ def elasticsearch_version(http: Request, *, is_enabled: bool) -> str:
 
 def with_product_headers(http: Request, response: Response) -> Response:
     """Adds the product header, and the vendor media type if the request accepts it."""
-    content_type, major = response.content_type, _requested_major(http)
+    content_type = response.content_type
+    major = _requested_major(http)
     if (
         major in VERSIONS
         and content_type == "application/json"

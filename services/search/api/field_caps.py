@@ -113,7 +113,8 @@ class FieldCapsApi:
 
     async def field_caps(self, call: Call, index: str = "") -> Any:
         body = Options("field_caps", call.json())
-        names, query = {*call.names("fields"), *check_patterns(body.texts("fields"))}, body.get("index_filter")
+        names = {*call.names("fields"), *check_patterns(body.texts("fields"))}
+        query = body.get("index_filter")
         body.finish()
         if not names:
             raise SearchError(ILLEGAL_ARGUMENT, "specified fields can't be null or empty")

@@ -21,7 +21,8 @@ EXAMINED_ITEMS_MAX = 1000
 
 def name_finder(operation: str) -> NameFinder:
     """Returns the function that finds the names in the requests of an operation."""
-    find_in_body, has_name = _BODY_FINDERS.get(operation), operation.endswith(("_alias", ".rollover"))
+    find_in_body = _BODY_FINDERS.get(operation)
+    has_name = operation.endswith(("_alias", ".rollover"))
 
     def find(http: Request, parameters: Parameters) -> Iterator[str]:
         yield from _split([parameters.get("index"), parameters.get("name") if has_name else None])

@@ -48,7 +48,8 @@ async def find_indexes(catalog: CatalogStore, call: Call, expression: str) -> li
 
 async def encode_definitions(call: Call, definitions: Iterable[tuple[str, Any]]) -> dict[str, msgspec.Raw]:
     """Encodes the named definitions of a generator, and yields between large ones. Raises SearchError."""
-    encoded, yielder = {}, CooperativeYielder()
+    encoded = {}
+    yielder = CooperativeYielder()
     for name, definition in definitions:
         encoded[name] = msgspec.Raw(msgspec.json.encode(definition))
         call.size.add(len(encoded[name]))
@@ -198,8 +199,11 @@ class IndexApi:
 
     async def resolve_index(self, call: Call, index: str) -> Any:
         """Lists the indexes and the aliases whose own names match. A missing name is ignored."""
-        patterns, expansion = split_patterns(index), call.expansion(Expansion(ignore_missing=True, states=("open",)))
-        indexes, aliases, yielder = [], dict[str, list[str]](), CooperativeYielder()
+        patterns = split_patterns(index)
+        expansion = call.expansion(Expansion(ignore_missing=True, states=("open",)))
+        indexes = []
+        aliases = dict[str, list[str]]()
+        yielder = CooperativeYielder()
         # An alias lists all its indexes, whatever their states and the exclusions are.
         included = ",".join(each for at, each in enumerate(patterns) if not (at and each.startswith("-")))
         in_any_state = expansion._replace(states=("open", "closed") if expansion.states else ())
@@ -276,7 +280,8 @@ class IndexApi:
         return await encode_definitions(call, ((each.name, {"mappings": each.mappings}) for each in found))
 
     async def get_field_mapping(self, call: Call, name: str, index: str = "") -> Any:
-        patterns, budget = split_patterns(name), self._catalog.budget()
+        patterns = split_patterns(name)
+        budget = self._catalog.budget()
         found = dict[str, msgspec.Raw]()
         for each in await self._find(call, index):
             fields = await budget.run(partial(_field_mappings, each, patterns), [each] * len(patterns))
@@ -295,7 +300,8 @@ class IndexApi:
         return await self._redefine(call, index, edit)
 
     async def get_settings(self, call: Call, index: str = "", name: str = "_all") -> Any:
-        found, budget = dict[str, msgspec.Raw](), self._catalog.budget()
+        found = dict[str, msgspec.Raw]()
+        budget = self._catalog.budget()
         for each in await self._find(call, index):
             sections = await budget.run(partial(_settings_sections, call, each, name), [each.settings])
             if any(sections.values()):
@@ -311,7 +317,8 @@ class IndexApi:
         return await self._redefine(call, index, edit)
 
     async def get_alias(self, call: Call, index: str = "", name: str = "") -> Any:
-        found, patterns = {}, (name or "*").split(",")
+        found = {}
+        patterns = (name or "*").split(",")
         if sum("*" in each or each.removeprefix("-") == "_all" for each in patterns) > PATTERNS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can have at most {PATTERNS_MAX} patterns")
         yielder = CooperativeYielder()
@@ -334,7 +341,8 @@ class IndexApi:
         return encoded
 
     async def put_alias(self, call: Call, index: str, name: str) -> Any:
-        body, target = call.json(), {"index": index, "alias": name}
+        body = call.json()
+        target = {"index": index, "alias": name}
         for key in ("index", "indices", "alias", "aliases"):
             if body.get(key) not in (None, target.get(key)):
                 raise SearchError(ILLEGAL_ARGUMENT, f"[{key}] in the body conflicts with the path")

@@ -57,7 +57,8 @@ def _own_lookups(node: dict[str, Any], default_index: str) -> list[_Lookup]:
 
 
 def _find_lookups(body: dict[str, Any], default_index: str) -> list[_Lookup]:
-    found, pending = [], list[Any]([body])
+    found = []
+    pending = list[Any]([body])
     while pending:
         if isinstance(node := pending.pop(), dict):
             found += _own_lookups(node, default_index)
@@ -86,7 +87,9 @@ class Lookups:
 
     async def fetch(self, catalog: Catalog, call: Call, body: dict[str, Any], default_index: str) -> int:
         """Replaces the references in `body`, and returns the size of the documents. A missing document is empty."""
-        budget, reader, size = self._catalog.budget(), self._store.reader(), 0
+        budget = self._catalog.budget()
+        reader = self._store.reader()
+        size = 0
         for lookup in await budget.run(partial(_find_lookups, body, default_index), [body]):
             if (index := catalog.single(lookup.index, call.caller, "read")) is None:
                 raise index_not_found(lookup.index)

@@ -70,7 +70,8 @@ class MaintenanceApi:
 
     async def _evaluate(self, call: Call, index: Index, conditions: dict[str, Any]) -> dict[str, bool]:
         count, size = shard_totals((await self._reads.headers(index.shard_keys)).values())
-        options, results = Options("conditions", conditions), {}
+        options = Options("conditions", conditions)
+        results = {}
         for key, value in conditions.items():
             if value is None:
                 raise options.error(f"option [{key}] must not be null")
@@ -88,7 +89,9 @@ class MaintenanceApi:
     async def rollover(self, call: Call, index: str, name: str = "") -> Any:
         """Creates the next index of the alias `index` and makes it the write index, in one change of the catalog."""
         body = Options("rollover", call.json())
-        conditions, is_dry_run, result = body.object("conditions"), call.flag("dry_run"), dict[str, Any]()
+        conditions = body.object("conditions")
+        is_dry_run = call.flag("dry_run")
+        result = dict[str, Any]()
 
         async def edit(catalog: Catalog) -> None:
             call.caller.require("admin", index)

@@ -48,7 +48,8 @@ class PointApi:
         seconds = await self._runner.keep_alive_s(call.options.text("keep_alive"))
         call.options.unread["allow_partial_search_results"] = False
         search, page = await self._runner.start(call, index, _NO_HITS, call.options, is_scroll=True)
-        keys, now_ms = [each.key for each in search.cursors], self._runner.searches.now_ms()
+        keys = [each.key for each in search.cursors]
+        now_ms = self._runner.searches.now_ms()
         point = Point(search.index_ids, search.filters, search.aliases, keys, now_ms, adds_tiebreaker)
         snapshots = {
             each.key: each.opened[0].snapshot if each.opened else each.remote_id

@@ -77,8 +77,10 @@ def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[s
     fields = [
         each for each in map(mapping.fields.get, dict.fromkeys(names)) if each and each.is_stored and not each.scope
     ]
-    source, size = decode_json_value(encoded), ResultSize("stored fields", HITS_BYTES_MAX)
-    parsed, found = field_values(mapping, source, "", copies=True), {}
+    source = decode_json_value(encoded)
+    size = ResultSize("stored fields", HITS_BYTES_MAX)
+    parsed = field_values(mapping, source, "", copies=True)
+    found = {}
     for field in fields:
         if field.key[0] == "-":
             found[field.name] = values_at(source, field.name)
@@ -126,8 +128,10 @@ class ReadApi:
         body.finish()
         if not 0 < len(wanted) <= MGET_ITEMS_MAX:
             raise SearchError(INVALID, f"_mget requires 1 to {MGET_ITEMS_MAX} documents")
-        routing, stored_fields = call.options.text("routing", ""), call.names("stored_fields")
-        request, documents = _Request(call, await self._catalog.read(), self._store.reader()), []
+        routing = call.options.text("routing", "")
+        stored_fields = call.names("stored_fields")
+        request = _Request(call, await self._catalog.read(), self._store.reader())
+        documents = []
         if request.reader.fetches_ahead:
             await self._announce_reads(request, wanted, index, routing)
         for each in (Options("docs", each) for each in wanted):
@@ -202,7 +206,8 @@ class ReadApi:
     async def _read_stored_fields(self, index: Index, read: _Read, source: bytes) -> dict[str, list[Any]]:
         if len(read.stored_fields) > PATTERNS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[stored_fields] can have at most {PATTERNS_MAX} names")
-        mapping, budget = await self._catalog.mapping(index), self._catalog.budget()
+        mapping = await self._catalog.mapping(index)
+        budget = self._catalog.budget()
         extract = partial(_stored_fields, mapping, read.stored_fields, source)
         if len(source) <= mapping.inline_bytes_max:
             await self._selector.yielder.record_work(len(source) + len(read.stored_fields))

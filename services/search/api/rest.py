@@ -198,7 +198,8 @@ class RestApi(RestDispatcher):
         By default, an operation without the method GET is a write. It must declare even the parameters that it ignores,
         because a parameter that is harmless in one operation can restrict another.
         """
-        accepted, names = _COMMON_PARAMETERS.union(parameters.split()), dict.fromkeys(methods.split(), name)
+        accepted = _COMMON_PARAMETERS.union(parameters.split())
+        names = dict.fromkeys(methods.split(), name)
         if "GET" in names:
             accepted = accepted.union(HINTS, EXPANSION_OPTIONS)
             names["HEAD"] = _HEAD_OPERATIONS.get(name, name)

@@ -25,7 +25,8 @@ _NODE_PREFERENCES = (
 
 def search_body(call: Call) -> dict[str, Any]:
     """Returns the search body with the URL parameters merged into it."""
-    body, options = call.json(), call.options
+    body = call.json()
+    options = call.options
     if HINTS.issuperset(options.unread):
         return body
     body |= {key: options.text(key) for key in _TEXT_PARAMETERS if key in options.unread}
@@ -50,7 +51,8 @@ def search_body(call: Call) -> dict[str, Any]:
 
 def search_scope(options: Options, *, is_write: bool, is_deletion: bool) -> SearchScope:
     """Reads `routing` and `preference`. A preference for nodes has no effect, because every node has every shard."""
-    has_routing, preference = "routing" in options.unread, options.text("preference", "")
+    has_routing = "routing" in options.unread
+    preference = options.text("preference", "")
     routing = [*filter(None, options.text("routing", "").split(","))]
     if is_deletion and has_routing and not routing:  # A search would use all shards instead.
         raise SearchError(ILLEGAL_ARGUMENT, "the parameter [routing] must not be empty")

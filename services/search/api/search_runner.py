@@ -84,7 +84,8 @@ class SearchRunner:
             body = track_all(body)
         catalog, joined = await self.searches.rounds.join(index)
         expansion = call.expansion(default, None if options is call.options else options.unread)
-        scope, extra = search_scope(options, is_write=expansion.is_strict, is_deletion=is_deletion), {}
+        scope = search_scope(options, is_write=expansion.is_strict, is_deletion=is_deletion)
+        extra = {}
         scope.is_exact = is_deletion and self.searches.exact_deletions
         if (has_scope_options := not SCOPE_OPTIONS.isdisjoint(body)) and body.get("indices_boost"):
             scope.boosts = index_boosts(body["indices_boost"], catalog, call.caller, expansion)
@@ -108,7 +109,8 @@ class SearchRunner:
         if call.faults is not None:
             call.faults.indexes = {each.entry.name: each.entry for each in targets}
             call.faults.has_timeout = has_timeout and not is_scroll and not is_count
-        partial_results, attempts = options.flag("allow_partial_search_results", True), 0
+        partial_results = options.flag("allow_partial_search_results", True)
+        attempts = 0
         deadline_s = call.now_s() + timeout_s
         while True:
             if page_bytes_max:
@@ -128,7 +130,8 @@ class SearchRunner:
             if not (remapped := await self.searches.remapped_targets(search, targets, catalog, is_scroll=is_scroll)):
                 break
             changed = [new.entry.name for old, new in zip(targets, remapped, strict=True) if old.entry is not new.entry]
-            plans, targets = {name: plans[name] for name in changed if name in plans}, remapped
+            plans = {name: plans[name] for name in changed if name in plans}
+            targets = remapped
             scope.input_size = None  # The first plans are counted.
             again = await self._compile(call, targets, body, scope)
             if await self.searches.has_same_plans(again, plans, call.now_s() + self.searches.timeout_s):
@@ -157,7 +160,8 @@ class SearchRunner:
         if may_have_lookups(call.body):
             default_index = targets[0].entry.name if len(targets) == 1 else ""
             call.fetched_bytes += await self._lookups.fetch(catalog, call, body, default_index)
-        scope.input_size, scope.decoded_bytes = call.input_size, call.decoded_bytes
+        scope.input_size = call.input_size
+        scope.decoded_bytes = call.decoded_bytes
         scope.now_ms = self.searches.now_ms()
         return await self._compile(call, targets, body, scope)
 
@@ -195,7 +199,8 @@ class SearchRunner:
 
 def _check_buckets(aggregations: Any, limit: int) -> None:
     """Raises SearchError if a response has more buckets than the cluster setting allows."""
-    count, pending = 0, [aggregations]
+    count = 0
+    pending = [aggregations]
     while pending:
         for aggregation in pending.pop().values():
             if not isinstance(aggregation, dict):

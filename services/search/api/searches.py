@@ -105,7 +105,8 @@ class SearchApi:
         return counted | {key: page[key] for key in ("terminated_early", "_shards") if key in page}
 
     async def msearch(self, call: Call, index: str = "") -> Any:
-        lines, responses = call.body.rstrip().split(b"\n", 2 * MSEARCH_ITEMS_MAX), []
+        lines = call.body.rstrip().split(b"\n", 2 * MSEARCH_ITEMS_MAX)
+        responses = []
         if len(lines) % 2:
             raise SearchError(INVALID, f"_msearch requires 1 to {MSEARCH_ITEMS_MAX} pairs of header and body")
         if call.flag(AS_INTEGER):  # As in OpenSearch, this error fails the whole request.
@@ -114,7 +115,8 @@ class SearchApi:
                     track_all(decode_object(body))
                     await asyncio.sleep(0)
         unavailable: SearchError | None = None
-        yielder, body_bytes = CooperativeYielder(), call.input_size.used_bytes
+        yielder = CooperativeYielder()
+        body_bytes = call.input_size.used_bytes
         for header, body in zip(lines[::2], lines[1::2], strict=True):
             await yielder.record_work(len(header) + len(body))  # An invalid item awaits nothing else.
             options = Options("header", decode_object(header.strip() or b"{}"))

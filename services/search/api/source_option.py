@@ -24,7 +24,8 @@ SOURCE_PARAMETERS = "routing _source _source_excludes _source_includes"
 
 def source_filter(call: Call) -> dict[str, list[str]] | bool:
     """Returns the `_source` option that the URL parameters describe."""
-    includes, excludes = call.names("_source") + call.names("_source_includes"), call.names("_source_excludes")
+    includes = call.names("_source") + call.names("_source_includes")
+    excludes = call.names("_source_excludes")
     if includes == ["false"]:
         return False
     includes = [each for each in includes if each != "true"]
@@ -57,7 +58,8 @@ class Selection:
         """Returns the number of patterns, in which a long one counts as several. Raises SearchError."""
         if self.option is not self._parsed_option:
             if (patterns := source_patterns(self.option)) != self._patterns:
-                self._patterns, self._filter = patterns, None
+                self._patterns = patterns
+                self._filter = None
                 self._count = sum(1 + len(each) // 32 for own in patterns for each in own)
             self._parsed_option = self.option
         return self._count

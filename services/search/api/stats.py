@@ -155,7 +155,8 @@ class StatsApi:
                 return None
             for name, live, deleted in snapshot.segments():
                 segments[name] = {"num_docs": live, "deleted_docs": deleted, **_SEGMENT_CONSTANTS}
-        member_id, group = self._nodes.identity.member.id, self._reads.local(key)
+        member_id = self._nodes.identity.member.id
+        group = self._reads.local(key)
         return {
             "routing": {
                 "state": "STARTED",
@@ -170,8 +171,10 @@ class StatsApi:
     async def cluster_stats(self, call: Call, name: str = "_all") -> Any:
         """Returns the numbers of nodes, open indexes, shards and documents."""
         call.caller.require("read", None)
-        (found, headers), listing = await self._open_indexes(call, ""), await self._cluster.nodes(call, name, "_none")
-        nodes, health = listing.pop("nodes").values(), self._nodes.health(found, await self._nodes.live())
+        found, headers = await self._open_indexes(call, "")
+        listing = await self._cluster.nodes(call, name, "_none")
+        nodes = listing.pop("nodes").values()
+        health = self._nodes.health(found, await self._nodes.live())
         roles = Counter(role for node in nodes for role in node["roles"])
         return listing | {
             "cluster_uuid": self._cluster.uuid,
@@ -190,7 +193,8 @@ class StatsApi:
     ) -> Any:
         """Lists the nodes that respond, with the sections `indices`, `fs` and `jvm`."""
         call.caller.require("read", None)
-        selected, sections = _select(metrics, _NODE_METRICS), _select(index_metrics, _INDEX_METRICS)
+        selected = _select(metrics, _NODE_METRICS)
+        sections = _select(index_metrics, _INDEX_METRICS)
         shared: dict[str, Any] = {"timestamp": call.wall_ms()}
         if "jvm" in selected:
             shared["jvm"] = {"timestamp": shared["timestamp"], **_NO_JVM}

@@ -69,7 +69,8 @@ def _users(catalog: Catalog, component: str) -> list[str]:
 def _can_match_same_name(one: str, other: str) -> bool:
     if "*" not in one or "*" not in other:
         return glob_matches(one, other) or glob_matches(other, one)
-    (a, *_, b), (c, *_, d) = one.split("*"), other.split("*")
+    a, *_, b = one.split("*")
+    c, *_, d = other.split("*")
     return (a.startswith(c) or c.startswith(a)) and (b.endswith(d) or d.endswith(b))
 
 
@@ -97,14 +98,16 @@ class TemplateApi:
     def __init__(self, rest: RestApi, catalog: CatalogStore, kind: str) -> None:
         self._catalog = catalog
         self._kind = kind
-        group, path = "cluster" if kind == COMPONENT else "indices", f"/{kind}/{{name}}"
+        group = "cluster" if kind == COMPONENT else "indices"
+        path = f"/{kind}/{{name}}"
         rest.add_operation(f"{group}.get{kind}", "GET", f"/{kind} {path}", self.get_template, "flat_settings")
         rest.add_operation(f"{group}.put{kind}", "PUT POST", path, self.put_template, "cause create")
         rest.add_operation(f"{group}.delete{kind}", "DELETE", path, self.delete_template)
 
     async def get_template(self, call: Call, name: str = "") -> Any:
         call.caller.require("read", None)
-        catalog, found = await self._catalog.read(), dict[str, Any]()
+        catalog = await self._catalog.read()
+        found = dict[str, Any]()
         if len(patterns := (name or "*").split(",")) > NAMES_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {NAMES_MAX} templates")
         for pattern in patterns:
@@ -152,7 +155,9 @@ class TemplateApi:
     async def put_template(self, call: Call, name: str) -> Any:
         call.caller.require("admin", None)
         validate_name(name, "template")
-        (template, layer), key, steps = self._parse(call.json()), f"{self._kind}/{name}", self._catalog.steps()
+        template, layer = self._parse(call.json())
+        key = f"{self._kind}/{name}"
+        steps = self._catalog.steps()
         if "composed_of" not in template:
             # A component's mappings can use the analyzers of another one, so they are validated when it is composed.
             own = layer | {"mappings": {}, "aliases": {}} if self._kind == COMPONENT else layer
@@ -166,7 +171,9 @@ class TemplateApi:
                 patterns = [each["index_patterns"] for each in stored.values()]
                 entries = {f"{COMPOSABLE}/{other}": each for other, each in stored.items()}
                 await steps.run("priority", entries, partial(_check_priority, name, template, stored), patterns)
-            catalog.templates[key], size, filters = template, ChangeSize(), FilterValidator(steps.budget.now_s)
+            size = ChangeSize()
+            filters = FilterValidator(steps.budget.now_s)
+            catalog.templates[key] = template
             for each in _users(catalog, name) if self._kind == COMPONENT else [key] * ("composed_of" in template):
                 if (new := await _compose(catalog, each, steps, filters)) is not None:
                     size.add(each, new)

@@ -56,7 +56,8 @@ class Column:
     @classmethod
     def of(cls, field: str, rows: Sequence[Sequence[Any]]) -> "Column":
         """Returns the column of a field, given the ascending values of each row."""
-        counts, values = np.fromiter(map(len, rows), np.int64, len(rows)), list(chain.from_iterable(rows))
+        counts = np.fromiter(map(len, rows), np.int64, len(rows))
+        values = list(chain.from_iterable(rows))
         if field[0] in "if":
             return cls(offsets_of(counts), np.array(values, value_type(field)))
         terms = sorted(set(values))
@@ -121,11 +122,13 @@ class Column:
             return self.values, np.ones(len(self), bool)
         counts = self.counts
         present = counts > 0
-        starts, counts = self.offsets[:-1][present], counts[present]
+        starts = self.offsets[:-1][present]
+        counts = counts[present]
         if mode in ("min", "max") or not self.is_multi_valued:
             own = self.values[starts + counts - 1 if mode == "max" else starts]
         elif mode == "median":
-            lower, upper = self.values[starts + (counts - 1) // 2], self.values[starts + counts // 2]
+            lower = self.values[starts + (counts - 1) // 2]
+            upper = self.values[starts + counts // 2]
             own = (
                 (lower + upper) / 2 if lower.dtype.kind == "f" else (lower >> 1) + (upper >> 1) + ((lower | upper) & 1)
             )
@@ -199,7 +202,8 @@ def expand_ranges(starts: Array, counts: Array) -> Array:
 
 def follow_links(links: Column, nodes: Array, rows: Array) -> Array:
     """Returns for each row of `links` the one of `rows` whose node equals its value, or -1 if there is none."""
-    linked, order = np.full(len(links), -1), np.argsort(nodes, kind="stable")
+    linked = np.full(len(links), -1)
+    order = np.argsort(nodes, kind="stable")
     if len(rows):
         found = order[np.minimum(np.searchsorted(nodes[order], links.values), len(rows) - 1)]
         linked[links.owners] = np.where(nodes[found] == links.values, rows[found], -1)
@@ -230,7 +234,8 @@ def _insert_terms(lists: list[list[str]]) -> tuple[list[str], list[Array]]:
     is_new = at == after
     merged = np.insert(np.array(base, object), at[is_new], np.array([*compress(others, is_new.tolist())], object))
     shifted = np.arange(len(base)) + np.cumsum(np.bincount(at[is_new], minlength=len(base)))[: len(base)]
-    inserted, positions = at + np.cumsum(is_new) - is_new, _positions(others)
+    inserted = at + np.cumsum(is_new) - is_new
+    positions = _positions(others)
     return merged.tolist(), [shifted if each is base else inserted[_ordinals(each, positions)] for each in lists]
 
 

@@ -89,8 +89,10 @@ class _Resolver:
                     )
                 return q.Resolved(q.NOTHING, *found)
             case q.Bool():
-                must, should = self._each(query.must, scores, boost), self._each(query.should, scores, boost)
-                filters, must_not = self._each(query.filter, False, boost), self._each(query.must_not, False, boost)
+                must = self._each(query.must, scores, boost)
+                should = self._each(query.should, scores, boost)
+                filters = self._each(query.filter, False, boost)
+                must_not = self._each(query.must_not, False, boost)
                 return q.Bool(must, filters, should, must_not, query.minimum)
             case q.DisMax():
                 return replace(query, queries=self._each(query.queries, scores, boost))
@@ -144,7 +146,8 @@ def _grouped(query: q.Bool) -> q.Bool:
     filters, plain_filters = split(query.filter)
     should, plain_should = split(query.should) if query.minimum < 2 else (query.should, ())
     if plain_must:
-        must, plain_filters = (*must, q.Bool(plain_must, plain_filters)), ()
+        must = (*must, q.Bool(plain_must, plain_filters))
+        plain_filters = ()
     should += (q.any_of([*plain_should]),) if plain_should else ()
     return q.Bool(must, filters + plain_filters, should, query.must_not, query.minimum)
 
@@ -156,7 +159,8 @@ def combine(query: q.Query, scores: bool, row_count: int, search: Search) -> Mat
     if isinstance(query, q.Boost):
         rows, own = search(query.query, scores and not query.constant)
         return Matches(rows, np.full(len(rows), query.factor) if query.constant else own * query.factor)
-    totals, counts = np.zeros(row_count), np.zeros(row_count, np.int32)
+    totals = np.zeros(row_count)
+    counts = np.zeros(row_count, np.int32)
     if isinstance(query, q.DisMax):
         best = np.zeros(row_count)
         for rows, own in (search(each, scores) for each in query.queries):
@@ -219,12 +223,15 @@ def _evaluate(snapshot: Snapshot, query: q.Computed, scores: bool) -> Matches:
 def _join(snapshot: Snapshot, query: q.Join, mode: str) -> Matches:
     found = snapshot.matches(query.query, mode != "none")
     sources, present = snapshot.column(query.source, found.rows).reduce()
-    sources, scores = sources[present], found.scores[present]
+    sources = sources[present]
+    scores = found.scores[present]
     # Sorting by score as well makes a sum independent of the order of the rows.
     order = np.argsort(sources, kind="stable") if mode == "none" else np.lexsort((scores, sources))
-    sources, scores = sources[order], scores[order]
+    sources = sources[order]
+    scores = scores[order]
     starts = np.flatnonzero(np.diff(sources, prepend=sources[:1] - 1))
-    keys, counts = sources[starts], np.diff(starts, append=len(sources))
+    keys = sources[starts]
+    counts = np.diff(starts, append=len(sources))
     if len(keys) <= TERMS_MAX:
         rows = snapshot.matches(q.Terms(query.target, keys.tolist())).rows
     else:

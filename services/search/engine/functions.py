@@ -47,7 +47,9 @@ class InvalidScore(SearchError):
 def function_score(snapshot: Snapshot, query: q.FunctionScore) -> Matches:
     """Returns the matches with their new scores. Raises InvalidScore if a score is negative or undefined."""
     rows, scores = snapshot.matches(query.query, query.boost_mode != "replace")
-    factors, weights, is_scored = np.ones(len(rows)), np.zeros(len(rows)), np.zeros(len(rows), bool)
+    factors = np.ones(len(rows))
+    weights = np.zeros(len(rows))
+    is_scored = np.zeros(len(rows), bool)
     operator = OPERATORS["sum" if query.score_mode == "avg" else query.score_mode]
     with np.errstate(all="ignore"):
         for each in query.functions:

@@ -13,7 +13,8 @@ def distances_m(points: Array, latitude: float, longitude: float, *, is_plane: b
     """Returns the distance of each point from an origin, on a sphere or in an equirectangular projection."""
     latitudes, longitudes = map(np.radians, decode_point(points))
     origin = np.radians(latitude)
-    north, east = latitudes - origin, longitudes - np.radians(longitude)
+    north = latitudes - origin
+    east = longitudes - np.radians(longitude)
     if is_plane:
         angles = np.hypot(north, east * np.cos((latitudes + origin) / 2))
     else:
@@ -29,8 +30,10 @@ def contains(shape: q.Shape, points: Array) -> Array:
     latitudes, longitudes = decode_point(points)
     if isinstance(shape, q.Box):
         # Encoding rounds down, and the highest coordinate is one step below the pole or the date line.
-        south, west = min(shape.south, 90 - LATITUDE_STEP), min(shape.west, 180 - LONGITUDE_STEP)
-        after, before = longitudes >= west, longitudes <= shape.east
+        south = min(shape.south, 90 - LATITUDE_STEP)
+        west = min(shape.west, 180 - LONGITUDE_STEP)
+        after = longitudes >= west
+        before = longitudes <= shape.east
         between = after | before if shape.west > shape.east else after & before
         return np.asarray(between & (latitudes >= south) & (latitudes <= shape.north))
     inside = np.zeros(len(points), bool)

@@ -128,11 +128,13 @@ class IntervalFinder:
         least = -words[-1][0]
         while True:
             self._charge(len(words))
-            used, greatest = dict[str, int](), least
+            used = dict[str, int]()
+            greatest = least
             for offset, term, own in words:
                 if (at := bisect_left(own, max(least + offset, used.get(term, -1) + 1))) == len(own):
                     return False
-                used[term], greatest = own[at], max(greatest, own[at] - offset)
+                used[term] = own[at]
+                greatest = max(greatest, own[at] - offset)
             if greatest - least <= phrase.slop:
                 return True
             least = greatest - phrase.slop
@@ -151,7 +153,8 @@ class IntervalFinder:
             longer = ([each for each in own if each.start < each.end] for own in found_by_choice)
             return [own for own in (self._merged(single), *longer) if own]
         if isinstance(rule, q.Relation):
-            relation, others = rule.relation.removeprefix("not_"), self._alternatives(rule.other, positions)
+            relation = rule.relation.removeprefix("not_")
+            others = self._alternatives(rule.other, positions)
             sources = self._alternatives(rule.source, positions)
             self._charge(len(others) * sum(map(len, sources)))
             return [

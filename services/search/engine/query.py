@@ -91,7 +91,8 @@ class Range(_Node, frozen=True, tag="range"):
     include_upper: bool = True
 
     def contains(self, value: Value) -> bool:
-        lower, upper = self.lower, self.upper
+        lower = self.lower
+        upper = self.upper
         above = lower is None or value > lower or (self.include_lower and value == lower)  # type: ignore[operator]
         return above and (upper is None or value < upper or (self.include_upper and value == upper))  # type: ignore[operator]
 

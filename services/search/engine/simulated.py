@@ -150,7 +150,9 @@ class SimulatedSnapshot:
 class SimulatedIndex:
     """A `SearchIndex` that replaces its file on each commit."""
 
-    commit_bytes, merge_bytes, entry_bytes = 0, 0, 1
+    commit_bytes = 0
+    merge_bytes = 0
+    entry_bytes = 1
 
     def __init__(self, disk: Disk, directory: str, contents: _Contents) -> None:
         self._disk = disk
@@ -181,7 +183,9 @@ class SimulatedIndex:
             await file.close()
         await self._disk.rename(f"{self._directory}/index.new", f"{self._directory}/index")
         await self._disk.sync_directory(self._directory)
-        self._documents, self._pending, self._watermark = documents, [], watermark
+        self._documents = documents
+        self._pending = []
+        self._watermark = watermark
         self.commit_bytes = 0
         self.snapshot = SimulatedSnapshot(watermark, documents)
 
@@ -192,7 +196,8 @@ class SimulatedIndex:
         return False
 
     async def close(self) -> None:
-        self._pending, self.commit_bytes = [], 0
+        self._pending = []
+        self.commit_bytes = 0
 
     def suspend(self) -> None:
         del self.snapshot

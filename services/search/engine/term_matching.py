@@ -85,7 +85,9 @@ def regexp_matcher(pattern: str) -> Callable[[bytes], object]:
 
     check_compile_time(pattern)
     options = re2.Options()
-    options.max_mem, options.log_errors, options.never_capture = REGEXP_BYTES_MAX, False, True
+    options.max_mem = REGEXP_BYTES_MAX
+    options.log_errors = False
+    options.never_capture = True
     try:
         matcher: Callable[[bytes], object] = re2.compile(pattern.encode(), options).fullmatch
     except re2.error as error:

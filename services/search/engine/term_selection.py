@@ -45,7 +45,8 @@ def rewrite_completions(snapshot: Snapshot, query: q.Completions) -> q.Query:
 
 def rewrite_like(snapshot: Snapshot, query: q.Like) -> q.Query:
     """Returns the terms of each group that have the highest TF-IDF."""
-    documents, clauses = snapshot.count(q.All()), list[q.Query]()
+    documents = snapshot.count(q.All())
+    clauses = list[q.Query]()
     for fields, counts in query.groups:
         scored = []
         for term, count in counts.items():

@@ -26,7 +26,8 @@ _DISTANCES: dict[str, Callable[[Array], Array]] = {
 
 def similarities(snapshot: Snapshot, function: Similarity, rows: Array) -> Array:
     """Returns the score of each of the ascending rows, or 0 if it has no vector."""
-    target, scores = np.frombuffer(function.vector, "<f4").astype(np.float64), np.zeros(len(rows))
+    target = np.frombuffer(function.vector, "<f4").astype(np.float64)
+    scores = np.zeros(len(rows))
     for block, own, positions in _blocks(snapshot, function, rows):
         if distance := _DISTANCES.get(function.space):
             scores[positions] = 1 / (1 + distance(block.matrix[own] - target))
@@ -66,14 +67,16 @@ def _candidates(snapshot: Snapshot, query: q.Nearest, rows: Array) -> Array:
         return rows
     target = np.frombuffer(function.vector, "<f4")
     exact = target.astype(np.float64)
-    lower, upper = np.zeros(len(rows)), np.zeros(len(rows))
+    lower = np.zeros(len(rows))
+    upper = np.zeros(len(rows))
     with np.errstate(all="ignore"):
         for block, own, positions in _blocks(snapshot, function, rows):
             if len(positions) * 4 < len(block.rows):
                 products = np.einsum("ij,j->i", block.matrix[own], target)
             else:  # Selecting the rows first would copy most of the block.
                 products = np.einsum("ij,j->i", block.matrix, target)[own]
-            squares, is_finite = block.squares[own], np.isfinite(products)
+            squares = block.squares[own]
+            is_finite = np.isfinite(products)
             errors = len(target) * (np.sqrt(squares * (exact @ exact)) * _FLOAT32.eps + _FLOAT32.tiny)
             lower[positions] = np.where(is_finite, _score(function.space, products - errors, squares, exact), 0)
             upper[positions] = np.where(is_finite, _score(function.space, products + errors, squares, exact), np.inf)

@@ -19,7 +19,8 @@ from services.search.mapping.mapping import searched_mapping
 
 CANDIDATES_MAX = 100_000
 CANDIDATE_BYTES_MAX = 32 << 20
-PHRASE_CANDIDATES_MAX, PHRASE_BYTES_MAX = 5000, 4 << 20
+PHRASE_CANDIDATES_MAX = 5000
+PHRASE_BYTES_MAX = 4 << 20
 """The index approximates a phrase that has more candidates than these."""
 
 
@@ -35,7 +36,8 @@ def _candidates(snapshot: Snapshot, found: Matches) -> Iterator[Stored]:
 
 def match_routing(snapshot: Snapshot, query: q.Routed) -> Matches:
     """Returns the documents that have a matching routing value."""
-    found, leaf = snapshot.matches(query.query), query.values
+    found = snapshot.matches(query.query)
+    leaf = query.values
     is_match = (
         set(leaf.values).__contains__
         if isinstance(leaf, q.Terms)
@@ -49,7 +51,8 @@ def match_routing(snapshot: Snapshot, query: q.Routed) -> Matches:
 
 def _positions(field: Field, values: list[str]) -> dict[str, list[int]]:
     assert field.analyzer is not None
-    positions, first = dict[str, list[int]](), 0
+    positions = dict[str, list[int]]()
+    first = 0
     for value in until_deadline(values):
         try:
             terms = field.analyzer.terms(value)
@@ -86,7 +89,8 @@ def match_positions(snapshot: Snapshot, query: q.Positional, scores: bool) -> Ma
         if not _are_few(snapshot, found):
             return snapshot.matches(rule, scores)  # A common query must not fail in a large shard.
         return found.take(np.array([finder.has_phrase(rule, own) for own in _texts(snapshot, query, found)], bool))
-    shortest, frequencies = shortest_length(rule), []
+    shortest = shortest_length(rule)
+    frequencies = []
     for positions in _texts(snapshot, query, found):
         intervals = finder.find(rule, positions)
         frequencies.append(sum(1 / max(1, end - start + 2 - shortest) for start, end, _ in intervals))

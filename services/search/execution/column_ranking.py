@@ -28,12 +28,14 @@ class _Key:
         self._key = key
         self._terms: list[str] | None = None
         if key.key == SCORE:
-            values, present = matches.scores, np.ones(len(matches.rows), bool)
+            values = matches.scores
+            present = np.ones(len(matches.rows), bool)
         else:
             column = _sort_column(snapshot, key, matches.rows)
             values, present = column.reduce(key.mode)
             self._terms = column.terms
-        self._values, self._has_value = values, present
+        self._values = values
+        self._has_value = present
         if self._terms is not None:
             values = values.astype(np.float64)
         self._is_integer = values.dtype.kind == "i"
@@ -49,7 +51,8 @@ class _Key:
         """Returns a number as it is, and a keyword as its possibly fractional position among the terms."""
         if self._terms is None:
             return value
-        at, missing = bisect_left(self._terms, value), self._key.missing
+        at = bisect_left(self._terms, value)
+        missing = self._key.missing
         if self._terms[at : at + 1] == [value]:
             return at
         return at - 0.5 + (0 if missing is None else (value > missing) - (value < missing)) / 4
@@ -101,7 +104,8 @@ def _distances(column: Column, key: SortKey) -> Column:
 def _nested_column(snapshot: Snapshot, field: str, children: q.Query, link: str, rows: Array) -> Column:
     """Returns, for each row, the values of its nested documents that match `children`."""
     found = snapshot.matches(children).rows
-    column, nodes = snapshot.column(field, found), snapshot.column(NODE, rows).values
+    column = snapshot.column(field, found)
+    nodes = snapshot.column(NODE, rows).values
     parents = snapshot.column(link, found).reduce()[0][column.owners]
     order = np.lexsort((column.values, parents))
     # Odd positions are the values of a row, and even positions those before, between and after the rows.
@@ -113,7 +117,8 @@ def _nested_column(snapshot: Snapshot, field: str, children: q.Query, link: str,
 
 def _following(snapshot: Snapshot, matches: Matches, keys: list[SortKey], after: list[Any]) -> Matches:
     """Returns the matches that sort after the given values."""
-    later, tied = np.zeros(len(matches.rows), bool), np.arange(len(matches.rows))
+    later = np.zeros(len(matches.rows), bool)
+    tied = np.arange(len(matches.rows))
     for key, value in zip(keys, after, strict=True):
         own = _Key(snapshot, key, matches.take(tied))
         later[tied[own.order > own.position(value)]] = True
@@ -123,14 +128,16 @@ def _following(snapshot: Snapshot, matches: Matches, keys: list[SortKey], after:
 
 def _first(snapshot: Snapshot, matches: Matches, keys: list[SortKey], limit: int) -> Matches:
     """Returns the first `limit` matches in the order of their rows. The last key must be unique."""
-    chosen, tied = np.zeros(len(matches.rows), bool), np.arange(len(matches.rows))
+    chosen = np.zeros(len(matches.rows), bool)
+    tied = np.arange(len(matches.rows))
     for key in keys:
         if len(tied) <= limit:
             break
         order = _Key(snapshot, key, matches.take(tied)).order
         last = np.partition(order, limit - 1)[limit - 1]
         chosen[earlier := tied[order < last]] = True
-        tied, limit = tied[order == last], limit - len(earlier)
+        tied = tied[order == last]
+        limit = limit - len(earlier)
     chosen[tied[:limit]] = True
     return matches.take(chosen)
 
@@ -157,7 +164,8 @@ def rank_matches(snapshot: Snapshot, matches: Matches, page: Page, limit: int, c
 
 def rank_hits(snapshot: Snapshot, hits: list[tuple[float, Address]], page: Page, limit: int) -> list[Ranked]:
     """Returns the result of `rank_matches` for the hits of `Snapshot.top`."""
-    rows, scores = snapshot.rows(list(map(itemgetter(1), hits))), np.array(list(map(itemgetter(0), hits)), float)
+    rows = snapshot.rows(list(map(itemgetter(1), hits)))
+    scores = np.array(list(map(itemgetter(0), hits)), float)
     return rank_matches(snapshot, Matches(rows, scores).take(np.argsort(rows)), page, limit)
 
 
@@ -170,7 +178,8 @@ def _group_leaders(snapshot: Snapshot, matches: Matches, keys: list[SortKey], fi
         best = np.full(groups.max() + 1, order.max())
         np.minimum.at(best, groups, order)
         leads = order == best[groups]
-        matches, groups = matches.take(leads), groups[leads]
+        matches = matches.take(leads)
+        groups = groups[leads]
     return matches
 
 

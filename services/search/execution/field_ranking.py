@@ -14,7 +14,9 @@ from services.search.mapping.fields import MARKS, NODE
 from services.search.plan import SCORE, Page, SortKey
 from services.search.result_size import SHARD_RESULTS_BYTES_MAX, ResultSize
 
-PROBES_MIN, PROBES_MAX, PROBE_FACTOR = 256, 4096, 4
+PROBES_MIN = 256
+PROBES_MAX = 4096
+PROBE_FACTOR = 4
 """The matches that are read to resolve a tie of scores. Beyond the maximum, columns are cheaper."""
 
 
@@ -38,7 +40,8 @@ def rank_by_fields(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -
         found = _by_keys(snapshot, query, [*page.sort, BY_NODE], limit)
     except _ManyTies:
         return None
-    addresses, names = [each.address for each in found], [key.key for key in page.sort]
+    addresses = [each.address for each in found]
+    names = [key.key for key in page.sort]
     scores: list[Any] = [None] * len(found)
     if SCORE in names:
         scores = [each.values[names.index(SCORE)] for each in found]
@@ -121,7 +124,8 @@ def _by_score(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: in
     A small tie at the end of the page is read whole. A large one is frequent among all matches, so its first members
     are among the first matches in the order of the further keys. Both searches grow until one of them succeeds.
     """
-    rest, probes = [key for key in keys if key.key != SCORE], PROBES_MIN
+    rest = [key for key in keys if key.key != SCORE]
+    probes = PROBES_MIN
     while probes <= PROBES_MAX:
         hits = snapshot.top(query, fetch := limit + PROBE_FACTOR * probes, COUNT_NONE)[1]
         lowest = hits[:limit][-1][0] if hits else 0.0
@@ -147,7 +151,8 @@ def _scores(snapshot: Snapshot, query: q.Query, addresses: list[Address]) -> lis
 def _with_values(snapshot: Snapshot, query: q.Query, keys: list[SortKey], pairs: list[Any]) -> list[Ranked]:
     """Returns matches in sort order, given the value of the first key and the address of each."""
     addresses = [address for _, address in pairs]
-    columns, size = [[first for first, _ in pairs]], ResultSize("sort values", SHARD_RESULTS_BYTES_MAX)
+    columns = [[first for first, _ in pairs]]
+    size = ResultSize("sort values", SHARD_RESULTS_BYTES_MAX)
     for key in keys[1:]:
         columns.append(values := _values(snapshot, query, key, addresses))
         if key.key[0] == "k":

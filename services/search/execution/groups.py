@@ -44,7 +44,8 @@ def search_groups(
     """Returns one shard's inner hits for each group of the plan."""
     collapse = plan.page.collapse
     assert collapse is not None
-    found, names_bytes = [], sum(len(msgspec.json.encode(each.name)) for each in collapse.inner_hits)
+    found = []
+    names_bytes = sum(len(msgspec.json.encode(each.name)) for each in collapse.inner_hits)
     for value in plan.groups:
         size.add(names_bytes)
         own = q.filtered(query, _members(collapse.key, value))

@@ -65,7 +65,8 @@ def _fragments(text: str, spans: list[tuple[int, int]], options: Highlight) -> I
         end = len(text) if space < 0 else space
         pieces = []
         while at < len(spans) and spans[at][0] < end:
-            first, last = max(spans[at][0], start), spans[at][1]
+            first = max(spans[at][0], start)
+            last = spans[at][1]
             if last > first:
                 pieces.append(escape(text[start:first]) + options.pre_tag + escape(text[first:last]) + options.post_tag)
                 start = last

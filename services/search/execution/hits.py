@@ -51,7 +51,8 @@ class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
 
 
 _encode = msgspec.json.Encoder().encode
-_address, _json = attrgetter("address"), attrgetter("json")
+_address = attrgetter("address")
+_json = attrgetter("json")
 
 
 def new_hits_size(parent: ResultSize) -> ResultSize:
@@ -61,7 +62,8 @@ def new_hits_size(parent: ResultSize) -> ResultSize:
 
 def _encode_values(pairs: Iterable[tuple[str, list[Any]]], size: ResultSize) -> dict[str, msgspec.Raw] | None:
     """Encodes the lists that are not empty. Each multi-field repeats its value, so the total is checked after each."""
-    found, total = {}, 0
+    found = {}
+    total = 0
     for name, values in pairs:
         if values:
             found[name] = msgspec.Raw(_encode(values))
@@ -84,12 +86,15 @@ def _apply_options(
     if page.version:
         hit._version = document.version
     if page.seq_no:
-        hit._seq_no, hit._primary_term = document.seq_no, page.primary_term
+        hit._seq_no = document.seq_no
+        hit._primary_term = page.primary_term
     outermost: dict[str, Any] = {}
-    level, parent = outermost, ""
+    level = outermost
+    parent = ""
     for path, offset in stored.nested:
         level["_nested"] = {"field": path.removeprefix(parent), "offset": offset}
-        level, parent = level["_nested"], path + "."
+        level = level["_nested"]
+        parent = path + "."
     hit._nested = outermost.get("_nested")
     visible = document.source if page.whole_source else mapping.visible_source(document.source, parent)
     if not page.source or visible is None:
@@ -97,7 +102,9 @@ def _apply_options(
     else:
         hit._source = selection.apply(decode_json_value(visible), parent) if selection else msgspec.Raw(visible)
     if not page.ids:
-        hit._id, hit._routing, hit._ignored = msgspec.UNSET, None, None
+        hit._id = msgspec.UNSET
+        hit._routing = None
+        hit._ignored = None
     if page.explain:
         hit._explanation = {"value": match.score, "description": "the score, without its derivation", "details": []}
     if page.sort:
@@ -163,7 +170,8 @@ def fetch_hits(
     if not matches:
         return Hits(total, None, [])
     hits: list[Hit] = []
-    has_options, uncounted_bytes = page != Page(page.start, page.size) or mapping.filters_source, 0
+    has_options = page != Page(page.start, page.size) or mapping.filters_source
+    uncounted_bytes = 0
     selection = SourceFilter(page.includes, page.excludes) if page.includes or page.excludes else None
     nodes = snapshot.numbers(NODE, [*map(_address, matches)]) if page.named or page.inner_hits else []
     matched = _matched_queries(snapshot, page, nodes) if nodes else {}
@@ -211,7 +219,8 @@ def merged_order(page: Page, shards: list[Hits]) -> list[tuple[int, Hit]]:
 
 def merge_hits(page: Page, shards: list[Hits], total_max: int | None) -> dict[str, Any]:
     """Returns the `hits` object of a response. It contains `msgspec.Raw` values, so encode it with msgspec."""
-    total, max_score = 0, None
+    total = 0
+    max_score = None
     for shard in shards:
         total += shard.total
         if shard.max_score is not None and (max_score is None or shard.max_score > max_score):

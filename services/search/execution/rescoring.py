@@ -17,7 +17,8 @@ def rank_rescored(
     from services.search.engine.functions import OPERATORS
 
     total, ranked = rank(snapshot, query, page, limit and max(limit, *(step.window for step in steps)), count_max)
-    rows, scores = snapshot.rows([each.address for each in ranked]), np.array([each.score for each in ranked], float)
+    rows = snapshot.rows([each.address for each in ranked])
+    scores = np.array([each.score for each in ranked], float)
     nodes = snapshot.column(NODE, rows).values
     for step in steps:
         found = snapshot.matches(q.filtered(step.query, q.Terms(NODE, nodes[: step.window].tolist())), True)
@@ -25,6 +26,8 @@ def rank_rescored(
         scores = scores * step.query_weight
         scores[positions] = OPERATORS[step.mode](scores[positions], found.scores[own] * step.weight)
         order = np.lexsort((nodes, -(scores := rounded(scores))))
-        rows, scores, nodes = rows[order], scores[order], nodes[order]
+        rows = rows[order]
+        scores = scores[order]
+        nodes = nodes[order]
     pairs = zip(scores[:limit].tolist(), snapshot.addresses(rows[:limit]), strict=True)
     return total, [Ranked([score], score, address) for score, address in pairs]

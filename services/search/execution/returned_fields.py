@@ -25,7 +25,8 @@ def _formatted(field: Field, value: Any, pattern: str) -> Any:
 
 def within_limits(formatted: Iterable[Any], size: ResultSize) -> list[Any]:
     """Collects values, which a format can make far longer than the document. Raises SearchError."""
-    values, total = [], 0
+    values = []
+    total = 0
     for each in until_deadline(formatted):
         values.append(each)
         size.require_room(total := total + len(msgspec.json.encode(each)))
@@ -38,7 +39,8 @@ def returned_fields(
     """Yields the requested fields of a hit. Doc values are sorted, and all other values have the source's order."""
     scope = stored.nested[-1][0] if stored.nested else ""
     parsed = cache(lambda copies: field_values(mapping, source(copies), scope, copies=copies))
-    stored_names, docvalue_names = set(page.stored_fields), set(page.docvalue_fields)
+    stored_names = set(page.stored_fields)
+    docvalue_names = set(page.docvalue_fields)
     for name in until_deadline(page.fields):
         if (field := mapping.fields.get(mapping.aliases.get(name, name))) is None:
             metadata: dict[str, list[Any]] = {"_id": [stored.document.id], "_seq_no": [stored.document.seq_no]}

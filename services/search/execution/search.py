@@ -47,7 +47,8 @@ class ShardSearch:
 
     def cost(self) -> float:
         """Estimates the postings that the first page reads. Returns infinity if other work can dominate."""
-        page, aggregations = self._plan.page, self._plan.aggregations
+        page = self._plan.page
+        aggregations = self._plan.aggregations
         if (
             page.sort
             or page.highlights

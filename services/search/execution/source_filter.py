@@ -10,7 +10,9 @@ CACHED_PATHS_MAX = 10_000
 CACHED_PATH_LENGTH_MAX = 1024
 STEPS_MAX = 2_000_000_000
 """The limit on the work for one source. A step reads one character, and takes about a nanosecond."""
-_PATTERN_STEPS, _COMPARISON_STEPS, _STAR_STEPS = 64, 2000, 1000
+_PATTERN_STEPS = 64
+_COMPARISON_STEPS = 2000
+_STAR_STEPS = 1000
 
 
 class _PathPatterns:
@@ -22,7 +24,8 @@ class _PathPatterns:
         self._weight = sum(1 + min(len(literal) // 32, 16) ** 2 for literal, _ in self._patterns)
         """A search for a long literal can compare it at every position of a short path."""
         self._results: dict[str, bool] = {}
-        self._steps, self._capacity = 0, CACHED_PATHS_MAX
+        self._steps = 0
+        self._capacity = CACHED_PATHS_MAX
 
     def start_source(self) -> None:
         """Resets the limit. A full cache would make each repeated path of the next source count."""

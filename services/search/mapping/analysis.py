@@ -65,7 +65,8 @@ _SIZE_SETTINGS = {
 """The setting that limits the difference of a component's two sizes, if the index sets it."""
 _PRECONFIGURED = {("filter", name): {"max_gram": 1} for name in ("edge_ngram", "edgeNGram")}
 """The options in which a built-in component that is used by name differs from the defaults of its type."""
-FORMAT_SETTING, FORMAT = "format_version", "2"
+FORMAT_SETTING = "format_version"
+FORMAT = "2"
 """The setting that every new index receives. An index without it keeps the terms of the first format.
 
 The first format uses Snowball's stemmer for `english`, `porter` and `light_english`, puts all tokens of
@@ -80,7 +81,8 @@ def is_first_format(settings: dict[str, Any]) -> bool:
 
 def limited_tokens(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]:
     """Raises SearchError if one of several `streams` exceeds its share of the limit."""
-    size, size_left = 0, TERM_CHARACTERS_MAX // streams
+    size = 0
+    size_left = TERM_CHARACTERS_MAX // streams
     for token in tokens:
         if (size := size + len(token.term) + 8) > size_left:
             raise SearchError(ILLEGAL_ARGUMENT, "the analyzer produces too many tokens for one value")
@@ -219,7 +221,8 @@ class Analysis:
     def _build(self, definition: Any) -> Analyzer:
         options = self._options("analyzer", definition)
         if (kind := options.text("type", "custom")) == "custom":
-            tokenizer, filters = options.required("tokenizer"), as_list(options.get("filter"))
+            tokenizer = options.required("tokenizer")
+            filters = as_list(options.get("filter"))
         else:
             tokenizer, filters = _built_in(kind, options)
         references = as_list(options.get("char_filter"))
@@ -243,7 +246,8 @@ class Analysis:
         own.finish()
         if char_filters:
             split = partial(tokenize_filtered, [each for _, each in char_filters], split)
-        kinds, chain = [], list[TokenFilter]()
+        kinds = []
+        chain = list[TokenFilter]()
         for each in filters:
             kind, own = self._component("filter", each)
             definitions.append((kind, dict(own.unread)))
@@ -309,7 +313,8 @@ def _built_in(kind: str, options: Options) -> tuple[Any, list[Any]]:
     def component(name: str, *keys: str) -> dict[str, Any]:
         return {"type": name} | {key: options.get(key) for key in keys}
 
-    lower, standard = {"type": "lowercase"}, {"type": "standard"}
+    lower = {"type": "lowercase"}
+    standard = {"type": "standard"}
     match kind:
         case "keyword":
             return component(kind), []

@@ -25,7 +25,8 @@ def _word_type(word: str) -> str:
 def analyze(mapping: Mapping, body: Any) -> dict[str, Any]:
     """Returns the response to an `_analyze` request. Pass an empty mapping for a request without an index."""
     options = Options("_analyze", body, ILLEGAL_ARGUMENT)
-    texts, analysis = options.texts("text"), mapping.analysis
+    texts = options.texts("text")
+    analysis = mapping.analysis
     if not texts or sum(len(text) + 1 for text in texts) > TEXT_LENGTH_MAX:
         raise options.error(f"requires [text] with at most {TEXT_LENGTH_MAX} characters")
     components = {key: options.get(key, []) for key in ("tokenizer", "filter", "char_filter")}

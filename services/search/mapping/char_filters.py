@@ -17,7 +17,8 @@ Edit: TypeAlias = tuple[int, int, Iterable[str]]
 CharFilter: TypeAlias = Callable[[str], Iterable[Edit]]
 """A function that returns the edits of a text, in order and without overlap."""
 
-GROWTH_MAX, GROWTH_CHARACTERS_MIN = 32, 4096
+GROWTH_MAX = 32
+GROWTH_CHARACTERS_MIN = 4096
 """A filtered text can have this many times the characters of the value, plus this many characters."""
 MAPPING_KEY_LENGTH_MAX = 256
 STEP_WORK = 8
@@ -39,7 +40,10 @@ _CONTROLS = dict(zip("ntrbf", "\n\t\r\b\f", strict=True))
 def apply_edits(text: str, edits: Iterable[Edit], length_max: int) -> tuple[str, Callable[[int], int]]:
     """Returns the edited text, and a function that converts an offset in it to an offset in `text`."""
     # The characters from `offsets[n]` on were `shifts[n + 1]` places further right in `text`.
-    parts, offsets, shifts, limits = list[str](), list[int](), [0], list[int]()
+    parts = list[str]()
+    offsets = list[int]()
+    shifts = [0]
+    limits = list[int]()
     at = length = charged = 0
     for start, end, replacement in edits:
         parts.append(text[at:start])
@@ -72,7 +76,8 @@ def grown_length_max(text: str) -> int:
 
 def filter_text(filters: Iterable[CharFilter], text: str) -> tuple[str, list[Callable[[int], int]]]:
     """Returns the filtered text, and the functions that convert its offsets back when they are applied in order."""
-    corrections, length_max = list[Callable[[int], int]](), grown_length_max(text)
+    corrections = list[Callable[[int], int]]()
+    length_max = grown_length_max(text)
     for each in filters:
         charge_analysis(len(text))
         text, correction = apply_edits(text, each(text), length_max)
@@ -84,9 +89,11 @@ def tokenize_filtered(filters: list[CharFilter], tokenizer: Tokenizer, text: str
     """Tokenizes the filtered text. The offsets refer to the original text."""
     text, corrections = filter_text(filters, text)
     for token in tokenizer(text):
-        start, end = token.start, token.end
+        start = token.start
+        end = token.end
         for correction in corrections:
-            start, end = correction(start), correction(end)
+            start = correction(start)
+            end = correction(end)
         yield Token(token.term, token.position, start, end, token.type)
 
 

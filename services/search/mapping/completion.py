@@ -15,7 +15,8 @@ from services.search.mapping.analysis import Analyzer
 from services.search.mapping.geo import GEOHASH_LENGTH_MAX, geohash, parse_point
 from services.search.options import Options, as_list, as_text
 
-SEPARATOR, HOLE = "\x1f", "\x1e"
+SEPARATOR = "\x1f"
+HOLE = "\x1e"
 """The characters between two terms of an analyzed form, and in place of a removed term."""
 CONTEXTS_MAX = 10
 FORMS_MAX = 64
@@ -88,7 +89,8 @@ class Completion:
             raise ValueError("expected text or object")
         if unknown := value.keys() - {"input", "weight", "contexts"}:
             raise ValueError(f"unknown field name [{min(unknown)}], must be one of [input, weight, contexts]")
-        weight, given = str(value.get("weight", 1)), value.get("contexts", {})
+        weight = str(value.get("weight", 1))
+        given = value.get("contexts", {})
         if not (weight.isdecimal() and len(weight) <= 10 and int(weight) < 2**31):
             raise ValueError(f"weight must be an integer in the interval [0..2147483647], but was [{weight}]")
         if not isinstance(given, dict) or given.keys() - self.contexts.keys():

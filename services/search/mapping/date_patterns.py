@@ -75,7 +75,8 @@ _WORDS = {
     **dict.fromkeys(("XXXX", "XXXXX", "ZZZZZ", "xxxx", "xxxxx"), _ZONE),
     "VV": r"(?P<V>[A-Za-z0-9_/:+-]{1,64})",  # The name of a zone. The offset before it decides.
 }
-_DEFAULTS, _HIGHEST_DEFAULTS = (1970, 1, 1, 0, 0, 0), (1970, 1, 1, 23, 59, 59)
+_DEFAULTS = (1970, 1, 1, 0, 0, 0)
+_HIGHEST_DEFAULTS = (1970, 1, 1, 23, 59, 59)
 
 
 @lru_cache(256)
@@ -90,10 +91,12 @@ def date_pattern(name: str) -> re.Pattern[str]:
     if name.removeprefix("strict_") in _ISO_NAMES:
         return _UNPADDED_ISO if name.startswith("date") else _ISO
     check_deadline()
-    is_named, is_unpadded = name.removeprefix("strict_") in _NAMED, name in _NAMED and not name.startswith("basic")
+    is_named = name.removeprefix("strict_") in _NAMED
+    is_unpadded = name in _NAMED and not name.startswith("basic")
     parts = []
     for piece in _pieces(name):
-        letter, width = piece[0], len(piece)
+        letter = piece[0]
+        width = len(piece)
         if piece in "[]":
             parts.append("(?:" if piece == "[" else ")?")
         elif not (letter.isascii() and letter.isalpha()):
@@ -103,7 +106,8 @@ def date_pattern(name: str) -> re.Pattern[str]:
         elif width not in _WIDTHS.get(letter, ()):
             raise unsupported(f"the date format [{name}]")
         else:
-            fewest, most = 1 if is_unpadded and width == 2 else width, max(width, {"y": 4, "D": 3}.get(letter, 2))
+            fewest = 1 if is_unpadded and width == 2 else width
+            most = max(width, {"y": 4, "D": 3}.get(letter, 2))
             fewest, most = (1, 9) if letter == "S" and is_named else (2, 2) if piece == "yy" else (fewest, most)
             parts.append(rf"(?P<{'yy' if piece == 'yy' else letter}>\d{{{fewest},{most}}})")
     if parts.count("(?:") <= _OPTIONAL_SECTIONS_MAX:
@@ -141,13 +145,15 @@ def matched_time(found: dict[str, Any], zone: tzinfo, round_up: bool) -> datetim
     elif found.get("D"):
         if (day := date(y, 1, 1) + timedelta(int(found["D"]) - 1)).year != y:
             raise ValueError("the day is not in the year")
-        mo, d = day.month, day.day
+        mo = day.month
+        d = day.day
     return datetime(y, mo, d, h, m, s, 0, zone)
 
 
 def render_date(name: str, moment: datetime, year: int, nanos: int) -> str:
     """Formats a time. `year` replaces its year, whose range is limited, and `nanos` is the fraction of its second."""
-    iso, fraction = moment.isoformat(timespec="seconds"), f"{nanos:09}"
+    iso = moment.isoformat(timespec="seconds")
+    fraction = f"{nanos:09}"
     offset = iso[19:].replace("+00:00", "Z")
     if date_pattern(name) in (_ISO, _UNPADDED_ISO):
         digits = fraction[:3] + fraction[3:].rstrip("0") * name.endswith("_nanos")

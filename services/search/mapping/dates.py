@@ -22,7 +22,8 @@ UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "H": 3_600_000, "d":
 _UNIT_MONTHS = {"M": 1, "q": 3, "y": 12}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
-_CYCLE_YEARS, _CYCLE_MS = 400, 146_097 * 86_400_000
+_CYCLE_YEARS = 400
+_CYCLE_MS = 146_097 * 86_400_000
 """The period after which the Gregorian calendar repeats."""
 _LEAP_YEAR_MS = 366 * UNIT_MS["d"]
 _LENGTH_MAX = 200
@@ -130,7 +131,8 @@ def parse_date_math(
     """Parses a date or an expression such as `now-1d/d` or `2024-01-01||+1M`. With `nanos`, returns nanoseconds."""
     rest = 0
     if text.startswith("now"):
-        ms, math = now_ms, text[3:]
+        ms = now_ms
+        math = text[3:]
     else:
         anchor, separator, math = text.partition("||")
         ms = parse_date(anchor, formats, zone, round_up and not separator, nanos=nanos, is_local_epoch=is_local_epoch)
@@ -141,7 +143,8 @@ def parse_date_math(
         if amount:
             ms = _keep_offset(add_units(ms, int(amount), unit, zone), ms, unit, zone)
         else:
-            ms, rest = _keep_offset(round_down(ms, unit, zone), ms, unit, zone), 0
+            ms = _keep_offset(round_down(ms, unit, zone), ms, unit, zone)
+            rest = 0
             ms = _keep_offset(add_units(ms, 1, unit, zone), ms, unit, zone) - 1 if round_up else ms
     return ms * NANOS_PER_MS + rest if nanos else ms
 

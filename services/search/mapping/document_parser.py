@@ -88,7 +88,8 @@ class Parser(msgspec.Struct, gc=False):
             raise SearchError(MAPPER_PARSING, "failed to parse: the document must be a JSON object")
         self.nodes.append(root := Node(source))
         if self._mapping.objects[""].enabled:
-            fields, values = self._mapping.root_fields, root.values
+            fields = self._mapping.root_fields
+            values = root.values
             for key, value in source.items():
                 field = None if key in values else fields.get(key)
                 if field is not None and (
@@ -302,7 +303,8 @@ class Parser(msgspec.Struct, gc=False):
         work = self._unchecked_work + own * analyzer.work
         is_cheap = size <= self._analyzed_size_max / 2 and work <= analysis_work.ANALYSIS_WORK_MAX / 2
         if is_cheap and len(text) <= UNCHECKED_TEXT_LENGTH_MAX:
-            self._unchecked_size, self._unchecked_work = size, work
+            self._unchecked_size = size
+            self._unchecked_work = work
         else:
             self._costly_texts.append((analyzer, text))
 

@@ -36,7 +36,9 @@ from services.search.options import as_list, decode_json
 from structures.json_values import decode_json_value
 
 DOCUMENT_BYTES_MAX = 8 << 20
-INDEXED_SIZE_MAX, INDEXED_SIZE_MIN, INDEXED_RATIO_MAX = 64 << 20, 64 << 10, 100
+INDEXED_SIZE_MAX = 64 << 20
+INDEXED_SIZE_MIN = 64 << 10
+INDEXED_RATIO_MAX = 100
 """The limit on a document's values, counted for each multi-field and `copy_to` target, is a multiple of its size
 between these bounds. A batch of small documents is thus limited too.
 """
@@ -46,7 +48,8 @@ REBUILD_FACTOR = 2
 """The factor by which a stored document may exceed its limit under a later mapping before values are skipped."""
 FREE_PASSES = 2
 """The passes for new fields repeat normalizers. Their work counts only beyond this multiple of the limit."""
-ENTRY_COST, ANALYZED_COST_FACTOR = 128, 2
+ENTRY_COST = 128
+ANALYZED_COST_FACTOR = 2
 """The indexing cost of an entry and of a character of analyzed terms. A character of a value costs 1."""
 WORK_PER_COST = 2
 """The units of `AnalysisWork` that have a cost of 1."""
@@ -154,7 +157,9 @@ def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int]
 
 def _plain_entry(mapping: Mapping, document: Document, source: dict[str, Any]) -> Entry:
     fields: dict[str, list[Any]] = {NODE: [document.seq_no << NODE_BITS]}
-    marks, sortable, root_fields = [], {}, mapping.root_fields
+    marks = []
+    sortable = {}
+    root_fields = mapping.root_fields
     for name, value in source.items():
         field = root_fields[name]
         fields[field.key] = values = [value]
@@ -186,7 +191,8 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
     analyzed_size_left = REBUILD_FACTOR * ANALYZED_SIZE_MAX
     for node in parser.nodes:
         fields: dict[str, list[Any]] = {NODE: [root + node.number]}
-        marks, sortable = [NESTED_MARK, f"path:{node.scope}"] if node.parent else [], {}
+        marks = [NESTED_MARK, f"path:{node.scope}"] if node.parent else []
+        sortable = {}
         for name, values in node.values.items():
             field = mapping.fields[name]
             if field.type in STRUCTURED_TYPES:
@@ -196,7 +202,8 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
                         sortable[field.key] = values
                     else:
                         for keys, bounds in zip(range_keys(field), values, strict=False):
-                            fields[keys[0]], fields[keys[1]] = [bounds[0]], [bounds[1]]
+                            fields[keys[0]] = [bounds[0]]
+                            fields[keys[1]] = [bounds[1]]
                     continue
                 own: Iterable[Any] = starmap(encode_point, values)
                 if indexed := sorted(set(parser.completion_keywords(field, node)) if field.completion else own):
@@ -244,7 +251,8 @@ def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[En
             fields[MARKS] += [f"many:{IGNORED}"] * (len(parser.ignored) > 1)
         own_document = document
         if node.parent is not None:
-            fields[ROOT], fields[PARENT] = [root], [root + node.parent.number]
+            fields[ROOT] = [root]
+            fields[PARENT] = [root + node.parent.number]
             own_document = msgspec.structs.replace(document, source=msgspec.json.encode(node.source))
         entries.append(Entry(fields, _encode_stored(Stored(own_document, sortable, node.location))))
     return entries, max(len(document.source), parser.size), REBUILD_FACTOR * ANALYZED_SIZE_MAX - analyzed_size_left

@@ -20,7 +20,8 @@ from services.search.work_budget import charge_inline
 DATE_FORMATS_MAX = 16
 _SLASHED_DATE = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
 _DYNAMIC_TYPES = {"string": "text", "double": "float"}
-_TEMPLATE_COST, _GLOB_STEPS_PER_CHARACTER = 4, 1024
+_TEMPLATE_COST = 4
+_GLOB_STEPS_PER_CHARACTER = 1024
 _OBJECT_PARAMETERS = ("type", "dynamic", "enabled", "properties")
 
 

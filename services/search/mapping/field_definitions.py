@@ -188,7 +188,8 @@ def _shingle_fields(field: Field, longest: int) -> list[Field]:
         return replace(analyzer, filters=[*analyzer.filters, *filters], is_standard=False, growth=growth)
 
     def subfield(suffix: str, size: int, *index_filters: Any) -> Field:
-        name, shingles = f"{field.name}.{suffix}", partial(fixed_shingles, size, False)
+        name = f"{field.name}.{suffix}"
+        shingles = partial(fixed_shingles, size, False)
         analyzer = extended(field.analyzer, *(index_filters or [shingles]))
         search_analyzer = extended(field.search_analyzer, shingles)
         return Field(name, "text", f"t:{name}", field.scope, analyzer, search_analyzer, declared_type="text")

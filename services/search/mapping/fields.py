@@ -37,12 +37,15 @@ NODE = "i:_node"
 """A number that identifies a root or nested document in its shard and increases in indexing order."""
 ROOT = "i:_root"
 PARENT = "i:_parent"
-LONG_MARK, LONG_TEXT_MIN = "long:", 1 << 10
+LONG_MARK = "long:"
+LONG_TEXT_MIN = 1 << 10
 """A text field F with at least this many characters is marked `long:N:F`, where N is the bit length of their number.
 
 With an analyzer other than `standard`, each term counts as two characters.
 """
-REPEATS_MARK, COPIES_MAX, REPEATS_MAX = "repeats:", 2, 64
+REPEATS_MARK = "repeats:"
+COPIES_MAX = 2
+REPEATS_MAX = 64
 """A text field F is marked `repeats:F` if a term has more copies at one position, or it has more repetitions in all."""
 MARKS = "k:_marks"
 """Keywords that describe a document: `path:P` (its nested path), `has:F` (a text field) and `many:F` (an array).

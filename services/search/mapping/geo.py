@@ -9,7 +9,8 @@ import math
 import re
 from typing import Any
 
-LATITUDE_STEP, LONGITUDE_STEP = 180 / 2**32, 360 / 2**32
+LATITUDE_STEP = 180 / 2**32
+LONGITUDE_STEP = 360 / 2**32
 """The degrees per unit of an encoded coordinate."""
 GEOHASH_LENGTH_MAX = 12
 _BASE32 = "0123456789bcdefghjkmnpqrstuvwxyz"
@@ -30,8 +31,10 @@ def geohash_box(geohash: str) -> tuple[float, float, float, float]:
     if not geohash or geohash.strip(_BASE32):
         raise ValueError(f"unsupported symbol in geohash [{geohash}]")
     bits = "".join(f"{_BASE32.index(symbol):05b}" for symbol in geohash[:GEOHASH_LENGTH_MAX])
-    height, width = 180 / 2 ** len(bits[1::2]), 360 / 2 ** len(bits[::2])
-    south, west = int(bits[1::2], 2) * height - 90, int(bits[::2], 2) * width - 180
+    height = 180 / 2 ** len(bits[1::2])
+    width = 360 / 2 ** len(bits[::2])
+    south = int(bits[1::2], 2) * height - 90
+    west = int(bits[::2], 2) * width - 180
     return south, west, south + height, west + width
 
 
@@ -78,7 +81,8 @@ def parse_point(value: Any, *, ignore_z_value: bool = True) -> tuple[float, floa
 def normalize_point(latitude: float, longitude: float) -> tuple[float, float]:
     """Returns the same place with coordinates in their valid ranges."""
     if abs(latitude) > 90 and abs(latitude := math.remainder(latitude, 360)) > 90:
-        latitude, longitude = math.copysign(180, latitude) - latitude, longitude + 180
+        latitude = math.copysign(180, latitude) - latitude
+        longitude = longitude + 180
     return latitude, longitude if abs(longitude) <= 180 else -math.remainder(-longitude, 360)
 
 

@@ -27,7 +27,8 @@ SCRIPT_TYPES = {
 def grams(shortest: int, longest: int, edge: bool, preserve: bool, tokens: Iterable[Token]) -> Iterator[Token]:
     """Yields the n-grams of each term at its position. With `preserve`, it also yields a term that is no n-gram."""
     for token in tokens:
-        term, rest = token.term, token[1:]
+        term = token.term
+        rest = token[1:]
         for start, end in gram_spans(len(term), shortest, longest, edge):
             yield Token(term[start:end], *rest)
         if preserve and not shortest <= len(term) <= longest:
@@ -57,13 +58,16 @@ def shingles(options: Options) -> TokenFilter:
     shortest = options.integer("min_shingle_size", 2, 2, SHINGLE_SIZE_MAX)
     if (longest := options.integer("max_shingle_size", 2, 2, SHINGLE_SIZE_MAX)) < shortest:
         raise options.error("requires a [max_shingle_size] of at least [min_shingle_size]")
-    has_unigrams, falls_back = options.flag("output_unigrams", True), options.flag("output_unigrams_if_no_shingles")
-    separator, filler = options.text("token_separator", " "), options.text("filler_token", "_")
+    has_unigrams = options.flag("output_unigrams", True)
+    falls_back = options.flag("output_unigrams_if_no_shingles")
+    separator = options.text("token_separator", " ")
+    filler = options.text("filler_token", "_")
     if len(separator + filler) > SEPARATOR_LENGTH_MAX:
         raise options.error(f"has a separator and a filler of more than {SEPARATOR_LENGTH_MAX} characters")
 
     def apply(tokens: Iterable[Token]) -> Iterator[Token]:
-        position, unigrams = 0, has_unigrams
+        position = 0
+        unigrams = has_unigrams
         for number, window in enumerate(_windows(_with_fillers(tokens, filler, longest - 1), longest)):
             unigrams = unigrams or (falls_back and number == 0 and len(window) < shortest)
             first = window[0]
@@ -97,7 +101,8 @@ def _first_at_each_position(tokens: Iterable[Token]) -> Iterator[Token]:
 
 def cjk_bigrams(options: Options) -> TokenFilter:
     """Returns the `cjk_bigram` filter, which pairs adjacent East Asian characters."""
-    ignored, has_unigrams = options.texts("ignored_scripts"), options.flag("output_unigrams")
+    ignored = options.texts("ignored_scripts")
+    has_unigrams = options.flag("output_unigrams")
     characters = "".join(each for name, each in _SCRIPTS.items() if name not in ignored)
     is_cjk = re.compile(f"[{characters}]+" if characters else "(?!)").fullmatch
 

@@ -22,7 +22,8 @@ from services.search.work_budget import charge_inline
 from structures.json_values import decode_json_value
 
 INLINE_SOURCE_BYTES_MAX = 16 << 10
-_USUAL_CONVERSIONS, _PATTERN_STEPS_PER_CHARACTER = 8, 40
+_USUAL_CONVERSIONS = 8
+_PATTERN_STEPS_PER_CHARACTER = 40
 FIELDS_MAX = 1000
 RANGE_FIELDS_MAX = 1000
 """A range field takes up to 32 of tantivy's 65,535 fields."""
@@ -102,7 +103,8 @@ class Mapping:
         source.finish()
         self.filters_source = not self.has_source or any(self._source_patterns)
         limit = int(float(settings.get("mapping", {}).get("total_fields", {}).get("limit", FIELDS_MAX)))
-        self._fields_max, self._path_characters = min(limit, 10 * FIELDS_MAX), 0
+        self._fields_max = min(limit, 10 * FIELDS_MAX)
+        self._path_characters = 0
         self._add_object("", options, ObjectField("", False, "true", True))
         self._check_size()
         if sum(each.bound is not None for each in self.fields.values()) > RANGE_FIELDS_MAX:
@@ -280,7 +282,8 @@ def _merge(path: str, current: dict[str, Any], update: Any, depth: int) -> dict[
     if not current and len(path.encode(errors="surrogatepass")) > PATH_BYTES_MAX:
         raise SearchError(ILLEGAL_ARGUMENT, f"the path of a field has more than {PATH_BYTES_MAX} bytes")
     options = Options(path or "mappings", update, MAPPER_PARSING)
-    old, new = current.get("type", "object"), options.unread.get("type", "object")
+    old = current.get("type", "object")
+    new = options.unread.get("type", "object")
     if current and old != new and (old != "nested" or "type" in options.unread):
         raise SearchError(ILLEGAL_ARGUMENT, f"mapper [{path}] cannot be changed from type [{old}] to [{new}]")
     # A leaf is redefined as a whole, so an omitted parameter returns to its default.

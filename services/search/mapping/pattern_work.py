@@ -13,8 +13,10 @@ _ITEM = re.compile(
     r"|\{(\d{1,4})(?:,(\d{0,4}))?\}|.",
     re.DOTALL,
 )
-_CLASS_WORK, _LITERAL_WORK = 1 / 4, 1 / 16
-MATCH_WORK, GROUP_WORK = 128, 32
+_CLASS_WORK = 1 / 4
+_LITERAL_WORK = 1 / 16
+MATCH_WORK = 128
+GROUP_WORK = 32
 """The work of returning one match, and each of its groups."""
 _LARGE_AUTOMATON_WORK = 12 * _CLASS_WORK
 """The size from which a pattern can have too many states for RE2's fast engine."""
@@ -33,16 +35,23 @@ class PatternWork(NamedTuple):
 
 def pattern_work(pattern: str) -> PatternWork:
     """Returns the estimates for a valid pattern."""
-    groups, last, in_class, has_choice, is_group = [0.0], 0.0, False, False, False
+    groups = [0.0]
+    last = 0.0
+    in_class = False
+    has_choice = False
+    is_group = False
     # An alternative can read far beyond a match only from its first unbounded repetition on, or if it is very long.
     # Each open group has the `loop_start` before it, and the most work from a repetition to the end of an alternative.
-    loop_start, outer_starts, from_loop = inf, [inf], [-inf]
+    loop_start = inf
+    outer_starts = [inf]
+    from_loop = [-inf]
     for match in _ITEM.finditer(pattern):
         item = match[0]
         if not in_class and (item in ("*", "+") or match[2] == ""):
             loop_start = min(loop_start, sum(groups) - last)
         elif not in_class and item == "|":
-            from_loop[-1], loop_start = max(from_loop[-1], sum(groups) - loop_start), outer_starts[-1]
+            from_loop[-1] = max(from_loop[-1], sum(groups) - loop_start)
+            loop_start = outer_starts[-1]
         if in_class:
             in_class = item not in ("]", "[]", "[^]")
         elif item[0] == "(":
@@ -51,7 +60,8 @@ def pattern_work(pattern: str) -> PatternWork:
                 outer_starts.append(loop_start)
                 from_loop.append(-inf)
         elif item == ")" and len(groups) > 1:
-            last, is_group = groups.pop(), True
+            last = groups.pop()
+            is_group = True
             groups[-1] += last
             loop_start = min(loop_start, outer_starts.pop(), sum(groups) - from_loop.pop())
         elif match[1]:
@@ -64,7 +74,8 @@ def pattern_work(pattern: str) -> PatternWork:
             groups[-1] += _LITERAL_WORK * len(item)
         elif item not in "*+^$":
             in_class = item[0] == "[" and item[1:2] != ":"
-            last, is_group = _CLASS_WORK if item[0] in "[.\\" else _LITERAL_WORK, False
+            last = _CLASS_WORK if item[0] in "[.\\" else _LITERAL_WORK
+            is_group = False
             groups[-1] += last
     work = sum(groups)
     is_large = max(*from_loop, work - loop_start) >= _LARGE_AUTOMATON_WORK or work >= _LONG_PATTERN_WORK

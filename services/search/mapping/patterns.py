@@ -25,9 +25,12 @@ PROGRAM_SIZE_MAX = 10_000
 """The limit on RE2's instructions. The worst time per byte of text is proportional to their number."""
 STEPS_PER_CHARACTER = 32
 """The steps of RE2's slowest engine that take as long as the analysis of one character."""
-MEMORY_BYTES_MAX, COMPILED_PATTERNS_MAX = 1 << 20, 512
+MEMORY_BYTES_MAX = 1 << 20
+COMPILED_PATTERNS_MAX = 512
 """All indexes share the compiled patterns, each of which grows with the texts that it has matched."""
-WINDOW_BYTES, NARROW_WINDOW_BYTES, WIDE_MATCHES_MAX = 16_384, 1024, 1024
+WINDOW_BYTES = 16_384
+NARROW_WINDOW_BYTES = 1024
+WIDE_MATCHES_MAX = 1024
 """The text in which a match is sought first. A pattern such as `a.*b|a` would read the whole text for each match.
 
 After `WIDE_MATCHES_MAX` matches in one text, the narrow window applies, which costs less than a match's other work.
@@ -61,7 +64,8 @@ def _translate(pattern: str) -> str:
 
     def convert(match: re.Match[str]) -> str:
         nonlocal in_class
-        text, name = match[0], match["name"]
+        text = match[0]
+        name = match["name"]
         if in_class and (text[0] == "[" or text == "&&"):
             raise unsupported(f"a nested character class in the pattern [{pattern}]")
         if text[0] == "(" and not in_class:  # In RE2, the flag makes repetitions lazy.
@@ -166,7 +170,8 @@ class Pattern:
             following = match.end() + (match.start() == match.end())
             while following < len(data) and data[following] & 0xC0 == 0x80:
                 following += 1
-            at, characters = following, offset(following)
+            characters = offset(following)
+            at = following
 
     def replacer(self, replacement: str) -> Callable[[str, list[Span]], Iterator[str]]:
         """Parses a replacement with `$1` or `${name}`, and returns a function that yields its parts for a match."""

@@ -133,10 +133,12 @@ def nest_settings(flat: dict[str, Any]) -> dict[str, Any]:
     """Returns settings as nested objects. As in OpenSearch, a key keeps its dot if its parent has a value."""
     nested: dict[str, Any] = {}
     for name, value in sorted(flat.items()):
-        node, (key, *children) = nested, name.split(".")
+        node = nested
+        key, *children = name.split(".")
         for child in children:
             if isinstance(node.setdefault(key, {}), dict):
-                node, key = node[key], child
+                node = node[key]
+                key = child
             elif name.startswith("analysis."):
                 raise SearchError(ILLEGAL_ARGUMENT, f"the setting [index.{name}] conflicts with [{key}]")
             else:
@@ -159,7 +161,8 @@ def default_settings(settings: dict[str, Any]) -> dict[str, Any]:
 
 def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True) -> dict[str, Any]:
     """Returns validated settings with `update` applied. Without `static`, only dynamic settings may change."""
-    before, changes = _DEFAULTS | flatten_settings(current), flatten_settings(update)
+    before = _DEFAULTS | flatten_settings(current)
+    changes = flatten_settings(update)
     if not current:  # A new index.
         before[FORMAT_SETTING] = FORMAT
     for name, value in changes.items():
@@ -182,7 +185,8 @@ def check_fixed_settings(old: dict[str, Any], new: dict[str, Any]) -> None:
     fixed = {"number_of_shards": "1", "mapping.coerce": "true", "knn.space_type": "l2"}
     if setting_flag(old, "mapping.ignore_malformed"):  # Enabling it affects no stored document.
         fixed["mapping.ignore_malformed"] = "false"
-    before, after = flatten_settings(old), flatten_settings(new)
+    before = flatten_settings(old)
+    after = flatten_settings(new)
     for name, default in fixed.items():
         if str(before.get(name, default)).lower() != str(after.get(name, default)).lower():
             reason = f"the setting [index.{name}] cannot be changed; create a new index instead"

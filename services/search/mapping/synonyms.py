@@ -15,9 +15,11 @@ from services.search.mapping.tokenizers import Token, TokenFilter, Tokenizer
 from services.search.options import Options, trim
 from services.search.work_budget import charge_inline
 
-ANALYZED_CHARACTERS_MIN, ANALYZED_GROWTH_MAX = 16_384, 16
+ANALYZED_CHARACTERS_MIN = 16_384
+ANALYZED_GROWTH_MAX = 16
 """A phrase keeps 16 terms, so that n-grams of the rules are within this limit."""
-SYNONYMS_MAX, WORDS_MAX = 100_000, 16
+SYNONYMS_MAX = 100_000
+WORDS_MAX = 16
 _ESCAPE = re.compile(r"\\(.)")
 _ESCAPE_OR_SEPARATOR = re.compile(r"\\.|=>|,")
 _Replacement: TypeAlias = tuple[Token, Token, list[tuple[str, ...]]]
@@ -54,7 +56,8 @@ class Synonyms:
         ]
 
     def _find(self, tokens: list[Token]) -> Iterator[_Replacement]:
-        at, rules = 0, self._rules
+        at = 0
+        rules = self._rules
         while at < len(tokens):
             window = tuple(token.term for token in tokens[at : at + self._longest])
             source = next((window[:n] for n in range(len(window), 0, -1) if window[:n] in rules), window[:1])
@@ -92,7 +95,8 @@ def _split(text: str, separator: str) -> list[str]:
     """Splits a text at each separator that no backslash escapes, and omits the empty parts."""
     if "\\" not in text:
         return [*filter(None, text.split(separator))]
-    parts, start = [], 0
+    parts = []
+    start = 0
     for match in _ESCAPE_OR_SEPARATOR.finditer(text):
         if match[0] == separator:
             parts.append(text[start : match.start()])
@@ -149,7 +153,8 @@ def synonyms(
                 )
         return [phrase for phrase in found if phrase]
 
-    expand, size = options.flag("expand", True), 0
+    expand = options.flag("expand", True)
+    size = 0
     options.choice("format", ("solr",), "solr")
     options.get("lenient"), options.get("updateable")
     rules: dict[tuple[str, ...], list[tuple[str, ...]]] = {}

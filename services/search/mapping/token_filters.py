@@ -196,7 +196,8 @@ def _unique(per_position: bool, tokens: Iterable[Token]) -> Iterator[Token]:
     seen: set[str] = set()
     position = previous = -1
     for token in tokens:
-        increment, previous = token.position - previous, token.position
+        increment = token.position - previous
+        previous = token.position
         if per_position and increment:
             seen.clear()
         if token.term not in seen:
@@ -224,7 +225,8 @@ def _group_spans(pattern: Pattern, term: str) -> Iterator[Span]:
 def _pattern_capture(options: Options) -> TokenFilter:
     if not 0 < len(sources := options.texts("patterns")) <= CAPTURE_PATTERNS_MAX:
         raise options.error(f"requires 1 to {CAPTURE_PATTERNS_MAX} patterns")
-    patterns, preserves = list(map(Pattern, sources)), options.flag("preserve_original", True)
+    patterns = list(map(Pattern, sources))
+    preserves = options.flag("preserve_original", True)
 
     def captures(term: str) -> Iterator[str]:
         # The spans are merged lazily, so that the analyzer's limit on tokens also limits their memory.
@@ -289,7 +291,8 @@ def build_filter(kind: str, options: Options, is_first_format: bool) -> TokenFil
         case "ngram" | "edge_ngram" | "nGram" | "edgeNGram":
             return partial(grams, *gram_lengths(options), kind.startswith("edge"), options.flag("preserve_original"))
         case "length":
-            shortest, longest = options.integer("min", 0), options.integer("max", 2**31 - 1)
+            shortest = options.integer("min", 0)
+            longest = options.integer("max", 2**31 - 1)
             return lambda tokens: (token for token in tokens if shortest <= len(token.term) <= longest)
         case "truncate":
             length = options.integer("length", 10, 1)

@@ -93,7 +93,8 @@ def find_matches(pattern: re.Pattern[str], starts: re.Pattern[str], text: str) -
 
 
 def _urls_and_emails(text: str) -> Iterator[Token]:
-    positions, end = count(), 0
+    positions = count()
+    end = 0
     for address in chain(find_matches(_ADDRESS, _ADDRESS_START, text), [None]):
         for term in find_words(text[end : address.start() if address else len(text)], _native_with_emoji()):
             start = text.find(term, end)
@@ -146,7 +147,8 @@ def _grams(options: Options, edge: bool) -> Tokenizer:
 
 def _path_hierarchy(options: Options, step: int) -> Tokenizer:
     delimiter = options.text("delimiter", "/")
-    replacement, skip = options.text("replacement", delimiter), options.integer("skip", 0)
+    replacement = options.text("replacement", delimiter)
+    skip = options.integer("skip", 0)
     if len(replacement) != len(delimiter):
         raise options.error("requires a [replacement] of one character")
     is_reversed = options.flag("reverse")
@@ -168,7 +170,8 @@ def _path_hierarchy(options: Options, step: int) -> Tokenizer:
 
 
 def _pattern(kind: str, options: Options) -> Tokenizer:
-    source, flags = options.text("pattern", r"\W+"), options.text("flags", "")
+    source = options.text("pattern", r"\W+")
+    flags = options.text("flags", "")
     group = options.integer("group", 0 if kind == "simple_pattern" else -1, -1)
     if group < 0 and not flags:
         if source == r"\W+":

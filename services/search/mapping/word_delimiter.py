@@ -9,7 +9,11 @@ from services.search.mapping.char_filters import parse_rules, unescape
 from services.search.mapping.tokenizers import Token
 from services.search.options import Options
 
-_DELIMITER, _LOWER, _UPPER, _ALPHA, _DIGIT = 0, 1, 2, 3, 4
+_DELIMITER = 0
+_LOWER = 1
+_UPPER = 2
+_ALPHA = 3
+_DIGIT = 4
 _TYPES = {
     "SUBWORD_DELIM": _DELIMITER, "LOWER": _LOWER, "UPPER": _UPPER, "ALPHA": _ALPHA, "DIGIT": _DIGIT,
     "ALPHANUM": _ALPHA | _DIGIT,
@@ -65,7 +69,8 @@ class WordDelimiter:
 
     def _words(self, term: str) -> Iterator[tuple[int, int, bool]]:
         """Yields the start and end of each part, and whether it starts with a letter."""
-        types, at = [*map(self._type, term), _DELIMITER], 0
+        types = [*map(self._type, term), _DELIMITER]
+        at = 0
         while at < len(term):
             start, at = at, at + 1
             if types[start]:
@@ -81,9 +86,12 @@ class WordDelimiter:
 
         if len(words) == 1:
             return [joined(words, 0, 1)]
-        parts, position, longest = [], 0, 0
+        parts = []
+        position = 0
+        longest = 0
         for is_alpha, group in groupby(words, lambda word: word[2]):
-            own, first = list(group), position
+            own = list(group)
+            first = position
             if self._generates[is_alpha]:
                 parts += [joined([word], at, at + 1) for at, word in enumerate(own, first)]
                 position += len(own)

@@ -12,7 +12,10 @@ from net.http import HttpError
 from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, Call, CallContext, Value
 from services.search.mapping.settings import SHARDS_MAX
 
-PREVIEW_FIELDS, PREVIEW_DEPTH_MAX, HIGHLIGHT_BYTES_MAX, DETAILS_BYTES_MAX = 8, 8, 1000, 32 << 10
+PREVIEW_FIELDS = 8
+PREVIEW_DEPTH_MAX = 8
+HIGHLIGHT_BYTES_MAX = 1000
+DETAILS_BYTES_MAX = 32 << 10
 PARSED_SOURCE_BYTES_MAX = 64 << 10
 """The size above which a row shows the beginning of the source instead of its fields."""
 _HIGHLIGHT = {"fragment_size": 200, "number_of_fragments": 3, "fields": {"*": {}}}
@@ -238,11 +241,13 @@ async def _search(context: CallContext, asked: _Search) -> dict[str, object]:
     body = _page_body(body, paging, cursor)
     remaining = asked.limit + 1 if paging.size is None else max(0, paging.size - cursor.seen)
     response, limit = await _fetch_page(context, asked.index, body, asked.limit, remaining)
-    hits, following = response.hits.hits[:limit], ""
+    hits = response.hits.hits[:limit]
+    following = ""
     if len(response.hits.hits) > limit:
         after = msgspec.json.decode(hits[-1].get("sort", b"[]"), type=list[Raw])
         following = msgspec.json.encode(_Cursor(cursor.seen + limit, after)).decode()
-    total, seen = response.hits.total, cursor.seen + len(hits)
+    total = response.hits.total
+    seen = cursor.seen + len(hits)
     is_limited = seen == paging.size and total is not None and total.value > seen
     parts = {"Aggregations": response.aggregations, "Suggestions": response.suggest}
     return {

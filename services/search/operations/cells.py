@@ -72,11 +72,17 @@ def read_date(order: str, cell: str) -> str | None:
             return None
         first, separator, second, third, hour, minute, seconds, period, zone = found.groups("")
         if len(first) == 4 and first.isdigit():
-            year, month, day = first, second, third
+            year = first
+            month = second
+            day = third
         elif first.isalpha() or (second.isdigit() and order == "mdy" and separator != "."):
-            month, day, year = first, second, third
+            month = first
+            day = second
+            year = third
         else:
-            day, month, year = first, second, third
+            day = first
+            month = second
+            year = third
         if (separator == " " and month.isdigit()) or (period and not 1 <= int(hour) <= 12):
             return None
         text = f"{year}-{_MONTH_NUMBERS.get(month, month):0>2}-{day:0>2}"

@@ -26,7 +26,8 @@ _DATE_NAME = re.compile(
 _ALMOST_TYPED = re.compile(r"-?[0-9][0-9.,]* [^\W\d]{1,3}|[0-9]{1,2}([-/.])[0-9]{1,2}\1[0-9]{2}(?: [0-9:]+)?")
 """A number with a unit that is not a currency, or a date with two digits for the year."""
 _POSSIBLE_DATE = re.compile(r"[0-9]{4}[-/][0-9]")
-_INTEGER, _DECIMAL = re.compile(r"-?[0-9]{1,18}"), re.compile(r"-?[0-9]{1,18}(?:\.[0-9]+)?")
+_INTEGER = re.compile(r"-?[0-9]{1,18}")
+_DECIMAL = re.compile(r"-?[0-9]{1,18}(?:\.[0-9]+)?")
 _VERSION = re.compile(r"[0-9]{1,4}\.([0-9]{1,2})")
 _COMBINING = re.compile("[\u0300-\u036f\u1160-\u11ff\u3099\u309a]")
 

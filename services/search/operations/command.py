@@ -89,7 +89,8 @@ def _load(server: "Server", options: dict[str, Any], *, as_json: bool) -> int:
     from services.search.operations.input_files import InputFile
     from services.search.operations.loading import batches, send_batch
 
-    path, target = Path(options["file"]), _index_path(options["index"])
+    path = Path(options["file"])
+    target = _index_path(options["index"])
     loaded = rejected = 0
     try:
         if not path.is_file():

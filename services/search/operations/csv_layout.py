@@ -36,13 +36,15 @@ def detect_delimiter(lines: Sequence[str], start: int) -> str:
 
 def detect_header(lines: Sequence[str], start: int, delimiter: str) -> int:
     """Returns the header's line: the first row that fills over half of the columns, if it has only distinct names."""
-    reader, line = csv.reader(lines[start - 1 :], delimiter=delimiter, skipinitialspace=True), start
+    reader = csv.reader(lines[start - 1 :], delimiter=delimiter, skipinitialspace=True)
+    line = start
     rows: dict[int, list[str]] = {}
     with suppress(csv.Error):
         for row in reader:
             if not rows and len(row) > 1 and not row[0] and row[-1]:  # pandas and R leave index columns unnamed.
                 return start
-            rows[line], line = [cell for cell in row if cell.strip()], start + reader.line_num
+            rows[line] = [cell for cell in row if cell.strip()]
+            line = start + reader.line_num
     width = max(map(len, rows.values()), default=0)
     line = next((line for line, cells in rows.items() if 2 * len(cells) > width), start)
     names = rows.get(line, [])

@@ -145,7 +145,8 @@ class InputFile:
             self.warn(self._header_line, "this line is read as the header; to choose another, add --header-line N")
 
     def _infer_columns(self) -> None:
-        columns, id_name = self._columns, _field_name(self._id_field or METADATA_ID)
+        columns = self._columns
+        id_name = _field_name(self._id_field or METADATA_ID)
         for line, cells, _ in self._records():
             if len(cells) > 1 and _TOTAL.fullmatch(label := next(iter(cells.values()))):
                 self.warn(line, f"the row {label!r} is loaded as a document; if it has totals, remove it")
@@ -256,7 +257,9 @@ class InputFile:
             yield line, fields, source
 
     def _csv_records(self) -> Iterator[tuple[int, dict[str, Any], bytes]]:
-        lines, delimiter, skipped = self._lines(), self._delimiter, self._header_line - 1
+        lines = self._lines()
+        delimiter = self._delimiter
+        skipped = self._header_line - 1
         for _ in islice(lines, skipped):
             self._record_characters = 0
         first = next(lines, "")

@@ -16,7 +16,8 @@ RETRYABLE_STATUSES = (429, 503)
 
 def _definition(mapping: dict[str, Any], path: str) -> dict[str, Any] | None:
     """Returns a field's definition. It is empty if the index does not map the field by its default rules."""
-    definition, is_default = mapping, not mapping.get("dynamic_templates")
+    definition = mapping
+    is_default = not mapping.get("dynamic_templates")
     for name in path.split("."):
         is_default &= str(definition.get("dynamic", True)).lower() == "true" and definition.get("enabled", True) is True
         is_default &= definition.get("type", "object") in ("object", "nested")
@@ -59,7 +60,8 @@ def batches(documents: Iterable[InputDocument]) -> Iterator[list[InputDocument]]
     for document in documents:
         if len(batch) == BATCH_DOCUMENTS_MAX or size >= BATCH_BYTES_MAX or document.id in batch:
             yield list(batch.values())
-            batch, size = {}, 0
+            batch = {}
+            size = 0
         batch[document.id or document.line] = document
         size += len(document.source)
     if batch:

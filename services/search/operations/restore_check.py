@@ -19,7 +19,8 @@ class SearchRestoreCheck(RestoreCheck):
     pause_s = 0.5
 
     async def write(self, number: int) -> None:
-        index, previous = self._index(number), self._index(number - 1)
+        index = self._index(number)
+        previous = self._index(number - 1)
         await self._call("PUT", index, {"settings": {"number_of_shards": 1}}, HTTPStatus.BAD_REQUEST)
         for document in range(DOCUMENTS):
             await self._call("PUT", f"{index}/_doc/{document}", {f"field{document}": number}, HTTPStatus.CREATED)

@@ -46,14 +46,16 @@ def _range_bounds(options: Options) -> dict[str, Any]:
     """Returns the bounds of a `range` query. As in OpenSearch, a later option overrides an earlier one."""
     bounds = {}
     for operator, value_key, flag_key in (("gt", "from", "include_lower"), ("lt", "to", "include_upper")):
-        value, is_inclusive = None, True
+        value = None
+        is_inclusive = True
         for key in [*options.unread]:
             if key == flag_key:
                 is_inclusive = options.flag(key, True)
             elif key == value_key:
                 value = options.get(key)
             elif key in (operator, f"{operator}e"):
-                value, is_inclusive = options.get(key), key != operator
+                value = options.get(key)
+                is_inclusive = key != operator
         bounds[f"{operator}e" if is_inclusive else operator] = value
     return bounds
 
@@ -146,7 +148,8 @@ class QueryCompiler:
             return query if query is not None else q.All() if match.empty_matches_all else q.NOTHING
         if kind == "range":
             leaves.count_clauses()
-            date_format, zone = options.text("format", ""), options.text("time_zone", "")
+            date_format = options.text("format", "")
+            zone = options.text("time_zone", "")
             relation = options.choice("relation", RELATIONS, "intersects")
             return leaves.range(field, _range_bounds(options), date_format, zone, relation)
         if kind == "fuzzy":
@@ -181,7 +184,9 @@ class QueryCompiler:
             case "match_none":
                 return q.NOTHING
             case "bool":
-                must, filters, should = clauses("must"), clauses("filter"), clauses("should")
+                must = clauses("must")
+                filters = clauses("filter")
+                should = clauses("should")
                 requests = len(self.inner_hits)
                 with self.leaves.negation():
                     must_not = clauses("must_not", "mustNot")
@@ -240,7 +245,8 @@ class QueryCompiler:
         raise unsupported(f"the query [{kind}]", PARSING)
 
     def _multi_match(self, options: Options) -> q.Query:
-        leaves, text = self.leaves, options.text("query")
+        leaves = self.leaves
+        text = options.text("query")
         kind = options.choice("type", _MULTI_MATCH_TYPES, "best_fields")
         tie_breaker = options.number("tie_breaker", int(kind in ("most_fields", "bool_prefix")), 0, 1)
         if kind == "bool_prefix" and options.unread.get("cutoff_frequency") is not None:
@@ -269,7 +275,9 @@ class QueryCompiler:
         return build.best_of(queries, tie_breaker)
 
     def _nested(self, options: Options, scope: str, depth: int) -> q.Query:
-        path, body, ignore_unmapped = options.text("path"), options.required("query"), options.flag("ignore_unmapped")
+        path = options.text("path")
+        body = options.required("query")
+        ignore_unmapped = options.flag("ignore_unmapped")
         mode: Any = options.choice("score_mode", ("avg", "sum", "min", "max", "none"), "avg")
         inner_hits = options.get("inner_hits")
         if path not in self.mapping.objects or not self.mapping.objects[path].is_nested:
@@ -280,16 +288,20 @@ class QueryCompiler:
         if self._nested_depth >= (limit := setting_limit(self.mapping.settings, "query.max_nested_depth")):
             raise SearchError(QUERY_SHARD, f"[nested] queries are nested more than [{limit}] levels deep")
         self._nested_depth += 1
-        outer_named, outer_requests = self.named, self.inner_hits
-        self.named, self.inner_hits = {}, []
+        outer_named = self.named
+        outer_requests = self.inner_hits
+        self.named = {}
+        self.inner_hits = []
         try:
-            children, link = q.filtered(self.compile(body, path, depth), in_scope(path)), self.link(path, scope)
+            children = q.filtered(self.compile(body, path, depth), in_scope(path))
+            link = self.link(path, scope)
             if inner_hits is not None:
                 own = Options("inner_hits", inner_hits).unread
                 outer_requests.append(InnerHitsRequest(path, children, link, own, self.named, self.inner_hits))
         finally:
             self._nested_depth -= 1
-            self.named, self.inner_hits = outer_named | self.named, outer_requests
+            self.named = outer_named | self.named
+            self.inner_hits = outer_requests
         return q.Join(children, link, NODE, mode)
 
     def link(self, path: str, scope: str) -> str:

@@ -56,7 +56,8 @@ def _box(options: Options, *, coerces: bool) -> q.Box:
         vertical, horizontal = key.split("_")
         if isinstance(value, str) and value.isalnum():  # The box includes the whole cell of a geohash.
             cell: dict[str, float] = dict(zip(_EDGES, geohash_box(value), strict=True))
-            edges[vertical], edges[horizontal] = cell[vertical], cell[horizontal]
+            edges[vertical] = cell[vertical]
+            edges[horizontal] = cell[horizontal]
         else:
             edges[vertical], edges[horizontal] = parse_point(value)
     if text := options.text("wkt", ""):

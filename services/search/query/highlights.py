@@ -60,7 +60,9 @@ def compile_highlights(compiler: QueryCompiler, body: dict[str, Any], query: q.Q
     """Returns the highlighting of each selected text or keyword field."""
     if not body:
         return []
-    found, sizes, mapping = {}, {}, compiler.mapping
+    found = {}
+    sizes = {}
+    mapping = compiler.mapping
     index_length_max = setting_limit(mapping.settings, "highlight.max_analyzed_offset")
     main_clauses = cache(lambda any_field: clauses_by_field(query, any_field=any_field))
     entries = [item for each in as_list(body.pop("fields", None)) for item in Options("fields", each).unread.items()]

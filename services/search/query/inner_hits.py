@@ -29,7 +29,8 @@ def _check_names(requests: list[InnerHits]) -> list[InnerHits]:
 
 def nested_inner_hits(compiler: QueryCompiler, requests: list[InnerHitsRequest], scope: str = "") -> list[InnerHits]:
     """Returns the inner hits of the documents at the nested path `scope`."""
-    compiled, limit = [], setting_limit(compiler.mapping.settings, "max_inner_result_window")
+    compiled = []
+    limit = setting_limit(compiler.mapping.settings, "max_inner_result_window")
     for request in requests:
         options = Options("inner_hits", request.body)
         name = options.text("name", request.path)

@@ -83,9 +83,11 @@ class _Compiler:
 
     def _pattern(self, field: Field, text: str, options: Options) -> q.Rule:
         """Compiles a `prefix`, `wildcard`, `regexp` or `fuzzy` rule."""
-        leaves, ignore_case = self._leaves, options.name != "fuzzy" and options.flag("case_insensitive")
+        leaves = self._leaves
+        ignore_case = options.name != "fuzzy" and options.flag("case_insensitive")
         if options.name == "fuzzy":
-            fuzziness, prefix_length = options.text("fuzziness", "AUTO"), options.integer("prefix_length", 0)
+            fuzziness = options.text("fuzziness", "AUTO")
+            prefix_length = options.integer("prefix_length", 0)
             match = build.MatchOptions("or", "", fuzziness, prefix_length, options.flag("transpositions", True))
             leaves.fuzzy(field, text, match)  # It enforces the limits.
             edits = build.edit_distance(text, fuzziness) * (len(text) <= build.FUZZY_LENGTH_MAX)
@@ -128,7 +130,8 @@ class _Compiler:
         return mode == "ordered", options.integer("max_gaps", -1, -1)
 
     def _match(self, field: Field, options: Options) -> q.Rule:
-        name, arrangement = options.text("analyzer", ""), self._arrangement(options)
+        name = options.text("analyzer", "")
+        arrangement = self._arrangement(options)
         match = build.MatchOptions(analyzer=self._leaves.mapping.analysis.analyzer(name) if name else None)
         paths: list[q.Rule] = []
         for positions in self._leaves.paths(field, options.text("query"), match, is_phrase=True):
@@ -160,7 +163,8 @@ class _Compiler:
         elif options.name != "span_term":
             raise unsupported(f"the span query [{options.name}]", PARSING)
         name, value = options.only_entry()
-        field, own = self.select(name), Options(options.name, value if isinstance(value, dict) else {"value": value})
+        field = self.select(name)
+        own = Options(options.name, value if isinstance(value, dict) else {"value": value})
         text = own.text("term" if "term" in own.unread else "value")
         rule = (
             self._pattern(field, text, own) if own.name in _PATTERN_KEYS else q.Occurrence(q.Terms(field.key, [text]))

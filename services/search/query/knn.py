@@ -85,7 +85,8 @@ def compile_knn(leaves: Leaves, options: Options, compile_inner: Compile) -> q.Q
 
 def _elasticsearch_knn(leaves: Leaves, options: Options, compile_inner: Compile, default_k: int) -> q.Query:
     field, function = _similarity(leaves, options.text("field"), options.required("query_vector"))
-    k, min_score = options.integer("k", min(default_k, NEIGHBORS_MAX), 1, NEIGHBORS_MAX), 0.0
+    k = options.integer("k", min(default_k, NEIGHBORS_MAX), 1, NEIGHBORS_MAX)
+    min_score = 0.0
     if options.integer("num_candidates", k, 1, NEIGHBORS_MAX) < k:
         raise SearchError(ILLEGAL_ARGUMENT, "[num_candidates] cannot be less than [k]")
     if options.unread.get("similarity") is not None:

@@ -75,7 +75,8 @@ def minimum_should_match(specification: str, clauses: int) -> int:
     if len(specification) > MINIMUM_LENGTH_MAX:
         raise SearchError(PARSING, f"minimum_should_match is longer than {MINIMUM_LENGTH_MAX} characters")
     result = clauses
-    parts, applies = specification.split(), True
+    parts = specification.split()
+    applies = True
     for part in parts:
         if not (match := re.fullmatch(r"(?:(\d{1,9})<)?(-?)(\d{1,9})(%?)", part)) or (len(parts) > 1 and not match[1]):
             raise SearchError(PARSING, f"invalid minimum_should_match [{specification}]")

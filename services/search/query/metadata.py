@@ -23,7 +23,8 @@ _KEYS = {field.key for field in METADATA.values()}
 
 
 def _sequence_range(first: int, last: int) -> q.Query:
-    first, last = max(first, 0), min(last, _SEQUENCE_MAX)
+    first = max(first, 0)
+    last = min(last, _SEQUENCE_MAX)
     return q.Range(NODE, first << NODE_BITS, (last + 1 << NODE_BITS) - 1) if first <= last else q.NOTHING
 
 

@@ -34,7 +34,8 @@ class _Examples:
 
     def read(self, items: list[Any]) -> tuple[dict[str, Counter[str]], list[q.Value]]:
         """Returns the terms by field, with those of texts under the empty key, and the IDs of the documents."""
-        found, ids = dict[str, Counter[str]](), list[q.Value]()
+        found = dict[str, Counter[str]]()
+        ids = list[q.Value]()
         for item in items:
             self._leaves.count_clauses()
             if not isinstance(item, dict):
@@ -42,7 +43,8 @@ class _Examples:
                 found.setdefault("", Counter()).update(self._terms(analyzer, as_text(item)))
                 continue
             options = Options("more_like_this", item)
-            names, source = options.texts("fields"), Options("doc", options.required("doc")).unread
+            names = options.texts("fields")
+            source = Options("doc", options.required("doc")).unread
             if "_id" in options.unread:
                 ids.append(options.text("_id"))
             options.finish("_index", "routing")
@@ -55,7 +57,8 @@ class _Examples:
 
 
 def _fields(leaves: build.Leaves, options: Options, *, has_texts: bool) -> list[Field]:
-    names, is_strict = options.texts("fields"), options.flag("fail_on_unsupported_field", True)
+    names = options.texts("fields")
+    is_strict = options.flag("fail_on_unsupported_field", True)
     weighted, is_all = leaves.weighted_fields(names)
     if is_all and has_texts:
         raise SearchError(ILLEGAL_ARGUMENT, "[more_like_this] query cannot infer the field to analyze the free text")
@@ -80,7 +83,8 @@ def compile_more_like_this(leaves: build.Leaves, options: Options) -> q.Query:
     lengths = range(options.integer("min_word_length", 0), (options.integer("max_word_length", 0) or 2**31) + 1)
     terms_max = options.integer("max_query_terms", 25, 1, build.CLAUSES_MAX)
     limits = (options.integer("min_doc_freq", 5), options.integer("max_doc_freq", 2**31 - 1), terms_max)
-    boost, minimum = options.number("boost_terms", 0, 0, build.BOOST_MAX), options.text("minimum_should_match", "30%")
+    boost = options.number("boost_terms", 0, 0, build.BOOST_MAX)
+    minimum = options.text("minimum_should_match", "30%")
     frequent = {
         key: {
             term: n for term, n in own.items() if n >= frequency_min and len(term) in lengths and term not in excluded

@@ -20,7 +20,8 @@ from services.search.query.sort import check_doc_values, compile_after, compile_
 
 __all__ = ["PATTERNS_MAX", "check_doc_values", "compile_page", "field_value"]
 
-FIELD_BYTES, FIELDS_MAX = 150, 200_000
+FIELD_BYTES = 150
+FIELDS_MAX = 200_000
 _HIT_OPTIONS = frozenset((
     "_source", "docvalue_fields", "explain", "fields", "highlight", "script_fields", "search_after",
     "seq_no_primary_term", "sort", "stored_fields", "track_scores", "version",

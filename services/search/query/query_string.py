@@ -96,7 +96,9 @@ class _Parser:
         if depth > build.DEPTH_MAX:
             raise self._error(f"parentheses are nested more than {build.DEPTH_MAX} levels deep")
         clauses: list[tuple[str, q.Query]] = []
-        default_and, start, modifier = self._options.operator == "and", self._at, ""
+        default_and = self._options.operator == "and"
+        start = self._at
+        modifier = ""
         if depth and _EMPTY_GROUP.match(self._text, start):  # Omitting it would widen the query.
             raise self._error("expected a term")
         while True:
@@ -117,7 +119,8 @@ class _Parser:
             is_negated = modifier not in ("", "+")
             with self._leaves.negation(is_negated):
                 query = self._clause(fields, depth)
-            is_and, is_or = conjunction in ("AND", "&&"), conjunction in ("OR", "||")
+            is_and = conjunction in ("AND", "&&")
+            is_or = conjunction in ("OR", "||")
             if clauses and clauses[-1][0] != "-" and (is_and or (is_or and default_and)):
                 clauses[-1] = ("+" if is_and else "", clauses[-1][1])
             required = not is_or if default_and else modifier == "+" or is_and
@@ -136,7 +139,9 @@ class _Parser:
 
     def _plain_words(self) -> str:
         """Consumes and returns a run of two or more plain words, if any. Lucene analyzes it as one text."""
-        words, start, end = [], self._at, self._at
+        words = []
+        start = self._at
+        end = self._at
         while (word := self._take(_WORD)) and word[0][0] not in "+-!<>" and word[0] not in _KEYWORDS:
             self._take(_SPACE)
             if _is_pattern(word[0]) or _ENDS_WORDS.match(self._text, self._at) or self._take(_CONJUNCTION):
@@ -154,7 +159,8 @@ class _Parser:
             if is_all and fields == self.fields:  # A group recognizes the default fields by identity.
                 fields = self.fields
         else:
-            self._at, is_all = start, fields is self.fields and self._all_fields
+            is_all = fields is self.fields and self._all_fields
+            self._at = start
         query = self.group(fields, depth + 1) if self._take_text("(") else self._value(fields, is_all)
         if self._text.startswith("^", self._at) and (boost := self._take(_SUFFIX)) and query is not None:
             return build.boosted(query, build.parse_boost(boost[2]))
@@ -165,7 +171,9 @@ class _Parser:
         return suffix[2] if suffix else None
 
     def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:
-        fields, queries, has_failed = [pair for pair in fields if pair[0].type != _OBJECT], [], False
+        fields = [pair for pair in fields if pair[0].type != _OBJECT]
+        queries = []
+        has_failed = False
         for field, boost in fields:
             try:
                 if (query := make(field)) is not None:
@@ -214,7 +222,8 @@ class _Parser:
         )
 
     def _value(self, fields: _Fields, is_all: bool) -> q.Query | None:
-        leaves, on_fields = self._leaves, partial(self._on_fields, fields, is_all)
+        leaves = self._leaves
+        on_fields = partial(self._on_fields, fields, is_all)
         if quoted := self._take(_QUOTED):
             slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)
             if self._quote_suffix and fields:

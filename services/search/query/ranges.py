@@ -22,7 +22,8 @@ _DateBound: TypeAlias = Callable[[Field, str, Any], int]
 
 def date_bound(date_format: str, zone: str, now_ms: int, field: Field, operator: str, value: Any) -> int:
     """Returns a bound in the unit of a date field. An incomplete date is included or excluded as a whole."""
-    formats, round_up = check_format(date_format or field.format), operator in ("gt", "lte")
+    formats = check_format(date_format or field.format)
+    round_up = operator in ("gt", "lte")
     nanos = field.type == "date_nanos"
     return parse_date_math(as_text(value), formats, time_zone(zone), round_up, now_ms, nanos=nanos, is_local_epoch=True)
 
@@ -42,14 +43,16 @@ def value_range(field: Field, bounds: dict[str, Any], dates: _DateBound) -> q.Qu
         else:
             bound = float(parse_number(value)) if field.type == "half_float" else field.convert(value)
         side = int(operator[0] == "l")
-        converted[side], converted[side + 2] = bound, operator.endswith("e")
+        converted[side + 2] = operator.endswith("e")
+        converted[side] = bound
     if converted[0] is None and converted[1] is None:
         return None
     query = q.Range(field.key, *converted)
     if field.has_signed_zero and 0 in (query.lower, query.upper):
         return _range_at_zero(query, field, bounds)
     if query.lower is not None and query.upper is not None and field.key[0] == "i":
-        first, last = int(query.lower) + (not query.include_lower), int(query.upper) - (not query.include_upper)
+        first = int(query.lower) + (not query.include_lower)
+        last = int(query.upper) - (not query.include_upper)
         return query if first <= last else q.NOTHING
     return query
 

@@ -39,7 +39,8 @@ def _escaped(code: int) -> str:
 
 
 def _complement(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    starts, ends = [0, *(last + 1 for _, last in ranges)], [*(first - 1 for first, _ in ranges), _CHARACTER_MAX]
+    starts = [0, *(last + 1 for _, last in ranges)]
+    ends = [*(first - 1 for first, _ in ranges), _CHARACTER_MAX]
     return list(zip(starts, ends, strict=True))
 
 
@@ -50,7 +51,8 @@ def _digits_between(low: str, high: str) -> Iterator[str]:
     elif low[0] == high[0]:
         yield from (low[0] + rest for rest in _digits_between(low[1:], high[1:]))
     else:
-        zeros, nines = "0" * (len(low) - 1), "9" * (len(low) - 1)
+        zeros = "0" * (len(low) - 1)
+        nines = "9" * (len(low) - 1)
         yield from _digits_between(low, low[0] + nines)
         if int(high[0]) - int(low[0]) > 1:
             yield from _digits_between(f"{int(low[0]) + 1}{zeros}", f"{int(high[0]) - 1}{nines}")
@@ -147,7 +149,8 @@ class _Parser:
         if self._take("~", "COMPLEMENT"):
             raise unsupported("the operator [~] of a regular expression")
         if self._take("["):
-            negation, members = "^" * self._take("^"), [self._class_member()]
+            negation = "^" * self._take("^")
+            members = [self._class_member()]
             while not self._take("]"):
                 members.append(self._class_member())
             return f"[{negation}{''.join(members)}]"

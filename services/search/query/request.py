@@ -49,7 +49,8 @@ def _total_max(options: Options) -> int | None:
 
 def _main_query(compiler: QueryCompiler, options: Options, alias_filter: Any) -> q.Query:
     """Compiles `query` and Elasticsearch's `knn`. A request that has only suggesters matches nothing."""
-    query, knn = options.get("query"), options.get("knn")
+    query = options.get("query")
+    knn = options.get("knn")
     if knn:
         if alias_filter is not None:  # Documents outside the alias must not count toward `k`.
             searches = (Options("knn", each).unread for each in as_list(knn))
@@ -103,7 +104,8 @@ def compile_search(
     `aliases` are the further names that a query on `_index` matches. `boost` multiplies the scores.
     `report_size` receives the estimated memory of the plan, without the values that it copies from the request.
     """
-    options, compiler = Options("search", body), QueryCompiler(mapping, now_ms, is_strict=is_strict)
+    options = Options("search", body)
+    compiler = QueryCompiler(mapping, now_ms, is_strict=is_strict)
     compiler.primary_term = primary_term
     compiler.leaves.index = index
     compiler.leaves.aliases = aliases
@@ -111,12 +113,15 @@ def compile_search(
     filters = [in_scope("")] if mapping.has_nested else []
     if alias_filter is not None:
         filters.append(compiler.compile(alias_filter))
-        compiler.named, compiler.inner_hits = {}, []
+        compiler.named = {}
+        compiler.inner_hits = []
     compiler.main_query = own = boosted(_main_query(compiler, options, alias_filter), min(boost, BOOST_MAX))
     if (post_filter := options.get("post_filter")) is not None:
         post_filter = compiler.compile(post_filter)
-    named, requests = compiler.named, compiler.inner_hits
-    compiler.named, compiler.inner_hits = {}, []
+    named = compiler.named
+    requests = compiler.inner_hits
+    compiler.named = {}
+    compiler.inner_hits = []
     page = compile_page(compiler, options, own, 10, mapping.window)
     if whole_source:
         page = replace(page, whole_source=True)
@@ -145,7 +150,8 @@ def compile_search(
 
 def _with_rare_options(plan: Plan, compiler: QueryCompiler, options: Options) -> Plan:
     """Reads the options that most searches lack."""
-    query, page = plan.query, plan.page
+    query = plan.query
+    page = plan.page
     if (collapse := options.get("collapse")) is not None:
         if options.unread.get("rescore"):
             raise SearchError(ILLEGAL_ARGUMENT, "cannot use `collapse` in conjunction with `rescore`")

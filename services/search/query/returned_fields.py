@@ -67,7 +67,8 @@ def with_returned_fields(page: Page, index: str, mapping: Mapping, options: Opti
     includes, excludes = (filters.texts(key) + filters.texts(key + "s") for key in ("include", "exclude"))
     filters.finish()
     stored_patterns = options.texts("stored_fields")
-    patterns, docvalue_patterns = _field_patterns(options, "fields"), _field_patterns(options, "docvalue_fields")
+    patterns = _field_patterns(options, "fields")
+    docvalue_patterns = _field_patterns(options, "docvalue_fields")
     if len(check_patterns(includes + excludes + stored_patterns)) + len(patterns + docvalue_patterns) > PATTERNS_MAX:
         raise unsupported(f"a request with more than {PATTERNS_MAX} field patterns")
     if "max_docvalue_fields_search" in mapping.settings:

@@ -79,7 +79,8 @@ def _function_score(leaves: Leaves, options: Options, compile_inner: Compile) ->
 def _weighted(leaves: Leaves, body: Any, compile_inner: Compile) -> q.Weighted:
     leaves.count_clauses()
     options = Options("function_score", body)
-    has_weight, weight = options.unread.get("weight") is not None, options.number("weight", 1, 0, q.SCORE_MAX)
+    has_weight = options.unread.get("weight") is not None
+    weight = options.number("weight", 1, 0, q.SCORE_MAX)
     own = compile_inner(options.get("filter", {"match_all": {}}))
     function = None
     if options.unread or not has_weight:
@@ -110,7 +111,8 @@ def _is_numeric(field: Field) -> bool:
 
 
 def _field_factor(leaves: Leaves, options: Options) -> f.Function:
-    name, has_missing = options.text("field"), options.unread.get("missing") is not None
+    name = options.text("field")
+    has_missing = options.unread.get("missing") is not None
     missing = options.number("missing", 0, -1e308, 1e308)
     if (field := leaves.mapping.field(name)) is None and not has_missing:
         reason = f"Unable to find a field mapper for field [{name}]. No 'missing' value defined."
@@ -127,7 +129,8 @@ def _field_factor(leaves: Leaves, options: Options) -> f.Function:
 
 
 def _random(leaves: Leaves, options: Options) -> f.Function:
-    seed, name = options.text("seed", ""), options.text("field", "")
+    seed = options.text("seed", "")
+    name = options.text("field", "")
     if not seed:
         return f.Random(NODE, leaves.now_ms)
     key = NODE
@@ -177,7 +180,8 @@ def _decay(leaves: Leaves, curve: Any, options: Options) -> f.Function:
         raise SearchError(PARSING, f"field [{name}] is of type [{field.type}], but only numeric types are supported.")
     own = Options(curve, body)
     origin = _origin(leaves, field, own.get("origin", "now") if field.type in _DATES else own.required("origin"))
-    scale, offset = _distance(field, own.required("scale"), "scale"), _distance(field, own.get("offset", 0), "offset")
+    scale = _distance(field, own.required("scale"), "scale")
+    offset = _distance(field, own.get("offset", 0), "offset")
     if (decay := own.number("decay", 0.5, 0, 1)) in (0, 1):
         raise own.error("option [decay] must be greater than 0 and less than 1")
     own.finish()
@@ -185,7 +189,9 @@ def _decay(leaves: Leaves, curve: Any, options: Options) -> f.Function:
 
 
 def _distance_feature(leaves: Leaves, options: Options) -> q.Query:
-    name, origin, pivot = options.text("field"), options.required("origin"), options.required("pivot")
+    name = options.text("field")
+    origin = options.required("origin")
+    pivot = options.required("pivot")
     if (field := leaves.mapping.field(name)) is None:
         return q.NOTHING
     if field.type not in (*_DATES, "geo_point"):
@@ -202,7 +208,8 @@ def _rank_feature(leaves: Leaves, options: Options) -> q.Query:
     field = leaves.mapping.field(name := options.text("field"))
     curve: Any = next((key for key in ("log", "sigmoid", "linear") if key in options.unread), "saturation")
     own = Options(curve, options.object(curve))
-    parameter, exponent = 0.0, 1.0
+    parameter = 0.0
+    exponent = 1.0
     if curve != "linear":
         parameter = own.number("scaling_factor" if curve == "log" else "pivot", 0, float(curve == "log"), q.SCORE_MAX)
     if curve == "sigmoid":

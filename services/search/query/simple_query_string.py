@@ -72,7 +72,8 @@ class _Parser:
 
     def _closing_parentheses(self, text: str) -> dict[int, int]:
         """Returns the position of each closing parenthesis by that of the opening one."""
-        opened, found = list[int](), {}
+        opened = list[int]()
+        found = {}
         for match in self._parentheses.finditer(text):
             if match[0] == "(":
                 opened.append(match.start())
@@ -90,7 +91,9 @@ class _Parser:
         while at < len(text):
             if deepest > LEVELS_MAX:
                 raise unsupported(f"a [simple_query_string] with more than {LEVELS_MAX} levels of operators")
-            symbol, start, at = text[at] if text[at] in self._syntax else "", at, at + 1
+            symbol = text[at] if text[at] in self._syntax else ""
+            start = at
+            at = at + 1
             query = None
             if symbol == "-":
                 negations += 1
@@ -119,7 +122,8 @@ class _Parser:
             if query is not None:
                 operator = operator or self._options.operator
                 if len(clauses) > 1 and operator != previous:
-                    clauses, deepest = [self._combined(clauses, previous)], deepest + 1
+                    clauses = [self._combined(clauses, previous)]
+                    deepest = deepest + 1
                 clauses.append(q.Bool((), (), (q.All(),), (query,), 1) if negations % 2 else query)
                 operator, previous = "", operator
             negations = 0
@@ -142,13 +146,16 @@ class _Parser:
         return build.best_of(queries, tie_breaker) if queries or not self._fields else None
 
     def _quoted(self, text: str, slop: int) -> q.Query | None:
-        leaves, options = self._leaves, replace(self._options, slop=min(slop, 10_000))
+        leaves = self._leaves
+        options = replace(self._options, slop=min(slop, 10_000))
         return self._on_fields(
             lambda f: leaves.match(leaves.suffixed(f, self._quote_suffix), text, options, "phrase"), 0
         )
 
     def _word(self, token: str, edits: int | None) -> q.Query | None:
-        leaves, text, options = self._leaves, self._unescape(token), self._options
+        leaves = self._leaves
+        text = self._unescape(token)
+        options = self._options
         if not text:
             return None
         is_escaped = "\\" in self._syntax and (len(token) - len(token[:-1].rstrip("\\"))) % 2 == 0
@@ -171,7 +178,8 @@ class _Parser:
 
 def parse_simple_query_string(leaves: build.Leaves, options: Options) -> q.Query:
     """Compiles the body of a `simple_query_string` query."""
-    text, minimum = options.text("query"), options.text("minimum_should_match", "").strip()
+    text = options.text("query")
+    minimum = options.text("minimum_should_match", "").strip()
     if len(text) > build.QUERY_TEXT_LENGTH_MAX:
         raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
     parser = _Parser(leaves, options)

@@ -97,7 +97,8 @@ def _nested(compiler: QueryCompiler, body: Any, scope: str, *, is_unmapped: bool
     if body is None:
         return None
     own = Options("nested", body)
-    path, condition = own.text("path"), own.get("filter", {"match_all": {}})
+    path = own.text("path")
+    condition = own.get("filter", {"match_all": {}})
     own.finish()
     if compiler.mapping.field(path) is None and path not in compiler.mapping.objects and is_unmapped:
         return None
@@ -114,7 +115,8 @@ def _distance_key(compiler: QueryCompiler, options: Options, key: SortKey, scope
         raise options.error(f"has the unknown distance unit [{unit}]")
     is_plane = options.choice("distance_type", ("arc", "plane"), "arc") == "plane"
     is_strict = options.choice("validation_method", ("strict", "coerce", "ignore_malformed"), "strict") == "strict"
-    unmapped_type, nested = "geo_point" if options.flag("ignore_unmapped") else "", _nested_option(options)
+    unmapped_type = "geo_point" if options.flag("ignore_unmapped") else ""
+    nested = _nested_option(options)
     name, points = options.only_entry()
     is_unmapped = bool(unmapped_type) and compiler.mapping.field(name) is None
     key = replace(key, nested=_nested(compiler, nested, scope, is_unmapped=is_unmapped))
@@ -143,7 +145,8 @@ def _sort_key(compiler: QueryCompiler, name: str, body: Any, scope: str) -> Sort
     key = SortKey("", "", descending, options.choice("mode", _MODES, "max" if descending else "min"))
     if name == "_geo_distance":
         return _distance_key(compiler, options, key, scope)
-    missing, unmapped_type = options.get("missing", "_last"), options.text("unmapped_type", "")
+    missing = options.get("missing", "_last")
+    unmapped_type = options.text("unmapped_type", "")
     is_unmapped = bool(unmapped_type) and compiler.mapping.field(name) is None
     key = replace(key, nested=_nested(compiler, _nested_option(options), scope, is_unmapped=is_unmapped))
     numeric_type = options.choice("numeric_type", ("", "long", "double", *_DATES), "")
@@ -152,7 +155,8 @@ def _sort_key(compiler: QueryCompiler, name: str, body: Any, scope: str) -> Sort
     if name in (SCORE, "_doc"):
         return SortKey(SCORE if name == SCORE else NODE, "long", descending)
     if name == "_index" and name not in compiler.mapping.fields:  # No document has a value.
-        field, missing = METADATA[name], compiler.leaves.index
+        field = METADATA[name]
+        missing = compiler.leaves.index
     else:
         field = _sorted_field(compiler.mapping, name, unmapped_type)
     if not (field.type == "text" and field.fielddata):

@@ -16,7 +16,9 @@ from services.search.local_searches import LocalSearches
 from services.search.record_reads import RecordReads
 from services.search.searches import Searches
 
-_change_catalog, _unknown_shards, _search_shard = ChangeCatalog.apply, Collector.unknown_shards, Searches._search_shard
+_change_catalog = ChangeCatalog.apply
+_unknown_shards = Collector.unknown_shards
+_search_shard = Searches._search_shard
 
 
 def _change_any_version(command: ChangeCatalog, state: Catalog) -> Steps[bool]:

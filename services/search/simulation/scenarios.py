@@ -67,7 +67,9 @@ async def _run(cluster: SimCluster, *clients: Callable[[Runtime], Coroutine[Any,
 async def run_with_all_faults(world: World, histories: HistoryCollection) -> None:
     """Runs two clients, each with its own index, under a seed-dependent mix of all faults."""
     cluster = SimCluster(world, {"search": 3}, ("client-1", "client-2"), {"search": SHORT_LOGS})
-    started, healed, random = asyncio.Event(), asyncio.Event(), world.random
+    started = asyncio.Event()
+    healed = asyncio.Event()
+    random = world.random
 
     async def run_client(index: str, runtime: Runtime) -> None:
         client = SearchClient(cluster, runtime, index)
@@ -237,7 +239,9 @@ def _shorten_intervals_of_moves() -> Iterator[None]:
 
 async def run_moves(world: World, histories: HistoryCollection) -> None:
     """Moves replicas during all other faults, the loss of a disk and the loss of a zone."""
-    random, started, healed = world.random, asyncio.Event(), asyncio.Event()
+    random = world.random
+    started = asyncio.Event()
+    healed = asyncio.Event()
     cluster = MovingCluster(world, random.choice((3, NODES_MAX)), ("client-1", "client-2"))
     moves = cluster.moves
 

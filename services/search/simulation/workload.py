@@ -123,7 +123,8 @@ class SearchClient:
     async def scroll(self) -> None:
         """Checks that a scroll returns each refreshed document once, unless a page fails."""
         lowest = {name: versions.refreshed for name, versions in self.documents.items()}
-        path, hits = "/_search?scroll=1m&allow_partial_search_results=false", []
+        path = "/_search?scroll=1m&allow_partial_search_results=false"
+        hits = []
         status, body = await self.call("POST", path, _SEARCH | {"size": 2, "timeout": "1s"})
         while status == 200 and body["hits"]["hits"]:
             hits += body["hits"]["hits"]

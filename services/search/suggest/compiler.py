@@ -42,10 +42,12 @@ def compile_suggesters(mapping: Mapping, body: dict[str, Any]) -> list[Suggester
     shared_text = request.get("text")
     if len(request.unread) > SUGGESTERS_MAX:
         raise unsupported(f"a request with more than {SUGGESTERS_MAX} suggesters")
-    suggesters, length = [], 0
+    suggesters = []
+    length = 0
     for name, definition in request.unread.items():
         outer = Options(name, definition)
-        regex, own_text = outer.get("regex"), outer.get("prefix", outer.get("text"))
+        regex = outer.get("regex")
+        own_text = outer.get("prefix", outer.get("text"))
         if (value := next((each for each in (regex, own_text, shared_text) if each is not None), None)) is None:
             raise SearchError(ILLEGAL_ARGUMENT, "The required text option is missing")
         length += len(text := as_text(value))

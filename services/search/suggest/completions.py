@@ -26,7 +26,8 @@ def fuzzy_ranges(keywords: list[str], prefix: str, rules: Fuzziness) -> Iterator
     All keywords must have the exact part of the prefix. They are traversed as a trie, with one row of the edit
     distance matrix for each character. A row ends with the first column that must exceed the allowed edits.
     """
-    exact, rest = prefix[: rules.prefix_length], prefix[rules.prefix_length :]
+    exact = prefix[: rules.prefix_length]
+    rest = prefix[rules.prefix_length :]
     first_row = [*range(min(len(rest), rules.edits + 1) + 1)]
     pending = [(0, len(keywords), exact, first_row, first_row)]
     while pending:

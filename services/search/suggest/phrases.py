@@ -16,7 +16,8 @@ from services.search.suggest.messages import Entry, Option, PhraseSuggester
 from services.search.suggest.spelling import Dictionary
 from structures.json_values import decode_json_value
 
-SAMPLE_DOCUMENTS, SAMPLE_BYTES = 32, 16 << 10
+SAMPLE_DOCUMENTS = 32
+SAMPLE_BYTES = 16 << 10
 BEAM_WIDTH = 100
 """The number of partial phrases that are extended, for each number of corrected words."""
 CANDIDATES_MAX = 32
@@ -29,7 +30,8 @@ def _estimate_size(dictionary: Dictionary, mapping: Mapping, field: Field) -> fl
     total, first = dictionary.snapshot.top_by(query, NODE, False, SAMPLE_DOCUMENTS, COUNT_ALL)
     if field.type != "text" or field.analyzer is None:
         return total
-    counts, size = [], 0
+    counts = []
+    size = 0
     for stored in map(decode_stored, dictionary.snapshot.stored(address for _, address in first)):
         source = decode_json_value(stored.document.source)
         texts = field_values(mapping, source, field.scope, copies=True).get(field.name, ())
@@ -53,7 +55,8 @@ class _LanguageModel:
 
     def probability(self, words: tuple[str, ...]) -> float:
         """Returns the probability of the last of one to three words."""
-        alpha, distinct = self._suggester.alpha, self._dictionary.documents
+        alpha = self._suggester.alpha
+        distinct = self._dictionary.documents
         if alpha is not None:
             context = self._count(words[:-1]) if len(words) > 1 else self._size
             return (alpha + self._count(words)) / (context + alpha * distinct)
@@ -87,7 +90,8 @@ def _highlight(path: tuple[str, ...], words: list[str], tags: tuple[str, str]) -
 
 def suggest_phrases(dictionary: Dictionary, mapping: Mapping, suggester: PhraseSuggester) -> Entry:
     """Returns the most probable corrections that are more probable than the text itself, by the given confidence."""
-    field, words = mapping.fields.get(suggester.field), suggester.words
+    field = mapping.fields.get(suggester.field)
+    words = suggester.words
     if field is None or not words or not (size := _estimate_size(dictionary, mapping, field)):
         return Entry([])
     model = _LanguageModel(dictionary, field.key, size, suggester)

@@ -47,7 +47,9 @@ class Dictionary:
         frequency_above = max(frequency_above, threshold, own if rules.suggest_mode == "popular" else 0)
         # Two edits always keep the first character.
         matchers = [q.Fuzzy("", word, edits, edits - 1) for edits in range(1, rules.max_edits + 1)]
-        absent, edits_max, length = frozenset(word).difference, rules.max_edits, len(word)
+        absent = frozenset(word).difference
+        edits_max = rules.max_edits
+        length = len(word)
         candidates = [
             term
             for term, _ in self._terms(rules.key, word[: rules.prefix_length])

@@ -32,7 +32,8 @@ class TablesApi:
         add_servicer(server, pb.DESCRIPTOR.services_by_name["Tables"], self, make_behavior)
 
     async def list_tables(self, request: pb.ListTablesRequest, caller: Caller) -> pb.ListTablesResponse:
-        state, limit = await self._catalog.read(), min(request.limit or PAGE_ENTRIES_MAX, PAGE_ENTRIES_MAX)
+        state = await self._catalog.read()
+        limit = min(request.limit or PAGE_ENTRIES_MAX, PAGE_ENTRIES_MAX)
         rows = sorted(
             (token, key.replace(SEPARATOR, "."), name, entry)
             for key, namespace in state.namespaces.items()

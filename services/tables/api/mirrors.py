@@ -80,7 +80,8 @@ class MirrorsApi:
 
     async def _check_table(self, mirror: Mirror, caller: Caller) -> None:
         """Raises CatalogError if the worker would fail the mirror because of the table's columns or properties."""
-        state, (*levels, name) = await self._catalog.read(), mirror.table.split(".")
+        state = await self._catalog.read()
+        *levels, name = mirror.table.split(".")
         check_topic(state, mirror)
         if (entry := state.find(Identifier(tuple(levels), name))) is None:
             return

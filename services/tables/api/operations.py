@@ -105,7 +105,8 @@ def _page(call: Call, field: str, names: Iterable[str], item: Callable[[str], ob
     """Returns the requested page of a listing. A token is the hexadecimal form of the first name of its page."""
     query = call.query
     try:
-        start, size = bytes.fromhex(query.get("pageToken", "")).decode(), int(query.get("pageSize", 1 << 30))
+        start = bytes.fromhex(query.get("pageToken", "")).decode()
+        size = int(query.get("pageSize", 1 << 30))
     except ValueError:
         raise CatalogError(errors.BAD_REQUEST, "Invalid pageToken or pageSize") from None
     require(size > 0, "pageSize must be positive")
@@ -160,7 +161,8 @@ class Operations:
         return json_response({"defaults": self._client_defaults, "overrides": {}, "endpoints": endpoints, **lifetime})
 
     async def _list_namespaces(self, call: Call) -> Response:
-        text, state = call.query.get("parent", ""), await self._catalog.read()
+        text = call.query.get("parent", "")
+        state = await self._catalog.read()
         if text not in state.namespaces:
             text = unquote(text)  # pyiceberg encodes this parameter twice.
         parent = tuple(text.split(SEPARATOR)) if text else ()
@@ -205,8 +207,10 @@ class Operations:
 
     async def _update_namespace(self, call: Call) -> Response:
         require_namespace(call.caller, "admin", call.namespace)
-        body, missing = self._namespace_body(call, _UpdateProperties), set[str]()
-        updates, removals = body.updates or {}, sorted({*(body.removals or ())})
+        body = self._namespace_body(call, _UpdateProperties)
+        missing = set[str]()
+        updates = body.updates or {}
+        removals = sorted({*(body.removals or ())})
         both = [name for name in removals if name in updates]
         require(not both, f"Cannot remove and update the same keys: {both}", errors.UNPROCESSABLE)
         if not call.is_replay:
@@ -290,7 +294,8 @@ class Operations:
     async def _register(self, kind: Kind, call: Call) -> Response:
         require_namespace(call.caller, "write", call.namespace)
         body = call.body(_Register)
-        identifier, location = Identifier(call.namespace, body.name), body.metadata_location
+        identifier = Identifier(call.namespace, body.name)
+        location = body.metadata_location
         require_entry(call.caller, identifier, "write", "read")
         if call.is_replay:
             return await self._respond_with_entry(kind, identifier)

@@ -80,7 +80,8 @@ class RestApi(RestDispatcher):
         return http.target.partition("?")[0].replace("+", "%20")
 
     async def invoke(self, request: HttpRequest, handler: RouteHandler, parameters: Parameters) -> Response:
-        http, operation = request.http, cast(Operation, handler)
+        http = request.http
+        operation = cast(Operation, handler)
         if len(http.body) > REQUEST_BYTES_MAX:
             raise CatalogError(errors.BAD_REQUEST, f"A request may have at most {REQUEST_BYTES_MAX} bytes")
         namespace = tuple(parameters.get("namespace", "").split(SEPARATOR))

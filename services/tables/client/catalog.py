@@ -15,7 +15,8 @@ from requests.adapters import HTTPAdapter
 from net.bearer import INTERNAL_CLIENT
 from services.tables.client.connection import Connection
 
-CONNECT_TIMEOUT_S, REQUEST_TIMEOUT_S = 5.0, 30.0
+CONNECT_TIMEOUT_S = 5.0
+REQUEST_TIMEOUT_S = 30.0
 S3_SCHEMES = ("s3", "s3a", "s3n")
 
 
@@ -84,7 +85,8 @@ class CatalogClient(RestCatalog):
         super().__init__("orrery", uri=connection.catalog_url)
 
     def _create_session(self) -> Session:
-        session, tls = Session(), self._connection.tls
+        session = Session()
+        tls = self._connection.tls
         session.trust_env = False  # Proxies and CA bundles in the environment do not apply to the cluster.
         session.headers["Content-Type"] = "application/json"
         if self._is_internal:
@@ -92,7 +94,8 @@ class CatalogClient(RestCatalog):
         if self._connection.token:
             session.headers["Authorization"] = f"Bearer {self._connection.token}"
         if tls.ca_file:
-            session.verify, session.cert = tls.ca_file, (tls.certificate_file, tls.key_file)
+            session.verify = tls.ca_file
+            session.cert = (tls.certificate_file, tls.key_file)
         for prefix in ("http://", "https://"):
             session.mount(prefix, _TimeoutAdapter())
         return session

@@ -70,7 +70,8 @@ def is_own_file(table: Table, location: str) -> bool:
 
 def write_data_file(table: Table, spec_id: int, partition: Record, batches: Iterable[pa.RecordBatch]) -> DataFile:
     """Writes rows of one partition, which have the table's current schema. It holds one row group in memory."""
-    location, schema = new_location(table, "data", ".parquet"), schema_to_pyarrow(table.schema())
+    location = new_location(table, "data", ".parquet")
+    schema = schema_to_pyarrow(table.schema())
     nan_counts: Counter[int] = Counter()
     options = {"compression": "zstd", "store_decimal_as_integer": True, "write_statistics": _ordered_columns(schema)}
     try:
@@ -130,9 +131,12 @@ def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[list[pa.RecordBat
     for batch in batches:
         if group and (rows + len(batch) > ROW_GROUP_ROWS or size >= ROW_GROUP_BYTES):
             yield group
-            group, rows, size = [], 0, 0
+            group = []
+            rows = 0
+            size = 0
         group.append(batch)
-        rows, size = rows + len(batch), size + batch.nbytes
+        rows = rows + len(batch)
+        size = size + batch.nbytes
     if group:
         yield group
 
@@ -191,7 +195,8 @@ def _bounds(column: StatisticsCollector, groups: list[pq.Statistics]) -> tuple[b
         aggregate.update_min(_decode_bound(kind, group.min_raw))
         aggregate.update_max(_decode_bound(kind, group.max_raw))
     try:
-        lower, upper = aggregate.min_as_bytes(), aggregate.max_as_bytes()
+        lower = aggregate.min_as_bytes()
+        upper = aggregate.max_as_bytes()
     except ValueError:  # Rounding up a truncated string can produce a surrogate, which has no UTF-8 encoding.
         return None
     return None if lower is None or upper is None else (lower, upper)

@@ -26,7 +26,8 @@ class DeleteIndex:
 
     def __init__(self, entries: Iterable[ManifestEntry], metadata: TableMetadata, reader: FileReader) -> None:
         self._entries = sorted(entries, key=_sequence_number)
-        self._metadata, self._reader = metadata, reader
+        self._metadata = metadata
+        self._reader = reader
         self._fields: list[NestedField] = []
         self._deleted: dict[Key, int] = {}
         self._unread = len(self._entries)
@@ -72,7 +73,8 @@ class EqualityDeletes:
     """The equality delete files of a snapshot."""
 
     def __init__(self, entries: Iterable[ManifestEntry], metadata: TableMetadata, reader: FileReader) -> None:
-        specs, groups = metadata.specs(), defaultdict[tuple[object, frozenset[int]], list[ManifestEntry]](list)
+        specs = metadata.specs()
+        groups = defaultdict[tuple[object, frozenset[int]], list[ManifestEntry]](list)
         for entry in entries:
             file = entry.data_file
             is_global = all(isinstance(field.transform, VoidTransform) for field in specs[file.spec_id].fields)

@@ -49,7 +49,9 @@ class FileReader:
     """Reads the files of one table. Raises UnsupportedTableError for a file that it cannot read correctly."""
 
     def __init__(self, metadata: TableMetadata, io: FileIO) -> None:
-        self._schema, self._specs, self._io = metadata.schema(), metadata.specs(), io
+        self._schema = metadata.schema()
+        self._specs = metadata.specs()
+        self._io = io
         try:
             mapping = metadata.name_mapping()
         except ValueError as error:
@@ -97,7 +99,8 @@ class FileReader:
         """Yields a column in batches, because each row repeats the location of a data file."""
         with self._open(deletes) as stream:
             if deletes.file_format == FileFormat.PARQUET:
-                file, groups = pq.ParquetFile(stream), None
+                file = pq.ParquetFile(stream)
+                groups = None
                 if not {"file_path", "pos"} <= set(file.schema_arrow.names):
                     raise UnsupportedTableError("a position delete file must have the columns file_path and pos")
                 if condition is not None:
@@ -131,7 +134,8 @@ class FileReader:
     ) -> Iterator[tuple[int, pa.RecordBatch]]:
         # Arrow's default unit for INT96 timestamps is the nanosecond, which overflows outside the years 1677 to 2262.
         file = pq.ParquetFile(stream, pre_buffer=True, coerce_int96_timestamp_unit="us")
-        stored, groups = file.schema_arrow, list(map(file.metadata.row_group, range(file.num_row_groups)))
+        stored = file.schema_arrow
+        groups = list(map(file.metadata.row_group, range(file.num_row_groups)))
         positions = index_by_id(stored, self._mapping)
         # Columns are selected by index, because Arrow takes a dot in a name for a nested field.
         first_leaves = [0, *accumulate(_count_leaves(field.type) for field in stored)]
@@ -161,7 +165,8 @@ class FileReader:
         self, row_filter: BooleanExpression, stored: pa.Schema, positions: dict[int, int]
     ) -> pc.Expression | None:
         """Returns the filter with the file's column names, or None if it cannot select row groups of this file."""
-        bound, fields = bind(self._schema, row_filter, case_sensitive=True), []
+        bound = bind(self._schema, row_filter, case_sensitive=True)
+        fields = []
         for field_id in extract_field_ids(bound):
             if field_id not in positions:
                 return None

@@ -143,7 +143,8 @@ def resolve_spec(metadata: TableMetadata, spec_id: int) -> PartitionSpec:
     With the table's own spec, it writes null for a dropped source column. It also rejects or changes the null of a
     required source column, which occurs in an optional struct and with the void transform.
     """
-    spec, fields = metadata.specs()[spec_id], []
+    spec = metadata.specs()[spec_id]
+    fields = []
     schemas = [metadata.schema(), *sorted(metadata.schemas, key=lambda schema: -schema.schema_id)]
     for field in spec.fields:
         source = next((each.find_type(field.source_id) for each in schemas if field.source_id in each.field_ids), None)

@@ -51,7 +51,9 @@ class Projection:
 
     def __init__(self, schema: Schema, mapping: NameMapping, partition_values: Mapping[int, Any]) -> None:
         """`partition_values` has the file's identity partition values, by the ID of their source field."""
-        self._schema, self._mapping, self._partition_values = schema, mapping, partition_values
+        self._schema = schema
+        self._mapping = mapping
+        self._partition_values = partition_values
         self._arrow_schema = schema_to_pyarrow(schema)
 
     def apply(self, batch: pa.RecordBatch) -> pa.RecordBatch:
@@ -99,7 +101,8 @@ class Projection:
         )
 
     def _convert(self, array: pa.Array, field: NestedField, target: pa.DataType, siblings: NameMapping) -> pa.Array:
-        kind, source = field.field_type, array.type
+        kind = field.field_type
+        source = array.type
         if pa.types.is_null(source):
             return pa.nulls(len(array), target)
         if kind.is_primitive:
@@ -126,7 +129,8 @@ class Projection:
 
 def _split(array: pa.Array) -> tuple[pa.Array, pa.Array]:
     """Returns the offsets, starting at zero, and the values of a list or map array that may be a slice."""
-    first, last = array.offsets[0], array.offsets[-1]
+    first = array.offsets[0]
+    last = array.offsets[-1]
     return pc.subtract(array.offsets, first), array.values[first.as_py() : last.as_py()]
 
 

@@ -25,11 +25,14 @@ class Scan:
     """The data files of the current snapshot that may contain rows that match a filter, oldest first."""
 
     def __init__(self, metadata: TableMetadata, io: FileIO, row_filter: BooleanExpression = ALL_ROWS) -> None:
-        self._schema, self._reader, self._filter = metadata.schema(), FileReader(metadata, io), row_filter
+        self._schema = metadata.schema()
+        self._reader = FileReader(metadata, io)
+        self._filter = row_filter
         self._sequence_numbers: dict[str, int] = {}
         self.position_deletes: list[DataFile] = []
         """All position delete files of the snapshot, including those that apply to none of the tasks."""
-        manifests, equality_entries = read_manifests(metadata, io), []
+        manifests = read_manifests(metadata, io)
+        equality_entries = []
         # These are not pruned with the filter, because only the key columns of an equality delete are meaningful.
         for manifest in manifests:
             for entry in manifest.fetch_manifest_entry(io) if manifest.content == ManifestContent.DELETES else ():
@@ -50,7 +53,8 @@ class Scan:
 
     def delete_files(self, tasks: Iterable[FileScanTask]) -> set[DataFile]:
         """Returns the delete files of all kinds that apply to any of the tasks."""
-        files, oldest = set[DataFile](), dict[DeleteIndex, int]()
+        files = set[DataFile]()
+        oldest = dict[DeleteIndex, int]()
         for task in tasks:
             files |= task.delete_files
             sequence_number = self._sequence_numbers[task.file.file_path]

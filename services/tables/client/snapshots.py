@@ -50,8 +50,10 @@ def commit_snapshot(
 
     Raises CommitFailedException if the branch has moved or the schema has changed since `table` was loaded.
     """
-    metadata, parent = table.metadata, table.current_snapshot()
-    snapshot_id, sequence_number = metadata.new_snapshot_id(), metadata.next_sequence_number()
+    metadata = table.metadata
+    parent = table.current_snapshot()
+    snapshot_id = metadata.new_snapshot_id()
+    sequence_number = metadata.next_sequence_number()
     parent_id = parent.snapshot_id if parent else None
     manifests = _write_manifests(table, snapshot_id, added, {file.file_path for file in replaced})
     location = new_location(table, "metadata", "-snapshot.avro")
@@ -84,7 +86,8 @@ def commit_snapshot(
     has_same_schema = AssertCurrentSchemaId.model_validate({"current-schema-id": metadata.current_schema_id})
     requirements = AssertTableUUID(uuid=metadata.table_uuid), is_unchanged, has_same_schema
     response = table.catalog.commit_table(table, requirements, (AddSnapshotUpdate(snapshot=snapshot), move))
-    table.metadata, table.metadata_location = response.metadata, response.metadata_location
+    table.metadata = response.metadata
+    table.metadata_location = response.metadata_location
 
 
 def _totals(snapshot: Snapshot | None) -> dict[str, str] | None:
@@ -109,7 +112,8 @@ def _write_manifests(
     small = {each for each in previous if each.manifest_length < SMALL_MANIFEST_BYTES}
     small = {each for each in small if is_own_file(table, each.manifest_path)}  # As in compaction.
     merged = small if replaced or len(small) >= SMALL_MANIFESTS_MAX else set()
-    manifests, carried = [], defaultdict[int, list[ManifestEntry]](list)
+    manifests = []
+    carried = defaultdict[int, list[ManifestEntry]](list)
     for manifest in previous:
         if manifest.content == ManifestContent.DATA and (replaced or manifest in merged):
             entries = manifest.fetch_manifest_entry(table.io)

@@ -30,7 +30,8 @@ def densest_row_bytes(stream: Any, footer: pq.FileMetaData, group: int, leaf: in
     """Returns the decoded size per row that a column chunk can have in any one batch."""
     rows: int = max(1, footer.row_group(group).num_rows)
     chunk = footer.row_group(group).column(leaf)
-    column, encoded_bytes = footer.schema.column(leaf), chunk.total_uncompressed_size
+    column = footer.schema.column(leaf)
+    encoded_bytes = chunk.total_uncompressed_size
 
     def read_samples(*read_dictionary: int) -> Iterator[pa.Array]:
         reader = pq.ParquetReader()

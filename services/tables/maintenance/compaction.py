@@ -16,7 +16,8 @@ from services.tables.client.snapshots import MAINTENANCE_ATTEMPTS_MAX, commit_sn
 TARGET_FILE_BYTES = 128 << 20
 SMALL_FILE_BYTES = TARGET_FILE_BYTES // 2
 GROUP_FILES_MIN = 5
-RUN_FILES_MAX, RUN_BYTES_MAX = 2000, 512 << 20
+RUN_FILES_MAX = 2000
+RUN_BYTES_MAX = 512 << 20
 """The input after which a run adds no further group. The limits bound the time for which mirrors wait."""
 
 
@@ -34,13 +35,15 @@ def plan_groups(tasks: Sequence[FileScanTask]) -> Iterator[list[FileScanTask]]:
                 break
             total -= _size(largest)
             candidates.remove(largest)
-        group, size = [], 0
+        group = []
+        size = 0
         for task in candidates:
             group.append(task)
             size += _size(task)
             if size >= TARGET_FILE_BYTES or len(group) >= RUN_FILES_MAX:
                 yield group
-                group, size = [], 0
+                group = []
+                size = 0
         if len(group) >= GROUP_FILES_MIN:
             yield group
 
@@ -57,7 +60,8 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
     groups = _select_groups(table, scan)
     _reject_misplaced_deletes(table, scan, [task for group in groups for task in group])
     rewritten, written = _rewrite(table, scan, groups)
-    replaced, inputs = {task.file for task in rewritten}, scan.inputs(rewritten)
+    replaced = {task.file for task in rewritten}
+    inputs = scan.inputs(rewritten)
     for attempt in range(1, MAINTENANCE_ATTEMPTS_MAX + 1) if replaced else ():
         try:
             if attempt > 1:
@@ -91,10 +95,13 @@ def _select_groups(table: Table, scan: Scan) -> list[list[FileScanTask]]:
             return f"{task.file.file_path} was added to the table twice"
         return "" if task.file.file_format == FileFormat.PARQUET else f"{task.file.file_path} is not a Parquet file"
 
-    groups, files, size = [], 0, 0
+    groups = []
+    files = 0
+    size = 0
     for group in plan_groups([task for task in scan.tasks if not find_obstacle(task)]):
         groups.append(group)
-        files, size = files + len(group), size + sum(map(_size, group))
+        files = files + len(group)
+        size = size + sum(map(_size, group))
         if files >= RUN_FILES_MAX or size >= RUN_BYTES_MAX:
             break
     obstacles = (find_obstacle(task) for group in plan_groups(scan.tasks) for task in group)
@@ -109,7 +116,8 @@ def _reject_misplaced_deletes(table: Table, scan: Scan, inputs: list[FileScanTas
     DuckDB writes such files after a change of the spec, and applies them. Other engines ignore them, so a rewrite would
     change the rows for one or the other.
     """
-    by_path, spec_ids = {task.file.file_path: task for task in inputs}, {task.file.spec_id for task in inputs}
+    by_path = {task.file.file_path: task for task in inputs}
+    spec_ids = {task.file.spec_id for task in inputs}
     for deletes in scan.position_deletes:
         if spec_ids - {deletes.spec_id} and is_own_file(table, deletes.file_path):
             for path in scan.referenced_paths(deletes):
@@ -126,7 +134,8 @@ def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> tupl
     written: list[DataFile] = []
     try:
         for group in groups:
-            batches, start = (batch for task in group for batch in scan.read(task, columns)), len(written)
+            batches = (batch for task in group for batch in scan.read(task, columns))
+            start = len(written)
             for number, part in enumerate(split_into_files(table, batches), 1):
                 if number == len(group) > 1:  # Every later run would rewrite the new files again.
                     while len(written) > start:

@@ -9,7 +9,8 @@ from pyiceberg.table.update import AssertRefSnapshotId, AssertTableUUID, RemoveS
 from services.tables.client.errors import UnsupportedTableError
 from services.tables.client.snapshots import MAINTENANCE_ATTEMPTS_MAX
 
-AGE_PROPERTY, COUNT_PROPERTY = "history.expire.max-snapshot-age-ms", "history.expire.min-snapshots-to-keep"
+AGE_PROPERTY = "history.expire.max-snapshot-age-ms"
+COUNT_PROPERTY = "history.expire.min-snapshots-to-keep"
 DEFAULT_AGE_MS = 5 * 86_400_000
 """Iceberg's default. It is also the minimum for staged snapshots, which a writer may still publish."""
 
@@ -22,7 +23,8 @@ def select_expired(metadata: TableMetadata, now_ms: int) -> list[int]:
     retained = {ref.snapshot_id for ref in metadata.refs.values()}
     published: set[int] = set()
     for ref in metadata.refs.values():
-        snapshot, ancestors = snapshots.get(ref.snapshot_id), set[int]()
+        snapshot = snapshots.get(ref.snapshot_id)
+        ancestors = set[int]()
         while ref.snapshot_ref_type == SnapshotRefType.BRANCH and snapshot and snapshot.snapshot_id not in ancestors:
             is_recent = now_ms - snapshot.timestamp_ms <= (ref.max_snapshot_age_ms or age_ms)
             if is_recent or len(ancestors) < (ref.min_snapshots_to_keep or count):

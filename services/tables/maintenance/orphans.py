@@ -114,7 +114,8 @@ def _referenced_files(io: FileIO, metadata_location: str) -> Iterator[str]:
                 f"{metadata_location} has a snapshot without a manifest list, which is not supported"
             )
         yield (manifest_list := snapshot["manifest-list"])
-        manifests, summary = read_manifest_file_list(manifest_list, io), snapshot.get("summary") or {}
+        manifests = read_manifest_file_list(manifest_list, io)
+        summary = snapshot.get("summary") or {}
         if not manifests and "total-data-files" not in summary:
             raise UnsupportedTableError(
                 f"{manifest_list} may be truncated: it is empty, and its snapshot has no totals"

@@ -119,7 +119,8 @@ class CreateTable(Document):
         properties.pop("format-version", None)
         self.schema.validate(version)
         schema, ids = self.schema.with_fresh_ids()
-        spec, order = self.partition_spec or PartitionSpec(), self.write_order or SortOrder()
+        spec = self.partition_spec or PartitionSpec()
+        order = self.write_order or SortOrder()
         for source_id in [each.source_id for each in spec.fields] + [each.source_id for each in order.fields]:
             require(source_id in ids, f"Cannot find the source column with the ID {source_id}")
         updates: list[change.TableUpdate] = [

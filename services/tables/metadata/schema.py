@@ -117,7 +117,8 @@ class Schema(StructType, tag="struct", omit_defaults=False):
 
     def with_fresh_ids(self) -> tuple["Schema", dict[int, int]]:
         """Returns the schema with its columns numbered from 1 as Iceberg does, and the new ID for each old ID."""
-        numbers, ids = count(1), dict[int, int]()
+        numbers = count(1)
+        ids = dict[int, int]()
 
         def renumber(kind: Any) -> Any:
             ids.update((field.id, next(numbers)) for field in _children(kind))
@@ -128,7 +129,8 @@ class Schema(StructType, tag="struct", omit_defaults=False):
                 case ListType():
                     return replace(kind, element_id=ids[kind.element_id], element=renumber(kind.element))
                 case MapType():
-                    key, value = renumber(kind.key), renumber(kind.value)
+                    key = renumber(kind.key)
+                    value = renumber(kind.value)
                     return replace(kind, key_id=ids[kind.key_id], key=key, value_id=ids[kind.value_id], value=value)
             return kind
 
@@ -215,7 +217,8 @@ class PartitionSpec(Struct, rename="kebab"):
         )
 
     def validate(self, columns: dict[int, Type]) -> None:
-        names, ids = {each.name for each in self.fields} - {""}, {each.field_id for each in self.fields}
+        names = {each.name for each in self.fields} - {""}
+        ids = {each.field_id for each in self.fields}
         require(len(names) == len(ids) == len(self.fields), "Partition fields must have unique names and IDs")
         for field in self.fields:
             if field.transform != "void":

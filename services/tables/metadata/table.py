@@ -172,9 +172,11 @@ class TableBuilder:
     @classmethod
     def parse(cls, data: bytes, now_ms: int) -> "TableBuilder":
         """Reads a metadata file. Raises CatalogError."""
-        fields, metadata = decode(data, dict[str, Raw]), decode(data, TableMetadata)
+        fields = decode(data, dict[str, Raw])
+        metadata = decode(data, TableMetadata)
         builder = cls(metadata, now_ms)
-        builder.is_new, builder._extra_fields = False, unknown_fields(fields, TableMetadata)
+        builder._extra_fields = unknown_fields(fields, TableMetadata)
+        builder.is_new = False
         ids = decode(fields.get("snapshots", b"[]"), list[_SnapshotId])
         builder.snapshots = {each.snapshot_id: raw for each, raw in zip(ids, metadata.snapshots, strict=False)}
         if not metadata.schemas and metadata.schema is not UNSET:
@@ -219,7 +221,8 @@ class TableBuilder:
         self._validate_defaults()
 
     def _validate_defaults(self) -> PartitionSpec:
-        metadata, columns = self.metadata, self.current_schema.columns()
+        metadata = self.metadata
+        columns = self.current_schema.columns()
         spec: PartitionSpec = find_by_id(metadata.partition_specs, "spec_id", metadata.default_spec_id)
         spec.validate(columns)
         find_by_id(metadata.sort_orders, "order_id", metadata.default_sort_order_id).validate(columns)
@@ -227,7 +230,8 @@ class TableBuilder:
 
     def build(self, previous_location: str) -> bytes:
         """Returns the new metadata file, which follows the one at `previous_location`, if any. Raises CatalogError."""
-        metadata, spec = self.metadata, self._validate_defaults()
+        metadata = self.metadata
+        spec = self._validate_defaults()
         log_size = integer_property(
             metadata.properties, "write.metadata.previous-versions-max", METADATA_LOG_ENTRIES_DEFAULT
         )
@@ -238,7 +242,9 @@ class TableBuilder:
             # A gap in the log would make time travel return the wrong snapshot, so all entries before it are dropped.
             gaps = (at for at, entry in enumerate(metadata.snapshot_log) if entry.snapshot_id not in self.snapshots)
             del metadata.snapshot_log[: max(gaps, default=-1) + 1]
-        is_v1, is_v3, main = metadata.format_version == 1, metadata.format_version == 3, metadata.refs.get(MAIN)
+        is_v1 = metadata.format_version == 1
+        is_v3 = metadata.format_version == 3
+        main = metadata.refs.get(MAIN)
         file = replace(
             metadata,
             last_updated_ms=max([self.now_ms, *(entry.timestamp_ms for entry in metadata.snapshot_log[-1:])]),

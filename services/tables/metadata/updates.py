@@ -181,7 +181,8 @@ class AddSortOrder(Update, tag="add-sort-order"):
     sort_order: SortOrder
 
     def apply(self, table: TableBuilder) -> None:
-        order, orders = self.sort_order, table.metadata.sort_orders
+        order = self.sort_order
+        orders = table.metadata.sort_orders
         order.validate(table.current_schema.columns())
         if not order.fields and all(each.order_id for each in orders):
             orders.append(SortOrder())
@@ -206,8 +207,11 @@ class AddSnapshot(Update, tag="add-snapshot"):
     snapshot: Raw
 
     def apply(self, table: TableBuilder) -> None:
-        metadata, snapshot = table.metadata, decode(self.snapshot, Snapshot)
-        number, sequence, last = snapshot.snapshot_id, snapshot.sequence_number, metadata.last_sequence_number
+        metadata = table.metadata
+        snapshot = decode(self.snapshot, Snapshot)
+        number = snapshot.snapshot_id
+        sequence = snapshot.sequence_number
+        last = metadata.last_sequence_number
         require(number not in table.snapshots and number != -1, f"Snapshot already exists for id: {number}")
         has_manifests = snapshot.manifest_list is not None or (metadata.format_version == 1 and snapshot.manifests)
         require(has_manifests, "Cannot add a snapshot: manifest-list is missing")
@@ -216,12 +220,15 @@ class AddSnapshot(Update, tag="add-snapshot"):
             require(sequence > last or snapshot.parent_snapshot_id is None, stale, COMMIT_FAILED)
             metadata.last_sequence_number = max(sequence, last)
         if metadata.format_version > 2:
-            first, rows, next_id = snapshot.first_row_id, snapshot.added_rows, metadata.next_row_id or 0
+            first = snapshot.first_row_id
+            rows = snapshot.added_rows
+            next_id = metadata.next_row_id or 0
             require(first is not None and rows is not None, "Cannot add a snapshot: first-row-id or added-rows is null")
             stale = f"Cannot add a snapshot, first-row-id is behind table next-row-id: {first} < {next_id}"
             require((first or 0) >= next_id, stale, COMMIT_FAILED)
             metadata.next_row_id = (first or 0) + (rows or 0)
-        table.snapshots[number], table.added_snapshots[number] = self.snapshot, snapshot
+        table.snapshots[number] = self.snapshot
+        table.added_snapshots[number] = snapshot
 
 
 class SetSnapshotRef(Update, tag="set-snapshot-ref"):
@@ -235,15 +242,19 @@ class SetSnapshotRef(Update, tag="set-snapshot-ref"):
     max_ref_age_ms: Long | None = None
 
     def apply(self, table: TableBuilder) -> None:
-        metadata, name, number = table.metadata, self.ref_name, self.snapshot_id
-        ref, old = decode(encode(self), SnapshotRef), metadata.refs.get(name)
+        metadata = table.metadata
+        name = self.ref_name
+        number = self.snapshot_id
+        ref = decode(encode(self), SnapshotRef)
+        old = metadata.refs.get(name)
         require(number in table.snapshots, f"Cannot set {name} to unknown snapshot: {number}")
         has_retention = ref.min_snapshots_to_keep or ref.max_snapshot_age_ms
         require(ref.type == "branch" or not (name == MAIN or has_retention), f"Reference {name} must be a branch")
         metadata.refs[name] = ref
         if name != MAIN or (old and old.snapshot_id == number):
             return
-        log, added = metadata.snapshot_log, table.added_snapshots.get(number)
+        log = metadata.snapshot_log
+        added = table.added_snapshots.get(number)
         if log and log[-1].snapshot_id in table.added_snapshots:
             log.pop()  # Readers never saw that snapshot as the current one.
         time_ms = added.timestamp_ms if added else table.now_ms
@@ -267,7 +278,8 @@ class RemoveSnapshots(Update, tag="remove-snapshots"):
     snapshot_ids: set[Long]
 
     def apply(self, table: TableBuilder) -> None:
-        metadata, ids = table.metadata, self.snapshot_ids
+        metadata = table.metadata
+        ids = self.snapshot_ids
         for number in ids & table.snapshots.keys():
             del table.snapshots[number]
             table.has_removed_snapshots = True
@@ -305,7 +317,8 @@ class SetPartitionStatistics(Update, tag="set-partition-statistics"):
     partition_statistics: PartitionStatisticsFile
 
     def apply(self, table: TableBuilder) -> None:
-        metadata, file = table.metadata, self.partition_statistics
+        metadata = table.metadata
+        file = self.partition_statistics
         metadata.partition_statistics = [*_without(metadata.partition_statistics, {file.snapshot_id}), file]
 
 

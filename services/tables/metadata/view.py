@@ -76,7 +76,8 @@ class ViewBuilder:
     """A view's metadata during a commit. Updates change `metadata` in place."""
 
     def __init__(self, metadata: ViewMetadata, now_ms: int) -> None:
-        self.metadata, self.now_ms = metadata, now_ms
+        self.metadata = metadata
+        self.now_ms = now_ms
         self.last_added: dict[str, int] = {}
         self.added_versions: set[int] = set()
         self._previous = next((v for v in metadata.versions if v.version_id == metadata.current_version_id), None)

@@ -25,9 +25,11 @@ class AddViewVersion(Update, tag="add-view-version"):
     view_version: ViewVersion
 
     def apply(self, view: ViewBuilder) -> None:
-        versions, count = view.metadata.versions, len(view.metadata.versions)
+        versions = view.metadata.versions
+        count = len(view.metadata.versions)
         schema_id = resolve_id(view, view.metadata.schemas, "schema_id", self.view_version.schema_id)
-        version, seen = replace(self.view_version, schema_id=schema_id), set()
+        version = replace(self.view_version, schema_id=schema_id)
+        seen = set()
         for dialect in version.dialects:
             message = f"Invalid view version: Cannot add multiple queries for dialect {dialect}"
             require(dialect not in seen, message, ILLEGAL_ARGUMENT)

@@ -21,11 +21,13 @@ from services.tables.mirror.envelopes import JSON_TYPE, ConnectSchema
 
 DIGITS_MAX = 1000
 """The limit on the length of a number, and on its exponent and scale."""
-INFERRED_S_MIN, INFERRED_S_MAX = 946_684_800, 4_102_444_800
+INFERRED_S_MIN = 946_684_800
+INFERRED_S_MAX = 4_102_444_800
 """The years 2000 to 2099. A number without a unit has the one unit that puts it in this range."""
 _DAY_US = 86_400_000_000
 _UNIT_US: dict[str, int | Decimal] = {"s": 1_000_000, "ms": 1000, "us": 1, "ns": Decimal("0.001")}
-_CONNECT, _DEBEZIUM = "org.apache.kafka.connect.data.", "io.debezium.time."
+_CONNECT = "org.apache.kafka.connect.data."
+_DEBEZIUM = "io.debezium.time."
 _INSTANT_UNITS_US = {
     **dict.fromkeys((f"{_CONNECT}Date", f"{_DEBEZIUM}Date"), _DAY_US),
     **dict.fromkeys((f"{_CONNECT}Timestamp", f"{_DEBEZIUM}Timestamp"), _UNIT_US["ms"]),
@@ -41,7 +43,8 @@ _DECIMAL_TYPE = f"{_CONNECT}Decimal"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 _CLOCK = r"[0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:[.,][0-9]{1,9})?)?(?:Z|[+-][0-9]{2}(?::?[0-5][0-9])?)?"
-_TIME, _INSTANT = re.compile(_CLOCK), re.compile(rf"[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}}(?:[T ]{_CLOCK})?")
+_TIME = re.compile(_CLOCK)
+_INSTANT = re.compile(rf"[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}}(?:[T ]{_CLOCK})?")
 """The accepted forms of ISO 8601. Python's parser would also take a string of digits for a date."""
 _NON_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 _EXACT = Context(prec=3 * DIGITS_MAX, traps=[Inexact, InvalidOperation])
@@ -111,7 +114,8 @@ def _to_boolean(value: object, _: Column, __: ConnectSchema) -> bool:
 
 
 def _to_integer(value: Any, column: Column, _: ConnectSchema) -> int:
-    number, limit = value if type(value) is int else _to_number(value, "an integer"), 1 << _INTEGER_BITS[column.kind]
+    number = value if type(value) is int else _to_number(value, "an integer")
+    limit = 1 << _INTEGER_BITS[column.kind]
     if not -limit <= number < limit or number != int(number):
         raise ValueError(f"the number is not an integer in the range of {column.kind}")
     return int(number)

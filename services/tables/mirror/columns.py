@@ -15,7 +15,9 @@ STRICT_TYPES = ("boolean", "int", "long", "double", "string", "date", "timestamp
 """The types of release 0.4."""
 COLUMN_TYPES = (*STRICT_TYPES, "timestamp", "time", "binary", "decimal(P,S)")
 TIME_UNITS = ("s", "ms", "us", "ns")
-TIMESTAMP_COLUMN, OPERATION_COLUMN, DAY_FIELD = "_timestamp", "_op", "_day"
+TIMESTAMP_COLUMN = "_timestamp"
+OPERATION_COLUMN = "_op"
+DAY_FIELD = "_day"
 RECORD_COLUMNS = {
     "_partition": "int",
     "_offset": "long",
@@ -86,9 +88,11 @@ def column_name(field: str) -> str:
 def parse_columns(declarations: Sequence[Declaration]) -> tuple[Column, ...]:
     """Raises CatalogError if a declaration is invalid."""
     require(len(declarations) <= COLUMNS_MAX, f"a mirror has at most {COLUMNS_MAX} columns")
-    columns, names = tuple(_parse_column(*each) for each in declarations), set[str]()
+    columns = tuple(_parse_column(*each) for each in declarations)
+    names = set[str]()
     for column in columns:
-        folded, advice = column.name.lower(), f"choose another name with NAME={column.path}:TYPE"
+        folded = column.name.lower()
+        advice = f"choose another name with NAME={column.path}:TYPE"
         is_reserved = folded in (*RECORD_COLUMNS, OPERATION_COLUMN, DAY_FIELD)
         require(not is_reserved, f"the column name {column.name} is reserved; {advice}")
         require(folded not in names, f"the column name {column.name} is repeated; {advice}")
@@ -99,7 +103,8 @@ def parse_columns(declarations: Sequence[Declaration]) -> tuple[Column, ...]:
 def _parse_column(field: str, column_type: str) -> Column:
     length = f"1 to {NAME_CHARACTERS_MAX} printable characters other than , and ="
     require(len(field) <= 2 * NAME_CHARACTERS_MAX + 1, f"the column {field[:80]!r} needs {length}")
-    name, path = column_name(field), field.split("=", 1)[-1].strip()
+    name = column_name(field)
+    path = field.split("=", 1)[-1].strip()
     for text in (name, path):
         is_valid = 0 < len(text) <= NAME_CHARACTERS_MAX and text.isprintable() and {",", "="}.isdisjoint(text)
         require(
@@ -111,7 +116,9 @@ def _parse_column(field: str, column_type: str) -> Column:
     kind, slash, encoding = column_type.partition("/")
     precision = scale = 0
     if decimal := _DECIMAL.fullmatch(kind):
-        kind, precision, scale = "decimal", int(decimal[1]), int(decimal[2])
+        kind = "decimal"
+        precision = int(decimal[1])
+        scale = int(decimal[2])
         is_valid = max(1, scale) <= precision <= DECIMAL_DIGITS_MAX
         require(is_valid, f"the precision of column {name} must be 1 to {DECIMAL_DIGITS_MAX}, and at least its scale")
     else:

@@ -16,7 +16,8 @@ from services.tables.metadata.table import MAIN, TableBuilder
 from services.tables.metadata.updates import RemoveSnapshotRef, RemoveSnapshots, SetSnapshotRef
 
 OFFSETS_PROPERTY = "orrery.offsets"
-START_OFFSETS, END_OFFSETS = "orrery.start-offsets", "orrery.end-offsets"
+START_OFFSETS = "orrery.start-offsets"
+END_OFFSETS = "orrery.end-offsets"
 OFFSETS_CHARACTERS_MAX = 1 << 20
 _Natural = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 _decoder = msgspec.json.Decoder(dict[_Natural, _Natural])
@@ -42,7 +43,8 @@ def advance_offsets(table: TableBuilder, stored: str) -> None:
         summary = snapshot.summary or {}
         if START_OFFSETS not in summary and END_OFFSETS not in summary:
             continue
-        start, end = parse_offsets(summary.get(START_OFFSETS, "")), parse_offsets(summary.get(END_OFFSETS, ""))
+        start = parse_offsets(summary.get(START_OFFSETS, ""))
+        end = parse_offsets(summary.get(END_OFFSETS, ""))
         is_forward = all(end.get(partition, -1) >= offset for partition, offset in start.items())
         require(is_forward, f"{END_OFFSETS} must not be lower than {START_OFFSETS}")
         stale = f"Cannot commit: {START_OFFSETS} differs from the table property {OFFSETS_PROPERTY}"

@@ -64,7 +64,10 @@ class Copier:
     def __init__(
         self, mirror: Mirror, catalog: Catalog, reader: TopicReader, clock: Clock, observed: Observations | None = None
     ) -> None:
-        self._mirror, self._catalog, self._reader, self._clock = mirror, catalog, reader, clock
+        self._mirror = mirror
+        self._catalog = catalog
+        self._reader = reader
+        self._clock = clock
         self._observed = observed or Observations()
         self._topic = self._describe()
         self.table, self._layout = self._open_table()
@@ -80,7 +83,8 @@ class Copier:
                 observed.topic_id = ""
             raise
         if observed.topic_id is None:
-            observed.topic_id, observed.offsets = topic.id, dict(topic.earliest)
+            observed.topic_id = topic.id
+            observed.offsets = dict(topic.earliest)
         return topic
 
     def status(self) -> MirrorStatus:
@@ -99,8 +103,10 @@ class Copier:
             before_load()
             self.table, self._layout = self._open_table()  # Another writer may have advanced the offsets.
         self._check_identity(self.table, self._topic)
-        offsets, topic = self._offsets(), self._mirror.topic
-        self._observed.topic_id, self._observed.offsets = self._topic.id, offsets
+        offsets = self._offsets()
+        topic = self._mirror.topic
+        self._observed.topic_id = self._topic.id
+        self._observed.offsets = offsets
         for partition, earliest in self._topic.earliest.items():
             if (offset := offsets.get(partition, 0)) < earliest:
                 raise MirrorFailed(
@@ -116,9 +122,13 @@ class Copier:
 
     def copy_batch(self) -> None:
         """Appends the records up to the offsets of the last `poll_topic`, or as many as fit into one batch."""
-        table, start = self.table, self._offsets()
+        table = self.table
+        start = self._offsets()
         first = dict.fromkeys(self._topic.latest, 0) | start  # A partition that is added later must be complete.
-        end, batches, size, schema_id = dict(first), [], 0, table.metadata.current_schema_id
+        end = dict(first)
+        batches = []
+        size = 0
+        schema_id = table.metadata.current_schema_id
         decoder = RowDecoder(self._layout, schema_to_pyarrow(table.schema()))
         deadline_s = self._clock.monotonic_s() + BATCH_S_MAX
         for records in self._reader.read(self._mirror.topic, self._topic, end):
@@ -190,7 +200,8 @@ class Copier:
         return self._open_table()  # The response to the commit can include another client's change.
 
     def _create_table(self) -> Table:
-        layout, levels = Layout(self._mirror.columns, self._mirror.decoding), tuple(self._mirror.table.split("."))[:-1]
+        layout = Layout(self._mirror.columns, self._mirror.decoding)
+        levels = tuple(self._mirror.table.split("."))[:-1]
         for depth in range(1, len(levels) + 1):
             with suppress(NamespaceAlreadyExistsError):
                 self._catalog.create_namespace(levels[:depth])

@@ -16,8 +16,10 @@ ERROR_CHARACTERS_MAX = 500
 MEMORY_BYTES_MAX = 2 << 30
 """The default limit on the memory of the worker, and of `orrery tables maintain`."""
 DEFAULT_NAMESPACE = "topics"
-DEFAULT_INTERVAL_S, INTERVAL_S_MAX = 10, 3600
-STRICT_DECODING, EXTENDED_DECODING = 1, 2
+DEFAULT_INTERVAL_S = 10
+INTERVAL_S_MAX = 3600
+STRICT_DECODING = 1
+EXTENDED_DECODING = 2
 """The versions of the rules that convert values to columns. `values.py` implements them."""
 EXTENDED_DECODING_FEATURE = "extended-mirror-decoding"
 _TOPIC = re.compile(r"[A-Za-z0-9._-]{1,249}")

@@ -11,7 +11,8 @@ CONNECT_FIELDS = frozenset({"schema", "payload"})
 EVENT_FIELDS = frozenset({"before", "after", "op", "source", "transaction", "ts_ms", "ts_us", "ts_ns"})
 JSON_TYPE = "io.debezium.data.Json"
 """The logical type of a string that contains a JSON document."""
-CACHED_SCHEMAS_MAX, CACHED_SCHEMA_BYTES_MAX = 8, 1 << 20
+CACHED_SCHEMAS_MAX = 8
+CACHED_SCHEMA_BYTES_MAX = 1 << 20
 _REGISTRY_HEADER_BYTES = 5
 """A zero byte and a schema ID."""
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
@@ -46,7 +47,8 @@ class JsonObject:
     """A JSON object whose values are not decoded yet."""
 
     def __init__(self, data: bytes | Raw | str, schema: ConnectSchema = NO_SCHEMA) -> None:
-        self.fields, self.schema = _decode_object(data), schema
+        self.fields = _decode_object(data)
+        self.schema = schema
         self._children: dict[str, JsonObject] = {}
 
     def find(self, path: str) -> tuple[Raw, ConnectSchema] | None:
@@ -100,7 +102,8 @@ def unwrap(value: bytes) -> Unwrapped:
     outer = JsonObject(data)
     envelopes: tuple[JsonObject, ...] = ()
     if outer.fields.keys() == CONNECT_FIELDS and (schema := _read_schema(outer.fields["schema"])):
-        outer.schema, envelopes = schema, (outer,)
+        outer.schema = schema
+        envelopes = (outer,)
         if not _is_object(outer.fields["payload"]):
             return Unwrapped(None, envelopes, None)
         outer = JsonObject(outer.fields["payload"], schema.child("payload"))

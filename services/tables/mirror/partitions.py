@@ -49,7 +49,8 @@ def _write_unpartitioned(table: Table, batches: Sequence[pa.RecordBatch]) -> Dat
     if _find_spec(table, PartitionSpec()) is None:
         addition = AddPartitionSpecUpdate(spec=PartitionSpec(spec_id=max(table.specs()) + 1))
         response = table.catalog.commit_table(table, (AssertTableUUID(uuid=table.metadata.table_uuid),), (addition,))
-        table.metadata, table.metadata_location = response.metadata, response.metadata_location
+        table.metadata = response.metadata
+        table.metadata_location = response.metadata_location
     spec_id = _find_spec(table, PartitionSpec())
     assert spec_id is not None
     file.spec_id = spec_id

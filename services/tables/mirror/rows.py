@@ -79,12 +79,14 @@ class RowDecoder:
 
     def _decode_values(self, values: list[Any], errors: list[str | None]) -> dict[str, Any]:
         """Returns the declared columns, and replaces each value that fits them with None. A tombstone is all null."""
-        rows, decoder = [(None,) * len(self._names)] * len(values), self._values
+        rows = [(None,) * len(self._names)] * len(values)
+        decoder = self._values
         for index, value in enumerate(values):
             if value is None:
                 continue
             try:
-                rows[index], values[index] = decoder.decode(value), None
+                rows[index] = decoder.decode(value)
+                values[index] = None
             except VALUE_ERRORS as error:
                 errors[index] = str(error)[:ERROR_CHARACTERS_MAX]
                 if isinstance(decoder, ExtendedDecoder):

@@ -52,8 +52,12 @@ class MirrorSupervisor:
         command: Sequence[str] = WORKER_COMMAND,
     ) -> None:
         """Creates a supervisor. `leader_state` returns the local state, or None unless this member leads."""
-        self._catalog, self._leader_state, self._connection, self._access = catalog, leader_state, connection, access
-        self._settings, self._command = settings, command
+        self._catalog = catalog
+        self._leader_state = leader_state
+        self._connection = connection
+        self._access = access
+        self._settings = settings
+        self._command = command
         self._reports: dict[str, Report] = {}
         """The latest report for each table that is not yet replicated."""
         self._overruns = Counter[tuple[str, str]]()
@@ -75,7 +79,9 @@ class MirrorSupervisor:
 
     def _active_mirrors(self) -> tuple[Mirror, ...]:
         """Returns the mirrors that this member must run, and fails those whose owner has lost a grant."""
-        state, access, active = self._leader_state(), self._access, []
+        state = self._leader_state()
+        access = self._access
+        active = []
         for mirror, status in state.mirrors.values() if state is not None else ():
             if status.state == "failed" or (mirror.owner and access is not None and access.directory is None):
                 continue
@@ -114,7 +120,8 @@ class MirrorSupervisor:
         return problem and f"the worker process {problem} (exit code {process.returncode})"
 
     def _assignment(self, mirrors: tuple[Mirror, ...]) -> Assignment:
-        interval_s, bytes_max = self._settings.maintenance_interval_s, self._settings.worker_memory_bytes_max
+        interval_s = self._settings.maintenance_interval_s
+        bytes_max = self._settings.worker_memory_bytes_max
         # Other mirrors may have held the memory, so copying gets a second attempt, as a new worker's first step.
         skipped = frozenset(key for key, count in self._overruns.items() if count > 1 or key[1] != COPYING)
         mirrors = tuple(sorted(mirrors, key=lambda mirror: (mirror.id, COPYING) != self._last_overrun))

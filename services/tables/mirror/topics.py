@@ -23,9 +23,11 @@ from services.tables.client.connection import Connection
 REQUEST_TIMEOUT_S = 5.0
 STALL_S_MAX = 5.0
 """The time without progress after which a read ends, so that an unavailable partition does not block the others."""
-POLL_RECORDS, POLL_S = 16, 0.05
+POLL_RECORDS = 16
+POLL_S = 0.05
 """A poll is decoded before its size is known, and a record with the most headers takes 25 MB."""
-STEP_RECORDS, STEP_BYTES = 5000, 16 << 20
+STEP_RECORDS = 5000
+STEP_BYTES = 16 << 20
 """The size at which `read` yields. The limits of the client library apply to compressed bytes."""
 HEADER_BYTES = 200
 """The approximate memory of a header, without its name and value."""
@@ -118,7 +120,8 @@ class TopicReader:
             )
             return {partition.partition: future.result().offset for partition, future in futures.items()}
 
-        earliest, latest = OffsetSpec.earliest(), OffsetSpec.latest()
+        earliest = OffsetSpec.earliest()
+        latest = OffsetSpec.latest()
         return TopicState(str(description.topic_id), list_offsets(earliest), list_offsets(latest))
 
     def read(self, topic: str, state: TopicState, offsets: dict[int, int]) -> Iterator[list[Message]]:
@@ -155,7 +158,9 @@ class TopicReader:
             if self._clock.monotonic_s() - self._progress_s >= STALL_S_MAX:
                 self._stalled_topics.add(state.id)
                 return
-            self._position, records, is_damaged = None, [], False
+            self._position = None
+            records = []
+            is_damaged = False
             for message in _consume_step(consumer):
                 partition: Any = message.partition()
                 offset: Any = message.offset()

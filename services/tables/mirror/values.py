@@ -68,7 +68,8 @@ class ExtendedDecoder:
     """Reads fields at any depth and inside envelopes. Its last cell is the operation of a change event."""
 
     def __init__(self, columns: Sequence[Column]) -> None:
-        self._columns, self._paths = columns, {column.path for column in columns}
+        self._columns = columns
+        self._paths = {column.path for column in columns}
         is_flat = len(self._paths) == len(columns) and all(map(_has_strict_form, columns))
         self._strict = StrictDecoder(columns) if is_flat else None
         """A faster decoder, whose result is the same for any value that it accepts and that has no envelope."""

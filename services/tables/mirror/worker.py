@@ -43,7 +43,8 @@ RETRY_PAUSE_S_MAX = 8.0
 OVERDUE_MAINTENANCE_DELAY_S = 10.0
 """The time in which a new worker only copies, because maintenance may exceed the memory limit again."""
 ORPHAN_INTERVAL_S = 3600.0
-ORPHAN_SEARCH_S_MAX, ORPHAN_TIME_SHARE_MAX = 120.0, 0.05
+ORPHAN_SEARCH_S_MAX = 120.0
+ORPHAN_TIME_SHARE_MAX = 0.05
 """Orphan removal reads the manifests of all tables. These limit one run, and the share of the worker's time."""
 NICENESS = 5
 
@@ -62,7 +63,11 @@ class MirrorTask:
     ) -> None:
         """Creates the task. `set_limit_report` sets the report that is sent if the worker exceeds its memory limit."""
         self._set_limit_report = set_limit_report
-        self._mirror, self.assignment, self._reader, self._clock, self._send = mirror, assignment, reader, clock, send
+        self._mirror = mirror
+        self.assignment = assignment
+        self._reader = reader
+        self._clock = clock
+        self._send = send
         self._session: tuple[CatalogClient, Copier] | None = None
         self._status = MirrorStatus()
         self._observed = Observations()
@@ -84,7 +89,8 @@ class MirrorTask:
             self.due_s = float("inf")
         except Exception as error:  # noqa: BLE001 - the libraries share no base class, and other mirrors must continue
             self._report(replace(self._status, state="retrying", error=_describe(error)))
-            self._session, self._failures = None, self._failures + 1
+            self._session = None
+            self._failures = self._failures + 1
             self.due_s = self._clock.monotonic_s() + min(RETRY_PAUSE_S_MAX, 0.5 * self._failures)
 
     def _run(self) -> None:
@@ -95,7 +101,8 @@ class MirrorTask:
             self._session = catalog, Copier(self._mirror, catalog, self._reader, self._clock, self._observed)
         catalog, copier = self._session
         copier.poll_topic(partial(self._begin, COPYING))
-        has_backlog, now_s = False, self._clock.monotonic_s()
+        has_backlog = False
+        now_s = self._clock.monotonic_s()
         if (status := copier.status()).lag and now_s >= self._commit_due_s:
             # The last error stays visible until a batch has been committed.
             self._report(replace(status, state="retrying", error=self._status.error) if self._failures else status)
@@ -132,11 +139,13 @@ class MirrorTask:
                 orphans_error = _shorten(f"skipped orphan removal in {directories}: outside the table's directory")
         except Exception as failure:  # noqa: BLE001 - the mirror continues without maintenance
             error = orphans_error = _describe(failure)
-        end_s, self._maintenance_error = self._clock.monotonic_s(), error
+        end_s = self._clock.monotonic_s()
+        self._maintenance_error = error
         self._maintenance_due_s = end_s + self.assignment.maintenance_interval_s
         if with_orphans:
             pause_s = (end_s - start_s) * len(self.assignment.mirrors) / ORPHAN_TIME_SHARE_MAX
-            self._orphans_due_s, self._orphans_error = end_s + max(ORPHAN_INTERVAL_S, pause_s), orphans_error
+            self._orphans_due_s = end_s + max(ORPHAN_INTERVAL_S, pause_s)
+            self._orphans_error = orphans_error
 
     def _begin(self, action: str) -> None:
         """Records the running action. Raises an error if it has exceeded the memory limit in an earlier worker."""
@@ -192,7 +201,8 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C also reaches the service, which then stops the worker.
     os.nice(NICENESS)
     gc.freeze()  # Each batch triggers collections, which need not visit the libraries' objects.
-    assignments, clock = SimpleQueue[Assignment](), SystemClock()
+    assignments = SimpleQueue[Assignment]()
+    clock = SystemClock()
     threading.Thread(target=_read_assignments, args=(assignments,), daemon=True).start()
     assignment = assignments.get()
     reader = TopicReader(assignment.connection, clock)

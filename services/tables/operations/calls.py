@@ -101,7 +101,8 @@ async def _list_entries(context: CallContext, asked: _ListEntries) -> ListPage[_
     """Lists the children of a namespace. The catalog has at most 11,000 entries, so each call reads all of them."""
     parent = SEPARATOR.join(asked.namespace)
     found = await _get(context, f"?{urlencode({'parent': parent})}")
-    entries, note = [("namespace", levels[-1]) for levels in found["namespaces"]], ""
+    entries = [("namespace", levels[-1]) for levels in found["namespaces"]]
+    note = ""
     try:
         for kind in ("table", "view") if parent else ():
             entries += [
@@ -111,7 +112,8 @@ async def _list_entries(context: CallContext, asked: _ListEntries) -> ListPage[_
         if error.status != 403:
             raise
         note = f"{error.message}."  # The user may read only namespaces below this one.
-    start, part = tuple(asked.cursor.split(":", 1)), asked.contains.lower()
+    start = tuple(asked.cursor.split(":", 1))
+    part = asked.contains.lower()
     rest = sorted(each for each in entries if each >= start and part in each[1].lower())
     following = ":".join(rest[asked.limit]) if len(rest) > asked.limit else ""
     return ListPage([_Entry(*each) for each in rest[: asked.limit]], following, len(entries), note)
@@ -159,7 +161,8 @@ def _connection(context: CallContext) -> Connection:
     """Returns the addresses of the catalog and the object store, with the caller's credentials for both."""
     if (node := min(context.api.live_nodes(), key=lambda each: context.api.rank(each.name), default=None)) is None:
         raise HttpError(503, "no process of tables is running")
-    variables, files = context.aws_variables(), node.client_certificate
+    variables = context.aws_variables()
+    files = node.client_certificate
     return Connection(
         catalog_url=str(node.endpoints["iceberg"]),
         admin_url="",

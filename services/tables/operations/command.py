@@ -81,7 +81,8 @@ def _request(data_dir: str, target: str, body: object = None, method: str = "") 
 
 
 def _list_tables(data_dir: str, namespace: str) -> list[dict[str, Any]]:
-    tables, token = [], ""
+    tables = []
+    token = ""
     while True:
         page = _request(data_dir, f"/v1/tables/tables?{urlencode({'namespace': namespace, 'page_token': token})}")
         tables += page["tables"]
@@ -123,7 +124,8 @@ def _start_mirror(data_dir: str, topic: str, table: str | None, schema: str | No
         raise OperatorError("--interval must be at least 1")
     columns = [{"name": field, "type": column_type} for field, column_type in fields]
     body = {"topic": topic, "table": table or "", "columns": columns, "interval_s": interval or 0}
-    table, deadline_s = _request(data_dir, MIRRORS_PATH, body)["table"], monotonic() + START_WAIT_S
+    table = _request(data_dir, MIRRORS_PATH, body)["table"]
+    deadline_s = monotonic() + START_WAIT_S
     while (mirror := _find_mirrors(data_dir, table)[0])["state"] == "starting" and monotonic() < deadline_s:
         sleep(0.25)
     return mirror

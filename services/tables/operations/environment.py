@@ -21,8 +21,10 @@ def derived_variables(
         return {}
     home = Path(certificate.ca).with_name("pyiceberg")
     home.mkdir(mode=0o700, exist_ok=True)
-    bundle, system_file = home / "ca-bundle.crt", ssl.get_default_verify_paths().cafile
-    authority, system = Path(certificate.ca).read_bytes(), Path(system_file).read_bytes() if system_file else b""
+    bundle = home / "ca-bundle.crt"
+    system_file = ssl.get_default_verify_paths().cafile
+    authority = Path(certificate.ca).read_bytes()
+    system = Path(system_file).read_bytes() if system_file else b""
     write_atomically(bundle, system if authority in system else system + b"\n" + authority)
     paths = {"cert": certificate.certificate, "key": certificate.key}
     lines = "".join(f"        {name}: {json.dumps(path, ensure_ascii=False)}\n" for name, path in paths.items())

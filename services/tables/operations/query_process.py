@@ -27,7 +27,8 @@ MESSAGE_CHARACTERS_MAX = 2000
 
 
 def _encode_result(result: pa.Table) -> bytes:
-    kept, bytes_max = ResultRows(), cell_bytes_max(result.num_columns)
+    kept = ResultRows()
+    bytes_max = cell_bytes_max(result.num_columns)
     for values in zip(*map(python_values, result.columns), strict=True):
         if kept.is_full:
             break
@@ -61,11 +62,13 @@ def main() -> int:
                 is_trusted=False,
                 is_for_display=True,
             )
-            output, status = _encode_result(result), 0
+            output = _encode_result(result)
+            status = 0
         except Exception as error:  # noqa: BLE001 - the libraries share no base class
             text = str(error) if isinstance(error, QueryError | RESTError) else describe_error(error)
             text = message if text.startswith("Out of Memory Error") else text
-            output, status = _shorten(text, MESSAGE_CHARACTERS_MAX).encode(errors="replace"), 1
+            output = _shorten(text, MESSAGE_CHARACTERS_MAX).encode(errors="replace")
+            status = 1
     sys.stdout.buffer.write(output)
     return status
 

@@ -46,7 +46,8 @@ def local_connection(data_dir: str) -> Connection:
         raise OperatorError("no process of tables is running; run `orrery up --services tables`")
     require_running_service(directory, state, "objects")
     warn_if_user_token_is_ignored()
-    variables, files = client_variables_with_secrets(directory, state), client_certificate(state.certificates)
+    variables = client_variables_with_secrets(directory, state)
+    files = client_certificate(state.certificates)
     return Connection(
         catalog_url=variables["PYICEBERG_CATALOG__DEFAULT__URI"],
         admin_url=f"{'https' if files else 'http'}://{node.address('client')}",

@@ -7,7 +7,8 @@ from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic
 from services.tables.simulation.workload import TablesWorkload
 
 CLIENTS = ("client-1", "client-2", "client-3")
-PAUSE_S_MAX, REQUEST_TIMEOUT_S = 0.3, 3.0
+PAUSE_S_MAX = 0.3
+REQUEST_TIMEOUT_S = 3.0
 
 
 class TablesTraffic(Traffic):

@@ -18,7 +18,8 @@ def to_arrow(relation: duckdb.DuckDBPyRelation, *, is_for_display: bool) -> pa.T
 
     With `is_for_display`, every column is text except for binary values, and containers that JSON represents exactly.
     """
-    names, types = relation.columns, relation.types
+    names = relation.columns
+    types = relation.types
     are_text = [_needs_text(each, is_for_display=is_for_display) for each in types]
     if any(are_text):
         columns = (f"#{number}::VARCHAR" if is_text else f"#{number}" for number, is_text in enumerate(are_text, 1))

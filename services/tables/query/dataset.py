@@ -36,7 +36,10 @@ class TableDataset(ds.Dataset):
 
     def __init__(self, name: str, metadata: TableMetadata, io: FileIO, reports: list[ScanReport] | None) -> None:
         """Creates a dataset that appends a report of each scan to `reports`, unless that is None."""
-        self._name, self._metadata, self._io, self._reports = name, metadata, io, reports
+        self._name = name
+        self._metadata = metadata
+        self._io = io
+        self._reports = reports
         self.failure = ""
         """The reason why a scan failed. DuckDB reports such an error with Python's traceback."""
 

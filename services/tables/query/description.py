@@ -21,7 +21,8 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 def describe_table(table: Table, metadata: TableMetadata) -> dict[str, Any]:
     """Returns a JSON object that describes the current snapshot of `metadata`. Snapshots are listed newest first."""
-    schema, manifests = metadata.schema(), read_manifests(metadata, table.io)
+    schema = metadata.schema()
+    manifests = read_manifests(metadata, table.io)
     files = [entry.data_file for manifest in manifests for entry in manifest.fetch_manifest_entry(table.io)]
     data_files = [file for file in files if file.content == DataFileContent.DATA]
     specs = {spec_id: resolve_spec(metadata, spec_id) for spec_id in {file.spec_id for file in files}}
@@ -80,7 +81,8 @@ def _describe_column(field: types.NestedField, files: Sequence[DataFile]) -> dic
         except (OverflowError, ValueError):
             return str(value)[:BOUND_CHARACTERS_MAX]
 
-    nulls, sizes = collect("null_value_counts", files), collect("column_sizes", files)
+    nulls = collect("null_value_counts", files)
+    sizes = collect("column_sizes", files)
     return {
         "name": field.name,
         "type": str(field.field_type) if field.field_type.is_primitive else str(field.field_type).partition("<")[0],

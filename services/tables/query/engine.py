@@ -64,11 +64,13 @@ def run_query(
                 raise QueryError("the query must be one SELECT statement")
             if not is_trusted:
                 _reject_table_functions(tree)
-            references, is_rewritten = list(_table_references(tree)), False
+            references = list(_table_references(tree))
+            is_rewritten = False
             names = [(each["schema_name"], each["table_name"]) for each in references]
             folded = Counter((namespace.lower(), name.lower()) for namespace, name in set(names))
             for number, (namespace, name) in enumerate(sorted(set(names))):
-                table, scan = find_table(catalog, [(namespace, name)]), f"iceberg_scan_{number}"
+                table = find_table(catalog, [(namespace, name)])
+                scan = f"iceberg_scan_{number}"
                 dataset = TableDataset(f"{namespace}.{name}", select_version(table, as_of), table.io, reports)
                 if not dataset.schema.names:
                     raise QueryError(f"{namespace}.{name} has no columns")

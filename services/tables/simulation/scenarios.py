@@ -25,7 +25,10 @@ from services.tables.simulation.workload import GROUPS, TablesWorkload
 from services.tables.state import CatalogState, PointerSwap, ReadState, SwapPointers
 
 CLIENTS = ("client-1", "client-2", "client-3", "client-4")
-PAUSE_S_MAX, STEADY_S, FAULTS_S, RECOVERY_S_MAX = 1.0, 1.0, 10.0, 120.0
+PAUSE_S_MAX = 1.0
+STEADY_S = 1.0
+FAULTS_S = 10.0
+RECOVERY_S_MAX = 120.0
 PROPOSE_TIMEOUT_S = 2.0
 """It is shorter than in production, so that short faults cause unknown outcomes."""
 REQUEST_TIMEOUT_S = PROPOSE_TIMEOUT_S + 1
@@ -130,7 +133,8 @@ async def run_scenario(
         raise InvariantViolation("invariants", "; ".join(cluster.broken))
 
 
-_check, _write_and_swap = PointerSwap.check, Catalog._write_and_swap
+_check = PointerSwap.check
+_write_and_swap = Catalog._write_and_swap
 
 
 def _check_only_creation(swap: PointerSwap, state: CatalogState) -> None:

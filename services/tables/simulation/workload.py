@@ -42,8 +42,11 @@ class TablesWorkload:
         timeout_s: float,
     ) -> None:
         self.stopping = False
-        self._addresses, self._history, self._namespace = addresses, history, namespace
-        self._pause_s_max, self._timeout_s = pause_s_max, timeout_s
+        self._addresses = addresses
+        self._history = history
+        self._namespace = namespace
+        self._pause_s_max = pause_s_max
+        self._timeout_s = timeout_s
         self._tables_path = f"namespaces/{namespace}/tables"
         self._last_snapshot_id = 0
         self._created: dict[tuple[str, ...], None] = {}

@@ -25,7 +25,9 @@ from services.telemetry.traces.queries import (
     summarize_trace,
 )
 
-DEFAULT_TRACES, DEFAULT_LOGS, LIMIT_MAX = 20, 100, 1000
+DEFAULT_TRACES = 20
+DEFAULT_LOGS = 100
+LIMIT_MAX = 1000
 WAIT_MS_MAX = 30_000
 DEPENDENCY_WINDOW_S = 3600
 
@@ -75,13 +77,15 @@ class TelemetryApi:
             text=request.text,
         )
         before = _parse_before(request.before, request.after)
-        limit, response = _check_limit(request.limit) or DEFAULT_TRACES, pb.SearchTracesResponse()
+        limit = _check_limit(request.limit) or DEFAULT_TRACES
+        response = pb.SearchTracesResponse()
 
         async def search(after: int | None) -> tuple[bool, int]:
             async with self._traces.query() as scanner:
                 if after is None:
                     trace_ids, older = await find_trace_ids(scanner, where, limit, before)
-                    position, response.older_cursor = scanner.last_position, "" if older is None else str(older)
+                    position = scanner.last_position
+                    response.older_cursor = "" if older is None else str(older)
                 else:
                     trace_ids, position = await find_later_trace_ids(scanner, where, limit, after)
                 for spans in await load_traces(scanner, trace_ids, with_data=False):
@@ -106,7 +110,8 @@ class TelemetryApi:
             text=request.text,
         )
         before = _parse_before(request.before, request.after)
-        limit, response = _check_limit(request.limit) or DEFAULT_LOGS, pb.SearchLogsResponse()
+        limit = _check_limit(request.limit) or DEFAULT_LOGS
+        response = pb.SearchLogsResponse()
 
         async def search(after: int | None) -> tuple[bool, int]:
             async with self._logs.query() as scanner:
@@ -161,7 +166,8 @@ class TelemetryApi:
     async def list_dependencies(self, request: pb.ListDependenciesRequest) -> pb.ListDependenciesResponse:
         default_start_ns = (request.end_ns or int(self._clock.wall_s() * 1e9)) - DEPENDENCY_WINDOW_S * 10**9
         async with self._traces.query() as scanner:
-            start_ns, end_ns = request.start_ns or max(0, default_start_ns), request.end_ns or TIME_NS_MAX
+            start_ns = request.start_ns or max(0, default_start_ns)
+            end_ns = request.end_ns or TIME_NS_MAX
             found = await find_dependencies(scanner, start_ns, end_ns, with_backends=request.include_backends)
             return pb.ListDependenciesResponse(dependencies=found, warnings=scanner.warnings)
 

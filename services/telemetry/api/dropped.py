@@ -10,7 +10,8 @@ from cluster.pb.orrery.telemetry.v1 import telemetry_pb2 as pb
 from services.telemetry.drops import DropCounters
 
 RESPONSE_S_MAX = 2.0
-SERVICE, METHOD = "orrery.telemetry.v1.Member", "ListDropped"
+SERVICE = "orrery.telemetry.v1.Member"
+METHOD = "ListDropped"
 
 
 class DroppedDataReport:

@@ -24,7 +24,8 @@ from services.telemetry.records.values import ERROR_STATUS, KINDS, STATUSES, spa
 from services.telemetry.traces.dependencies import find_dependencies
 from services.telemetry.traces.queries import find_trace_ids, load_traces
 
-DEFAULT_LIMIT, LIMIT_MAX = 100, 1500
+DEFAULT_LIMIT = 100
+LIMIT_MAX = 1500
 """The default and maximum number of traces that a search returns, as in Jaeger's user interface."""
 DEFAULT_LOOKBACK_MS = 24 * 3600 * 1000
 PARAMETERS_MAX = 256
@@ -138,7 +139,8 @@ class JaegerApi:
         return list(dict.fromkeys(operation[1] for operation in await scanner.operations() if operation[0] == service))
 
     async def _find_operations(self, scanner: BatchScanner, parameters: _Parameters) -> list[dict[str, str]]:
-        wanted, wanted_kind = parameters.required("service"), parameters.text("span_kind")
+        wanted = parameters.required("service")
+        wanted_kind = parameters.text("span_kind")
         return [
             {"name": name, "spanKind": span_kind_name(kind) if kind else ""}
             for service, name, kind in await scanner.operations()
@@ -211,7 +213,8 @@ def _build_filter(tags: Sequence[tuple[str, str]], **conditions: Any) -> Filter:
     attributes = []
     for key, value in tags:
         if (key, value) == ("error", "false"):
-            conditions["max_level"], conditions["excluded_attributes"] = ERROR_STATUS - 1, [ERROR_TAG]
+            conditions["max_level"] = ERROR_STATUS - 1
+            conditions["excluded_attributes"] = [ERROR_TAG]
         elif key == "otel.status_code" and value.lower() in STATUSES:
             conditions["min_level"] = conditions["max_level"] = STATUSES.index(value.lower())
         elif key == "span.kind" and value in KINDS:

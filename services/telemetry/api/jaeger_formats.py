@@ -20,7 +20,8 @@ _TAG_TYPES = {"bool_value": "bool", "int_value": "int64", "double_value": "float
 async def render_classic_trace(spans: Sequence[Record], scanner: BatchScanner) -> Raw:
     """Renders one trace as Jaeger JSON: an element of the `data` array in an `/api/traces` response."""
     process_ids: dict[bytes, str] = {}
-    processes, rendered = {}, []
+    processes = {}
+    rendered = []
     for record in spans:
         resource = record.origin.resource
         if resource not in process_ids:
@@ -30,7 +31,8 @@ async def render_classic_trace(spans: Sequence[Record], scanner: BatchScanner) -
             await scanner.pacer.record_work(len(resource) // 4)
         rendered.append(Raw(encode(_classic_span(record, process_ids[resource]))))
         await scanner.pacer.record_work(render_cost_us(record))
-    trace_id, warnings = _trace_id(spans[0].trace_id), scanner.warnings or None
+    trace_id = _trace_id(spans[0].trace_id)
+    warnings = scanner.warnings or None
     return Raw(encode({"traceID": trace_id, "spans": rendered, "processes": processes, "warnings": warnings}))
 
 
@@ -77,7 +79,8 @@ def _tags(attributes: Iterable[KeyValue]) -> list[dict[str, object]]:
 
 
 def _classic_span(record: Record, process_id: str) -> dict[str, object]:
-    span, scope = Span.FromString(record.data), InstrumentationScope.FromString(record.origin.scope)
+    span = Span.FromString(record.data)
+    scope = InstrumentationScope.FromString(record.origin.scope)
     trace_id = _trace_id(record.trace_id)
     derived = {
         "span.kind": span_kind_name(span.kind) if span.kind else "",

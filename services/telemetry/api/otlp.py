@@ -50,7 +50,8 @@ ACTIVE_BYTES_MAX = 64 << 20
 RETRY_AFTER_S = 1
 PROMETHEUS_PREFIX = "/api/v1/otlp"
 """The path under which Prometheus receives OTLP."""
-PROTOBUF, JSON = "application/x-protobuf", "application/json"
+PROTOBUF = "application/x-protobuf"
+JSON = "application/json"
 SERVICES: dict[str, ServiceDescriptor] = {
     "traces": trace_service_pb2.DESCRIPTOR.services_by_name["TraceService"],
     "logs": logs_service_pb2.DESCRIPTOR.services_by_name["LogsService"],
@@ -195,7 +196,8 @@ def _http_response(status: int, message: Message, headers: list[tuple[str, str]]
 
 async def _read_body(request: Request, bytes_max: int, reserve: Callable[[int], None]) -> bytes:
     """Returns the decompressed body. It stops decompressing as soon as the output exceeds `bytes_max`."""
-    body, encoding = request.body, request.headers.get("content-encoding", "").strip().lower()
+    body = request.body
+    encoding = request.headers.get("content-encoding", "").strip().lower()
     too_large = f"the request exceeds {bytes_max} bytes; send smaller batches"
     if encoding not in ("", "identity", *WINDOW_BITS):
         raise _UnsupportedMedia("the Content-Encoding must be gzip, deflate or identity")
@@ -204,7 +206,8 @@ async def _read_body(request: Request, bytes_max: int, reserve: Callable[[int], 
     reserve(len(body))
     if encoding not in WINDOW_BITS or not body:
         return body
-    parts, size = list[bytes](), 0
+    parts = list[bytes]()
+    size = 0
     try:
         for part in decompress_in_steps(body, encoding):
             size += len(part)

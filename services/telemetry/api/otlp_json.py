@@ -143,7 +143,8 @@ async def json_to_protobuf(body: bytes, kind: Descriptor) -> tuple[bytes, str]:
         raise InvalidPayload(f"the body is not valid JSON: {error}") from None
     encoded = await _encode_message(document, kind, DEPTH_MAX, CooperativeYielder())
     if isinstance(document, dict) and document and _fields_by_name(kind).keys().isdisjoint(document):
-        unknown, expected = next(iter(document))[:64], kind.fields[0].json_name
+        unknown = next(iter(document))[:64]
+        expected = kind.fields[0].json_name
         return encoded, (
             f"nothing was stored: the request has only unknown fields, such as {unknown!r};"
             f" an OTLP {kind.name} has the field {expected!r}"
@@ -168,7 +169,8 @@ async def _encode_message(document: object, kind: Descriptor, depth: int, pacer:
         raise InvalidPayload(f"{kind.name} must be a JSON object")
     if not depth:
         raise InvalidPayload(f"the request is nested more than {DEPTH_MAX} levels deep")
-    fields, parts = _fields_by_name(kind), []
+    fields = _fields_by_name(kind)
+    parts = []
     for name, value in document.items():
         field = fields.get(name)
         if field is None or value is None:

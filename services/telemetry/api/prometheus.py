@@ -210,7 +210,8 @@ class PrometheusApi:
             if error.message.startswith(("parse error", "invalid expression type")):
                 raise _invalid_parameter_error("query", error.message) from None
             raise
-        value, warnings = result.value, [*barrier_warnings, *result.warnings]
+        value = result.value
+        warnings = [*barrier_warnings, *result.warnings]
         items: list[Any] = (
             value.samples if isinstance(value, Vector) else value.series if isinstance(value, Matrix) else []
         )
@@ -226,7 +227,8 @@ class PrometheusApi:
         return await self._respond(encode_value(value), samples, warnings, result.infos)
 
     async def _handle_exemplars(self, parameters: _Parameters) -> Response:
-        start_ms, end_ms = parameters.time_ms("start", -TIME_MS_MAX), parameters.time_ms("end", TIME_MS_MAX)
+        start_ms = parameters.time_ms("start", -TIME_MS_MAX)
+        end_ms = parameters.time_ms("end", TIME_MS_MAX)
         if end_ms < start_ms:
             raise _invalid_parameter_error("end", "end timestamp must not be before start timestamp")
         try:
@@ -237,7 +239,9 @@ class PrometheusApi:
         # The size is known only afterwards. The server charges the finished body to the same budget.
         async with self._engine.admit() as execution, self._budget.reserve(EXEMPLAR_BYTES_MAX):
             found, is_complete = await self._catalog.select_exemplars(selectors, start_ms, end_ms)
-            series, pieces, size = [*found], list[msgspec.Raw](), 0
+            series = [*found]
+            pieces = list[msgspec.Raw]()
+            size = 0
             for index in await execution.sort_order(series):
                 exemplars = await execution.map(_encode_exemplar, sorted(found[series[index]]))
                 piece = msgspec.json.encode({"seriesLabels": dict(series[index]), "exemplars": exemplars})
@@ -269,7 +273,8 @@ class PrometheusApi:
         to_json: Callable[[_ItemT], object],
     ) -> Response:
         """Responds with the sorted union of the items that `read` returns for each `match[]` selector."""
-        start_ms, end_ms = parameters.time_ms("start", -TIME_MS_MAX), parameters.time_ms("end", TIME_MS_MAX)
+        start_ms = parameters.time_ms("start", -TIME_MS_MAX)
+        end_ms = parameters.time_ms("end", TIME_MS_MAX)
         limit = min(parameters.limit() or LISTED_MAX, LISTED_MAX)
         warnings: list[str] = await self._catalog.read_barrier()
         found: dict[_ItemT, None] = {}
@@ -294,7 +299,8 @@ class PrometheusApi:
         return await self._respond(pieces, len(items) * _SAMPLES_PER_SERIES, warnings)
 
     async def _metadata(self, parameters: _Parameters) -> Response:
-        limit, per_metric = parameters.integer("limit", -1), parameters.integer("limit_per_metric", -1)
+        limit = parameters.integer("limit", -1)
+        per_metric = parameters.integer("limit_per_metric", -1)
         metric = parameters.text("metric")
         warnings = await self._catalog.read_barrier()
         families = dict(await self._catalog.metadata())
@@ -332,7 +338,8 @@ class PrometheusApi:
     async def _stream(self, chunks: Iterator[bytes], samples: int) -> AsyncIterator[bytes]:
         """Yields the chunks. Aborts the response once their encoding, without the waits, exceeds the query timeout."""
         self._sending_samples += samples
-        remaining_s, start_s = self._engine.limits.timeout_s, self._clock.monotonic_s()
+        remaining_s = self._engine.limits.timeout_s
+        start_s = self._clock.monotonic_s()
         try:
             for chunk in chunks:
                 remaining_s -= self._clock.monotonic_s() - start_s

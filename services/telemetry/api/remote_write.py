@@ -58,9 +58,11 @@ _METRIC_TYPES = dict(enumerate(("counter", "gauge", "histogram", "gaugehistogram
 _RETRY = (("retry-after", "1"),)
 _CUSTOM_BUCKETS_SCHEMA = -53
 _SENT_BUCKETS_MAX = 16_384
-_TAIL_BYTES, _ZERO_TAIL_BYTES = 18, 9
+_TAIL_BYTES = 18
+_ZERO_TAIL_BYTES = 9
 _VARINT_WEIGHTS = 1 << 7 * np.arange(6)
-_HISTOGRAM_COST_US, _EXEMPLAR_COST_US = 100, 10
+_HISTOGRAM_COST_US = 100
+_EXEMPLAR_COST_US = 10
 
 
 class SamplesRejected(HttpError):
@@ -124,8 +126,10 @@ class RemoteWriteApi:
         and HttpError if it is too large.
         """
         timeseries, descriptions = await _parse_request(data)
-        labels, attachments = list[Labels](), _Attachments()
-        times_ms, values = [EMPTY], [EMPTY.view(np.float64)]
+        labels = list[Labels]()
+        attachments = _Attachments()
+        times_ms = [EMPTY]
+        values = [EMPTY.view(np.float64)]
         for number, messages in enumerate(_split_into_batches(timeseries)):
             if number:
                 await asyncio.sleep(0)
@@ -154,7 +158,8 @@ class RemoteWriteApi:
             return SampleBatch(labels, times_ms, values)
 
         positions = [*compress(range(len(labels)), labels)]
-        times, numbers = times_ms[positions].tolist(), values[positions].tolist()
+        times = times_ms[positions].tolist()
+        numbers = values[positions].tolist()
         all_labels = [*filter(None, labels)]
         for position, cached in enumerate(labels):
             if not cached:
@@ -178,8 +183,12 @@ class RemoteWriteApi:
 
 async def _convert_attachments(attachments: _Attachments, first_position: int, invalid: WriteResult) -> SampleBatch:
     """Returns the histograms, whose positions start at `first_position`, and the exemplars."""
-    labels, times_ms, values, pacer = list[Labels](), list[int](), list[float](), CooperativeYielder()
-    histograms, exemplars = dict[int, Histogram](), list[tuple[Labels, Exemplar]]()
+    labels = list[Labels]()
+    times_ms = list[int]()
+    values = list[float]()
+    pacer = CooperativeYielder()
+    histograms = dict[int, Histogram]()
+    exemplars = list[tuple[Labels, Exemplar]]()
     buckets = 0
     for series, data in attachments.series:
         message = pb.TimeSeries.FromString(data)
@@ -236,7 +245,8 @@ def _convert_buckets(
 
 async def _parse_request(data: bytes) -> tuple[list[bytes], list[tuple[str, FamilyMetadata]]]:
     """Returns the encoded series and the metadata of a `WriteRequest`."""
-    timeseries, descriptions = list[bytes](), list[tuple[str, FamilyMetadata]]()
+    timeseries = list[bytes]()
+    descriptions = list[tuple[str, FamilyMetadata]]()
     for number, piece in enumerate(_split_request(data)):
         if number:
             await asyncio.sleep(0)

@@ -23,7 +23,9 @@ class TargetsApi:
     """Lists the scrape targets and the results of their last scrapes."""
 
     def __init__(self, store: TimeSeriesStore, config: ScrapeSection, clock: Clock) -> None:
-        self._store, self._config, self._clock = store, config, clock
+        self._store = store
+        self._config = config
+        self._clock = clock
 
     def add_routes(self, rest: RestDispatcher) -> None:
         rest.add("GET /api/v1/targets", "targets", plain_route(self.targets), READ)
@@ -32,7 +34,8 @@ class TargetsApi:
         """Lists the targets that the parameters `state` and `scrapePool` select."""
         parameters = {name: values[0] for name, values in parse_qs(request.query).items()}
         warnings = await self._store.read_barrier()
-        now_ms, interval_s = int(self._clock.wall_s() * 1000), self._config.interval_s
+        now_ms = int(self._clock.wall_s() * 1000)
+        interval_s = self._config.interval_s
         window_ms = LOOKBACK_MS + interval_s * 1000
         latest = await latest_samples(self._store, _REPORT, now_ms - window_ms, now_ms + window_ms)
         active = []

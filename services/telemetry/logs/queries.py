@@ -34,14 +34,16 @@ async def search_logs(
     """Selects the first matches that arrived after the position `after` if that is given. Otherwise it selects those
     with the latest times, which must precede the record at the position `before` if that is given.
     """
-    position, has_older = max(scanner.last_position, after or 0), False
+    position = max(scanner.last_position, after or 0)
+    has_older = False
     if after is None:
         found = await _find_latest(scanner, where, limit, before)
         has_older = len(found) == limit or sum(map(_size_bytes, found)) >= QUERY_BYTES_MAX
         if has_older and len(found) < limit:
             scanner.add_warning("the result is too large, so older log records are omitted")
     else:
-        found, size = [], 0
+        found = []
+        size = 0
         async with aclosing(scanner.records(where, after, with_data=True)) as records:
             async for record in records:
                 found.append(record)
@@ -63,7 +65,9 @@ async def _find_latest(scanner: BatchScanner, where: Filter, limit: int, before:
     if before is not None and (end_ns := scanner.time_at(before)) is not None:
         if end_ns < where.start_ns:
             return []
-        where, end, before = replace(where, end_ns=min(where.end_ns, end_ns)), (end_ns, before), None
+        where = replace(where, end_ns=min(where.end_ns, end_ns))
+        end = (end_ns, before)
+        before = None
     latest: list[tuple[int, int, Record]] = []
     size = 0
     async with aclosing(scanner.records(where, None, before, with_data=True)) as records:

@@ -107,12 +107,14 @@ async def count_values(execution: QueryExecution, table: Table, grouping: Groupi
     key = group_key(grouping)
     groups: dict[Labels, int] = {}
     numbers = await assign_groups(execution, table.labels, lambda labels: with_label(key(labels), name, ""), groups)
-    group_labels, steps = list(groups), table.values.shape[1]
+    group_labels = list(groups)
+    steps = table.values.shape[1]
     result_labels: list[Labels] = []
     known: dict[tuple[int, str], int] = {}
 
     def result_row(group_and_value: tuple[int, float]) -> int:
-        group, text = group_and_value[0], format_value(group_and_value[1])
+        group = group_and_value[0]
+        text = format_value(group_and_value[1])
         if (group, text) not in known:
             execution.reserve_cells(SAMPLES_PER_LABEL_SET)
             known[group, text] = len(result_labels)

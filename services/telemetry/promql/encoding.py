@@ -87,7 +87,8 @@ def _encode_series(series: Sequence[Series]) -> Iterator[bytes]:
     templates: dict[int, bytes] = {}
     for index, (labels, times_ms, values, histograms) in enumerate(series):
         if times_ms is not shared_times_ms:
-            shared_times_ms, templates = times_ms, {}
+            shared_times_ms = times_ms
+            templates = {}
         yield b'%b{"metric":%b' % (b"," if index else b"", _encode(dict(labels)))
         encoded = b""
         for position, (time_ms, histogram) in enumerate(histograms):

@@ -144,7 +144,9 @@ class Evaluator:
             if isinstance(node, RangeSelector):
                 block = await self._load_histograms(block)
             self._execution.reserve_samples(len(block.values))
-            offsets, times_ms, values = block.offsets.tolist(), block.times_ms.copy(), block.values.copy()
+            offsets = block.offsets.tolist()
+            times_ms = block.times_ms.copy()
+            values = block.values.copy()
             for labels, start, stop in zip(block.labels, offsets, offsets[1:], strict=False):
                 if start < stop:
                     series.append(Series(labels, times_ms[start:stop], values[start:stop]))
@@ -156,7 +158,8 @@ class Evaluator:
         samples = self._execution.samples
         table = await self.vector(node, times_ms)
         await remove_histograms(self._execution, table)
-        counts, sums = np.zeros(len(times_ms), np.int64), np.zeros(len(times_ms))
+        counts = np.zeros(len(times_ms), np.int64)
+        sums = np.zeros(len(times_ms))
         for rows in row_slices(*table.values.shape):
             await self._execution.yield_if_due()
             counts += table.present[rows].sum(axis=0)
@@ -166,7 +169,8 @@ class Evaluator:
 
     async def _evaluate_binary(self, node: Binary, times_ms: Integers) -> Table:
         if node.left.type == node.right.type:
-            left, right = await self.vector(node.left, times_ms), await self.vector(node.right, times_ms)
+            left = await self.vector(node.left, times_ms)
+            right = await self.vector(node.right, times_ms)
             return await combine_vectors(self._execution, node, left, right)
         vector, scalar = (node.right, node.left) if node.left.type == "scalar" else (node.left, node.right)
         table = await self.vector(vector, times_ms)
@@ -180,7 +184,8 @@ class Evaluator:
         return await aggregate(self._execution, node.operator, table, node.grouping, parameter)
 
     async def _evaluate_call(self, node: Call, times_ms: Integers) -> Table:
-        execution, name = self._execution, node.function
+        execution = self._execution
+        name = node.function
         scalars = [await self.scalar(each, times_ms) for each in node.arguments if each.type == "scalar"]
         operand = next((each for each in node.arguments if each.type in ("vector", "matrix")), None)
         if operand is None:
@@ -231,7 +236,8 @@ class Evaluator:
 
     def _single_series_table(self, labels: Labels, values: Floats) -> Table:
         table = self._execution.allocate_table([labels], len(values))
-        table.values[0], table.present[0] = values, True
+        table.values[0] = values
+        table.present[0] = True
         return table
 
     async def _evaluate_absent(self, operand: Expression, table: Table) -> Table:
@@ -278,11 +284,15 @@ class Evaluator:
 
     async def _apply_over_windows(self, node: _Windowed, name: str, times_ms: Integers, *parameters: Floats) -> Table:
         """Applies a function to the window of each series at each step. Series without a result are omitted."""
-        execution, ends_ms, range_ms = self._execution, self._window_ends(node, times_ms), self._range_ms(node)
-        function, parts = WINDOW_FUNCTIONS[name], list[Table]()
+        execution = self._execution
+        ends_ms = self._window_ends(node, times_ms)
+        range_ms = self._range_ms(node)
+        function = WINDOW_FUNCTIONS[name]
+        parts = list[Table]()
 
         async def consume(block: SeriesBlock) -> None:
-            first_histogram, count = execution.next_histogram, len(parts)
+            first_histogram = execution.next_histogram
+            count = len(parts)
             if isinstance(node, VectorSelector) and is_reference(block.values).any():
                 block = _last_samples(block, ends_ms, range_ms)
             if not isinstance(node, Subquery):
@@ -302,7 +312,8 @@ class Evaluator:
             if not len(rows):
                 return
             steps = np.broadcast_to(np.arange(len(times_ms)), present.shape)[present]
-            first, last = starts[present], stops[present] - 1
+            first = starts[present]
+            last = stops[present] - 1
             windows = Windows(
                 block.times_ms, block.values, first, last, ends_ms[steps], range_ms, steps, times_ms, parameters
             )
@@ -311,7 +322,8 @@ class Evaluator:
             results = await function.compute(execution, windows)
             if execution.histograms and name in HISTOGRAM_FUNCTIONS:
                 is_defined = await compute_histogram_windows(execution, name, windows, results)
-                part.present[present[rows]], results = is_defined, results[is_defined]
+                part.present[present[rows]] = is_defined
+                results = results[is_defined]
             part.values[part.present] = results
             parts.append(part)
 
@@ -324,14 +336,17 @@ class Evaluator:
         (positions,) = is_reference(block.values).nonzero()
         if not len(positions):
             return block
-        execution, stored = self._execution, to_numbers(block.values[positions])
-        order, numbers = stored.argsort(), []
+        execution = self._execution
+        stored = to_numbers(block.values[positions])
+        order = stored.argsort()
+        numbers = []
         for number in stored[order].tolist():
             await execution.yield_if_due()
             if (histogram := self._source.read_histogram(number)) is not None:
                 execution.count_read_samples(histogram.size_bytes // 8)
             numbers.append(-1 if histogram is None else execution.hold_histogram(histogram))
-        values, is_expired = block.values.copy(), np.zeros(len(block.values), np.bool_)
+        values = block.values.copy()
+        is_expired = np.zeros(len(block.values), np.bool_)
         values[positions[order]], is_expired[positions[order]] = to_references(numbers), np.less(numbers, 0)
         return _remove_samples(block._replace(values=values), is_expired)
 
@@ -346,7 +361,8 @@ class Evaluator:
         """Passes the samples of all range windows to `consume`, in non-empty blocks of a few milliseconds' work."""
         if not len(ends_ms):
             return
-        start_ms, end_ms = int(ends_ms[0]) - self._range_ms(node) + 1, int(ends_ms[-1])
+        start_ms = int(ends_ms[0]) - self._range_ms(node) + 1
+        end_ms = int(ends_ms[-1])
         rows_max = max(1, min(SLICE_ROWS, SLICE_SAMPLES // len(ends_ms)))
         if isinstance(node, Subquery):
             await self._read_subquery(node, start_ms, end_ms, rows_max, consume)
@@ -369,7 +385,8 @@ class Evaluator:
     async def _read_subquery(
         self, node: Subquery, start_ms: int, end_ms: int, rows_max: int, consume: _Consumer
     ) -> None:
-        first, last = -(-start_ms // node.step_ms), end_ms // node.step_ms
+        first = -(-start_ms // node.step_ms)
+        last = end_ms // node.step_ms
         if last - first >= self._execution.limits.subquery_steps_max:
             raise too_many_samples_error()
         if first > last:

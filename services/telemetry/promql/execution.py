@@ -58,7 +58,8 @@ def row_slices(rows: int, steps: int) -> Iterator[slice]:
 
 def slices_by_sample_count(offsets: Integers, items_max: int) -> Iterator[slice]:
     """Yields slices of up to `items_max` items and about SLICE_SAMPLES samples. `offsets` delimits the items."""
-    start, count = 0, len(offsets) - 1
+    start = 0
+    count = len(offsets) - 1
     while start < count:
         end = int(offsets.searchsorted(offsets[start] + SLICE_SAMPLES, "right")) - 1
         end = max(start + 1, min(end, start + items_max))
@@ -147,13 +148,17 @@ class QueryExecution:
     @contextmanager
     def step_range(self, steps: int) -> Iterator[RangeUsage]:
         """Accounts for the evaluation of a range of steps. Its tables no longer count afterwards."""
-        outer, samples, retained = self._range, self.samples, self._retained
+        outer = self._range
+        samples = self.samples
+        retained = self._retained
         usage = self._range = RangeUsage(steps > 1, self._held_samples())
         try:
             yield usage
         finally:
             usage.computed_labels = self._retained - retained
-            self._range, self.samples, self._retained = outer, samples, retained
+            self._range = outer
+            self.samples = samples
+            self._retained = retained
 
     def _held_samples(self) -> int:
         return self.samples + self._retained + self._histogram_samples

@@ -42,7 +42,8 @@ class _Samples(NamedTuple):
         """Returns the index and the first and last position of each window that has only histograms in its last
         `samples_max` samples. It removes the windows that have both types from `is_defined`.
         """
-        first, last = self.windows.first, self.windows.last
+        first = self.windows.first
+        last = self.windows.last
         first = first if samples_max is None else last - samples_max + 1
         totals = np.append(0, self.is_histogram.cumsum())
         counts = totals[last + 1] - totals[first]
@@ -56,10 +57,14 @@ class _Samples(NamedTuple):
 async def _extrapolate(
     samples: _Samples, results: Floats, is_defined: Mask, *, is_counter: bool, per_second: bool
 ) -> None:
-    execution, windows, histograms = samples.execution, samples.windows, samples.histograms
+    execution = samples.execution
+    windows = samples.windows
+    histograms = samples.histograms
     resets = np.flatnonzero(await samples.find_resets() if is_counter else [])
-    first_resets, end_resets = resets.searchsorted(windows.first).tolist(), resets.searchsorted(windows.last).tolist()
-    first_counts, count_changes = np.zeros(len(results)), np.zeros(len(results))
+    first_resets = resets.searchsorted(windows.first).tolist()
+    end_resets = resets.searchsorted(windows.last).tolist()
+    first_counts = np.zeros(len(results))
+    count_changes = np.zeros(len(results))
     changes = {}
     for index, first, last in samples.select_windows(is_defined):
         await execution.yield_if_due()
@@ -70,7 +75,8 @@ async def _extrapolate(
         if terms := [histograms[position] for position in before_resets[is_cancelled:]]:
             total = await add_histograms(execution, [total, *terms], is_mean=False)
         change = total if is_cancelled else add([total], histograms[first])
-        first_counts[index], count_changes[index] = histograms[first].count, change.count
+        first_counts[index] = histograms[first].count
+        count_changes[index] = change.count
         changes[index] = execution.hold_histogram(change)
     factors = extrapolation_factors(windows, first_counts, count_changes, is_counter=is_counter, per_second=per_second)
     for index, number in changes.items():
@@ -82,7 +88,8 @@ async def _last_change(samples: _Samples, results: Floats, is_defined: Mask, *, 
     times_ms = samples.windows.times_ms
     for index, first, last in samples.select_windows(is_defined, 2):
         await samples.execution.yield_if_due()
-        previous, current = samples.histograms[first], samples.histograms[last]
+        previous = samples.histograms[first]
+        current = samples.histograms[last]
         change = current if is_rate and is_reset(previous, current) else add([current], previous)
         interval_s = float(times_ms[last] - times_ms[first]) / 1e3
         results[index] = samples.execution.refer_to(divide(change, interval_s) if is_rate else change)
@@ -99,7 +106,8 @@ async def _resets(samples: _Samples, results: Floats, _: Mask) -> None:
 
 
 async def _changes(samples: _Samples, results: Floats, _: Mask) -> None:
-    values, is_nan = samples.windows.values, np.isnan(samples.windows.values)
+    values = samples.windows.values
+    is_nan = np.isnan(samples.windows.values)
     of_floats = (values[1:] != values[:-1]) & ~(is_nan[1:] & is_nan[:-1])
     is_changed = await samples.compare_neighbors(lambda first, second: first != second, of_floats)
     results[:] = count_adjacent_pairs(samples.windows, is_changed)
@@ -121,7 +129,8 @@ HISTOGRAM_FUNCTIONS: dict[str, _Function] = {
 
 async def compute_histogram_windows(execution: QueryExecution, name: str, windows: Windows, results: Floats) -> Mask:
     """Replaces the `results` of the windows that contain histograms. Returns a mask of the windows with a result."""
-    is_defined, is_histogram = np.ones(len(results), np.bool_), is_reference(windows.values)
+    is_defined = np.ones(len(results), np.bool_)
+    is_histogram = is_reference(windows.values)
     if is_histogram.any():
         found = zip(
             is_histogram.nonzero()[0].tolist(), execution.histograms_at(windows.values[is_histogram]), strict=True

@@ -46,7 +46,8 @@ async def histogram_quantile(execution: QueryExecution, table: Table, quantiles:
 
     def compute(buckets: Segments, bounds: Floats, steps: Integers) -> Floats:
         counts = _make_monotonic(execution, buckets)
-        first, last = buckets.starts, buckets.starts + buckets.counts - 1
+        first = buckets.starts
+        last = buckets.starts + buckets.counts - 1
         rank = quantiles[steps] * counts[last]
         found = np.minimum(first + buckets.count_true(~(counts >= buckets.broadcast_to_elements(rank))), last)
         lower = np.where(found > first, bounds[found - 1], 0.0)
@@ -86,7 +87,9 @@ async def histogram_fraction(execution: QueryExecution, table: Table, lower: Flo
     """Estimates the fraction of the observations of each histogram that are between two values."""
 
     def compute(buckets: Segments, bounds: Floats, steps: Integers) -> Floats:
-        counts, first, last = buckets.values, buckets.starts, buckets.starts + buckets.counts - 1
+        counts = buckets.values
+        first = buckets.starts
+        last = buckets.starts + buckets.counts - 1
 
         def rank(limit: Floats) -> Floats:
             found = np.minimum(first + buckets.count_true(bounds <= buckets.broadcast_to_elements(limit)), last)
@@ -97,7 +100,8 @@ async def histogram_fraction(execution: QueryExecution, table: Table, lower: Flo
             ranks: Floats = np.minimum(np.select(cases, [counts[last], below, counts[found]], inside), counts[last])
             return ranks
 
-        low, high = lower[steps], upper[steps]
+        low = lower[steps]
+        high = upper[steps]
         undefined = (bounds[last] != np.inf) | (counts[last] == 0) | np.isnan(low) | np.isnan(high)
         return np.select([undefined, low >= high], [np.nan, 0.0], (rank(high) - rank(low)) / counts[last])
 
@@ -194,14 +198,17 @@ def _make_monotonic(execution: QueryExecution, buckets: Segments) -> Floats:
     affected = buckets.count_true(suspect) > 0
     if not affected.any():
         return counts
-    fixed, decreases = counts.tolist(), False
+    fixed = counts.tolist()
+    decreases = False
     for start, size in zip(buckets.starts[affected].tolist(), buckets.counts[affected].tolist(), strict=True):
         for index in range(start + 1, start + size):
-            previous, count = fixed[index - 1], fixed[index]
+            previous = fixed[index - 1]
+            count = fixed[index]
             if abs(count - previous) < COUNT_TOLERANCE * (abs(count) + abs(previous)):
                 fixed[index] = previous
             elif count < previous:
-                fixed[index], decreases = previous, True
+                fixed[index] = previous
+                decreases = True
     if decreases:
         execution.add_info_annotation(
             "input to histogram_quantile needed to be fixed for monotonicity "

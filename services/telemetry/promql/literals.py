@@ -40,7 +40,8 @@ def parse_duration(text: str) -> int:
 
 def unquote(literal: str) -> str:
     """Returns the value of a string literal, which has Go's escape sequences unless it is in backticks."""
-    delimiter, body = literal[0], literal[1:-1]
+    delimiter = literal[0]
+    body = literal[1:-1]
     if delimiter == "`" or "\\" not in body:
         return body
 

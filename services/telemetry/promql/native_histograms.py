@@ -54,11 +54,14 @@ def estimate_quantile(histogram: Histogram, quantile: float) -> float:
     # Observations of NaN are in no bucket, and rank above all others. Otherwise the search starts at the nearer end.
     is_reversed = quantile >= 0.5 and not math.isnan(histogram.sum)
     order = slice(None, None, -1 if is_reversed else 1)
-    rank, totals = (1 - quantile if is_reversed else quantile) * histogram.count, counts[order].cumsum()
+    rank = (1 - quantile if is_reversed else quantile) * histogram.count
+    totals = counts[order].cumsum()
     if not (is_reached := totals >= rank).any():
         return math.nan if math.isnan(histogram.sum) else float(uppers[order][-1])
     at = is_reached.argmax()
-    lower, upper, count = lowers[order][at], uppers[order][at], counts[order][at]
+    lower = lowers[order][at]
+    upper = uppers[order][at]
+    count = counts[order][at]
     excess = (min(totals[at], histogram.count) - rank) / count
     share = excess if is_reversed else 1 - excess
     if lower <= 0 <= upper:
@@ -133,7 +136,8 @@ async def aggregate_histograms(
     segments = part.segments
     counts = segments.count_true(is_reference(segments.values))
     for index in np.flatnonzero(counts).tolist():
-        cell, start = (part.groups[index], part.steps[index]), segments.starts[index]
+        cell = (part.groups[index], part.steps[index])
+        start = segments.starts[index]
         if counts[index] < segments.counts[index]:
             result.present[cell] = False
             execution.add_warning("encountered a mix of histograms and floats for aggregation")
@@ -150,7 +154,8 @@ async def combine_histograms(
     """
     left, right = np.broadcast_arrays(left, right)
     mask = present & (is_reference(left) | is_reference(right))
-    is_defined, results = [], []
+    is_defined = []
+    results = []
     for first, second in zip(_operands(execution, left[mask]), _operands(execution, right[mask]), strict=True):
         await execution.yield_if_due()
         result = _apply_operator(operator, first, second)

@@ -165,7 +165,8 @@ async def _join_match_groups(
     pairs = int(partners.sum())
     # The pairs can far outnumber the series, and each has a label set.
     execution.reserve_cells(pairs * steps + max(0, pairs - len(many.labels)) * SAMPLES_PER_LABEL_SET)
-    one_order, one_ends = one_groups.argsort(kind="stable"), sizes.cumsum()
+    one_order = one_groups.argsort(kind="stable")
+    one_ends = sizes.cumsum()
     result = Table([], np.empty((pairs, steps)), np.empty((pairs, steps), np.bool_))
     result_groups = np.empty(pairs, np.int64)
     passes = np.empty((pairs if _is_filtering_comparison(node) else 0, steps), np.bool_)
@@ -176,7 +177,8 @@ async def _join_match_groups(
         many_rows = pair_ends.searchsorted(pair, "right")
         result_groups[rows] = many_groups[many_rows]
         one_rows = one_order[one_ends[result_groups[rows]] - (pair_ends[many_rows] - pair)]
-        left, right = many.values[many_rows], one.values[one_rows]
+        left = many.values[many_rows]
+        right = one.values[one_rows]
         if node.group == "right":
             left, right = right, left
         result.present[rows] = many.present[many_rows] & one.present[one_rows]
@@ -208,8 +210,10 @@ async def _check_one_to_one(execution: QueryExecution, pairs: Table, numbers: In
 
 def _result_labels(node: Binary) -> Callable[[Labels, Labels], Labels]:
     """Returns a function that computes result labels from the "many" and "one" operands of a vector match."""
-    names, excludes = node.matching.names, node.matching.excludes
-    keeps_name, included = _is_filtering_comparison(node), frozenset(node.included)
+    names = node.matching.names
+    excludes = node.matching.excludes
+    keeps_name = _is_filtering_comparison(node)
+    included = frozenset(node.included)
 
     def result_labels(many: Labels, one: Labels) -> Labels:
         labels = many if keeps_name else without_metric_name(many)

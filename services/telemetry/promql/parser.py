@@ -161,7 +161,9 @@ class _AstConverter:
         return (pattern.fullmatch("") is not None) == (matcher.operator == "=~")
 
     def _convert_binary(self, node: ast.BinaryExpr) -> Binary:
-        operator, left, right = str(node.op), self.convert(node.lhs), self.convert(node.rhs)
+        operator = str(node.op)
+        left = self.convert(node.lhs)
+        right = self.convert(node.rhs)
         result: Literal["scalar", "vector"] = "scalar" if left.type == right.type == "scalar" else "vector"
         modifier = node.modifier
         if modifier is None:
@@ -180,7 +182,8 @@ class _AstConverter:
         return Binary(operator, left, right, result, modifier.return_bool, matching, group, included)
 
     def _convert_aggregation(self, node: ast.AggregateExpr) -> Aggregation:
-        operator, clause = str(node.op), node.modifier
+        operator = str(node.op)
+        clause = node.modifier
         if operator not in AGGREGATIONS:
             raise parse_error(f"aggregation {quote(operator)} is not supported")
         names = frozenset(map(self._resolve_placeholder, clause.labels if clause else ()))

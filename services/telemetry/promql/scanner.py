@@ -65,7 +65,9 @@ class _DepthEstimator:
             self._operators, operand_depth, self._argument_depth = self._outer.pop()
             self._operand_depth = max(operand_depth, depth + 1)
         elif text == ",":
-            self._operators, self._operand_depth, self._argument_depth = 0, 0, depth
+            self._operators = 0
+            self._operand_depth = 0
+            self._argument_depth = depth
         elif text in _OPERATORS:
             self._operators += 1
         if len(self._outer) + self._operators + self._operand_depth > self._depth_max:
@@ -78,13 +80,18 @@ def scan(query: str, limits: QueryLimits) -> ScannedQuery:
         raise parse_error(f"query is too long (limit: {limits.query_bytes_max} bytes)")
     if not is_utf8(query):
         raise parse_error("invalid UTF-8 rune")
-    scanned, nesting = ScannedQuery(), _DepthEstimator(limits.nesting_max)
+    scanned = ScannedQuery()
+    nesting = _DepthEstimator(limits.nesting_max)
     parts: list[str] = []
     in_braces = in_brackets = False
     operator: MatchOperator = "="
-    modifier, sign, position = "", 1, 0
+    modifier = ""
+    sign = 1
+    position = 0
     while found := _TOKEN.match(query, position):
-        kind, text, position = found.lastgroup, found.group(), found.end()
+        kind = found.lastgroup
+        text = found.group()
+        position = found.end()
         lowered = text.lower()
         if kind == "space":
             parts.append(" ")
@@ -93,12 +100,14 @@ def scan(query: str, limits: QueryLimits) -> ScannedQuery:
             raise parse_error("unterminated quoted string")
         if kind == "string":
             placeholder = f"${len(scanned.strings)}"
-            scanned.strings[placeholder], scanned.operators[placeholder] = unquote(text), operator
+            scanned.strings[placeholder] = unquote(text)
+            scanned.operators[placeholder] = operator
             text = f'"{placeholder}"'
         elif in_braces:
             in_braces = text != "}"
             if text in _MATCH_OPERATORS:
-                operator, text = _MATCH_OPERATORS[text], "= "
+                operator = _MATCH_OPERATORS[text]
+                text = "= "
         elif modifier and text in ("+", "-"):
             nesting.add(text)
             if modifier == "@":
@@ -115,7 +124,8 @@ def scan(query: str, limits: QueryLimits) -> ScannedQuery:
             nesting.add(lowered)
             in_braces = text == "{"
             in_brackets = text == "[" or (in_brackets and text != "]")
-        modifier, sign = lowered if lowered in ("@", "offset") and not in_braces else "", 1
+        modifier = lowered if lowered in ("@", "offset") and not in_braces else ""
+        sign = 1
         parts.append(text)
     if sum(value.lower().count("\\p") for value in scanned.strings.values()) > UNICODE_CLASSES_MAX:
         raise parse_error(f"too many Unicode character classes (limit: {UNICODE_CLASSES_MAX})")

@@ -71,7 +71,8 @@ class Segments:
         rank = np.nan_to_num(quantiles.clip(0, 1)) * (self.counts - 1)
         lower = rank.astype(np.int64)
         upper = np.minimum(lower + 1, self.counts - 1)
-        weight, last = rank - lower, self.starts + self.counts - 1
+        weight = rank - lower
+        last = self.starts + self.counts - 1
         return replace_out_of_range_quantiles(
             quantiles, ordered[last - lower] * (1 - weight) + ordered[last - upper] * weight
         )
@@ -133,7 +134,8 @@ def group_samples(table: Table, numbers: Integers, order: Integers) -> Iterator[
     while first < len(offsets) - 1:
         # Few rows and many steps per slice make the copy from the row-major table cheap.
         last = max(first + 1, int(offsets.searchsorted(offsets[first] + SLICE_SAMPLES // steps, "right")) - 1)
-        rows, starts = order[offsets[first] : offsets[last]], offsets[first:last] - offsets[first]
+        rows = order[offsets[first] : offsets[last]]
+        starts = offsets[first:last] - offsets[first]
         groups = ordered[offsets[first:last]]
         width = max(1, SLICE_SAMPLES // len(rows))
         for step in range(0, steps, width):

@@ -27,9 +27,11 @@ async def evaluate_in_ranges(
 ) -> list[Series]:
     """Returns the non-empty series of the tables that `evaluate` returns. They count toward the sample limit."""
     pieces: dict[Labels, list[tuple[Integers, Floats]]] = {}
-    start, width = 0, len(times_ms)
+    start = 0
+    width = len(times_ms)
     while start < len(times_ms):
-        range_ms, first_histogram = times_ms[start : start + width], execution.next_histogram
+        range_ms = times_ms[start : start + width]
+        first_histogram = execution.next_histogram
         try:
             with execution.step_range(len(range_ms)) as usage:
                 table = await evaluate(range_ms)
@@ -65,7 +67,8 @@ async def _collect(
         for row, count in enumerate(counts.tolist(), rows.start):
             if not count:
                 continue
-            labels, present = table.labels[row], table.present[row]
+            labels = table.labels[row]
+            present = table.present[row]
             if parts := pieces.setdefault(labels, []):
                 execution.reserve_samples(min(count, SAMPLES_PER_LABEL_SET))
             elif computed_labels:

@@ -80,7 +80,8 @@ async def concatenate(execution: QueryExecution, parts: list[Table], steps: int)
         for rows in row_slices(len(part.labels), steps):
             await execution.yield_if_due()
             target = slice(len(table.labels), len(table.labels) + rows.stop - rows.start)
-            table.values[target], table.present[target] = part.values[rows], part.present[rows]
+            table.values[target] = part.values[rows]
+            table.present[target] = part.present[rows]
             table.labels.extend(part.labels[rows])
     return table
 
@@ -91,7 +92,8 @@ async def take_rows(execution: QueryExecution, table: Table, order: Integers) ->
     result = execution.allocate_table(await execution.map(table.labels.__getitem__, order.tolist()), steps)
     for rows in row_slices(len(order), steps):
         await execution.yield_if_due()
-        result.values[rows], result.present[rows] = table.values[order[rows]], table.present[order[rows]]
+        result.values[rows] = table.values[order[rows]]
+        result.present[rows] = table.present[order[rows]]
     return result
 
 

@@ -130,8 +130,10 @@ async def _double_exponential_smoothing(execution: QueryExecution, windows: Wind
             raise QueryError("execution", f"invalid {name} < 1, got: {invalid[0]:f}")
     results = np.empty(len(windows.first))
     for index, (first, last) in enumerate(zip(windows.first.tolist(), windows.last.tolist(), strict=True)):
-        level_weight, trend_weight = float(smoothing[index]), float(trending[index])
-        level, trend = float(windows.values[first]), float(windows.values[first + 1] - windows.values[first])
+        level_weight = float(smoothing[index])
+        trend_weight = float(trending[index])
+        level = float(windows.values[first])
+        trend = float(windows.values[first + 1] - windows.values[first])
         for start in range(first + 1, last + 1, SLICE_SAMPLES):
             await execution.yield_if_due()
             for value in windows.values[start : min(start + SLICE_SAMPLES, last + 1)].tolist():
@@ -169,11 +171,13 @@ def extrapolation_factors(
     windows: Windows, first_values: Floats, change: Floats, *, is_counter: bool, per_second: bool
 ) -> Floats:
     """Returns the factor that extrapolates the change in each window to its boundaries, by Prometheus's rules."""
-    first_ms, last_ms = windows.times_ms[windows.first], windows.times_ms[windows.last]
+    first_ms = windows.times_ms[windows.first]
+    last_ms = windows.times_ms[windows.last]
     sampled_s = (last_ms - first_ms) / 1e3
     interval_s = sampled_s / (windows.last - windows.first)
     # A gap of more than 1.1 intervals means that the series starts or ends inside the window.
-    before_s, after_s = (first_ms - windows.ends_ms + windows.range_ms) / 1e3, (windows.ends_ms - last_ms) / 1e3
+    before_s = (first_ms - windows.ends_ms + windows.range_ms) / 1e3
+    after_s = (windows.ends_ms - last_ms) / 1e3
     before_s = np.where(before_s >= interval_s * 1.1, interval_s / 2, before_s)
     after_s = np.where(after_s >= interval_s * 1.1, interval_s / 2, after_s)
     if is_counter:
@@ -185,7 +189,8 @@ def extrapolation_factors(
 
 
 def _irate(windows: Windows) -> Floats:
-    last, previous = windows.values[windows.last], windows.values[windows.last - 1]
+    last = windows.values[windows.last]
+    previous = windows.values[windows.last - 1]
     interval_s = (windows.times_ms[windows.last] - windows.times_ms[windows.last - 1]) / 1e3
     return np.where(last < previous, last, last - previous) / interval_s
 

@@ -155,7 +155,8 @@ class Batch:
         self.header = header
         self._payload = payload
         self.rows: Rows = np.empty(header.count, ROW)
-        data, offset = _decompress(strip_version(columns)), 0
+        data = _decompress(strip_version(columns))
+        offset = 0
         for name in ROW.names or ():
             self.rows[name] = np.frombuffer(data, ROW[name], header.count, offset)
             offset += header.count * ROW[name].itemsize

@@ -37,7 +37,8 @@ UNKNOWN_SERVICE = "unknown_service"
 
 _ELEMENT_COUNT_THRESHOLD_BYTES = 2 * ELEMENTS_MAX
 """The message size below which elements are not counted: such a message cannot exceed ELEMENTS_MAX."""
-_NO_TRACE, _NO_SPAN = bytes(16), bytes(8)
+_NO_TRACE = bytes(16)
+_NO_SPAN = bytes(8)
 _TOO_MANY_FIELDS = f"has over {MESSAGE_FIELDS_MAX} fields, or its request has too much to truncate"
 
 
@@ -89,7 +90,8 @@ class RequestDecoder:
 
     async def _find_field_bounds(self, start: int, end: int) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
         """Returns the (start, end) payload offsets of each value of protobuf field 1, and of field 2."""
-        first, second = list[tuple[int, int]](), list[tuple[int, int]]()
+        first = list[tuple[int, int]]()
+        second = list[tuple[int, int]]()
         count = self._fields
         for number, value_start, value_end in iter_fields(self._payload, start, end):
             if number == 2:
@@ -122,19 +124,24 @@ class RequestDecoder:
             record_size = bounds[1] - bounds[0]
             if run and (size + record_size > CHUNK_BYTES or len(run) == CHUNK_RECORDS_MAX):
                 await self._add_chunk(origin, service, run)
-                run, size = [], 0
+                run = []
+                size = 0
             run.append(bounds)
             size += record_size
         if run:
             await self._add_chunk(origin, service, run)
 
     async def _add_chunk(self, origin: ResourceAndScope, service: str, run: list[tuple[int, int]]) -> None:
-        payload, parse, extract = self._payload, self._record_type.FromString, self._extract_row
+        payload = self._payload
+        parse = self._record_type.FromString
+        extract = self._extract_row
         operations: dict[tuple[str, int], int] = {}
-        rows, parts = list[bytes](), list[bytes]()
+        rows = list[bytes]()
+        parts = list[bytes]()
         offset = 0
         for start, end in run:
-            data, size = payload[start:end], end - start
+            data = payload[start:end]
+            size = end - start
             try:
                 record = parse(data) if size <= _ELEMENT_COUNT_THRESHOLD_BYTES else None
                 if record is None:
@@ -186,14 +193,18 @@ class SpanDecoder(RequestDecoder):
     _record_type = Span
 
     def _extract_row(self, record: Span, offset: int, size: int, operations: dict[tuple[str, int], int]) -> bytes:
-        trace_id, span_id, parent_id = record.trace_id, record.span_id, record.parent_span_id
+        trace_id = record.trace_id
+        span_id = record.span_id
+        parent_id = record.parent_span_id
         if len(trace_id) != 16 or len(span_id) != 8 or trace_id == _NO_TRACE or span_id == _NO_SPAN:
             self._reject("invalid_id", "a span needs a non-zero trace ID of 16 bytes and a non-zero span ID of 8 bytes")
             return b""
         if parent_id and len(parent_id) != 8:
             self._reject("invalid_id", "a parent span ID must be empty or have 8 bytes")
             return b""
-        start_ns, end_ns, code = record.start_time_unix_nano, record.end_time_unix_nano, record.status.code
+        start_ns = record.start_time_unix_nano
+        end_ns = record.end_time_unix_nano
+        code = record.status.code
         operation = operations.setdefault((record.name[:NAME_CHARACTERS_MAX], record.kind), len(operations))
         duration_ns = end_ns - start_ns if end_ns > start_ns else 0
         status = code if 0 <= code <= 2 else 0
@@ -222,7 +233,8 @@ def _service_name(resource: Resource) -> str:
 def _has_too_many_elements(message: Message, size: int) -> bool:
     if size <= _ELEMENT_COUNT_THRESHOLD_BYTES:
         return False
-    pending, count = [message], 0
+    pending = [message]
+    count = 0
     while pending:
         for field, value in pending.pop().ListFields():
             if field.is_repeated:

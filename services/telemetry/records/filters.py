@@ -192,7 +192,8 @@ class ContentMatcher:
         """Returns a mask of the rows in which one of `needles` starts. `ends` are the rows' end offsets."""
         mask = np.zeros(len(ends), np.bool_)
         for needle in needles:
-            found, position = [], 0
+            found = []
+            position = 0
             while 0 <= (position := data.find(needle, position)) < len(data):
                 found.append(bisect_right(ends, position))
                 position = ends[found[-1]]

@@ -71,7 +71,8 @@ class BatchScanner:
 
     def time_at(self, position: int) -> int | None:
         """Returns the time of the record at a position, or None if there is no such record."""
-        state, (sequence, row) = self._machine.state, divmod(position, 1 << ROW_BITS)
+        state = self._machine.state
+        sequence, row = divmod(position, 1 << ROW_BITS)
         header = state.header(sequence) if position <= self.last_position else None
         batch = state.batch(sequence, header) if header and row < header.count else None
         return None if batch is None else int(batch.rows["time_ns"][row])
@@ -115,7 +116,8 @@ class BatchScanner:
                 if not header or header.max_time_ns < self.oldest_ns or not where.may_match(header):
                     continue
                 if batch := self._machine.state.batch(sequence, header):
-                    rows, base = where.match_columns(batch), sequence << ROW_BITS
+                    rows = where.match_columns(batch)
+                    base = sequence << ROW_BITS
                     rows = rows[(rows >= low - base) & (rows <= high - base)]
                     await self.pacer.record_work(200 + header.data_bytes // 100)
                     if len(rows):

@@ -23,7 +23,11 @@ DROP_HEADER_BYTES_MAX = 1 << 20
 SEGMENT_SEALED = register("telemetry.segment_sealed")
 
 _TOTALS_KEY = b"t"
-_BLOOM, _COLUMNS, _HEADER, _PAYLOAD, _SEGMENT = b"b", b"c", b"h", b"p", b"s"
+_BLOOM = b"b"
+_COLUMNS = b"c"
+_HEADER = b"h"
+_PAYLOAD = b"p"
+_SEGMENT = b"s"
 
 
 class StoreTotals(msgspec.Struct, array_like=True):
@@ -69,7 +73,8 @@ class BatchStoreState(RecordState):
         return None if value is None else decode_header(value)
 
     def batch(self, sequence: int, header: Header) -> Batch | None:
-        columns, payload = self.get(_encode_key(_COLUMNS, sequence)), self.get(_encode_key(_PAYLOAD, sequence))
+        columns = self.get(_encode_key(_COLUMNS, sequence))
+        payload = self.get(_encode_key(_PAYLOAD, sequence))
         return None if columns is None or payload is None else Batch(sequence, header, columns, payload)
 
     def segment(self, number: int) -> Segment | None:
@@ -90,7 +95,8 @@ class AppendBatch(Command[BatchStoreState, None], tag="records.append"):
     payload: bytes
 
     def apply(self, state: BatchStoreState) -> None:
-        totals, header = state.totals(), decode_header(self.header)
+        totals = state.totals()
+        header = decode_header(self.header)
         unsealed = totals.next_batch - totals.first_unsealed_batch
         if unsealed >= SEGMENT_BATCHES_MAX or totals.unsealed_header_bytes >= SEGMENT_HEADER_BYTES:
             _seal_segment(state, totals)
@@ -120,7 +126,8 @@ class DropBatches(Command[BatchStoreState, None], tag="records.drop"):
         return header.received_s < self.received_before_s or totals.stored_bytes > self.bytes_max
 
     def apply(self, state: BatchStoreState) -> None:
-        totals, header_bytes = state.totals(), 0
+        totals = state.totals()
+        header_bytes = 0
         for sequence in range(totals.first_batch, totals.first_batch + DROP_BATCHES_MAX):
             value = state.get(_encode_key(_HEADER, sequence))
             if value is None or header_bytes > DROP_HEADER_BYTES_MAX:
@@ -159,4 +166,5 @@ def _seal_segment(state: BatchStoreState, totals: StoreTotals) -> None:
     state.put(_encode_key(_SEGMENT, totals.next_segment), VERSION + msgspec.msgpack.encode(segment))
     state.put(_encode_key(_BLOOM, totals.next_segment), VERSION + bloom.encode())
     totals.next_segment += 1
-    totals.first_unsealed_batch, totals.unsealed_header_bytes = totals.next_batch, 0
+    totals.first_unsealed_batch = totals.next_batch
+    totals.unsealed_header_bytes = 0

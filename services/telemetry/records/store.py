@@ -171,7 +171,8 @@ class RecordStore:
     @asynccontextmanager
     async def query(self) -> AsyncIterator[BatchScanner]:
         """Yields a scanner for one query, which warns if it may miss acknowledged writes. Raises QueryTimeout."""
-        started_s, is_stale = self._clock.monotonic_s(), False
+        started_s = self._clock.monotonic_s()
+        is_stale = False
         try:
             await self._shard.replica.read_barrier(timeout_s=READ_BARRIER_TIMEOUT_S)
         except ReplicaError:

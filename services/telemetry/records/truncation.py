@@ -87,7 +87,9 @@ class Truncator:
 
     async def _cut_lists(self, root: Any, items_max: int, elements_max: int) -> list[_Value] | None:
         """Cuts each list to `items_max`. Returns the long values, or None if over `elements_max` items remain."""
-        pending, values, elements = [root], [], 0
+        pending = [root]
+        values = []
+        elements = 0
         while pending:
             message = pending.pop()
             for field, value in message.ListFields():
@@ -109,7 +111,8 @@ class Truncator:
 
 def _cut_list(message: Any, name: str, items_max: int) -> None:
     """Drops the last items of a list, and adds them to OTLP's count of dropped attributes, events or links."""
-    items, counter = getattr(message, name), f"dropped_{name}_count"
+    items = getattr(message, name)
+    counter = f"dropped_{name}_count"
     if (dropped := len(items) - items_max) > 0:
         del items[items_max:]
         if hasattr(message, counter):

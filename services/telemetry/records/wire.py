@@ -4,7 +4,10 @@ from collections.abc import Iterator
 
 from google.protobuf.message import DecodeError
 
-VARINT, FIXED64, LENGTH_DELIMITED, FIXED32 = 0, 1, 2, 5
+VARINT = 0
+FIXED64 = 1
+LENGTH_DELIMITED = 2
+FIXED32 = 5
 
 
 class InvalidPayload(ValueError):
@@ -52,7 +55,8 @@ def iter_fields(data: bytes, position: int, end: int) -> Iterator[tuple[int, int
 
 def _decode_varint(data: bytes, position: int) -> tuple[int, int]:
     byte = data[position]
-    number, shift = byte & 0x7F, 7
+    number = byte & 0x7F
+    shift = 7
     while byte > 0x7F:
         if shift > 63:
             raise InvalidPayload("the protobuf message has a varint of more than ten bytes")

@@ -125,7 +125,8 @@ class GroupEvaluator:
             if NAME_LABEL in rule.query or any(name in rule.query for name in self._writers.values()):
                 await self._flush(sample_time_ms, statuses)
             started_s = self._clock.monotonic_s()
-            alerts, error = previous.rules.get(rule.key, RuleStatus()).alerts, ""
+            alerts = previous.rules.get(rule.key, RuleStatus()).alerts
+            error = ""
             try:
                 samples = await self._query(group, rule, sample_time_ms)
                 if isinstance(rule, RecordingRule):
@@ -134,13 +135,12 @@ class GroupEvaluator:
                     known = [each for each in alerts if each.state == "firing" or not after_outage]
                     other_bytes = alert_bytes - _alert_size_bytes(alerts)
                     query = _TemplateQueries(self._engine, self._clock, sample_time_ms).run
-                    environment, bytes_max = (
-                        Environment(query, time_ms, self._external_url),
-                        alert_bytes_max - other_bytes,
-                    )
+                    environment = Environment(query, time_ms, self._external_url)
+                    bytes_max = alert_bytes_max - other_bytes
                     updated = await _compute_active_alerts(rule, samples, known, environment, bytes_max)
                     self._write_alerts(rule.key, alerts, updated)
-                    alerts, alert_bytes = updated, other_bytes + _alert_size_bytes(updated)
+                    alert_bytes = other_bytes + _alert_size_bytes(updated)
+                    alerts = updated
             except Exception as failure:  # noqa: BLE001 - a replicated rule must not crash each leader in turn
                 if not isinstance(failure, QueryError | TemplatesTooExpensive | _RuleFailed):
                     _log.exception("rule evaluation failed", extra={"file": group.file, "rule": rule.name})
@@ -202,7 +202,9 @@ class GroupEvaluator:
     async def _flush(self, time_ms: int, statuses: dict[str, RuleStatus]) -> None:
         """Writes the buffered samples. A failure does not stop alerts, which must also fire when the disks are full."""
         samples = [(labels, time_ms, value) for labels, value in self._unwritten.items()]
-        writers, self._writers, self._unwritten = self._writers, {}, {}
+        writers = self._writers
+        self._writers = {}
+        self._unwritten = {}
         try:
             reason = (await self._store.append(samples)).message if samples else ""
         except (ReplicaError, CommandRefused) as error:
@@ -217,7 +219,8 @@ async def _compute_active_alerts(
     """Returns the pending and firing alerts after an evaluation. Raises _RuleFailed and TemplatesTooExpensive."""
     known = {alert.labels: alert for alert in previous}
     alerts: dict[Labels, Alert] = {}
-    size_bytes, time_ms = 0, environment.time_ms
+    size_bytes = 0
+    time_ms = environment.time_ms
     for sample in samples:
         await asyncio.sleep(0)
         source = dict(sample.labels)

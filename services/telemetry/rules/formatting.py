@@ -51,11 +51,14 @@ def _text_parts(value: Value, depth: int) -> Iterator[str]:
         raise ValueError(f"a value is nested more than {_NESTING_MAX} levels deep")
     items: list[tuple[str, Value]]
     if isinstance(value, Mapping):
-        opening, items = "map[", [(f"{name}:", value[name]) for name in sorted(value)]
+        opening = "map["
+        items = [(f"{name}:", value[name]) for name in sorted(value)]
     elif isinstance(value, list):
-        opening, items = "[", [("", each) for each in value]
+        opening = "["
+        items = [("", each) for each in value]
     else:
-        opening, items = "{", [("", each) for each in value.fields.values()]
+        opening = "{"
+        items = [("", each) for each in value.fields.values()]
     yield opening
     for index, (prefix, each) in enumerate(items):
         yield " " * (index > 0) + prefix
@@ -96,7 +99,8 @@ def printf(layout: Value, *arguments: Value) -> str:
             return verb or "%!(NOVERB)"
         if not remaining:
             return f"%!{verb}(MISSING)"
-        value, digits = remaining.pop(), None if precision is None else int(precision or 0)
+        value = remaining.pop()
+        digits = None if precision is None else int(precision or 0)
         if isinstance(value, int | float) and not isinstance(value, bool):
             if isinstance(value, int) and verb in "dxXo":
                 return f"%{flags}{width or ''}{verb}" % value
@@ -125,11 +129,13 @@ def _format_four_digits(number: float) -> str:
 
 def humanize(value: Value) -> str:
     """Formats a number with a metric prefix: 1234567 is `1.235M`."""
-    number, prefix = to_number(value), ""
+    number = to_number(value)
+    prefix = ""
     if number != 0 and abs(number) < 1:
         for candidate in _SMALL_PREFIXES:
             if abs(number) < 1:
-                number, prefix = number * 1000, candidate
+                number = number * 1000
+                prefix = candidate
         return _format_four_digits(number) + prefix
     return _scale_to_unit_prefix(number, 1000, ("k", "M", "G", "T", "P", "E", "Z", "Y"))
 
@@ -143,7 +149,8 @@ def _scale_to_unit_prefix(number: float, base: int, prefixes: tuple[str, ...]) -
     prefix = ""
     for candidate in prefixes:
         if base <= abs(number) < math.inf:
-            number, prefix = number / base, candidate
+            number = number / base
+            prefix = candidate
     return _format_four_digits(number) + prefix
 
 

@@ -35,7 +35,8 @@ from services.telemetry.series import Labels
 BATCH_ALERTS_MAX = 64
 BATCH_BYTES_MAX = 64 * 1024
 """The maximum bytes of alerts per request, which keeps the JSON body below the HTTP client's size limit."""
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 30.0
+RETRY_S_MIN = 1.0
+RETRY_S_MAX = 30.0
 POLL_S = 5.0
 VALID_RESENDS = 4
 """The number of resend intervals after which Alertmanager resolves an alert that it has not received again."""
@@ -177,7 +178,8 @@ class Notifier:
 def _first_alert_batch(receiver: Receiver, alerts: Iterable[Alert]) -> list[Alert]:
     """Returns the leading alerts that fit in one request: no duplicates, and one alert name for a webhook."""
     batch: dict[Labels, Alert] = {}
-    size_bytes, first_name = 0, ""
+    size_bytes = 0
+    first_name = ""
     for alert in islice(alerts, BATCH_ALERTS_MAX):
         size_bytes += alert.size_bytes
         name = dict(alert.labels)["alertname"] if receiver.kind == "webhook" else ""

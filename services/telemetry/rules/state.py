@@ -158,7 +158,8 @@ class RecordEvaluation(Command[RulesState, None], tag="RecordEvaluation"):
             is_firing = any(alert.state == "firing" for alert in state.alerts())
             start = DeliveryProgress(state.queue_start + len(state.queue), has_missed_alerts=is_firing)
             state.deliveries = {receiver: state.deliveries.get(receiver, start) for receiver in self.receivers}
-        before, after = previous.firing(), self.status.firing()
+        before = previous.firing()
+        after = self.status.firing()
         changed = [
             replace(each, resolved_at_ms=self.status.time_ms) for key, each in before.items() if key not in after
         ]

@@ -14,14 +14,17 @@ _SORTED_SAMPLES_PER_STEP = 4
 _VALUE_STEPS_MAX = 4096
 """The size at which counting stops, because the text of a larger value is too long to format."""
 _SEARCH_COST_PER_STEP = 256
-_PATTERN_STEPS, _INVALID_PATTERN_STEPS, _REPLACEMENT_STEPS_MAX = 10, 1000, 2000
+_PATTERN_STEPS = 10
+_INVALID_PATTERN_STEPS = 1000
+_REPLACEMENT_STEPS_MAX = 2000
 _ACCESSORS = frozenset(("first", "index", "len", "not", "slice", "strvalue", "value"))
 """The functions whose time hardly depends on the size of their first argument."""
 
 
 def size_steps(value: Value) -> int:
     """Returns the steps that it takes to format a value."""
-    steps, pending = 0, [value]
+    steps = 0
+    pending = [value]
     while pending and steps < _VALUE_STEPS_MAX:
         each = pending.pop()
         if isinstance(each, str):

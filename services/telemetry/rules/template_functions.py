@@ -119,10 +119,14 @@ def search_cost(expression: str, characters: int) -> int:
 
 def _replace_all(expression: Value, replacement: Value, text: Value) -> str:
     """Replaces the matches as Go's `Regexp.ReplaceAllString` does."""
-    pattern, text, template = _pattern_for(expression, text), _text(text), _text(replacement)
+    pattern = _pattern_for(expression, text)
+    text = _text(text)
+    template = _text(replacement)
     groups = {str(number): number for number in range(pattern.groups + 1)} | dict(pattern.groupindex)
     references = [*_GROUP_REFERENCE.finditer(template)]
-    result, end, cost = "", -1, 0
+    result = ""
+    end = -1
+    cost = 0
     for found in pattern.finditer(text):
         # The search for each match can read the rest of the text.
         cost += pattern.programsize * (len(text) - found.start()) + TEXT_CHARACTERS_MAX * (1 + len(references))
@@ -130,12 +134,15 @@ def _replace_all(expression: Value, replacement: Value, text: Value) -> str:
             raise ValueError("the regular expression has too many matches")
         if found.end() == end:  # An empty match directly after another one does not count.
             continue
-        result, position = result + text[max(0, end) : found.start()], 0
+        result = result + text[max(0, end) : found.start()]
+        position = 0
         for each in references:
             group = groups.get(each[2] or each[3])
             value = each[1] or ("" if group is None else found.group(group) or "")
-            result, position = check_length(result + template[position : each.start()] + value), each.end()
-        result, end = check_length(result + template[position:]), found.end()
+            result = check_length(result + template[position : each.start()] + value)
+            position = each.end()
+        result = check_length(result + template[position:])
+        end = found.end()
     return result + text[max(0, end) :]
 
 

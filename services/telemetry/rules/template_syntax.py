@@ -128,7 +128,8 @@ class TemplateParser:
         return self._parse_whole_pipeline(tokens)
 
     def _parse_control(self, tokens: deque[str]) -> Control:
-        keyword, variable_count = tokens.popleft(), len(self._variables)
+        keyword = tokens.popleft()
+        variable_count = len(self._variables)
         pipeline = self._parse_whole_pipeline(tokens, variables_max=2 if keyword == "range" else 1)
         self._enter(keyword)
         body, end = self._parse_list()
@@ -154,7 +155,8 @@ class TemplateParser:
         if keyword != "template":
             self._enter(keyword)
             outer = self._variables, self._keywords
-            self._variables, self._keywords = ["$"], [keyword] * len(self._keywords)
+            self._variables = ["$"]
+            self._keywords = [keyword] * len(self._keywords)
             self.definitions[name.value], end = self._parse_list()
             _require_end(keyword, end)
             self._variables, self._keywords = outer
@@ -168,10 +170,12 @@ class TemplateParser:
 
     def _parse_whole_pipeline(self, tokens: deque[str], variables_max: int = 1) -> Pipeline:
         variables: tuple[str, ...] = ()
-        declares, head = False, [*tokens][: 2 * variables_max]
+        declares = False
+        head = [*tokens][: 2 * variables_max]
         if operator := next((each for each in head if each in (":=", "=")), ""):
             names = head[: head.index(operator)]
-            variables, declares = tuple(names[::2]), operator == ":="
+            variables = tuple(names[::2])
+            declares = operator == ":="
             are_valid = all(re.fullmatch(r"\$\w*+", name) for name in variables)
             if not are_valid or len(names) % 2 == 0 or names[1:2] not in ([], [","]):
                 raise ValueError(f"expected a variable before {quote(operator)}")
@@ -254,7 +258,8 @@ def _scan(source: str) -> Iterator[str | deque[str]]:
     while rest:
         text, opening, rest = rest.partition("{{")
         if len(rest) > 1 and rest[0] == "-" and rest[1] in _WHITESPACE:
-            text, rest = text.rstrip(_WHITESPACE), rest[2:]
+            text = text.rstrip(_WHITESPACE)
+            rest = rest[2:]
         if text:
             yield text
         if rest.startswith("/*") and (end := _COMMENT_END.search(rest, 2)):
@@ -266,7 +271,8 @@ def _scan(source: str) -> Iterator[str | deque[str]]:
 
 def _scan_action(text: str) -> tuple[deque[str], str]:
     """Returns the tokens of the action whose opening braces precede `text`, and the text after it."""
-    tokens, position = deque[str](), 0
+    tokens = deque[str]()
+    position = 0
     while found := _TOKEN.match(text, position):
         position = found.end()
         if found[1] in ("}}", "-}}"):

@@ -83,7 +83,8 @@ class Template:
             raise ValueError(f"the template is longer than {TEXT_CHARACTERS_MAX} characters")
         self.source = source
         parser = TemplateParser(source, _NAMES)
-        self._nodes, self._definitions = parser.parse(), parser.definitions
+        self._nodes = parser.parse()
+        self._definitions = parser.definitions
         self._has_extended_number = parser.has_extended_number
 
     @property
@@ -179,7 +180,8 @@ class _Expansion:
         return value
 
     async def _call(self, node: Call, scope: ChainMap[str, Value]) -> Value:
-        name, arguments = node.function, list[Value]()
+        name = node.function
+        arguments = list[Value]()
         for each in node.arguments:
             arguments.append(await self._evaluate(each, scope))
             if name in ("and", "or") and bool(arguments[-1]) == (name == "or"):

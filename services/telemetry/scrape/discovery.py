@@ -82,7 +82,8 @@ def process_targets(processes: Iterable[tuple[str, str, str]], scheme: str) -> d
 
 async def discover_targets(net: Net, registries: Sequence[str], tls: ssl.SSLContext | None) -> DiscoveredTargets:
     """Returns the targets of the first registry that responds. Raises FetchFailed."""
-    scheme, failure = "http" if tls is None else "https", "no registry process is known"
+    scheme = "http" if tls is None else "https"
+    failure = "no registry process is known"
     for address in registries:
         try:
             url = f"{scheme}://{address}/v1/sd/prometheus"
@@ -91,7 +92,8 @@ async def discover_targets(net: Net, registries: Sequence[str], tls: ssl.SSLCont
             for port in ("admin", "metrics"):
                 if port == "admin" or not is_complete or any(_METRICS_KEY in group.labels for group in groups):
                     preferred, has_all = await _fetch_target_groups(net, url, port, tls)
-                    groups, is_complete = preferred + groups, is_complete and has_all
+                    groups = preferred + groups
+                    is_complete = is_complete and has_all
         except (FetchFailed, ValueError, *DECODE_ERRORS) as error:
             failure = f"{address}: {error}"
         else:
@@ -128,14 +130,17 @@ def _choose_targets(groups: Sequence[_TargetGroup], cluster_scheme: str, *, is_c
     instances: set[tuple[str, str]] = set()
     for group in sorted(groups, key=lambda group: _PREFIX + "metadata_admin" not in group.labels):
         meta = {name.removeprefix(_PREFIX): value for name, value in group.labels.items()}
-        node, service, is_orrery = meta.get("node", ""), meta.get("service", ""), "metadata_admin" in meta
+        node = meta.get("node", "")
+        service = meta.get("service", "")
+        is_orrery = "metadata_admin" in meta
         instance = (node, meta.get("service_id", ""))
         if instance in instances or not group.targets or meta.get("metadata_metrics") == "off":
             continue
         if service == _REGISTRY_ALIAS and meta.get("service_id") == _REGISTRY_ALIAS:
             continue
         instances.add(instance)
-        address, job = group.targets[0], ORRERY_JOB if is_orrery else service
+        address = group.targets[0]
+        job = ORRERY_JOB if is_orrery else service
         scheme = meta.get("metadata_metrics_scheme", cluster_scheme if is_orrery else "http")
         path = meta.get("metadata_metrics_path", "/metrics").removeprefix("/")
         labels = make_labels({"job": job, "instance": address, "service": service, "node": node}.items())

@@ -55,7 +55,9 @@ class ExpositionParser:
         """Parses a response. Raises ValueError if any part of it is invalid or exceeds a limit."""
         if is_openmetrics and not body.rstrip(b"\n").endswith(b"# EOF"):
             raise ValueError("the OpenMetrics response does not end with # EOF")
-        result, known, seen = Exposition(), self._known, dict[bytes, Labels]()
+        result = Exposition()
+        known = self._known
+        seen = dict[bytes, Labels]()
         families: dict[bytes, list[str]] = {}
         start = number = 0
         while start < len(body):
@@ -122,7 +124,8 @@ def _parse_series(line: bytes) -> tuple[dict[str, str], int]:
     """Returns the labels at the start of a line, and the position after them. Raises ValueError."""
     start = _NAME.match(line)
     assert start is not None
-    pairs, position = {NAME_LABEL: start[1].decode()} if start[1] else {}, start.end()
+    pairs = {NAME_LABEL: start[1].decode()} if start[1] else {}
+    position = start.end()
     if start[2]:
         while (end := _END.match(line, position)) is None:
             label = _LABEL.match(line, position)

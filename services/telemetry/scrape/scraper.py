@@ -76,7 +76,8 @@ class _Target:
     """The state that the scraping leader keeps for one scrape target."""
 
     def __init__(self, labels: Labels, url: str, samples_max: int) -> None:
-        self.labels, self.url = labels, url
+        self.labels = labels
+        self.url = url
         self.parser = ExpositionParser(labels, samples_max)
         self.report_series = [make_labels([*labels, (NAME_LABEL, name)]) for name in REPORT_NAMES]
         self.live: set[Labels] = set()
@@ -90,7 +91,8 @@ class _Target:
 
     def timestamp_exemplars(self, scraped: Exposition, time_ms: int) -> list[tuple[Labels, Exemplar]]:
         """Returns a scrape's exemplars with times. An unchanged one keeps its time, so the store sees a duplicate."""
-        exemplars, times_ms = [], {}
+        exemplars = []
+        times_ms = {}
         for series, exemplar in scraped.exemplars:
             if exemplar.time_ms:
                 exemplars.append((series, exemplar))
@@ -121,9 +123,15 @@ class Scraper:
         """Creates the scraper. `registries` returns registry addresses, and `processes` the service, name and admin
         address of each live process. `target_net` must block denied networks.
         """
-        self._processes, self._static = processes, static_targets(config.targets)
-        self._store, self._config, self._clock, self._tls = store, config, clock, tls
-        self._registries, self._registry_net, self._target_net = registries, registry_net, target_net
+        self._processes = processes
+        self._static = static_targets(config.targets)
+        self._store = store
+        self._config = config
+        self._clock = clock
+        self._tls = tls
+        self._registries = registries
+        self._registry_net = registry_net
+        self._target_net = target_net
         self._slots = asyncio.Semaphore(CONCURRENT_SCRAPES_MAX)
         self._targets: dict[Labels, _Target] = {}
         self._term = 0
@@ -133,7 +141,8 @@ class Scraper:
 
     async def run(self) -> None:
         """Scrapes all targets once per interval. Never returns."""
-        interval_s, last_round = self._config.interval_s, -1
+        interval_s = self._config.interval_s
+        last_round = -1
         while True:
             number = int(self._clock.wall_s() // interval_s)
             if number != last_round and self._store.replica.leadership.is_self:
@@ -149,7 +158,8 @@ class Scraper:
         """Refreshes the list of scrape targets, and scrapes each target once. Raises ReplicaError."""
         if (term := self._store.replica.leadership.term) != self._term:
             await self._load_targets(round_ms)
-            self._term, self._failing_since_s = term, None
+            self._term = term
+            self._failing_since_s = None
         await self._refresh_targets(round_ms)
         # Slow targets go last, so that they cannot keep the others from getting a slot.
         targets = sorted(self._targets.values(), key=lambda target: target.duration_s)
@@ -184,7 +194,8 @@ class Scraper:
 
     async def _discover_targets(self) -> dict[Labels, str] | None:
         """Returns the URL of each target by its labels, or None if no registry responds."""
-        registries, now_s = self._registries(), self._clock.monotonic_s()
+        registries = self._registries()
+        now_s = self._clock.monotonic_s()
         try:
             tls = self._tls.client_context("http/1.1") if self._tls else None
             found, is_complete, oversized = await discover_targets(self._registry_net, registries, tls)
@@ -232,7 +243,8 @@ class Scraper:
             found = self._targets_without_registry(round_ms)
         found = dict(islice((self._static | found | self._static).items(), TARGETS_MAX))
         for labels in [labels for labels in self._targets if labels not in found]:
-            target, time_ms = self._targets[labels], self._sample_time_ms(round_ms)
+            target = self._targets[labels]
+            time_ms = self._sample_time_ms(round_ms)
             await self._store.append((each, time_ms, STALE) for each in [*sorted(target.live), *target.report_series])
             del self._targets[labels]
         for labels, url in found.items():
@@ -247,16 +259,19 @@ class Scraper:
     async def _scrape(self, target: _Target, round_ms: int, deadline_s: float) -> tuple[Exposition, int]:
         """Returns the samples of a target and their time. A failure sets `target.error` and returns no samples."""
         async with self._slots:
-            started_s, time_ms = self._clock.monotonic_s(), self._sample_time_ms(round_ms)
+            started_s = self._clock.monotonic_s()
+            time_ms = self._sample_time_ms(round_ms)
             try:
-                exposition, target.error = await self._fetch(target, deadline_s - started_s), ""
+                exposition = await self._fetch(target, deadline_s - started_s)
+                target.error = ""
             except (FetchFailed, ValueError) as error:
                 exposition, target.error = Exposition(), str(error)[:ERROR_CHARACTERS_MAX]
             target.duration_s = round(self._clock.monotonic_s() - started_s, 6)
         return exposition, time_ms
 
     async def _fetch(self, target: _Target, timeout_s: float) -> Exposition:
-        url, deadline_s = parse_url(target.url), self._clock.monotonic_s() + timeout_s
+        url = parse_url(target.url)
+        deadline_s = self._clock.monotonic_s() + timeout_s
         for _ in range(REDIRECTS_MAX + 1):
             response = await self._get(url, deadline_s - self._clock.monotonic_s())
             if response.status not in _REDIRECT_STATUSES or not (location := response.headers.get("location")):
@@ -275,7 +290,8 @@ class Scraper:
         tls = None
         if url.scheme == "https":
             tls = self._tls.client_context("http/1.1") if self._tls else _system_tls()
-        limits, within_s = FetchLimits(body_bytes_max=self._config.body_bytes_max), max(0.1, round(timeout_s, 1))
+        limits = FetchLimits(body_bytes_max=self._config.body_bytes_max)
+        within_s = max(0.1, round(timeout_s, 1))
         request = prepare_request(url, headers=_HEADERS)
         return await fetch(self._target_net, request, within_s=within_s, limits=limits, tls=tls)
 
@@ -331,7 +347,8 @@ async def latest_samples(
     """Returns the time and value of the last sample of each matching series, unless it is a stale marker."""
     latest = {}
     async for block in store.select(matchers, start_ms, end_ms):
-        times_ms, values = block.times_ms[block.offsets[1:] - 1], block.values[block.offsets[1:] - 1]
+        times_ms = block.times_ms[block.offsets[1:] - 1]
+        values = block.values[block.offsets[1:] - 1]
         for position in np.nonzero(values.view(np.int64) != STALE_BITS)[0].tolist():
             latest[block.labels[position]] = (int(times_ms[position]), float(values[position]))
     return latest

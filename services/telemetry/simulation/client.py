@@ -94,7 +94,8 @@ class TelemetryClient:
         return blake2b(f"{self._run}/{group}".encode(), digest_size=16).digest()
 
     def _encode_write_request(self, record: Record) -> tuple[str, bytes]:
-        trace_id, time_ns = self._trace_id(record.group), record.time_ms * 1_000_000
+        trace_id = self._trace_id(record.group)
+        time_ns = record.time_ms * 1_000_000
         attributes = [_string_attribute("group", record.group), _string_attribute("value", str(record.value))]
         if record.kind == "span":
             traces = ExportTraceServiceRequest()
@@ -117,7 +118,8 @@ class TelemetryClient:
             metrics = ExportMetricsServiceRequest()
             scope = metrics.resource_metrics.add(resource=self._resource).scope_metrics.add()
             total = scope.metrics.add(name=METRICS["delta"]).sum
-            total.aggregation_temporality, total.is_monotonic = AGGREGATION_TEMPORALITY_DELTA, True
+            total.aggregation_temporality = AGGREGATION_TEMPORALITY_DELTA
+            total.is_monotonic = True
             total.data_points.add(time_unix_nano=time_ns, as_int=1, attributes=attributes[:1])
             return "/v1/metrics", metrics.SerializeToString()
         series = remote_write_pb2.TimeSeries()
@@ -145,7 +147,8 @@ class TelemetryClient:
         ]
 
     async def _search_all_pages(self, address: str, signal: str, **filters: str) -> list[Any]:
-        results, cursor = [], "0"
+        results = []
+        cursor = "0"
         while True:
             query = urlencode({**filters, "after": cursor, "limit": PAGE_RECORDS})
             page = await self._get(address, f"/v1/telemetry/{signal}?{query}")
@@ -165,7 +168,8 @@ class TelemetryClient:
         return response
 
     async def _request(self, address: str, target: str, body: bytes) -> tuple[int, bytes]:
-        url, response = parse_url(f"http://{address}{target}"), bytearray()
+        url = parse_url(f"http://{address}{target}")
+        response = bytearray()
         headers = [("host", url.authority), *([("content-type", "application/x-protobuf")] if body else [])]
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):

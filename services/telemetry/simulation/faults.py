@@ -74,7 +74,8 @@ async def force_snapshot_installs(cluster: TelemetryCluster) -> None:
 
 async def replace_members(cluster: TelemetryCluster) -> None:
     """Replaces two of the initial members, with a fault during each change."""
-    random, operator = cluster.world.random, MembershipOperator(cluster, "telemetry")
+    random = cluster.world.random
+    operator = MembershipOperator(cluster, "telemetry")
 
     async def inject_fault() -> None:
         await asyncio.sleep(random.uniform(0, DOWN_S_MAX))

@@ -22,7 +22,8 @@ async def write_to_deleted_series(cluster: TelemetryCluster, workload: Telemetry
 
     The ledger does not know the expired sample, so a read that returns it is a violation.
     """
-    now_ms, world = int(runtime.clock.wall_s() * 1000), cluster.world
+    now_ms = int(runtime.clock.wall_s() * 1000)
+    world = cluster.world
     leader = await poll_until(cluster.leader)
     follower = world.random.choice([host for host in cluster.members if host is not leader])
     others = [host for host in cluster.members if host is not follower]

@@ -18,8 +18,11 @@ from services.telemetry.tsdb.machine import TsdbMachine
 from services.telemetry.tsdb.state import BATCH, TsdbState, record_key
 from services.telemetry.tsdb.store import TimeSeriesStore
 
-_submit, _restore, _append = Batcher.submit, TsdbMachine.restore, AppendSamples.apply
-_begin_block, _commit_block = BeginBlock.apply, CommitBlock.apply
+_submit = Batcher.submit
+_restore = TsdbMachine.restore
+_append = AppendSamples.apply
+_begin_block = BeginBlock.apply
+_commit_block = CommitBlock.apply
 
 
 async def _submit_without_waiting(batcher: Batcher[Any, None], item: object, size: int) -> None:

@@ -37,13 +37,16 @@ class TelemetryWorkload:
 
     async def run_client(self, name: str, kind: Kind, runtime: Runtime) -> None:
         """Writes and reads records of one kind until `stopping` is set."""
-        random, process, time_ms = runtime.random, f"{name}-{kind}", 0
+        random = runtime.random
+        process = f"{name}-{kind}"
+        time_ms = 0
         with closing(TelemetryClient(runtime.net, self.run)) as client:
             for number in count():
                 if self.stopping:
                     return
                 time_ms = max(time_ms + 1, int(runtime.clock.wall_s() * 1000))
-                group, position = f"{name}-{number // GROUP_RECORDS}", number % GROUP_RECORDS
+                group = f"{name}-{number // GROUP_RECORDS}"
+                position = number % GROUP_RECORDS
                 value = position + 1 if kind == "delta" else random.integer(0, VALUE_MAX)
                 await self._write(runtime, client, process, Record(kind, group, time_ms, value))
                 if random.random() < READ_SHARE:

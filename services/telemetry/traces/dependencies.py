@@ -53,18 +53,17 @@ async def find_dependencies(
     spans = await _load_spans(
         scanner, Filter(start_ns=start_ns, end_ns=end_ns), services, PARSED_SPANS_MAX * with_backends
     )
-    calls, errors = Counter[int](), Counter[int]()
+    calls = Counter[int]()
+    errors = Counter[int]()
     partitions = len(spans) // PARTITION_SPANS + 1
     partition_numbers = spans["partition"] % partitions
     for partition in range(partitions):
         part = _sort_distinct_spans(spans[partition_numbers == partition])
         parents, is_call = _find_parent_spans(part)
         edges = part["service"][parents].astype(np.int64) << 32 | part["service"]
-        own, backends, is_inbound = (
-            part["service"].astype(np.int64),
-            part["backend"].astype(np.int64),
-            part["is_from_backend"],
-        )
+        own = part["service"].astype(np.int64)
+        backends = part["backend"].astype(np.int64)
+        is_inbound = part["is_from_backend"]
         backend_edges = np.where(is_inbound, backends << 32 | own, own << 32 | backends)
         for found, exists in ((edges, is_call & ~is_inbound), (backend_edges, backends != _NO_BACKEND)):
             calls.update(found[exists].tolist())
@@ -100,7 +99,9 @@ def _find_parent_spans(spans: Rows) -> tuple[NDArray[np.intp], NDArray[np.bool_]
     A server span that shares its ID with a client span is the child of that span. Of several spans with the ID of a
     parent, the one in the child's service is preferred, and then the server span.
     """
-    keys, parent_keys, services = np.ascontiguousarray(spans["key"]), spans["parent_key"], spans["service"]
+    keys = np.ascontiguousarray(spans["key"])
+    parent_keys = spans["parent_key"]
+    services = spans["service"]
     parents = np.searchsorted(keys, parent_keys, "right") - 1
     is_call = keys[parents] == parent_keys
     if (keys[1:] == keys[:-1]).any():
@@ -108,13 +109,16 @@ def _find_parent_spans(spans: Rows) -> tuple[NDArray[np.intp], NDArray[np.bool_]
         is_call &= ~np.isin(parent_keys ^ salts, keys ^ salts)
         firsts = np.searchsorted(keys, keys)
         is_shared = (spans["side"] == _SERVER_SIDE) & (spans["side"][firsts] == _CLIENT_SIDE)
-        parents, is_call = np.where(is_shared, firsts, parents), is_call | is_shared
+        parents = np.where(is_shared, firsts, parents)
+        is_call = is_call | is_shared
     return parents, is_call & (services[parents] != services)
 
 
 async def _load_spans(scanner: BatchScanner, where: Filter, services: dict[str, int], parsed_spans_max: int) -> Rows:
     """Returns the newest matching spans as `_SPAN` rows. Adds new service names to `services` with their index."""
-    spans, count, batch_count = np.empty(SPANS_MAX, _SPAN), 0, 0
+    spans = np.empty(SPANS_MAX, _SPAN)
+    count = 0
+    batch_count = 0
     parsed = 0
     async with aclosing(scanner.batches(where)) as batches:
         async for batch, numbers in batches:
@@ -122,15 +126,19 @@ async def _load_spans(scanner: BatchScanner, where: Filter, services: dict[str, 
             if count + len(numbers) > SPANS_MAX or batch_count > BATCHES_MAX:
                 scanner.add_warning(f"only the newest {count} spans were counted")
                 break
-            rows, part = batch.rows[numbers], spans[count : count + len(numbers)]
+            rows = batch.rows[numbers]
+            part = spans[count : count + len(numbers)]
             hashes = hash_rows(rows)
             table = np.array([services.setdefault(each[0], len(services)) for each in batch.header.operations])
-            part["key"], part["parent_key"] = hashes ^ rows["span_id"], hashes ^ rows["parent_id"]
+            part["key"] = hashes ^ rows["span_id"]
+            part["parent_key"] = hashes ^ rows["parent_id"]
             part["service"], part["partition"] = table[rows["operation"]], hashes >> np.uint64(56)
             sides = np.array([_SIDES.get(kind, _NO_SIDE) for _, _, kind in batch.header.operations])
-            part["side"], part["time_ns"] = sides[rows["operation"]], rows["time_ns"]
+            part["side"] = sides[rows["operation"]]
+            part["time_ns"] = rows["time_ns"]
             part["is_error"] = rows["level"] == ERROR_STATUS
-            part["backend"], part["is_from_backend"] = _NO_BACKEND, False
+            part["backend"] = _NO_BACKEND
+            part["is_from_backend"] = False
             if parsed < parsed_spans_max:
                 parsed += await _mark_backends(scanner, batch, rows, part, services)
                 if parsed >= parsed_spans_max:
@@ -144,7 +152,8 @@ async def _mark_backends(scanner: BatchScanner, batch: Batch, rows: Rows, spans:
     is_candidate = np.array([kind in KINDS for _, _, kind in batch.header.operations])
     if not len(candidates := np.flatnonzero(is_candidate[rows["operation"]])):
         return 0
-    data, parsed = batch.payload[1], 0
+    data = batch.payload[1]
+    parsed = 0
     await scanner.pacer.record_work(len(data) // 300)
     if not may_use_backend(data):
         return 0

@@ -34,7 +34,8 @@ async def find_trace_ids(
     end = before
     while len(found) < limit:
         candidates = await _find_last_positions(scanner, where, limit, end)
-        is_exhausted, end = len(candidates) < limit, min(candidates.values(), default=0)
+        is_exhausted = len(candidates) < limit
+        end = min(candidates.values(), default=0)
         if before is not None and candidates:
             # A trace with a later matching span is on an earlier page.
             later = replace(where, trace_ids=list(candidates))
@@ -103,7 +104,8 @@ async def _collect_spans(
     count = size = 0
     async with aclosing(scanner.records(Filter(trace_ids=trace_ids), with_data=read_data)) as records:
         async for found in records:
-            spans, key = traces.setdefault(found.trace_id, {}), (found.span_id, hash((found.data, found.origin)))
+            spans = traces.setdefault(found.trace_id, {})
+            key = (found.span_id, hash((found.data, found.origin)))
             if key in spans:
                 if not read_data:
                     with_repeated_ids.add(found.trace_id)
@@ -151,7 +153,8 @@ async def add_spans(trace: pb.Trace, spans: Sequence[Record], scanner: BatchScan
     """Adds spans and their resources to an API response."""
     resources: dict[bytes, int] = {}
     for record in spans:
-        span, resource = Span.FromString(record.data), record.origin.resource
+        span = Span.FromString(record.data)
+        resource = record.origin.resource
         if resource not in resources:
             resources[resource] = len(resources)
             trace.resources.add(attributes=format_attributes(Resource.FromString(resource).attributes))

@@ -20,7 +20,9 @@ import zstandard
 from services.telemetry.tsdb.runs import TIME_BITS, Column, Run, expand_ranges
 
 VERSION = b"\x01"
-_CONSTANT, _XOR, _FIRST_SCALED = 0, 1, 2
+_CONSTANT = 0
+_XOR = 1
+_FIRST_SCALED = 2
 _SCALES = np.array([1.0, 1.0, 1.0, 1e2, 1e3, 1e6, 1e9])
 """The decimal factor that scales sample values to integers, indexed by value encoding; 1 if unscaled."""
 _INTEGER_MAX = float(1 << 53)
@@ -69,7 +71,8 @@ def delta_encode(column: Column) -> Column:
 def encode_page(run: Run) -> bytes:
     """Compresses sorted samples into a page. Series IDs must ascend, with at least one series and none empty."""
     offsets = run.offsets
-    starts, counts = offsets[:-1], np.diff(offsets)
+    starts = offsets[:-1]
+    counts = np.diff(offsets)
     encodings, integers = _choose_encodings(run.bits, starts, counts)
     changes = delta_encode(integers)
     sample_encodings = np.repeat(encodings, counts)
@@ -98,7 +101,8 @@ def decode_page(data: bytes) -> Run:
         bits[expand_ranges(starts[scaled] + 1, lengths)] = (integers / np.repeat(scales, lengths)).view(np.int64)
     if (xored := encodings == _XOR).any():
         lengths = counts[xored] - 1
-        totals, first = np.bitwise_xor.accumulate(xors), np.cumsum(lengths) - lengths
+        totals = np.bitwise_xor.accumulate(xors)
+        first = np.cumsum(lengths) - lengths
         bits[expand_ranges(starts[xored] + 1, lengths)] ^= totals ^ np.repeat(totals[first] ^ xors[first], lengths)
     return Run(np.cumsum(ids), keys, bits)
 
@@ -123,7 +127,8 @@ def _encode_times(times_ms: Column, offsets: Column) -> list[Column]:
 def _choose_encodings(bits: Column, starts: Column, counts: Column) -> tuple[Column, Column]:
     """Returns the encoding of each series, and the integer that represents each sample in that encoding."""
     is_constant = np.minimum.reduceat(bits, starts) == np.maximum.reduceat(bits, starts)
-    encodings, integers = np.where(is_constant, _CONSTANT, _XOR), bits
+    encodings = np.where(is_constant, _CONSTANT, _XOR)
+    integers = bits
     for encoding in range(_FIRST_SCALED, len(_SCALES)):
         if not (undecided := encodings == _XOR).any():
             break

@@ -129,7 +129,8 @@ class AppendSamples(Command[TsdbState, dict[int, str]], tag="TsdbAppend"):
         self, state: TsdbState, assigned: list[int], rejected: dict[int, str], written: dict[int, RecentDeltas]
     ) -> list[tuple[int, int, float]]:
         """Stores the histograms, or the totals of those that are increments. Returns the samples that refer to them."""
-        samples, totals = list[tuple[int, int, Histogram]](), dict[int, Histogram]()
+        samples = list[tuple[int, int, Histogram]]()
+        totals = dict[int, Histogram]()
         for position, (reference, time_ms, histogram, increment_id) in enumerate(self.histograms, len(self.increments)):
             series_id = reference if reference > 0 else assigned[~reference]
             try:
@@ -215,7 +216,8 @@ class BeginBlock(Command[TsdbState, int], tag="TsdbBeginBlock"):
                 state.delete(key)
         manifest.pending_block = state.sequence
         if self.freeze and not manifest.frozen_index:
-            manifest.frozen_index, manifest.sealed_ms = state.sequence, self.now_ms
+            manifest.frozen_index = state.sequence
+            manifest.sealed_ms = self.now_ms
             state.frozen, state.head = state.head, Head()
             state.set_frozen_series_ids(state.frozen.ids)
         state.save_manifest()
@@ -244,7 +246,8 @@ class CommitBlock(Command[TsdbState, None], tag="TsdbCommitBlock"):
     sources: list[int]
 
     def apply(self, state: TsdbState) -> None:
-        block, manifest = self.block, state.manifest
+        block = self.block
+        manifest = state.manifest
         _require_pending_block(state, block.id)
         if not {each.id for each in state.blocks}.issuperset(self.sources):
             raise CommandRefused("Superseded", "a source block was deleted")
@@ -255,7 +258,8 @@ class CommitBlock(Command[TsdbState, None], tag="TsdbCommitBlock"):
                 if index < manifest.frozen_index:
                     state.delete(record_key(records.BATCH, index))
             state.batch_indexes = [index for index in state.batch_indexes if index > manifest.frozen_index]
-            state.frozen, manifest.frozen_index = Head(), 0
+            state.frozen = Head()
+            manifest.frozen_index = 0
         if block.pages:
             state.put(record_key(records.BLOCK, block.id), encode_record(block))
             state.put(record_key(records.DIRECTORY, block.id), self.directory)

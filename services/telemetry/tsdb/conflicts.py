@@ -19,14 +19,17 @@ async def count_conflicts(state: TsdbState, reader: SeriesReader, batch: SampleB
     is_checked = (bits != STALE_BITS) & (batch.times_ms >= oldest_ms) & (batch.times_ms <= TIME_MS_MAX)
     if batch.is_increment is not None:
         is_checked &= ~batch.is_increment
-    checked, count, pacer = np.flatnonzero(is_checked), 0, CooperativeYielder()
+    checked = np.flatnonzero(is_checked)
+    count = 0
+    pacer = CooperativeYielder()
     for start in range(0, len(checked), PART_SAMPLES_MAX):
         part = checked[start : start + PART_SAMPLES_MAX]
         ids = look_up_series_ids(state, [batch.labels[position] for position in part.tolist()])
         times_ms = batch.times_ms[part]
         async for run in reader.read_series(ids, int(times_ms.min()), int(times_ms.max())):
             if len(run.keys):
-                own, order = np.isin(ids, run.ids), np.argsort(run.ids)
+                own = np.isin(ids, run.ids)
+                order = np.argsort(run.ids)
                 keys = order[np.searchsorted(run.ids, ids[own], sorter=order)] << TIME_BITS | times_ms[own]
                 found = np.searchsorted(run.keys, keys).clip(max=len(run.keys) - 1)
                 differs = (run.keys[found] == keys) & (run.bits[found] != bits[part][own])

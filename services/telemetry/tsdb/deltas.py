@@ -72,7 +72,8 @@ def add_delta(
 
 def add_histogram_delta(state: TsdbState, series_id: int, delta: Histogram, written: dict[int, Histogram]) -> Histogram:
     """Adds a histogram that `add_delta` has accepted, and returns the new total. `written` is as in `add_delta`."""
-    key, total = record_key(HISTOGRAM_TOTAL, series_id), written.get(series_id)
+    key = record_key(HISTOGRAM_TOTAL, series_id)
+    total = written.get(series_id)
     if total is None and (stored := state.get(key)):
         total = decode_record(stored, Histogram)
     if total is None or not total.count:  # SDKs give an empty histogram an arbitrary scale.

@@ -24,8 +24,10 @@ _COMPARISON_US = 100
 
 async def find_histogram_resets(run: Run, read_histogram: Callable[[int], Histogram | None]) -> NDArray[np.bool_]:
     """Returns whether a native histogram is reset, begins or ends between each sample and the next one."""
-    rows, values = run.keys >> TIME_BITS, run.bits.view(np.float64)
-    is_histogram, numbers = is_reference(values), to_numbers(values)
+    rows = run.keys >> TIME_BITS
+    values = run.bits.view(np.float64)
+    is_histogram = is_reference(values)
+    numbers = to_numbers(values)
     resets: NDArray[np.bool_] = is_histogram[1:] != is_histogram[:-1]
     (pairs,) = np.nonzero(is_histogram[1:] & is_histogram[:-1] & (rows[1:] == rows[:-1]))
     latest: dict[int, tuple[int, Histogram | None]] = {}
@@ -46,7 +48,8 @@ def downsample(run: Run, names: Sequence[str], histogram_resets: NDArray[np.bool
     """Keeps the boundary, minimum and maximum samples of each time window. `names` has each row's metric name."""
     if not len(run.keys):
         return run
-    rows, values = run.keys >> TIME_BITS, run.bits.view(np.float64)
+    rows = run.keys >> TIME_BITS
+    values = run.bits.view(np.float64)
     windows = run.keys - run.times_ms % WINDOW_MS
     is_counter = np.array([name.endswith(_COUNTER_SUFFIXES) for name in names])[rows[1:]]
     is_stale = run.bits == STALE_BITS

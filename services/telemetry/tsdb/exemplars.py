@@ -23,7 +23,8 @@ REMEMBERED_MAX = 100_000
 """The number of written exemplars that a process remembers. Exporters and targets repeat theirs until it changes."""
 _EXEMPLAR_BYTES = 256
 """The size that an exemplar counts for in a command, besides its labels."""
-_EXEMPLAR_COST_US, _RECORD_COST_US = 5, 50
+_EXEMPLAR_COST_US = 5
+_RECORD_COST_US = 50
 
 _Item = tuple[int, Exemplar]
 
@@ -40,7 +41,9 @@ class ExemplarStore:
 
     async def write(self, exemplars: Sequence[tuple[Labels, Exemplar]]) -> WriteResult:
         """Returns once the valid exemplars are durable. Their series must exist. Raises ReplicaError."""
-        result, items, pacer = WriteResult(), list[_Item](), CooperativeYielder()
+        result = WriteResult()
+        items = list[_Item]()
+        pacer = CooperativeYielder()
         newest_ms = int(self._clock.wall_s() * 1000) + AHEAD_MS_MAX
         is_current = False
         for series, exemplar in exemplars:
@@ -80,7 +83,9 @@ class ExemplarStore:
         Above QUERY_EXEMPLARS_MAX, it returns those that arrived last.
         """
         found: dict[Labels, list[Exemplar]] = {}
-        seen, pacer, totals = set[bytes](), CooperativeYielder(), self._shard.state.exemplars.totals
+        seen = set[bytes]()
+        pacer = CooperativeYielder()
+        totals = self._shard.state.exemplars.totals
         for number in reversed(range(totals.first, totals.next) if ids else ()):
             state = self._shard.state
             record = state.exemplars.read_record(number)

@@ -57,10 +57,12 @@ class Head:
     def runs(self) -> list[Run]:
         """Returns all samples of the head as sorted runs, oldest run first."""
         if self._pending:
-            batches, samples = self._pending, self._pending_samples
+            batches = self._pending
+            samples = self._pending_samples
             while self._runs and len(self._runs[-1].keys) <= min(2 * samples, RUN_SAMPLES_MAX - samples):
                 samples += len(self._runs[-1].keys)
                 batches.insert(0, self._runs.pop().columns())
             self._runs.append(sort_samples(*map(np.concatenate, zip(*batches, strict=True))))
-            self._pending, self._pending_samples = [], 0
+            self._pending = []
+            self._pending_samples = 0
         return [*self._runs]

@@ -35,7 +35,9 @@ class LabelIndex:
         """Series IDs by label name and value."""
 
     def add(self, series_id: int, labels: Labels) -> None:
-        self.ids[labels], self.labels[series_id], self.names[series_id] = series_id, labels, metric_name(labels)
+        self.names[series_id] = metric_name(labels)
+        self.ids[labels] = series_id
+        self.labels[series_id] = labels
         for name, value in labels:
             values = self.postings.setdefault(name, {})
             if value in values:
@@ -117,8 +119,11 @@ class LabelIndex:
     def _match_values(self, name: str, text: str) -> Steps[tuple[bool, list[str]]]:
         """Returns whether regex `text` matches "", and the values of label `name` that give the opposite result."""
         pattern = compile_pattern(text)
-        fullmatch, instructions = pattern.fullmatch, pattern.programsize
-        matches_empty, values, cost = fullmatch("") is not None, [], 0
+        fullmatch = pattern.fullmatch
+        instructions = pattern.programsize
+        matches_empty = fullmatch("") is not None
+        values = []
+        cost = 0
         is_bound = name in BOUND_LABELS.values()
         number_pattern = compile_pattern(escape_decimal_points(text)) if is_bound else pattern
         for value in [] if text == ".*" else [*self.postings.get(name, ())]:

@@ -21,7 +21,8 @@ class TsdbMachine(RecordStateMachine[TsdbState]):
     async def restore(self, chunks: AsyncIterator[bytes]) -> None:
         """Replaces the entire state. Raises ValueError without changing it."""
         engine = await self.fill(decode_batches(chunks))
-        state, pacer = TsdbState(engine, defer_loading=True), CooperativeYielder()
+        state = TsdbState(engine, defer_loading=True)
+        pacer = CooperativeYielder()
         for cost_us in state.load():
             await pacer.record_work(cost_us)
         self.state = state

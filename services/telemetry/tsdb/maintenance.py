@@ -79,7 +79,8 @@ class Maintenance:
 
     async def step(self) -> bool:
         """Runs one due task: deletes expired data, seals the head, or downsamples. Returns False if none is due."""
-        state, config = self._shard.state, self._config
+        state = self._shard.state
+        config = self._config
         if expired := self._blocks_to_delete(state):
             await self._shard.propose(DeleteBlocks([block.id for block in expired]))
         elif (
@@ -105,15 +106,18 @@ class Maintenance:
 
     def _queue_retention(self, state: TsdbState) -> DropQueueRecords:
         """Returns the command that keeps histograms as long as downsampled samples, and exemplars as raw ones."""
-        config, now_ms = self._config, int(self._retention_clock.wall_s() * 1000)
-        longest_s, bytes_max = max(config.retention_s, config.downsampled_retention_s), config.retention_bytes
+        config = self._config
+        now_ms = int(self._retention_clock.wall_s() * 1000)
+        longest_s = max(config.retention_s, config.downsampled_retention_s)
+        bytes_max = config.retention_bytes
         return DropQueueRecords(
             state.histograms.first_to_keep(now_ms - longest_s * 1000, bytes_max),
             state.exemplars.first_to_keep(now_ms - config.retention_s * 1000, bytes_max // EXEMPLAR_BYTES_DIVISOR),
         )
 
     def _blocks_to_delete(self, state: TsdbState) -> list[Block]:
-        config, blocks = self._config, state.blocks
+        config = self._config
+        blocks = state.blocks
         cutoff_ms = (self._retention_clock.wall_s() - max(config.retention_s, config.downsampled_retention_s)) * 1000
         if expired := [block for block in blocks if block.end_ms < cutoff_ms]:
             return expired
@@ -155,15 +159,20 @@ class Maintenance:
             raise BlockDeleted  # Another leader's command is deleting a source.
         keys = series_keys(state, [*ids])
         size = series_per_read(sources, 0 if sources else state.frozen.size // max(1, len(keys)))
-        directory, pages = PageDirectory([], []), list[bytes]()
-        start_ms, end_ms, samples, size_bytes = TIME_MS_MAX, 0, 0, 0
+        directory = PageDirectory([], [])
+        pages = list[bytes]()
+        start_ms = TIME_MS_MAX
+        end_ms = 0
+        samples = 0
+        size_bytes = 0
         for first in range(0, len(keys), size):
             part = keys[first : first + size]
             run = await self._reader.read(part, sources, runs, 0, TIME_MS_MAX)
             if sources:
                 resets = await find_histogram_resets(run, self._reader.read_histogram)
                 run = downsample(run, [name for name, _ in part], resets)
-            start_ms, end_ms = min(start_ms, int(run.times_ms.min())), max(end_ms, int(run.times_ms.max()))
+            start_ms = min(start_ms, int(run.times_ms.min()))
+            end_ms = max(end_ms, int(run.times_ms.max()))
             samples += len(run.keys)
             for first_key, last_key, page in _encode_pages(run, part):
                 directory.firsts.append(first_key)
@@ -178,7 +187,8 @@ class Maintenance:
         if pages:
             await self._shard.propose(PutBlockPages(block_id, count - len(pages), pages))
         failpoint(PAGES_WRITTEN)
-        directory_data, id_data = _encode_directory(directory), compress_series_ids(ids)
+        directory_data = _encode_directory(directory)
+        id_data = compress_series_ids(ids)
         size_bytes += len(directory_data) + len(id_data)
         block = Block(block_id, bool(sources), start_ms, end_ms, len(keys), samples, count, size_bytes)
         await self._shard.propose(CommitBlock(block, directory_data, id_data, [source.id for source in sources]))
@@ -209,7 +219,8 @@ def _upper_bound(name: str, length: int) -> str:
 
 def _encode_pages(run: Run, keys: Sequence[SeriesKey]) -> Iterator[tuple[SeriesKey, SeriesKey, bytes]]:
     """Splits a sample run without empty rows into pages. Yields (first series key, last key, page bytes)."""
-    offsets, start = run.offsets, 0
+    offsets = run.offsets
+    start = 0
     while start < len(run.keys):
         first = int(run.keys[start]) >> TIME_BITS
         end = min(start + PAGE_SAMPLES_MAX, int(offsets[min(first + PAGE_SERIES_MAX, len(keys))]))

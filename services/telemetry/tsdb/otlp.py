@@ -102,7 +102,8 @@ class OtlpConverter:
                     raise PayloadTooLarge("the request has too many data points or attributes; send smaller batches")
                 yielded_at = work
                 await asyncio.sleep(0)
-        times_ms, values = np.array(self._times_ms, np.int64), np.array(self._values, np.float64)
+        times_ms = np.array(self._times_ms, np.int64)
+        values = np.array(self._values, np.float64)
         batch = SampleBatch(self.labels, times_ms, values, [*self._descriptions.items()], histograms=self._histograms)
         ids = np.array(self._increment_ids, np.int64)
         if not ids.any():
@@ -118,7 +119,8 @@ class OtlpConverter:
         scopes, rest = yield from _split_repeated_field(data, 2)
         resource = pb.ResourceMetrics.FromString(_check_size_limit(rest, "a resource")).resource
         identity, target_info, omitted = convert_resource(resource)
-        first, digest = len(self.labels), blake2b(rest).digest()
+        first = len(self.labels)
+        digest = blake2b(rest).digest()
         yield len(resource.attributes) + len(rest) // 10
         for scope in scopes:
             metrics, header = yield from _split_repeated_field(scope, 2)
@@ -184,7 +186,8 @@ class OtlpConverter:
         self._descriptions[name] = (family_type, metric.description, "_".join(unit_suffixes(metric.unit)))
         shared = Metric(origin, metric.name, name, metric.unit, kind, is_delta=is_delta)
         for point in data.data_points:
-            before, exemplars = len(self.labels), () if kind == "summary" else point.exemplars
+            before = len(self.labels)
+            exemplars = () if kind == "summary" else point.exemplars
             series: Sequence[Labels] = ()
             if before >= REQUEST_SAMPLES_MAX:
                 self.dropped.reject("too_large", f"the request has more than {REQUEST_SAMPLES_MAX} samples")
@@ -222,10 +225,12 @@ class OtlpConverter:
         is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
         (series, owned, stream, has_renamed), values = self._translator.translate(point, metric, is_stale=is_stale)
         histogram = convert_exponential_histogram(point) if metric.kind == EXPONENTIAL and not is_stale else None
-        time_ms, start_ms = point.time_unix_nano // 1_000_000, point.start_time_unix_nano // 1_000_000
+        time_ms = point.time_unix_nano // 1_000_000
+        start_ms = point.start_time_unix_nano // 1_000_000
         new_group = StreamPoints(stream, owned, start_ms, time_ms, time_ms, has_renamed)
         if (group := self.groups.setdefault((owned, stream.id), new_group)) is not new_group:
-            group.first_ms, group.last_ms = min(group.first_ms, time_ms), max(group.last_ms, time_ms)
+            group.first_ms = min(group.first_ms, time_ms)
+            group.last_ms = max(group.last_ms, time_ms)
         first = len(self.labels)
         if metric.is_delta and not is_stale:
             data = metric.origin.digest + metric.otlp_name.encode() + point.SerializeToString()
@@ -247,7 +252,8 @@ class OtlpConverter:
             self.dropped.reject("invalid_point", "a delta is not a finite number")
             return
         # Each delta keeps its own ID, because a collector can retry the deltas of one request separately.
-        earlier, ids = self._increments.setdefault((labels, time_ms, histogram is None), []), self._increment_ids
+        earlier = self._increments.setdefault((labels, time_ms, histogram is None), [])
+        ids = self._increment_ids
         if len(earlier) >= (_SIMULTANEOUS_DELTAS_MAX if self._has_delta_ids else 1):
             self._values[earlier[-1]] += value
             if histogram is not None:
@@ -274,7 +280,8 @@ def _parse_scope(header: bytes) -> Scope:
     try:
         if len(header) <= PIECE_BYTES_MAX:
             message = pb.ScopeMetrics.FromString(header)
-            name, attributes = message.scope.name, read_attributes(message.scope.attributes[:ATTRIBUTES_MAX])
+            name = message.scope.name
+            attributes = read_attributes(message.scope.attributes[:ATTRIBUTES_MAX])
             version = stable_hash((message.scope.version, message.schema_url))
             return Scope(truncate_text(name, _SCOPE_NAME_BYTES_MAX), stable_hash((name, attributes)), version)
     except DecodeError as error:
@@ -285,7 +292,9 @@ def _parse_scope(header: bytes) -> Scope:
 
 def _split_repeated_field(data: bytes, number: int) -> Generator[int, None, tuple[list[bytes], bytes]]:
     """Splits a protobuf message into the values of repeated field `number` and its other, encoded fields."""
-    values, rest, field_start = list[bytes](), list[bytes](), 0
+    values = list[bytes]()
+    rest = list[bytes]()
+    field_start = 0
     for each, start, end in iter_fields(data, 0, len(data)):
         if each == number:
             values.append(data[start:end])

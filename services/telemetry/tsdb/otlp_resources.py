@@ -58,7 +58,8 @@ def convert_resource(resource: Resource) -> ResourceLabels:
 def _fit_attributes(attributes: dict[str, str], fixed: dict[str, str]) -> Labels:
     """Returns a valid series. It truncates the attributes' values, and omits the largest if that is not enough."""
     by_size = sorted(attributes, key=lambda name: (len(name) + min(len(attributes[name]), _VALUE_BYTES[-1]), name))
-    names, room = [], LABEL_BYTES_MAX - text_size_bytes(fixed)
+    names = []
+    room = LABEL_BYTES_MAX - text_size_bytes(fixed)
     for name in by_size[: LABELS_MAX - len(fixed)]:
         room -= text_size_bytes({name: truncate_text(attributes[name], _VALUE_BYTES[-1])})
         if room >= 0:
@@ -78,7 +79,8 @@ def target_info_times(point_times_ms: Sequence[int], valid_ms: range) -> list[in
     """
     times_ms = np.unique(np.array(point_times_ms, np.int64))
     times_ms = times_ms[(times_ms >= valid_ms.start) & (times_ms < valid_ms.stop)]
-    chosen, position = list[int](), 0
+    chosen = list[int]()
+    position = 0
     while position < len(times_ms):
         chosen.append(int(times_ms[position]))
         position = max(position + 1, int(times_ms.searchsorted(chosen[-1] + LOOKBACK_MS // 2, "right")) - 1)

@@ -26,7 +26,10 @@ from services.telemetry.tsdb.otlp_streams import Stream, stable_hash
 EXPONENTIAL = "exponential_histogram"
 BUCKETS_MAX = 1000
 """Maximum number of buckets or quantiles of a data point."""
-_ENTRY_BYTES, _ATTRIBUTE_BYTES, _SERIES_BYTES, _LABEL_BYTES = 550, 240, 64, 32
+_ENTRY_BYTES = 550
+_ATTRIBUTE_BYTES = 240
+_SERIES_BYTES = 64
+_LABEL_BYTES = 32
 """The estimated memory of a cache entry, and of each of its attributes, series and labels, without their text."""
 _BOUND_LABELS = {"histogram": ("le",), "summary": ("quantile",)}
 _ADDED_BYTES_MAX = 256
@@ -61,7 +64,11 @@ class Metric:
     """The properties that the data points of a metric share."""
 
     def __init__(self, origin: Origin, otlp_name: str, name: str, unit: str, kind: str, *, is_delta: bool) -> None:
-        self.origin, self.otlp_name, self.name, self.kind, self.is_delta = origin, otlp_name, name, kind, is_delta
+        self.origin = origin
+        self.otlp_name = otlp_name
+        self.name = name
+        self.kind = kind
+        self.is_delta = is_delta
         self.digest = blake2b(origin.digest + repr((otlp_name, unit, kind, is_delta)).encode(), digest_size=16).digest()
         """A hash of all properties."""
         self.text_bytes = sum(map(len, origin.identity.values()))
@@ -109,7 +116,8 @@ class PointTranslator:
             size = _ENTRY_BYTES + metric.text_bytes + _ATTRIBUTE_BYTES * len(encoded) + 2 * sum(map(len, encoded))
             size += len(values) * (_SERIES_BYTES + len(metric.name) + _LABEL_BYTES * len(found.labels[0]))
             if self._bytes + size > CACHE_BYTES_MAX:
-                self._cache, self._bytes = {}, 0
+                self._cache = {}
+                self._bytes = 0
             self._cache[key] = found
             self._bytes += size
         return found, values
@@ -130,7 +138,8 @@ def _read_values(point: Any, kind: str, *, is_stale: bool) -> tuple[list[float],
     if kind == "summary":
         quantiles = point.quantile_values
         return values + [each.value for each in quantiles], True, [each.quantile for each in quantiles]
-    counts, bounds = point.bucket_counts[:], point.explicit_bounds[:]
+    counts = point.bucket_counts[:]
+    bounds = point.explicit_bounds[:]
     if len(counts) not in (0, len(bounds) + 1):
         raise ValueError("a histogram must have one more bucket than bounds")
     return [*values, *map(float, accumulate(counts[:-1])), values[0]], has_sum, bounds
@@ -148,7 +157,8 @@ def _layout(point: Any, kind: str, *, has_sum: bool) -> _Layout:
 
 def _find_series(point: Any, metric: Metric, *, has_sum: bool) -> PointSeries:
     layout = _layout(point, metric.kind, has_sum=has_sum)
-    attributes, identity = read_attributes(point.attributes), metric.origin.identity
+    attributes = read_attributes(point.attributes)
+    identity = metric.origin.identity
     labels = attribute_labels(attributes)
     is_joined = len(labels) < len(attributes)
     shape = tuple([(key, value_type, len(value) if is_joined else 0) for key, value, value_type in attributes])
@@ -180,7 +190,8 @@ def _fit_labels(labels: dict[str, str], identity: dict[str, str], name: str, lay
 
     The labels in `identity` are never truncated, because they join the series with `target_info`.
     """
-    room, size = LABEL_BYTES_MAX - len(NAME_LABEL) - len(name) - text_size_bytes(identity), text_size_bytes(labels)
+    room = LABEL_BYTES_MAX - len(NAME_LABEL) - len(name) - text_size_bytes(identity)
+    size = text_size_bytes(labels)
     if size + _ADDED_BYTES_MAX <= room or all(
         size + len(end) + text_size_bytes(extra) <= room for end, extra in layout
     ):

@@ -31,7 +31,8 @@ IDLE_MS = 3_600_000
 ATTEMPTS_MAX = 8
 CLAIMS_MAX = 1024
 """Maximum number of claims in one command."""
-_LOOKUP_COST_US, _CLAIM_COST_US = 2, 30
+_LOOKUP_COST_US = 2
+_CLAIM_COST_US = 30
 
 
 def stable_hash(value: object) -> int:
@@ -130,11 +131,14 @@ class StreamAssigner:
                 if (owner := self._machine.state.owners.get(series)) and owner.stream == group.stream.id:
                     request_ms[series] = group.last_ms
             await pacer.record_work(_LOOKUP_COST_US)
-        claims, claimed, planned = list[Claim](), dict[Labels, int](), Counter[str]()
+        claims = list[Claim]()
+        claimed = dict[Labels, int]()
+        planned = Counter[str]()
         for group in unassigned:
             stream = group.stream
             for value in stream.label_values():
-                candidate, group.label_value = group.series_with(value), value
+                candidate = group.series_with(value)
+                group.label_value = value
                 others = dict(_other_owners(self._machine.state.owners, candidate, stream))
                 if all(claimed.get(each, stream.id) == stream.id for each in candidate) and all(
                     _can_replace(group, owner, stored_ms.get(each, 0), request_ms.get(each, -1))
@@ -150,7 +154,8 @@ class StreamAssigner:
 
     def _find_owned_value(self, group: StreamPoints) -> str | None:
         """Returns the value of STREAM_LABEL with which a stream owns all its series, or None."""
-        owners, stream = self._machine.state.owners, group.stream
+        owners = self._machine.state.owners
+        stream = group.stream
         if len(group.series) == 1 and (owner := owners.get(group.series[0])) and owner.stream == stream.id:
             return ""  # The usual case needs no other label values.
         for value in stream.label_values():
@@ -170,7 +175,8 @@ class StreamAssigner:
         last_ms = {}
         start_ms = min(max(min(group.first_ms for group in groups), self._writer.oldest_ms()), TIME_MS_MAX) - IDLE_MS
         async for run in self._reader.read_series(np.fromiter(contested, np.int64), start_ms, TIME_MS_MAX):
-            offsets, times_ms = run.offsets, run.times_ms
+            offsets = run.offsets
+            times_ms = run.times_ms
             for row in np.flatnonzero(np.diff(offsets)).tolist():
                 last_ms[contested[int(run.ids[row])]] = int(times_ms[offsets[row + 1] - 1])
         return last_ms

@@ -55,7 +55,8 @@ class RecordQueue(Generic[ItemT]):
 
     def append(self, items: Sequence[ItemT], received_ms: int) -> list[int]:
         """Adds items in a command, and returns their numbers."""
-        numbers, totals = list[int](), self.totals
+        numbers = list[int]()
+        totals = self.totals
         encoded = [msgspec.Raw(msgspec.msgpack.encode(item)) for item in items]
         for part in split_batches(encoded, items_max=1 << POSITION_BITS, bytes_max=RECORD_BYTES_MAX, size=len):
             value = VERSION + msgspec.msgpack.encode(_Record(received_ms, _compress(msgspec.msgpack.encode(part))))
@@ -71,7 +72,8 @@ class RecordQueue(Generic[ItemT]):
 
         A command must not call it, because compressed sizes can differ between replicas.
         """
-        number, size_bytes = self.totals.first, self.totals.size_bytes
+        number = self.totals.first
+        size_bytes = self.totals.size_bytes
         while number < self.totals.first + DROP_RECORDS_MAX and (record := self._read(number)):
             if record.received_ms >= received_before_ms and size_bytes <= bytes_max:
                 break

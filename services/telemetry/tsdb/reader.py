@@ -66,18 +66,22 @@ class SeriesReader:
 
     async def select(self, matchers: Sequence[Matcher], start_ms: int, end_ms: int) -> AsyncIterator[SeriesBlock]:
         """Yields the matching series with their samples in the time range, omitting series that have none."""
-        start_ms, end_ms = max(start_ms, 0), min(end_ms, TIME_MS_MAX)
+        start_ms = max(start_ms, 0)
+        end_ms = min(end_ms, TIME_MS_MAX)
         if start_ms > end_ms:
             return
         ids = await self.find_series_ids(matchers, start_ms, end_ms)
         async for run in self._read_slices(ids, start_ms, end_ms):
             # A series that retention has deleted in the meantime has no labels.
             labels = [self._machine.state.series.labels.get(series_id, ()) for series_id in run.ids.tolist()]
-            offsets, times_ms, values = run.offsets, run.times_ms, run.bits.view(np.float64)
+            offsets = run.offsets
+            times_ms = run.times_ms
+            values = run.bits.view(np.float64)
             if not all(labels):
                 counts = np.diff(offsets)
                 exists = np.array([*map(bool, labels)])
-                times_ms, values = times_ms[np.repeat(exists, counts)], values[np.repeat(exists, counts)]
+                times_ms = times_ms[np.repeat(exists, counts)]
+                values = values[np.repeat(exists, counts)]
                 offsets = np.append(0, np.cumsum(counts * exists))
             (rows,) = np.nonzero(np.diff(offsets))
             for start in range(0, len(rows), BLOCK_SERIES):

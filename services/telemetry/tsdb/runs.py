@@ -84,5 +84,6 @@ def _build_sorted_run(ids: Column, keys: Column, bits: Column) -> Run:
     is_first = np.ones(len(keys), bool)
     is_first[1:] = keys[1:] != keys[:-1]
     if not is_first.all():
-        keys, order = keys[is_first], order[is_first]
+        keys = keys[is_first]
+        order = order[is_first]
     return Run(ids, keys, bits[order])

@@ -45,16 +45,32 @@ SeriesKey: TypeAlias = tuple[str, int]
 FamilyMetadata: TypeAlias = tuple[str, str, str]
 """The type, help text and unit of a metric family."""
 
-MANIFEST, PREVIOUS_IDS, SERIES, TOTAL, DESCRIPTIONS, BATCH = b"m", b"a", b"s", b"t", b"h", b"r"
-BLOCK, DIRECTORY, BLOCK_IDS, PAGE, TARGETS = b"b", b"d", b"i", b"p", b"g"
-RECENT_DELTAS, OWNER, HISTOGRAM_TOTAL, HISTOGRAMS, EXEMPLARS = b"u", b"o", b"v", b"n", b"e"
+MANIFEST = b"m"
+PREVIOUS_IDS = b"a"
+SERIES = b"s"
+TOTAL = b"t"
+DESCRIPTIONS = b"h"
+BATCH = b"r"
+BLOCK = b"b"
+DIRECTORY = b"d"
+BLOCK_IDS = b"i"
+PAGE = b"p"
+TARGETS = b"g"
+RECENT_DELTAS = b"u"
+OWNER = b"o"
+HISTOGRAM_TOTAL = b"v"
+HISTOGRAMS = b"n"
+EXEMPLARS = b"e"
 BATCH_SIZE_MIN = 32
 """The minimum sample count charged for a batch, which bounds the number of batch records in the head."""
 SCAN_RECORDS_MAX = 256
 """Maximum number of records that `load` reads from the engine at once."""
-_SAMPLE_BYTES, _SERIES_BYTES = 8, 256
+_SAMPLE_BYTES = 8
+_SERIES_BYTES = 256
 """The estimated stored sizes in bytes of one sample in the head and of one series' labels."""
-_RECORD_COST_US, _LABEL_COST_US, _BATCH_COST_US = 4, 1, 100
+_RECORD_COST_US = 4
+_LABEL_COST_US = 1
+_BATCH_COST_US = 100
 
 
 class Manifest(msgspec.Struct):
@@ -213,14 +229,16 @@ class TsdbState(RecordState):
         """Adds the batch at Raft log `index` to the head block, or to the frozen head if it predates the freeze."""
         head = self.frozen if index < self.manifest.frozen_index else self.head
         id_steps, time_steps, bits = unpack_columns(batch.columns)
-        ids, times_ms = np.cumsum(id_steps), np.cumsum(time_steps)
+        ids = np.cumsum(id_steps)
+        times_ms = np.cumsum(time_steps)
         head.size += max(BATCH_SIZE_MIN, len(ids) + len(batch.totals))
         if batch.assigned_ids:
             ids[ids < 0] = np.array(batch.assigned_ids)[~ids[ids < 0]]
             ids, times_ms, bits = ids[ids > 0], times_ms[ids > 0], bits[ids > 0]
         if batch.totals:
             total_ids, total_times_ms, totals = zip(*batch.totals, strict=True)
-            ids, times_ms = np.append(ids, total_ids), np.append(times_ms, total_times_ms)
+            ids = np.append(ids, total_ids)
+            times_ms = np.append(times_ms, total_times_ms)
             bits = np.append(bits, np.array(totals, np.float64).view(np.int64))
         head.append(ids, times_ms, bits)
         self.overlaps.add(ids, times_ms)
@@ -245,7 +263,8 @@ class TsdbState(RecordState):
     def set_frozen_series_ids(self, ids: set[int]) -> None:
         """Stores the series IDs of the most recently frozen head block, and recounts the active series."""
         self.put(PREVIOUS_IDS, compress_series_ids(ids))
-        self.active, self.active_by_metric = set(), Counter()
+        self.active = set()
+        self.active_by_metric = Counter()
         self.mark_series_active(ids | self.head.ids)
 
     def set_blocks(self, blocks: Iterable[Block]) -> None:
@@ -273,7 +292,8 @@ class TsdbState(RecordState):
 
     def _scan_prefix(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yields the records with a prefix. No engine iterator stays open, so compactions may run between records."""
-        low, high = prefix, bytes([prefix[0] + 1])
+        low = prefix
+        high = bytes([prefix[0] + 1])
         while rows := [*islice(self.scan(low, high), SCAN_RECORDS_MAX)]:
             yield from rows
             low = rows[-1][0] + b"\x00"

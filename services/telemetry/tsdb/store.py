@@ -108,7 +108,8 @@ class TimeSeriesStore:
         """Writes the valid samples and waits until they are durable. Raises ReplicaError; retrying is safe."""
         if self._update_clock is not None:
             await self._update_clock()
-        overlaps, earlier_count = self.state.overlaps, self.state.overlaps.count
+        overlaps = self.state.overlaps
+        earlier_count = self.state.overlaps.count
         is_upgraded = not (batch.histograms or batch.exemplars) or await self._is_supported(HISTOGRAMS)
         # A delta without an ID would be taken for a total. The checks of the two features can disagree briefly.
         has_delta_ids = batch.is_increment is None or batch.increment_ids is not None
@@ -152,7 +153,8 @@ class TimeSeriesStore:
             await self._update_clock()
         valid_times_ms = range(self._writer.oldest_ms(), self._writer.newest_ms() + 1)
         converter = OtlpConverter(self._translator, valid_times_ms, has_delta_ids=is_upgraded)
-        batch, dropped = await converter.convert(payload), converter.dropped
+        batch = await converter.convert(payload)
+        dropped = converter.dropped
         groups = [*converter.groups.values()]
         self._writer.check_writable()
         await self._streams.assign(groups, converter.labels, stores_owners=is_upgraded)

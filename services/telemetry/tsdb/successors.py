@@ -30,9 +30,11 @@ async def continue_previous_series(
     successors = await _find_successors(state, batch, groups)
     markers = []
     async for run in reader.read_series(np.fromiter(successors, np.int64), now_ms - LOOKBACK_MS, TIME_MS_MAX):
-        offsets, times_ms = run.offsets, run.times_ms
+        offsets = run.offsets
+        times_ms = run.times_ms
         for row in np.flatnonzero(np.diff(offsets)).tolist():
-            series_id, last = int(run.ids[row]), offsets[row + 1] - 1
+            series_id = int(run.ids[row])
+            last = offsets[row + 1] - 1
             labels, position = successors[series_id]
             # The marker precedes the new sample, so that it cannot displace a sample of a stream that still uses it.
             marker_ms = int(batch.times_ms[position]) - 1
@@ -47,7 +49,8 @@ async def _find_successors(
     state: TsdbState, batch: SampleBatch, groups: Sequence[StreamPoints]
 ) -> dict[int, tuple[Labels, int]]:
     """Returns the labels of each replaced series and the position of its successor's first sample, by series ID."""
-    ids, found = state.series.ids, dict[int, tuple[Labels, int]]()
+    ids = state.series.ids
+    found = dict[int, tuple[Labels, int]]()
     for count, (group, position) in enumerate(((each, at) for each in groups for at in each.positions), 1):
         if count % SAMPLES_PER_STEP == 0:
             await asyncio.sleep(0)

@@ -141,7 +141,8 @@ class SampleWriter:
 
         `planned` counts the new series that were admitted before: by metric name, and in total under the empty name.
         """
-        state, name = self._machine.state, metric_name(labels)
+        state = self._machine.state
+        name = metric_name(labels)
         if not self.oldest_ms() <= time_ms <= self.newest_ms():
             return False
         if labels not in state.series.ids:
@@ -177,9 +178,11 @@ class SampleWriter:
         """Validates samples from index `start`. Returns a chunk of the valid ones, its size and the next index."""
         samples_max = PART_SAMPLES_MAX if batch.increment_ids is None else PART_INCREMENTS_MAX
         end = _end_of_histograms(batch, start, start + samples_max) if batch.histograms else start + samples_max
-        state, labels = self._machine.state, batch.labels[start:end]
+        state = self._machine.state
+        labels = batch.labels[start:end]
         ids = np.zeros(len(labels), np.int64)
-        is_valid, size = np.ones(len(labels), bool), 0
+        is_valid = np.ones(len(labels), bool)
+        size = 0
         errors: dict[Labels, tuple[str, str]] = {}
         # After a rejection the local state is current, so further new series need not go through the Raft log.
         is_limited = "series_limit" in result.rejected
@@ -187,7 +190,9 @@ class SampleWriter:
             series = labels[position]
             if (error := errors.get(series)) is None:
                 if size >= PART_LABEL_BYTES:
-                    labels, ids, is_valid = labels[:position], ids[:position], is_valid[:position]
+                    labels = labels[:position]
+                    ids = ids[:position]
+                    is_valid = is_valid[:position]
                     break
                 reason = self.limits.error(state, metric_name(series)) if is_limited else ""
                 error = errors[series] = (
@@ -256,7 +261,8 @@ class SampleWriter:
             ]
             references.append(column)
         batches = [part.batch for part in parts]
-        series, times_ms = np.concatenate(references), np.concatenate([batch.times_ms for batch in batches])
+        series = np.concatenate(references)
+        times_ms = np.concatenate([batch.times_ms for batch in batches])
         values = np.concatenate([batch.values for batch in batches])
         increments: list[tuple[int, int, float]] = []
         increment_ids: list[int] = []
@@ -267,8 +273,11 @@ class SampleWriter:
             columns = [
                 np.zeros(len(b.labels), np.int64) if b.increment_ids is None else b.increment_ids for b in batches
             ]
-            mask, ids, sizes = np.concatenate(masks), np.concatenate(columns), [*map(len, masks)]
-            chunks, starts = np.repeat(np.arange(len(parts)), sizes), accumulate(sizes, initial=0)
+            mask = np.concatenate(masks)
+            ids = np.concatenate(columns)
+            sizes = [*map(len, masks)]
+            chunks = np.repeat(np.arange(len(parts)), sizes)
+            starts = accumulate(sizes, initial=0)
             found = {first + at: h for first, b in zip(starts, batches, strict=False) for at, h in b.histograms.items()}
             positions = sorted(found, key=times_ms.__getitem__)
             mask[positions] = False
@@ -278,7 +287,9 @@ class SampleWriter:
             histograms += [(int(series[at]), int(times_ms[at]), found[at], int(ids[at])) for at in positions]
             owners += chunks[order].tolist() + chunks[positions].tolist()
             mask[positions] = True
-            series, times_ms, values = series[~mask], times_ms[~mask], values[~mask]
+            series = series[~mask]
+            times_ms = times_ms[~mask]
+            values = values[~mask]
         command = AppendSamples(
             state.manifest.epoch,
             int(self._clock.wall_s() * 1000),

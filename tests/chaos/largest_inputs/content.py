@@ -4,7 +4,8 @@ import hashlib
 import random
 import string
 
-KIB, MIB = 1 << 10, 1 << 20
+KIB = 1 << 10
+MIB = 1 << 20
 _ALPHANUMERIC = ((string.ascii_letters + string.digits) * 5)[:256].encode()
 _FOUR_BYTE_LETTERS = range(0x20000, 0x2A6D0)
 
@@ -32,5 +33,6 @@ def assert_same(what: str, found: dict | set, expected: dict | set) -> None:
     """Asserts that two dictionaries or sets are equal, and that they are not empty."""
     assert expected, f"{what}: nothing is expected"
     if found != expected:
-        missing, unexpected = sum(key not in found for key in expected), sum(key not in expected for key in found)
+        missing = sum(key not in found for key in expected)
+        unexpected = sum(key not in expected for key in found)
         raise AssertionError(f"{what}: of {len(expected)}, {missing} are missing, {unexpected} added, or some differ")

@@ -37,7 +37,8 @@ def _read_stream(streams: AwsClient, arn: str) -> set[tuple[str, str]]:
 
 def write(clients: Clients, content: Content) -> Verify:
     dynamodb = clients.aws("dynamodb", "AWS_ENDPOINT_URL_DYNAMODB")
-    table, index = content.name(255), content.name(255)
+    table = content.name(255)
+    index = content.name(255)
     definitions = [{"AttributeName": name, "AttributeType": "B"} for name in "psg"]
     dynamodb.create_table(
         TableName=table,
@@ -53,7 +54,8 @@ def write(clients: Clients, content: Content) -> Verify:
         return dynamodb.describe_table(TableName=table)["Table"]
 
     eventually("the table is active", lambda: describe()["TableStatus"] == "ACTIVE")
-    kept, expiring = [], []
+    kept = []
+    expiring = []
 
     def item(items: list, size: int = 400 * KIB) -> dict:
         sizes = {"p": 2 * KIB, "s": KIB, "g": 2 * KIB, "v": size - 5 * KIB - 16}
@@ -87,7 +89,8 @@ def write(clients: Clients, content: Content) -> Verify:
         Statement=statement, Parameters=[*item(kept).values()], ignore=["DuplicateItemException"]
     )
     actions = [{"Put": {"TableName": table, "Item": item(kept, 4096 * KIB // 100)}} for _ in range(100)]
-    token, conflicts = content.text(36), ["TransactionCanceledException", "TransactionInProgressException"]
+    token = content.text(36)
+    conflicts = ["TransactionCanceledException", "TransactionInProgressException"]
     eventually(
         "the transaction commits",
         lambda: dynamodb.transact_write_items(TransactItems=actions, ClientRequestToken=token, ignore=conflicts),

@@ -17,7 +17,8 @@ ENDPOINTS = "ETCDCTL_ENDPOINTS"
 
 
 def write(clients: Clients, content: Content) -> Verify:
-    kv, leases = clients.grpc(ENDPOINTS, KVStub), clients.grpc(ENDPOINTS, LeaseStub)
+    kv = clients.grpc(ENDPOINTS, KVStub)
+    leases = clients.grpc(ENDPOINTS, LeaseStub)
 
     def read(prefix: bytes, **options) -> pb.RangeResponse:
         return kv.Range(pb.RangeRequest(key=prefix + b"/", range_end=prefix + b"0", **options))
@@ -30,7 +31,8 @@ def write(clients: Clients, content: Content) -> Verify:
     expected |= puts
 
     # The keys of the lease exceed one command. A lease that expires early is replaced.
-    lease, attached = 0, 0
+    lease = 0
+    attached = 0
     while attached < 12:
         if not lease or not leases.LeaseKeepAlive([pb.LeaseKeepAliveRequest(ID=lease)])[0].TTL:
             lease = leases.LeaseGrant(pb.LeaseGrantRequest(TTL=5)).ID
@@ -69,7 +71,8 @@ def write(clients: Clients, content: Content) -> Verify:
 
 
 def write_through_gateway(clients: Clients, content: Content) -> Verify:
-    http, value = clients.http("ORRERY_GATEWAY_URL"), content.randbytes(PAYLOAD_BYTES - 7)
+    http = clients.http("ORRERY_GATEWAY_URL")
+    value = content.randbytes(PAYLOAD_BYTES - 7)
     key = {"key": b64encode(b"gateway").decode()}
     http("POST", "/v3/kv/put", {**key, "value": b64encode(value).decode()})
 

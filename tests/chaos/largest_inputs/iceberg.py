@@ -14,13 +14,15 @@ def _schema(names: list[str]) -> dict:
 
 
 def write(clients: Clients, content: Content) -> Verify:
-    http, s3 = clients.http("PYICEBERG_CATALOG__DEFAULT__URI"), clients.aws("s3", "AWS_ENDPOINT_URL")
+    http = clients.http("PYICEBERG_CATALOG__DEFAULT__URI")
+    s3 = clients.aws("s3", "AWS_ENDPOINT_URL")
 
     def change(method: str, path: str, body: dict | None = None) -> dict:
         key = uuid.UUID(int=content.getrandbits(128) & ~(0xF << 76 | 3 << 62) | 7 << 76 | 2 << 62)
         return http(method, path, body, headers={"idempotency-key": str(key)})
 
-    levels, namespace = [content.name(15) for _ in range(16)], content.name(255)
+    levels = [content.name(15) for _ in range(16)]
+    namespace = content.name(255)
     properties = {"p": content.text(8 * KIB - 1)}
     change("POST", "/v1/namespaces", {"namespace": levels, "properties": properties})
     change("POST", "/v1/namespaces", {"namespace": [namespace]})
@@ -47,7 +49,8 @@ def write(clients: Clients, content: Content) -> Verify:
         expected[name] = update["updates"]
     change("POST", "/v1/transactions/commit", {"table-changes": changes})
 
-    view, sql = content.name(255), [{"type": "sql", "dialect": "spark", "sql": content.text(8 * MIB - KIB)}]
+    view = content.name(255)
+    sql = [{"type": "sql", "dialect": "spark", "sql": content.text(8 * MIB - KIB)}]
     version = {"version-id": 1, "timestamp-ms": 1, "schema-id": 0, "summary": {}, "default-namespace": []}
     definition = {"schema": _schema(["a"]), "view-version": version | {"representations": sql}, "properties": {}}
     change("POST", f"{path}/views", {"name": view, **definition})
@@ -70,7 +73,8 @@ def write(clients: Clients, content: Content) -> Verify:
 
 
 def write_mirror(clients: Clients, content: Content) -> Verify:
-    http, topic = clients.http("ORRERY_TABLES_ENDPOINTS"), create_topic(clients, content.name(249))
+    http = clients.http("ORRERY_TABLES_ENDPOINTS")
+    topic = create_topic(clients, content.name(249))
     columns = [content.name(255) for _ in range(500)]
     rows = [{name: content.text(RECORD_BYTES // 500 - 264) for name in columns} for _ in range(2)]
     produce(clients, topic, [{"value": json.dumps(row).encode(), "timestamp": LONG_MAX} for row in rows])

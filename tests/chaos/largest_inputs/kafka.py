@@ -30,7 +30,8 @@ def read_topic(clients: Clients, topic: str) -> list[pb.ConsumeResponse]:
 
 def produce(clients: Clients, topic: str, records: list[dict], transactional_id: str = "") -> None:
     settings = {"transactional.id": transactional_id, "transaction.timeout.ms": 900_000} if transactional_id else {}
-    producer, errors = Producer(clients.kafka({"enable.idempotence": True, **settings})), []
+    producer = Producer(clients.kafka({"enable.idempotence": True, **settings}))
+    errors = []
     if transactional_id:
         producer.init_transactions(WAIT_S_MAX)
         producer.begin_transaction()
@@ -109,7 +110,8 @@ def write_extreme_numbers(clients: Clients, content: Content) -> Verify:
     durations = ("delete.retention.ms", "retention.ms", "retention.bytes", "segment.ms", "max.compaction.lag.ms")
     configs = {"cleanup.policy": "compact,delete", "segment.bytes": str(KIB), "min.cleanable.dirty.ratio": "0.01"}
     topic = create_topic(clients, content.name(249), configs=configs | dict.fromkeys(durations, str(LONG_MAX)))
-    group, metadata = clients.kafka({"group.id": content.name(1024)}), content.text(4 * KIB - 1)
+    group = clients.kafka({"group.id": content.name(1024)})
+    metadata = content.text(4 * KIB - 1)
     expected = {b"deleted": b"", b"compressed": content.randbytes(KIB) * (14 * KIB), b"filler": bytes(KIB)}
     settings = {"transactional.id": content.name(255), "transaction.timeout.ms": 900_000, "compression.type": "zstd"}
     producer = Producer(clients.kafka(settings))
@@ -138,11 +140,9 @@ def write_extreme_numbers(clients: Clients, content: Content) -> Verify:
 
 def write_group(clients: Clients, content: Content) -> Verify:
     """Joins a group with the most member metadata, and stays in it as a static member."""
-    topic, group, user_data = (
-        create_topic(clients, content.name(249)),
-        content.name(1024),
-        content.randbytes(4 * MIB - 512),
-    )
+    topic = create_topic(clients, content.name(249))
+    group = content.name(1024)
+    user_data = content.randbytes(4 * MIB - 512)
 
     class Assignor(RangePartitionAssignor):
         @classmethod

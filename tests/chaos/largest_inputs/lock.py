@@ -12,7 +12,8 @@ ENDPOINTS = "ORRERY_LOCK_ENDPOINTS"
 
 def _lead(clients: Clients, content: Content, prefix: str, count: int) -> tuple[int, dict[str, bytes]]:
     """Wins elections in a new session, and leaves it open. Returns its ID and the proclaimed values."""
-    requests, values = SimpleQueue(), {}
+    requests = SimpleQueue()
+    values = {}
     stub = LocksStub(clients.channel(ENDPOINTS))
     responses = stub.Session(iter(requests.get, None), metadata=clients.metadata, timeout=WAIT_S_MAX)
 
@@ -39,7 +40,8 @@ def _lead(clients: Clients, content: Content, prefix: str, count: int) -> tuple[
 
 
 def write(clients: Clients, content: Content) -> Verify:
-    locks, elections = clients.grpc(ENDPOINTS, LocksStub), clients.grpc(ENDPOINTS, ElectionsStub)
+    locks = clients.grpc(ENDPOINTS, LocksStub)
+    elections = clients.grpc(ENDPOINTS, ElectionsStub)
 
     def acquire(ttl_s: int, **mode) -> str:
         name = content.name(512)
@@ -53,7 +55,9 @@ def write(clients: Clients, content: Content) -> Verify:
     session, ended = retry(_lead, clients, content, "ended-", 260)
     locks.End(pb.SessionReference(session_id=session))
     held = acquire(3600, semaphore={"limit": 1_000_000, "permits": 1})
-    expiring, forced, reason = acquire(5, shared={}), acquire(3600, exclusive={}), content.text(KIB)
+    expiring = acquire(5, shared={})
+    forced = acquire(3600, exclusive={})
+    reason = content.text(KIB)
     locks.ForceRelease(pb.ForceReleaseRequest(name=forced, who=content.text(256), why=reason))
     eventually("the session expires", lambda: not is_held(expiring))
 

@@ -26,14 +26,20 @@ def _read_inbox(clients: Clients, recipient: str) -> list[bytes]:
 
 
 def write(clients: Clients, content: Content) -> Verify:
-    sns, sqs = clients.aws("sns", "AWS_ENDPOINT_URL_SNS"), clients.aws("sqs", "AWS_ENDPOINT_URL_SQS")
-    name, raw, wrapped, dead = content.name(256), content.name(80), content.name(80), content.name(80)
-    tags, policy = {content.wide(128): content.wide(256) for _ in range(50)}, json.dumps({"Id": content.text(30_710)})
+    sns = clients.aws("sns", "AWS_ENDPOINT_URL_SNS")
+    sqs = clients.aws("sqs", "AWS_ENDPOINT_URL_SQS")
+    name = content.name(256)
+    raw = content.name(80)
+    wrapped = content.name(80)
+    dead = content.name(80)
+    tags = {content.wide(128): content.wide(256) for _ in range(50)}
+    policy = json.dumps({"Id": content.text(30_710)})
     pairs = [{"Key": key, "Value": value} for key, value in tags.items()]
     topic = sns.create_topic(Name=name, Tags=pairs, Attributes={"Policy": policy, "MaximumMessageSize": str(MIB)})[
         "TopicArn"
     ]
-    key, phone_number = content.name(256), "155555501001234"
+    key = content.name(256)
+    phone_number = "155555501001234"
     filter_policy = json.dumps({key: [{"exists": True}, content.text(30_000)]})
     for queue in (raw, wrapped, dead):
         sqs.create_queue(QueueName=queue)
@@ -52,10 +58,8 @@ def write(clients: Clients, content: Content) -> Verify:
         sns.publish(TopicArn=topic, Message=text, Subject=content.wide(100), MessageAttributes=attributes)
     for text in texts:
         sns.publish(TopicArn=sms_topic, Message=text, Subject=content.wide(100), MessageAttributes=attributes)
-    admin, paths = (
-        clients.http("ORRERY_NOTIFICATIONS_ENDPOINTS"),
-        [f"/v1/notifications/topics/{each}" for each in (name, sms_name)],
-    )
+    admin = clients.http("ORRERY_NOTIFICATIONS_ENDPOINTS")
+    paths = [f"/v1/notifications/topics/{each}" for each in (name, sms_name)]
     eventually("the messages are delivered", lambda: not any(int(admin("GET", path)["pending"]) for path in paths))
 
     def verify() -> None:

@@ -34,7 +34,8 @@ def _settings(content: Content, bucket: str) -> dict[str, tuple[dict, dict]]:
 
 
 def write(clients: Clients, content: Content) -> Verify:
-    s3, bucket = clients.aws("s3", "AWS_ENDPOINT_URL"), content.name(63)
+    s3 = clients.aws("s3", "AWS_ENDPOINT_URL")
+    bucket = content.name(63)
     queue = create_queue(clients, content.name(80))
     s3.create_bucket(Bucket=bucket, ignore=["BucketAlreadyOwnedByYou"])
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})

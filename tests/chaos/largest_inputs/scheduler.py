@@ -17,9 +17,11 @@ def write(clients: Clients, content: Content) -> Verify:
     scheduler = clients.grpc("ORRERY_SCHEDULER_ENDPOINTS", SchedulerStub)
     eventbridge = clients.aws("scheduler", "AWS_ENDPOINT_URL_SCHEDULER")
     queue, dead = (create_queue(clients, content.name(80)) for _ in range(2))
-    topic, group = create_topic(clients, content.name(249)), content.name(64)
+    topic = create_topic(clients, content.name(249))
+    group = content.name(64)
     due = f"{datetime.now(UTC) + timedelta(seconds=5):%Y-%m-%dT%H:%M:%S}"
-    bodies, states = {queue: set(), dead: set(), topic: set()}, {}
+    bodies = {queue: set(), dead: set(), topic: set()}
+    states = {}
 
     def new_body(name: str, destination: str) -> str:
         body = content.text(256 * KIB)
@@ -77,8 +79,10 @@ def write(clients: Clients, content: Content) -> Verify:
 
 
 def write_http_target(clients: Clients, content: Content) -> Verify:
-    scheduler, received = clients.grpc("ORRERY_SCHEDULER_ENDPOINTS", SchedulerStub), set()
-    name, body = content.name(64), content.text(256 * KIB)
+    scheduler = clients.grpc("ORRERY_SCHEDULER_ENDPOINTS", SchedulerStub)
+    received = set()
+    name = content.name(64)
+    body = content.text(256 * KIB)
     headers = {content.name(8): content.text(115) for _ in range(64)}
 
     class Receiver(BaseHTTPRequestHandler):

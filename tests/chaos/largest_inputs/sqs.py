@@ -16,8 +16,12 @@ def _fingerprint(body: str, attributes: dict) -> str:
 
 def write(clients: Clients, content: Content) -> Verify:
     sqs = clients.aws("sqs", "AWS_ENDPOINT_URL_SQS")
-    source, dead, moved, fifo = content.name(80), content.name(80), content.name(80), content.name(75) + ".fifo"
-    tags, policy = {content.wide(128): content.wide(256) for _ in range(50)}, json.dumps({"Id": content.text(8182)})
+    source = content.name(80)
+    dead = content.name(80)
+    moved = content.name(80)
+    fifo = content.name(75) + ".fifo"
+    tags = {content.wide(128): content.wide(256) for _ in range(50)}
+    policy = json.dumps({"Id": content.text(8182)})
     sqs.create_queue(QueueName=dead)
     sqs.create_queue(QueueName=moved, Attributes={"Policy": policy}, tags=tags)
     sqs.create_queue(QueueName=fifo, Attributes={"FifoQueue": "true"})

@@ -13,7 +13,8 @@ from cluster.pb.orrery.telemetry.v1 import remote_write_pb2
 from tests.chaos.largest_inputs.clients import Clients, Verify, eventually
 from tests.chaos.largest_inputs.content import KIB, Content, assert_same
 
-OTLP, PROMETHEUS = "OTEL_EXPORTER_OTLP_ENDPOINT", "ORRERY_PROMETHEUS_URL"
+OTLP = "OTEL_EXPORTER_OTLP_ENDPOINT"
+PROMETHEUS = "ORRERY_PROMETHEUS_URL"
 SERIES = 3300
 """The number of series of 4 KiB and 64 labels that fill a request."""
 
@@ -32,8 +33,10 @@ def _query(clients: Clients, expression: str) -> list[dict]:
 
 
 def write_records(clients: Clients, content: Content) -> Verify:
-    now_ns, origin = time.time_ns(), {"service.name": content.name(256), "padding": content.text(63 * KIB)}
-    resource, scope = {"attributes": _attributes(origin)}, {"name": content.text(63 * KIB)}
+    now_ns = time.time_ns()
+    origin = {"service.name": content.name(256), "padding": content.text(63 * KIB)}
+    resource = {"attributes": _attributes(origin)}
+    scope = {"name": content.text(63 * KIB)}
     traces = {content.randbytes(16): (content.text(256 * KIB - 512), content.text(256 * KIB - 512)) for _ in range(63)}
     spans = [
         {"trace_id": trace, "span_id": trace[:8], "name": content.text(256), "attributes": _attributes({"a": value})}
@@ -62,7 +65,8 @@ def write_records(clients: Clients, content: Content) -> Verify:
 
 
 def write_metrics(clients: Clients, content: Content) -> Verify:
-    http, now_ms = clients.http(PROMETHEUS), time.time_ns() // 10**6
+    http = clients.http(PROMETHEUS)
+    now_ms = time.time_ns() // 10**6
 
     def labels() -> dict[str, str]:
         return {f"l{number:02}": content.text(60) for number in range(62)}

@@ -11,21 +11,26 @@ from tests.chaos.largest_inputs.content import KIB, Content, assert_same
 
 
 def write(clients: Clients, content: Content) -> Verify:
-    auth, iam = clients.grpc("ETCDCTL_ENDPOINTS", AuthStub), clients.aws("iam", "AWS_ENDPOINT_URL")
+    auth = clients.grpc("ETCDCTL_ENDPOINTS", AuthStub)
+    iam = clients.aws("iam", "AWS_ENDPOINT_URL")
     http = clients.http("ETCDCTL_ENDPOINTS")
-    role, prefix = content.name(128), content.text(100 * KIB)
+    role = content.name(128)
+    prefix = content.text(100 * KIB)
     clients.command("users", "roles", "add", role)
     clients.command("users", "grants", "add", role, "kv", "read", "--prefix", prefix)
 
     # The status 400 or 412 is the response to a repeated request.
-    etcd_user, etcd_role, password = content.name(128), content.name(128), content.text(4 * KIB)
+    etcd_user = content.name(128)
+    etcd_role = content.name(128)
+    password = content.text(4 * KIB)
     http("POST", "/v3/auth/user/add", {"name": etcd_user, "password": password}, ignore=[400, 412])
     http("POST", "/v3/auth/role/add", {"name": etcd_role}, ignore=[400, 412])
     permission = {"key": b"a" + content.randbytes(380 * KIB), "range_end": b"b" + content.randbytes(380 * KIB)}
     auth.RoleGrantPermission(pb.AuthRoleGrantPermissionRequest(name=etcd_role, perm=permission))
     auth.UserGrantRole(pb.AuthUserGrantRoleRequest(user=etcd_user, role=etcd_role))
 
-    iam_user, policies = content.name(64), {}
+    iam_user = content.name(64)
+    policies = {}
     iam.create_user(UserName=iam_user, ignore=["EntityAlreadyExists"])
     for _ in range(10):
         policy = {"Statement": [{"Sid": "", "Effect": "Allow", "Action": "s3:GetObject", "Resource": "*"}]}
@@ -33,7 +38,8 @@ def write(clients: Clients, content: Content) -> Verify:
         policies[name := content.name(128)] = policy
         iam.put_user_policy(UserName=iam_user, PolicyName=name, PolicyDocument=json.dumps(policy))
 
-    topics, principal = {content.name(249) for _ in range(1000)}, f"User:{content.name(117)}"
+    topics = {content.name(249) for _ in range(1000)}
+    principal = f"User:{content.name(117)}"
     access = (admin.ResourcePatternType.LITERAL, principal, "*", admin.AclOperation.READ, admin.AclPermissionType.ALLOW)
     kafka = admin.AdminClient(clients.kafka())
     bindings = [admin.AclBinding(admin.ResourceType.TOPIC, topic, *access) for topic in sorted(topics)]

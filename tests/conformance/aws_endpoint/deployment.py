@@ -101,7 +101,8 @@ class Deployment(OrreryCluster):
 
 def check_long_polls(deployment: Deployment, variable: str, count: int) -> None:
     """Checks that long polls block no other request, that each gets a message, and that abandoned ones get none."""
-    sqs, s3 = deployment.client("sqs", variable), deployment.client("s3", variable)
+    sqs = deployment.client("sqs", variable)
+    s3 = deployment.client("s3", variable)
     queue_url = sqs.create_queue(QueueName=(name := f"polls-{uuid.uuid4()}"))["QueueUrl"]
 
     def cancelled() -> int:

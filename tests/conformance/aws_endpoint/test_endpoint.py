@@ -38,7 +38,8 @@ def aws(tmp_path_factory):
 
 
 def public_bucket(aws, name="", condition=None):
-    s3, name = aws.client("s3", "AWS_ENDPOINT_URL"), name or uuid.uuid4().hex
+    s3 = aws.client("s3", "AWS_ENDPOINT_URL")
+    name = name or uuid.uuid4().hex
     s3.create_bucket(Bucket=name)
     resources = [f"arn:aws:s3:::{name}", f"arn:aws:s3:::{name}/*"]
     statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": resources}
@@ -91,7 +92,8 @@ def test_an_action_cannot_be_added_to_a_url_that_is_presigned_for_s3(aws):
     ("api", "operation"), [("sts", "get_caller_identity"), ("iam", "list_users"), ("sqs", "list_queues")]
 )
 def test_a_url_that_is_presigned_for_another_api_does_not_list_buckets(aws, api, operation):
-    endpoint, digest = "AWS_ENDPOINT_URL", {"x-amz-content-sha256": sha256().hexdigest()}
+    endpoint = "AWS_ENDPOINT_URL"
+    digest = {"x-amz-content-sha256": sha256().hexdigest()}
     url = aws.client(api, endpoint).generate_presigned_url(operation, HttpMethod="GET")
     target = url.removeprefix(aws.env[endpoint])
     for changed in (
@@ -126,7 +128,8 @@ def test_the_host_of_an_action_does_not_name_a_bucket(aws, host, api, action):
 
 
 def test_the_body_of_an_identity_token_cannot_be_replaced(aws):
-    endpoint, body = "AWS_ENDPOINT_URL", b"Action=GetCallerIdentity&Version=2011-06-15"
+    endpoint = "AWS_ENDPOINT_URL"
+    body = b"Action=GetCallerIdentity&Version=2011-06-15"
     request = AWSRequest("POST", f"{aws.env[endpoint]}/", {"content-type": FORM}, body)
     keys = Credentials(aws.env["AWS_ACCESS_KEY_ID"], aws.env["AWS_SECRET_ACCESS_KEY"])
     SigV4Auth(keys, "sts", "us-east-1").add_auth(request)
@@ -212,7 +215,8 @@ def test_unsigned_requests_reach_sqs(aws, endpoint, method, target, body, header
     ],
 )
 def test_s3_accepts_another_service_name(aws, endpoint, service, headers):
-    send, name = partial(aws.signed_request, endpoint, service, **headers), uuid.uuid4().hex
+    send = partial(aws.signed_request, endpoint, service, **headers)
+    name = uuid.uuid4().hex
     assert [send(method, f"/{name}").status for method in ("HEAD", "PUT")] == [404, 200]
     assert send("PUT", f"/{name}/key", PAGE).status == 200
     assert send("GET", f"/{name}/key").body == PAGE
@@ -278,7 +282,8 @@ def test_bucket_policies_see_the_address_of_the_client(aws, endpoint):
 
 @pytest.mark.parametrize("endpoint", ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_SQS"])
 def test_incomplete_requests_hold_limited_memory(aws, endpoint):
-    url, body = urlsplit(aws.env[endpoint]), bytes(BODY_BYTES_MAX - 1)
+    url = urlsplit(aws.env[endpoint])
+    body = bytes(BODY_BYTES_MAX - 1)
     head = (
         f"POST / HTTP/1.1\r\nhost: a\r\nx-amz-target: AmazonSQS.ListQueues\r\ncontent-length: {BODY_BYTES_MAX}\r\n\r\n"
     )
@@ -336,7 +341,8 @@ def test_an_application_wins_over_a_bucket_unless_the_request_is_signed_for_s3(a
 
 def stored_page_targets(aws, endpoint):
     """Returns the targets of a public page, and of text that presigned URLs of both versions serve as a page."""
-    bucket, targets = public_bucket(aws), []
+    bucket = public_bucket(aws)
+    targets = []
     for version in ("s3v4", "s3"):
         s3 = aws.client("s3", endpoint, signature_version=version)
         s3.put_object(Bucket=bucket, Key="text", Body=PAGE, ContentType="text/plain")

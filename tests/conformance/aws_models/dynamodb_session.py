@@ -7,7 +7,8 @@ from botocore.exceptions import ClientError
 from tests.conformance.aws_models.recorder import Recorder
 
 recorder = Recorder()
-dynamodb, streams = recorder.client("dynamodb"), recorder.client("dynamodbstreams")
+dynamodb = recorder.client("dynamodb")
+streams = recorder.client("dynamodbstreams")
 NAME = {"TableName": "orders"}
 CAPACITY = {"ReturnConsumedCapacity": "INDEXES"}
 METRICS = CAPACITY | {"ReturnItemCollectionMetrics": "SIZE"}

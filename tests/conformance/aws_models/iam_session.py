@@ -9,7 +9,8 @@ POLICY = '{"Statement": {"Effect": "Allow", "Action": "s3:GetObject", "Resource"
 
 if __name__ == "__main__":
     recorder = Recorder()
-    iam, sts = recorder.client("iam"), recorder.client("sts")
+    iam = recorder.client("iam")
+    sts = recorder.client("sts")
     sts.get_caller_identity()
     sts.get_session_token()
     sts.assume_role(RoleArn="arn:aws:iam::000000000000:role/reader", RoleSessionName="test")

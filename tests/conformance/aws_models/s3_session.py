@@ -11,7 +11,9 @@ from tests.conformance.s3.session import patch_localhost_resolution
 
 recorder = Recorder()
 s3 = recorder.client("s3", config=Config(s3={"addressing_style": "path"}))
-BUCKET, ARN, ACCOUNT = {"Bucket": "models"}, "arn:aws:s3:::models", "000000000000"
+BUCKET = {"Bucket": "models"}
+ARN = "arn:aws:s3:::models"
+ACCOUNT = "000000000000"
 TAGS = [{"Key": "a", "Value": "b"}]
 TOMORROW = datetime.now(UTC) + timedelta(days=1)
 KMS = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "key", "BucketKeyEnabled": True}
@@ -93,7 +95,8 @@ def configure_bucket():
         getattr(s3, f"get_bucket_{kind}_configuration")(**BUCKET, Id="a")
         getattr(s3, f"list_bucket_{kind}_configurations")(**BUCKET)
         getattr(s3, f"delete_bucket_{kind}_configuration")(**BUCKET, Id="a")
-    control, resource = recorder.client("s3control"), {"AccountId": ACCOUNT, "ResourceArn": ARN}
+    control = recorder.client("s3control")
+    resource = {"AccountId": ACCOUNT, "ResourceArn": ARN}
     control.tag_resource(**resource, Tags=[{"Key": key, "Value": ""} for key in ("c", "d e")])
     control.untag_resource(**resource, TagKeys=["d e", "c"])
     assert control.list_tags_for_resource(**resource)["Tags"] == TAGS

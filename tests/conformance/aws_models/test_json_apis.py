@@ -56,7 +56,8 @@ DYNAMODB_EXCEPTIONS = {
 def variables(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
     if reason := orrery_skip_reason() or clients_skip_reason():
         pytest.skip(reason)
-    folder, options = tmp_path_factory.mktemp("cluster"), ("--profile", "small")
+    folder = tmp_path_factory.mktemp("cluster")
+    options = ("--profile", "small")
     with closing(OrreryCluster(folder, services="broker,documents,scheduler", options=options)) as cluster:
         yield env_variables(cluster) | {"AWS_EC2_METADATA_DISABLED": "true"}
 

@@ -25,7 +25,8 @@ def javascript() -> Callable[[str], list[str]]:
 @pytest.fixture(scope="session")
 def java() -> Callable[[str], list[str]]:
     """A function that returns the command of a single-file program in `java/`."""
-    libraries, project = BUILD_DIR / "aws-sdks-java", HERE / "java"
+    libraries = BUILD_DIR / "aws-sdks-java"
+    project = HERE / "java"
     if not libraries.exists() or libraries.stat().st_mtime < (project / "pom.xml").stat().st_mtime:
         shutil.rmtree(libraries, ignore_errors=True)
         build_or_skip(

@@ -9,7 +9,8 @@ from botocore.exceptions import ClientError
 
 CONFLICTS = ("TransactionCanceledException", "TransactionInProgressException")
 client = boto3.client("dynamodb", endpoint_url=os.environ["AWS_ENDPOINT_URL_DYNAMODB"])
-table, stop_file = sys.argv[1], Path(sys.argv[2])
+table = sys.argv[1]
+stop_file = Path(sys.argv[2])
 
 
 def key(name):

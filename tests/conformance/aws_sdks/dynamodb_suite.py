@@ -24,7 +24,8 @@ def test_acknowledged_writes_survive_kills(javascript, java, tmp_path):
         "javascript": javascript("dynamodb.mjs"),
         "java": java("DynamoDb.java"),
     }
-    stop_file, processes = tmp_path / "stop", {}
+    stop_file = tmp_path / "stop"
+    processes = {}
     with ExitStack() as stack:
         cluster = stack.enter_context(closing(OrreryCluster(tmp_path / "cluster", services="documents")))
         environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}

@@ -50,7 +50,8 @@ def first_error(client):
 
 
 def test_botocore_parses_the_error_of_every_other_api(aws):
-    wrong, checked = {}, 0
+    wrong = {}
+    checked = 0
     for name in aws.session.get_available_services():
         model = aws.session.get_service_model(name)
         is_signed = name not in NOT_CALLABLE and model.metadata.get("signatureVersion") != "bearer"
@@ -58,7 +59,8 @@ def test_botocore_parses_the_error_of_every_other_api(aws):
             for endpoint in ENDPOINTS:
                 options = {"attempts": 3, "parameter_validation": False, "inject_host_prefix": False}
                 response = first_error(aws.client(name, endpoint, **options)) or {"Error": {}}
-                error, checked = response["Error"], checked + 1
+                error = response["Error"]
+                checked = checked + 1
                 is_named = error.get("Code") == "UnsupportedService" and "Orrery does not" in error["Message"]
                 if not is_named or response["ResponseMetadata"]["RetryAttempts"]:
                     wrong[name, endpoint] = error
@@ -88,7 +90,8 @@ def test_an_added_service_becomes_reachable_and_a_stopped_one_is_named(aws):
     aws.command("up", "--services", "documents", "--detach")
     item = {"id": {"S": "a"}, "text": {"S": "x" * 300_000}}
     for endpoint in ENDPOINTS:
-        dynamodb, table = aws.client("dynamodb", endpoint, attempts=5), uuid.uuid4().hex
+        dynamodb = aws.client("dynamodb", endpoint, attempts=5)
+        table = uuid.uuid4().hex
         dynamodb.create_table(
             TableName=table,
             KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],

@@ -21,7 +21,8 @@ PROPERTIES = (
 
 
 def test_spring_cloud_aws(data_dir):
-    libraries, classes = java_class_path("spring", PROJECT), BUILD_DIR / "spring-classes"
+    libraries = java_class_path("spring", PROJECT)
+    classes = BUILD_DIR / "spring-classes"
     options = ("-encoding", "UTF-8", "-parameters", "-proc:none")
     build_or_skip("javac", *options, "-cp", libraries, "-d", str(classes), "Session.java", folder=PROJECT)
     session = [*JAVA, "-cp", f"{libraries}{os.pathsep}{classes}", "Session"]
@@ -31,7 +32,8 @@ def test_spring_cloud_aws(data_dir):
         variables |= {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
         variables |= {"AWS_EC2_METADATA_DISABLED": "true"}
         assert run_session(session, *PROPERTIES, variables=variables, within_s=600) == dict.fromkeys(CHECKS, "ok")
-        recipients, inbox = ("+15555550100", "simple@example.test", "mime@example.test"), MailClient(variables)
+        recipients = ("+15555550100", "simple@example.test", "mime@example.test")
+        inbox = MailClient(variables)
         sms, simple, mime = (inbox.get("message/latest", query=f"to:{each}") for each in recipients)
     assert [each["Text"].strip() for each in (sms, simple, mime)] == [TEXT] * 3
     assert (simple["Subject"], mime["Subject"], mime["HTML"]) == ("Grüße", "Grüße", "<p>Hi</p>")

@@ -38,7 +38,8 @@ def test_aws_cli(variables):
         return json.loads(done.stdout or "{}")
 
     queue = ("--queue-url", aws("create-queue", "--queue-name", "cli")["QueueUrl"])
-    body, attributes = "größe <&>", {"size": {"DataType": "Number", "StringValue": "7"}}
+    body = "größe <&>"
+    attributes = {"size": {"DataType": "Number", "StringValue": "7"}}
     sent = aws("send-message", *queue, "--message-body", body, "--message-attributes", json.dumps(attributes))
     message = aws("receive-message", *queue, "--wait-time-seconds", "20", "--message-attribute-names", "All")[
         "Messages"

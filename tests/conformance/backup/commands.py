@@ -41,7 +41,8 @@ def environment(folder, program=ORRERY):
 
 def s3(env, method, *path, **options):
     async def request():
-        http, key = HttpClient(EventLoopNet()), Credentials(env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"])
+        http = HttpClient(EventLoopNet())
+        key = Credentials(env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"])
         try:
             reply = await S3Client(http, parse_url(env["AWS_ENDPOINT_URL"]), key, SystemClock())(
                 method, *path, **options

@@ -53,7 +53,8 @@ def last_backup_s(folder, service):
 
 
 def test_encrypted_backup_is_repaired_and_restores_data_and_secrets(source, tmp_path):
-    repository, passphrase = tmp_path / "repository", {"BACKUP_PASSPHRASE": "open sesame"}
+    repository = tmp_path / "repository"
+    passphrase = {"BACKUP_PASSPHRASE": "open sesame"}
     (tmp_path / "passphrase").write_text("open sesame\n")
     first = orrery_json("backup", repository, "--data-dir", source, "--passphrase-file", tmp_path / "passphrase")[0][
         "copy"
@@ -83,7 +84,8 @@ def test_encrypted_backup_is_repaired_and_restores_data_and_secrets(source, tmp_
 
 
 def test_backup_excludes_repository_stored_in_same_cluster(source, tmp_path):
-    env, bucket = environment(source), "own"
+    env = environment(source)
+    bucket = "own"
     aws = {name: value for name, value in env.items() if name.startswith("AWS_")}
     data = random.Random(1).randbytes(100_000)
     s3(env, "PUT", bucket, headers={"x-amz-bucket-object-lock-enabled": "true"})
@@ -120,7 +122,8 @@ def test_a_backup_through_the_registry_fails_without_the_api_keys(source, tmp_pa
 
 
 def test_last_backup_metric_survives_restart(tmp_path):
-    folder, repository = tmp_path / "cluster", tmp_path / "repository"
+    folder = tmp_path / "cluster"
+    repository = tmp_path / "repository"
     with closing(OrreryCluster(folder, options=SMALL)) as cluster:
         assert last_backup_s(folder, "kv") == 0
         began_s = int(time.time())

@@ -43,7 +43,8 @@ def run_redis_py(source: Path, port: int) -> tuple[list[str], list[str]]:
 def run_valkey(source: Path, port: int, units: Sequence[str]) -> tuple[list[str], list[str]]:
     """Returns the names of the passed and the failed tests. Tests known to abort their unit are skipped."""
     skipped = [name for names in KNOWN_FAILURES["valkey"]["ends_its_unit"].values() for name in names]
-    passed, failed = list[str](), list[str]()
+    passed = list[str]()
+    failed = list[str]()
     for unit in units or [f"unit/{path.relative_to(source / 'tests/unit').with_suffix('')}" for path in _units(source)]:
         options = ["--host", "127.0.0.1", "--port", str(port), "--baseport", str(free_block()), "--portcount", "40"]
         options += ["--ignore-encoding", "--ignore-digest", "--tags", EXCLUDED_TAGS, "--clients", "1"]

@@ -67,7 +67,9 @@ def test_any_node_accepts_large_pipelined_values(cluster: OrreryCluster) -> None
 
 def test_slow_command_does_not_cause_failover(cluster: OrreryCluster) -> None:
     primary = cluster.wait_for_role("cache")
-    url, count, took_s = primary["endpoints"]["redis"], 600, 0.0
+    url = primary["endpoints"]["redis"]
+    count = 600
+    took_s = 0.0
     redis_cli(url, "zadd", "ranks", *(str(number // 2) for number in range(2000)))
     while took_s < ELECTED_S_MAX:
         count += count // 2

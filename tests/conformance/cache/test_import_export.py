@@ -80,7 +80,8 @@ def test_the_default_target_is_the_cluster_in_the_data_directory(cluster, cache,
 
 
 def write_until(stop, port, *, is_newer):
-    source, number = Connection(port), 0
+    source = Connection(port)
+    number = 0
     with source.socket:
         while not stop.wait(0.01):
             number += 1

@@ -76,10 +76,14 @@ def new_client():
 
 @pytest.mark.parametrize("templates", [HASHES, STRINGS, STREAMS], ids=["hashes", "strings", "streams"])
 def test_replies_and_data_match_redis_8(tmp_path, templates):
-    generator, client, replica, effects = random.Random(templates), new_client(), new_client(), []
+    generator = random.Random(templates)
+    client = new_client()
+    replica = new_client()
+    effects = []
     client.node.set_journal(effects.extend)
     choices = [template.split() for line in templates.strip().splitlines() for template in line.split(" | ")]
-    ask, history = over_resp(client), []
+    ask = over_resp(client)
+    history = []
     with server("redis-8", tmp_path) as redis:
         for number in range(COMMANDS):
             template = [

@@ -19,13 +19,15 @@ def aws_client(variables, service):
 def console_request(variables, path, parameters=None, *, has_key=True):
     """Sends a GET to the console's API, or a POST if there are parameters."""
     url, _, key = variables[CONSOLE_VARIABLE].partition("/#")
-    method, headers = "GET" if parameters is None else "POST", {"x-orrery-key": key} if has_key else {}
+    method = "GET" if parameters is None else "POST"
+    headers = {"x-orrery-key": key} if has_key else {}
     return urllib3.request(method, f"{url}/api/{path}", json=parameters, headers=headers, timeout=60)
 
 
 def all_rows(variables, call, **parameters):
     """Returns the rows of all pages of a list."""
-    rows, cursor = [], ""
+    rows = []
+    cursor = ""
     while True:
         response = console_request(variables, f"calls/{call}", parameters | {"cursor": cursor})
         assert response.status == 200, response.data

@@ -10,8 +10,11 @@ from services.cache.operations.importing.connection import Connection, TlsFiles
 from tests.conformance.console.stores import all_rows, console_request
 from tests.conformance.console.tab import MARKUP
 
-KEYS, ELEMENTS = ".workspace > .data-list td:first-child", ".data-detail .data-list td"
-BUTTONS, VALUE, PROBLEM = ".data-detail button", ".value pre", "dialog .problem"
+KEYS = ".workspace > .data-list td:first-child"
+ELEMENTS = ".data-detail .data-list td"
+BUTTONS = ".data-detail button"
+VALUE = ".value pre"
+PROBLEM = "dialog .problem"
 
 
 @pytest.fixture

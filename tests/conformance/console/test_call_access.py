@@ -70,7 +70,8 @@ def with_users(tmp_path_factory):
 
 
 def log_in(variables, password):
-    url, headers = variables[CONSOLE_VARIABLE].partition("/#")[0], urllib3.make_headers(basic_auth=f"ann:{password}")
+    url = variables[CONSOLE_VARIABLE].partition("/#")[0]
+    headers = urllib3.make_headers(basic_auth=f"ann:{password}")
     send = partial(urllib3.request, "POST", f"{url}/api/login", headers=headers, timeout=60)
     wait_for("the login succeeds", lambda: send().status == 200, 60)
     return send()

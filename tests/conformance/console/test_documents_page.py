@@ -9,8 +9,11 @@ from tests.conformance.clusters import wait_for
 from tests.conformance.console.stores import all_rows, aws_client, console_request
 from tests.conformance.console.tab import MARKUP
 
-FIRST, SECOND = ".data-list td:first-child", ".data-list td:nth-child(2)"
-BUTTONS, CELLS, PROBLEM = ".data-detail button", ".data-detail td", "dialog .problem"
+FIRST = ".data-list td:first-child"
+SECOND = ".data-list td:nth-child(2)"
+BUTTONS = ".data-detail button"
+CELLS = ".data-detail td"
+PROBLEM = "dialog .problem"
 DIGITS = "12345678901234567890123456789012345678"
 
 

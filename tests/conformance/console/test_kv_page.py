@@ -8,7 +8,8 @@ import urllib3
 from services.kv.operations.calls import SCANNED_KEYS
 from tests.conformance.console.tab import MARKUP
 
-NAMES, VALUE = ".data-list td:first-child", ".value pre"
+NAMES = ".data-list td:first-child"
+VALUE = ".value pre"
 SVG = b'<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"><script>top.hasRun = true</script></svg>'
 
 

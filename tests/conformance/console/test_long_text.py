@@ -39,7 +39,9 @@ async def limited_cpu(tab):
 
 @pytest.mark.parametrize("name", VALUES)
 async def test_a_value_is_shown_and_edited(tab, variables, name):
-    key, value, added = f"long-text:{name}", VALUES[name], "ff" if name == "binary" else "!"
+    key = f"long-text:{name}"
+    value = VALUES[name]
+    added = "ff" if name == "binary" else "!"
     with closing(Connection(variables["REDIS_URL"], TlsFiles(), "the cache")) as client:
         client.execute(b"SET", key.encode(), value)
         await tab.click("#navigation a", "Cache")
@@ -114,7 +116,9 @@ async def test_a_list_with_many_cells_is_shown(tab):
 
 
 async def test_logs_and_traces_are_shown(blank_tab, variables):
-    tab, trace, text = blank_tab, "6" * 32, ALTERNATING * 30_000
+    tab = blank_tab
+    trace = "6" * 32
+    text = ALTERNATING * 30_000
     values = {"plain": text, "exception.stacktrace": f"{text}\n{text}"}
     logs = [log(text[:1000], number) for number in range(199)]
     export(variables, "logs", "bilingual", *logs, log(text, 200, **values))

@@ -9,8 +9,11 @@ from tests.conformance.console.stores import all_rows, aws_client, console_reque
 from tests.conformance.console.tab import MARKUP, WITHIN_S
 from tests.waiting import until
 
-NAMES, VERSIONS = ".workspace > .data-list td:first-child", ".versions td:first-child"
-BUTTONS, VALUE, PROBLEM = ".data-detail button", ".value pre", "dialog .problem"
+NAMES = ".workspace > .data-list td:first-child"
+VERSIONS = ".versions td:first-child"
+BUTTONS = ".data-detail button"
+VALUE = ".value pre"
+PROBLEM = "dialog .problem"
 SCRIPT = "<script>top.hasRun = true; localStorage.hasRun = 1</script>"
 PART_BYTES = 8 << 20
 
@@ -41,7 +44,8 @@ async def choose_files(tab, *files):
 
 
 async def test_folders_are_paged_and_the_whole_bucket_is_searched(tab, s3):
-    logs, odd = [f"logs/{number:02}" for number in range(60)], f"../a//{MARKUP[:11]} +%41?é\n"
+    logs = [f"logs/{number:02}" for number in range(60)]
+    odd = f"../a//{MARKUP[:11]} +%41?é\n"
     fill(s3, "browsed", [*logs, odd, "logs/", "top"])
     await open_bucket(tab, "browsed")
     await tab.expect(NAMES, "../", "logs/", "top")
@@ -237,7 +241,8 @@ async def test_a_replaced_null_version_is_not_deleted(tab, s3):
 
 
 def test_an_object_that_has_replaced_a_delete_marker_is_not_deleted(variables):
-    s3, target = aws_client(variables, "s3"), {"Bucket": "replaced-marker", "Key": "a"}
+    s3 = aws_client(variables, "s3")
+    target = {"Bucket": "replaced-marker", "Key": "a"}
     s3.create_bucket(Bucket="replaced-marker")
     s3.put_bucket_versioning(Bucket="replaced-marker", VersioningConfiguration={"Status": "Suspended"})
     removal = {"bucket": "replaced-marker", "key": "a", "version": "null", "is_marker": True}

@@ -10,7 +10,8 @@ from orrery.console.pages import pages_by_service
 from orrery.layout import node_names
 from plugin.local.environment import CONSOLE_VARIABLE
 
-WIDTH, HEIGHT = 1280, 720
+WIDTH = 1280
+HEIGHT = 720
 FIND_LAYOUT_PROBLEMS = """{
     const boxes = selector => [...document.querySelectorAll(selector)].filter(each => each.checkVisibility())
         .map(each => ({ name: each.closest("[aria-label]")?.ariaLabel + " " + each.textContent, each,
@@ -64,7 +65,8 @@ async def test_no_labels_overlap_in_the_small_profile(overview, cluster):
 @pytest.mark.parametrize("service_count", [7, len(SERVICES)])
 async def test_no_labels_overlap_in_the_default_profile(blank_tab, variables, picture, service_count):
     """Uses the snapshot of a cluster with faults and traffic, because that cluster would need dozens of processes."""
-    url, services = variables[CONSOLE_VARIABLE], list(SERVICES)[:service_count]
+    url = variables[CONSOLE_VARIABLE]
+    services = list(SERVICES)[:service_count]
     nodes = [(service, node) for service in services for node in node_names(service, "standard")]
     picture |= {
         "processes": [

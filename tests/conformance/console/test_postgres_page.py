@@ -18,7 +18,8 @@ from tests.conformance.clusters import OrreryCluster
 from tests.conformance.console.tab import MARKUP
 from tests.waiting import until
 
-CELLS, ERROR = ".result td:not(:first-child)", ".result .problem"
+CELLS = ".result td:not(:first-child)"
+ERROR = ".result .problem"
 
 
 @pytest.fixture(scope="module")
@@ -45,10 +46,8 @@ def database(variables):
 def call(variables, name, sql="", key=None, **login):
     url, _, edit_key = variables["ORRERY_CONSOLE_URL"].partition("/#")
     login = {"user": "postgres", "password": variables["PGPASSWORD"], "database": "postgres"} | login
-    body, headers = (
-        {"login": login, "sql": sql, "id": secrets.token_hex(16)},
-        {"x-orrery-key": edit_key if key is None else key},
-    )
+    body = {"login": login, "sql": sql, "id": secrets.token_hex(16)}
+    headers = {"x-orrery-key": edit_key if key is None else key}
     return urllib3.request("POST", f"{url}/api/calls/postgres/{name}", json=body, headers=headers, timeout=60)
 
 

@@ -161,7 +161,8 @@ def test_send_rejects_what_sqs_rejects(variables, sqs, delay_s):
             variables, "calls/broker/send", {"queue": queue, "body": "YQ==", "delay_s": delay_s} | fields
         )
 
-    queue, header = f"validated-{delay_s}", {"name": "a", "value": "AA=="}
+    queue = f"validated-{delay_s}"
+    header = {"name": "a", "value": "AA=="}
     url = sqs.create_queue(QueueName=queue, Attributes={"DelaySeconds": "0" if delay_s is None else "900"})["QueueUrl"]
     for fields in (
         *({"body": body} for body in ("", "/wA=", "AA==")),

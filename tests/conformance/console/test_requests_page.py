@@ -11,7 +11,9 @@ from orrery.console.request_log import BATCH_ENTRIES_MAX
 from plugin.local.environment import CONSOLE_VARIABLE
 from tests.conformance.console.tab import MARKUP
 
-RESOURCES, OUTCOMES, RULES = ".data-list .resources", ".data-list .outcome", "#rules td:first-child"
+RESOURCES = ".data-list .resources"
+OUTCOMES = ".data-list .outcome"
+RULES = "#rules td:first-child"
 
 
 @pytest.fixture
@@ -89,7 +91,8 @@ async def test_a_long_log_is_paged_and_searched(blank_tab, variables, send):
 
 
 async def test_one_click_fails_exactly_that_resource_until_the_rule_is_removed(blank_tab, variables, send, rules):
-    tab, key = blank_tab, f"click/*[a]?\udcff\n{MARKUP} #1"
+    tab = blank_tab
+    key = f"click/*[a]?\udcff\n{MARKUP} #1"
     await open_requests(tab, variables, contains="click/")
     send(key)
     await tab.click(".actions button", "Fail")

@@ -16,7 +16,8 @@ def load(variables, index, documents, **settings):
     url = f"{variables['OPENSEARCH_URL']}/{index}"
     assert urllib3.request("PUT", url, json={"settings": settings}, timeout=60).status == 200
     lines = [line for name, source in documents.items() for line in ({"index": {"_id": name}}, source)]
-    body, headers = "".join(f"{json.dumps(line)}\n" for line in lines), {"content-type": "application/x-ndjson"}
+    body = "".join(f"{json.dumps(line)}\n" for line in lines)
+    headers = {"content-type": "application/x-ndjson"}
     response = urllib3.request("POST", f"{url}/_bulk?refresh=true", body=body, headers=headers, timeout=60)
     assert not response.json()["errors"]
 

@@ -23,7 +23,8 @@ GRANTS = (
 @pytest.fixture(scope="module")
 def ann(tmp_path_factory):
     """Runs a call as a user with GRANTS. The shared cluster with users has no document store."""
-    folder, options = tmp_path_factory.mktemp("stores"), ("--profile", "small", "--users")
+    folder = tmp_path_factory.mktemp("stores")
+    options = ("--profile", "small", "--users")
     with closing(OrreryCluster(folder, services="cache,objects,documents", options=options)) as cluster:
         cluster.command("users", "roles", "add", "ann")
         for grant in GRANTS:

@@ -14,7 +14,9 @@ from services.tables.operations.table_commands import local_connection
 from tests.conformance.clusters import OrreryCluster, wait_for
 from tests.conformance.console.tab import MARKUP
 
-CELLS, ERROR, NAMES = ".result td:not(:first-child)", ".result .problem", ".schema td:first-child"
+CELLS = ".result td:not(:first-child)"
+ERROR = ".result .problem"
+NAMES = ".schema td:first-child"
 ENDLESS = "SELECT count(*) FROM range(1000000000000) t(n) WHERE n % 7 = 9 - n"
 ODD_NAME = f'../{MARKUP}"'
 
@@ -38,10 +40,8 @@ def variables(cluster):
 
 def call(variables, name, headers=None, /, **parameters):
     url, _, key = variables["ORRERY_CONSOLE_URL"].partition("/#")
-    body, headers = (
-        {"id": secrets.token_hex(16), "timeout_s": 55, **parameters},
-        {"x-orrery-key": key} if headers is None else headers,
-    )
+    body = {"id": secrets.token_hex(16), "timeout_s": 55, **parameters}
+    headers = {"x-orrery-key": key} if headers is None else headers
     return urllib3.request("POST", f"{url}/api/calls/{name}", json=body, headers=headers, timeout=60)
 
 
@@ -115,7 +115,8 @@ def test_a_user_reads_only_what_its_grants_allow(cluster, variables):
     for grant in ("console read", "tables read --name shop", "search read --name shop"):
         cluster.command("users", "grants", "add", "ann", *grant.split())
     password = json.loads(cluster.command("users", "add", "ann", "--role", "ann", "--json"))["password"]
-    url, basic = variables["ORRERY_CONSOLE_URL"].partition("/#")[0], urllib3.make_headers(basic_auth=f"ann:{password}")
+    url = variables["ORRERY_CONSOLE_URL"].partition("/#")[0]
+    basic = urllib3.make_headers(basic_auth=f"ann:{password}")
     wait_for(
         "ann can log in",
         lambda: urllib3.request("POST", f"{url}/api/login", headers=basic, timeout=60).status == 200,

@@ -8,8 +8,11 @@ import urllib3
 from tests.conformance.console.tab import MARKUP
 from tests.conformance.telemetry.test_console_pages import attributes, log, span, start_ns
 
-BODIES, TRACES = ".records .body > bdi", "#page td a"
-CLIENT, PRODUCER, CONSUMER = 3, 4, 5
+BODIES = ".records .body > bdi"
+TRACES = "#page td a"
+CLIENT = 3
+PRODUCER = 4
+CONSUMER = 5
 STACK = f"""Traceback (most recent call last):
   File "/app/shop.py", line 7, in pay
     charge(card)
@@ -34,7 +37,8 @@ async def open_page(tab, variables, name, **parameters):
 
 
 async def test_logs_are_searched_by_attribute_and_time(blank_tab, variables):
-    tab, failed = blank_tab, log("payment failed", 2, user="ada l", **{"exception.stacktrace": STACK})
+    tab = blank_tab
+    failed = log("payment failed", 2, user="ada l", **{"exception.stacktrace": STACK})
     old = log("old payment", -7_200_000, user="ada l")
     export(variables, "logs", "till", old, log("a=b", 0, user="ada l"), log("payment made", 1, user="bob"), failed)
     export(variables, "logs", "till", log('{"paid":  true}', 3))
@@ -60,7 +64,8 @@ async def test_logs_are_searched_by_attribute_and_time(blank_tab, variables):
 
 
 async def test_traces_are_searched_by_operation_and_duration(blank_tab, variables):
-    tab, event = blank_tab, {"name": "exception", "attributes": attributes({"exception.stacktrace": STACK})}
+    tab = blank_tab
+    event = {"name": "exception", "attributes": attributes({"exception.stacktrace": STACK})}
     spans = ("1" * 32, "quick", 5), ("2" * 32, "slow", 700), ("3" * 32, "medium", 70)
     export(variables, "traces", "timed", *(span(each, 1, 0, name, 0, ms, events=[event]) for each, name, ms in spans))
     await open_page(tab, variables, "traces", service="timed", range="86400")
@@ -80,7 +85,8 @@ async def test_traces_are_searched_by_operation_and_duration(blank_tab, variable
 
 
 async def test_traces_are_paged(blank_tab, variables):
-    tab, names = blank_tab, [str(number) for number in range(210)]
+    tab = blank_tab
+    names = [str(number) for number in range(210)]
     spans = [span(f"5{number:031x}", 1, 0, name, number, number + 1) for number, name in enumerate(names)]
     export(variables, "traces", "paged", *spans[:205])
     await open_page(tab, variables, "traces", service="paged", range="86400")
@@ -100,7 +106,8 @@ async def test_traces_are_paged(blank_tab, variables):
 
 
 async def test_the_map_has_databases_and_queues(tab, variables):
-    trace, queue = "4" * 32, attributes({"messaging.system": "kafka", "messaging.destination.name": "invoices"})
+    trace = "4" * 32
+    queue = attributes({"messaging.system": "kafka", "messaging.destination.name": "invoices"})
     select = span(
         trace, 2, 1, "SELECT", 1, 2, kind=CLIENT, attributes=attributes({"db.system": "mysql", "db.name": "crm"})
     )
@@ -152,7 +159,8 @@ async def test_a_metric_is_charted_without_promql(tab, variables):
 
 
 async def test_a_metric_with_one_sample_shows_its_totals(blank_tab, variables):
-    tab, at = blank_tab, {"timeUnixNano": str(time.time_ns() - 10**10)}
+    tab = blank_tab
+    at = {"timeUnixNano": str(time.time_ns() - 10**10)}
     counter = {"aggregationTemporality": 2, "isMonotonic": True, "dataPoints": [at | {"asInt": 300}]}
     buckets = {"count": 4, "sum": 20, "explicitBounds": [10], "bucketCounts": [4, 0]}
     histogram = {"aggregationTemporality": 2, "dataPoints": [at | buckets]}

@@ -37,7 +37,9 @@ class AwsCluster(OrreryCluster):
     def restored(cls, backups: Path, folder: Path, services: str) -> "AwsCluster":
         """Returns a running cluster that was restored from the latest backup."""
         cluster = cls.__new__(cls)
-        cluster.orrery, cluster.folder, cluster._folder = ORRERY, folder, folder
+        cluster.orrery = ORRERY
+        cluster.folder = folder
+        cluster._folder = folder
         cluster.command("restore", str(backups), "--port-base", str(free_block(port_offsets(services))))
         cluster.command("up", "--detach")
         return cluster

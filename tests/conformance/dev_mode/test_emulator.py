@@ -31,7 +31,8 @@ def test_any_credentials_act_as_root(dev: AwsCluster, bucket: str, key: tuple[st
 
 @pytest.mark.parametrize("version", ["s3", "s3v4"])
 def test_every_signature_form_is_accepted_until_it_expires(dev: AwsCluster, bucket: str, version: str) -> None:
-    s3, target = dev.client("s3", signature_version=version), {"Bucket": "files", "Key": "a"}
+    s3 = dev.client("s3", signature_version=version)
+    target = {"Bucket": "files", "Key": "a"}
     assert s3.get_object(**target)["Body"].read() == b"text"
     assert send(s3.generate_presigned_url("get_object", target)).text == "text"
 
@@ -165,8 +166,10 @@ def test_every_node_reads_acknowledged_writes(tmp_path: Path) -> None:
         )
         query = {"KeyConditionExpression": "#g = :g", "ExpressionAttributeNames": {"#g": "group"}}
         for number in range(60):
-            writer, reader = nodes[number % 3], nodes[(number + 1) % 3]
-            key, item = {"id": {"S": "a"}}, {"id": {"S": "a"}, "group": {"S": str(number)}}
+            writer = nodes[number % 3]
+            reader = nodes[(number + 1) % 3]
+            key = {"id": {"S": "a"}}
+            item = {"id": {"S": "a"}, "group": {"S": str(number)}}
             if number % 2:
                 writer.put_item(TableName="items", Item=item)
             else:

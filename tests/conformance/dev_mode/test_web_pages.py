@@ -76,7 +76,8 @@ def test_a_forwarded_request_keeps_its_origin(dev: AwsCluster) -> None:
 
 
 def test_cors_rules_open_only_their_bucket(dev: AwsCluster) -> None:
-    s3, url = dev.client("s3"), dev.url("s3")
+    s3 = dev.client("s3")
+    url = dev.url("s3")
     for name in ("open", "closed"):
         s3.create_bucket(Bucket=name)
         s3.put_object(Bucket=name, Key="a", Body=b"text")
@@ -95,7 +96,8 @@ def test_cors_rules_open_only_their_bucket(dev: AwsCluster) -> None:
 
 
 def test_a_stored_page_is_a_foreign_page(dev: AwsCluster) -> None:
-    s3, url = dev.client("s3"), dev.url("s3")
+    s3 = dev.client("s3")
+    url = dev.url("s3")
     s3.create_bucket(Bucket="pages")
     s3.put_object(Bucket="pages", Key="a", Body=b"<script></script>", ContentType="application/pdf")
     assert "content-security-policy" not in send(f"{url}/pages/a", **SIGNED).headers

@@ -8,7 +8,8 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 CONFIG = Config(retries={"max_attempts": 20}, read_timeout=300)
-client, streams = boto3.client("dynamodb", config=CONFIG), boto3.client("dynamodbstreams", config=CONFIG)
+client = boto3.client("dynamodb", config=CONFIG)
+streams = boto3.client("dynamodbstreams", config=CONFIG)
 
 
 def error_code(operation, **arguments):

@@ -20,7 +20,8 @@ WAIT_S_MAX = 300
 
 @pytest.fixture(scope="module")
 def java():
-    libraries, classes = java_class_path("dynamodb-java", PROJECT), BUILD_DIR / "dynamodb-java-classes"
+    libraries = java_class_path("dynamodb-java", PROJECT)
+    classes = BUILD_DIR / "dynamodb-java-classes"
     sources = ("Mapper.java", "StreamConsumer.java")
     build_or_skip("javac", "-proc:none", "-cp", libraries, "-d", str(classes), *sources, folder=PROJECT)
     return [*JAVA, "-cp", f"{libraries}{os.pathsep}{classes}"]
@@ -53,7 +54,8 @@ def test_dynamodb_mapper(java, cluster):
 
 
 def test_kcl_follows_two_splits_and_resumes_from_its_checkpoints(java, cluster, tmp_path):
-    environment, output = client_environment(cluster), tmp_path / "records"
+    environment = client_environment(cluster)
+    output = tmp_path / "records"
     client = botocore.session.Session(session_vars={"config_file": (None, None, os.devnull, None)}).create_client(
         "dynamodb",
         environment["AWS_DEFAULT_REGION"],

@@ -66,7 +66,8 @@ def read_list(path: Path) -> set[str]:
 
 def compare(results: Mapping[str, bool], known_failures: Path, passed_min: int) -> int:
     """Prints the differences from the known failures, and returns the exit status."""
-    failed, known = {name for name, has_passed in results.items() if not has_passed}, read_list(known_failures)
+    failed = {name for name, has_passed in results.items() if not has_passed}
+    known = read_list(known_failures)
     for name in sorted(failed ^ known):
         print("unexpected failure:" if name in failed else "no longer fails:", name)
     passed = len(results) - len(failed)

@@ -75,7 +75,8 @@ def check_leases(client):
 
 
 def check_locks(client):
-    first, second = client.lock("gw-lock", ttl=60), client.lock("gw-lock", ttl=60)
+    first = client.lock("gw-lock", ttl=60)
+    second = client.lock("gw-lock", ttl=60)
     assert first.acquire() is True
     assert second.acquire() is False
     assert first.is_acquired()

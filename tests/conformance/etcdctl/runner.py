@@ -263,7 +263,8 @@ def differences(expected: dict[str, CommandOutput], actual: dict[str, CommandOut
     """Compares two runs of a script. Returns a description of each step that differs."""
     found = {}
     for name in [*expected, *(name for name in actual if name not in expected)]:
-        left, right = expected.get(name), actual.get(name)
+        left = expected.get(name)
+        right = actual.get(name)
         if left is None or right is None:
             found[name] = f"{name}: seen on one side only"
         elif left.comparable != right.comparable:
@@ -275,7 +276,8 @@ def describe(name: str, expected: CommandOutput, actual: CommandOutput) -> str:
     """Describes the differences between two outputs of one step."""
     lines = [f"{name}: etcdctl {expected.command}"]
     for what in ("exit_code", "stdout", "stderr"):
-        left, right = getattr(expected, what), getattr(actual, what)
+        left = getattr(expected, what)
+        right = getattr(actual, what)
         if left != right:
             lines += [f"  {what} of the oracle:", f"    {left!r}", f"  {what} seen:", f"    {right!r}"]
     return "\n".join(lines)

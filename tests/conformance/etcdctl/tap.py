@@ -31,7 +31,8 @@ class MessageCounter:
             length = int.from_bytes(self._frames[:3], "big")
             if len(self._frames) < FRAME_HEADER + length:
                 return
-            kind, flags = self._frames[3], self._frames[4]
+            kind = self._frames[3]
+            flags = self._frames[4]
             stream = int.from_bytes(self._frames[5:9], "big") & 0x7FFFFFFF
             payload = bytes(self._frames[FRAME_HEADER : FRAME_HEADER + length])
             del self._frames[: FRAME_HEADER + length]

@@ -48,7 +48,8 @@ def fill(address: str) -> None:
 def restored_etcd(file: Path, folder: Path) -> Iterator[str]:
     """Runs a single-member etcd restored from a snapshot, and yields its address."""
     base = free_block()
-    client, peer = f"http://127.0.0.1:{base}", f"http://127.0.0.1:{base + 1}"
+    client = f"http://127.0.0.1:{base}"
+    peer = f"http://127.0.0.1:{base + 1}"
     members = ["--name", "one", "--initial-cluster", f"one={peer}", "--initial-advertise-peer-urls", peer]
     etcdctl(client, "snapshot", "restore", str(file), "--data-dir", str(folder), *members)
     urls = ["--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer]
@@ -72,7 +73,8 @@ def test_snapshot_migrates_to_etcd_and_back(orrery: Cluster, tmp_path: Path) -> 
     [ours, *_] = orrery.client_addresses
     fill(ours)
     before = content(ours)
-    there, back = tmp_path / "there.db", tmp_path / "back.db"
+    there = tmp_path / "there.db"
+    back = tmp_path / "back.db"
     etcdctl(ours, "snapshot", "save", str(there))
     revision = json.loads(etcdctl(ours, "get", "leased", "-w", "json"))["header"]["revision"]
     assert json.loads(etcdctl(ours, "snapshot", "status", str(there), "-w", "json"))["revision"] == revision
@@ -94,7 +96,8 @@ def test_snapshot_migrates_to_etcd_and_back(orrery: Cluster, tmp_path: Path) -> 
         finally:
             mirror.kill()
             mirror.wait()
-    folder, base = tmp_path / "restored", free_block()
+    folder = tmp_path / "restored"
+    base = free_block()
     command = [str(ORRERY), "restore", str(back), "--exact", "--data-dir", str(folder), "--port-base", str(base)]
     subprocess.run(command, check=True, env=ENVIRONMENT, timeout=60)
     try:

@@ -91,7 +91,8 @@ def assert_output_matches(output: str, lines: Sequence[str]) -> None:
 
 def test_every_example_has_expected_output() -> None:
     # The systems page's test runs the first three, and tests/programs runs the last.
-    modules, run_elsewhere = {"cache", "topics", "web"}, {"tour", "tracing", "transfer", "thumbnails"}
+    modules = {"cache", "topics", "web"}
+    run_elsewhere = {"tour", "tracing", "transfer", "thumbnails"}
     assert {path.stem for path in EXAMPLES.glob("*.py")} - modules - run_elsewhere == set(EXPECTED_OUTPUT)
 
 
@@ -108,7 +109,8 @@ def test_examples_survive_node_kills(running: ExampleRunner) -> None:
         kv.delete("reports/", prefix=True)
     names = ("configuration", "seats", "work_queue", "one_worker", "one_worker")
     programs = [(name, running.start(name)) for name in names]
-    stdout, first = programs[0][1].stdout, b"settings: {'limit': '10'}"
+    stdout = programs[0][1].stdout
+    first = b"settings: {'limit': '10'}"
     assert stdout is not None
     # `communicate` would lose the lines that a buffered read takes from the pipe.
     assert os.read(stdout.fileno(), len(first)) == first

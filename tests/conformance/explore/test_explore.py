@@ -141,7 +141,8 @@ def test_orrerys_fixtures_attach_and_reset_only_a_used_cluster(project):
     code, output, errors = project.run("explore", *LOST, "--jobs=1", "--", *pytest)
     assert (code, list(findings_of(output)), json.loads(output)["runs"]) == (1, ["test_unused"], 4), errors
     runs = [json.loads(line) for line in (project.path / "runs").read_text().splitlines()]
-    forked, resets = runs[4:], [run["resets"] for run in runs]
+    forked = runs[4:]
+    resets = [run["resets"] for run in runs]
     assert {(run["test"], resets[at + 4] - resets[at + 3], run["has_controller"]) for at, run in enumerate(forked)} == {
         ("test_unused", 1, False),
         ("test_after_a_hook", 2, False),

@@ -20,7 +20,8 @@ def main() -> None:
         except ClientError as error:
             response, result = error.response, error.response["Error"]["Code"]
         except BotoCoreError as error:
-            response, result = None, type(error).__name__
+            result = type(error).__name__
+            response = None
         assert response is None or "x-orrery-fault" not in response["ResponseMetadata"]["HTTPHeaders"]
         print(result, flush=True)
 

@@ -72,7 +72,8 @@ class Table:
     """A new table with the keys `p` and `s`, and a global index on `g`. All attributes except `n` are strings."""
 
     def __init__(self, client: Any) -> None:
-        self.client, self.name = client, unique_name()
+        self.client = client
+        self.name = unique_name()
         client.create_table(
             TableName=self.name,
             KeySchema=[{"AttributeName": "p", "KeyType": "HASH"}, {"AttributeName": "s", "KeyType": "RANGE"}],
@@ -122,7 +123,8 @@ class Queue:
     """A new queue."""
 
     def __init__(self, client: Any, suffix: str = "", **attributes: str) -> None:
-        self.client, self.name = client, unique_name() + suffix
+        self.client = client
+        self.name = unique_name() + suffix
         self.url = client.create_queue(QueueName=self.name, Attributes=attributes)["QueueUrl"]
 
     def send(self, body: str, client: Any = None, **options: object) -> str:

@@ -47,7 +47,8 @@ class ServiceCluster(OrreryCluster):
         """Yields a function that calls a method of a client in `http_clients.py`. It raises ClientError."""
         if reason := clients_skip_reason():
             pytest.skip(reason)
-        command, pipe = python_session("tests.conformance.faults.http_clients"), subprocess.PIPE
+        command = python_session("tests.conformance.faults.http_clients")
+        pipe = subprocess.PIPE
         variables = os.environ | self.variables
         with subprocess.Popen(command, cwd=ROOT, env=variables, stdin=pipe, stdout=pipe, text=True) as process:
 

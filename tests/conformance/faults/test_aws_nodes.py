@@ -66,7 +66,8 @@ def test_an_event_is_duplicated_whichever_node_serves_the_write(aws, nodes, buck
 
 
 def test_a_forwarded_request_gets_the_same_fault_once(aws):
-    name, patient = uuid.uuid4().hex, aws.client("scheduler", attempts=10)
+    name = uuid.uuid4().hex
+    patient = aws.client("scheduler", attempts=10)
     patient.list_schedules()
     with aws.fault("scheduler:CreateSchedule drop-response") as rule:
         assert failure_of(aws.client("scheduler").create_schedule, **schedule(name)) == CLOSED
@@ -77,7 +78,8 @@ def test_a_forwarded_request_gets_the_same_fault_once(aws):
 def test_a_denied_request_gets_no_fault(aws, bucket):
     user = json.loads(aws.command("users", "add", "bob", "--json"))
     keys = user["access_key_id"], user["secret_access_key"]
-    s3, scheduler = aws.client("s3", keys=keys), aws.client("scheduler", keys=keys)
+    s3 = aws.client("s3", keys=keys)
+    scheduler = aws.client("scheduler", keys=keys)
 
     def knows_user():
         try:

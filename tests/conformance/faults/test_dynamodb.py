@@ -65,7 +65,8 @@ def test_delay_response(cluster, table):
 
 @pytest.mark.parametrize("fault", ["drop-response", "error-after"])
 def test_a_table_is_still_deleting_for_the_retry_of_a_faulted_deletion(cluster, client, table, fault):
-    missing, other = ("ResourceNotFoundException", 400), Table(client)
+    missing = ("ResourceNotFoundException", 400)
+    other = Table(client)
     with cluster.rule(f"dynamodb:DeleteTable:{table.name}#1 {fault}") as rule:
         response = cluster.client("dynamodb", attempts=2).delete_table(TableName=table.name)
         assert (response["TableDescription"]["TableStatus"], rule.hits) == ("DELETING", 1)

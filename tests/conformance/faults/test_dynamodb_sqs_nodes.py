@@ -54,8 +54,10 @@ def test_sqs(cluster):
 def test_a_denied_request_gets_no_fault(cluster):
     user = json.loads(cluster.command("users", "add", "bob", "--json"))
     keys = {"aws_access_key_id": user["access_key_id"], "aws_secret_access_key": user["secret_access_key"]}
-    queue, table = Queue(cluster.client("sqs")), Table(cluster.client("dynamodb"))
-    sqs, dynamodb = cluster.client("sqs", **keys), cluster.client("dynamodb", **keys)
+    queue = Queue(cluster.client("sqs"))
+    table = Table(cluster.client("dynamodb"))
+    sqs = cluster.client("sqs", **keys)
+    dynamodb = cluster.client("dynamodb", **keys)
 
     def errors():
         calls = (lambda: queue.send("a", sqs), lambda: queue.receive(sqs), lambda: table.increment(dynamodb))

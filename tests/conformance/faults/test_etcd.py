@@ -161,7 +161,8 @@ def test_compacted_cancels_one_watcher_of_an_open_stream_and_keeps_the_history(c
         outgoing.put(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key.encode())))
         return next(responses).watch_id
 
-    old_revision, healthy = put(channel, key, "old").header.revision, create()
+    old_revision = put(channel, key, "old").header.revision
+    healthy = create()
     with cluster.fault(f"etcd:Watch:{key}#1 compacted") as rule:
         faulted = create()
         revision = put(channel, key, "new").header.revision
@@ -184,7 +185,8 @@ def test_etcdctl_reports_a_compacted_watch(cluster, channel, key):
 
 
 def test_a_json_watch_is_compacted(cluster, channel):
-    url, body = f"http://{cluster.address('kv')}/v3/watch", {"create_request": {"key": "YQ=="}}
+    url = f"http://{cluster.address('kv')}/v3/watch"
+    body = {"create_request": {"key": "YQ=="}}
     with cluster.fault("etcd:Watch:a compacted"), requests.post(url, json=body, stream=True, timeout=WAIT_S) as stream:
         results = (json.loads(line)["result"] for line in stream.iter_lines())
         assert next(results)["created"]

@@ -165,7 +165,8 @@ def test_a_grpc_fault_reaches_the_client(cluster: SecureCluster, fault: str, ver
     files = (cluster.variables["CONSUL_CACERT"], *reversed(cluster.certificate))
     credentials = grpc.ssl_channel_credentials(*(Path(each).read_bytes() for each in files))
     options = {"timeout": TIMEOUT_S, "metadata": [("token", cluster.variables[TOKEN_VARIABLE])]}
-    trouble, key = cluster.upstream_trouble(), fault.encode()
+    trouble = cluster.upstream_trouble()
+    key = fault.encode()
     with grpc.secure_channel(cluster.gateway_addresses[0], credentials) as channel:
         kv = rpc_pb2_grpc.KVStub(channel)
         with fault_rule(cluster.folder, f"etcd:*Put {fault}") as rule:

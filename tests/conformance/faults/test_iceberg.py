@@ -79,7 +79,8 @@ def test_short_pages_add_up_to_the_listing(cluster, catalog, name, operation, fi
         catalog.create_namespace((name, each))
         catalog.create_table((name, each), Schema())
     url = f"{catalog.uri}/v1/namespaces" + (f"?parent={name}" if field == "namespaces" else f"/{name}/tables")
-    pages, token = [], ""
+    pages = []
+    token = ""
     with cluster.fault(f"iceberg:{operation} partial") as rule:
         # pyiceberg sends no token in its first request, so it must get everything at once.
         assert len(catalog.list_namespaces(name)) == len(catalog.list_tables(name)) == 4

@@ -279,7 +279,8 @@ def test_nodes_that_take_no_part_are_reported(secure, orrery, monkeypatch):
     orrery("fault", "add", "etcd:Range:counted#9 drop-request")
     cluster.kill_processes("kv-1")
     url = next(row["endpoints"]["etcd"] for row in json.loads(orrery("status", "--json").out) if row["node"] == "kv-2")
-    headers, body = {"authorization": env["ORRERY_TOKEN"]}, {"key": "Y291bnRlZA==", "serializable": True}
+    headers = {"authorization": env["ORRERY_TOKEN"]}
+    body = {"key": "Y291bnRlZA==", "serializable": True}
     assert "header" in fetch(f"{url}/v3/kv/range", "POST", headers, body, tls_context(env))
     assert "skipped 1 matching request, because" in orrery("fault", "list").err
     assert list(call_api(env, "GET")["failures"]) == ["kv-1"]

@@ -92,7 +92,8 @@ def test_a_delayed_produce_of_an_idempotent_producer_is_discarded_after_its_retr
 
 @pytest.mark.parametrize("fault", RETRIED_FAULTS)
 def test_idempotent_producers_store_each_record_once(brokers, clients, fault):
-    first, second = clients.new_topic(), clients.new_topic()
+    first = clients.new_topic()
+    second = clients.new_topic()
     confluent = clients.producer(first, enable_idempotence=True, batch_num_messages=1)
     python = clients.python_producer(enable_idempotence=True, batch_size=1)
     with fault_rule(brokers.folder, f"kafka:Produce:{first}#1 {fault}") as rule:
@@ -165,7 +166,8 @@ def test_a_consumer_gets_each_record_once_after_a_failed_fetch(brokers, clients,
 
 def test_a_short_fetch_returns_one_batch(brokers, clients, topic):
     deliver(clients.producer(topic, batch_num_messages=1), topic, VALUES[:3])
-    consumer, polls = clients.python_consumer(topic), []
+    consumer = clients.python_consumer(topic)
+    polls = []
     with fault_rule(brokers.folder, f"kafka:Fetch:{topic}#1 partial"):
         while sum(map(len, polls)) < 3:
             (records,) = consumer.poll(TIMEOUT_S * 1000).values()

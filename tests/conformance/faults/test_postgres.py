@@ -18,7 +18,8 @@ from tests.conformance.faults.rules import AddedRule
 from tests.conformance.faults.service_cluster import DELAY_S, LONG_DELAY, WAIT_S, ServiceCluster
 
 psycopg = pytest.importorskip("psycopg")
-errors, Status = psycopg.errors, psycopg.pq.TransactionStatus
+errors = psycopg.errors
+Status = psycopg.pq.TransactionStatus
 
 SYNC = encode_message(b"S")
 ERRORS = [("serialization_failure", errors.SerializationFailure), ("deadlock_detected", errors.DeadlockDetected)]
@@ -131,7 +132,8 @@ def test_error_at_the_implicit_commit_belongs_to_the_statement(cluster, db):
 @pytest.mark.parametrize("row", [b"1\n", b"x\n"])
 @pytest.mark.parametrize("is_extended", [False, True])
 def test_log_follows_the_statements_after_copy(cluster, db, row, is_extended):
-    connection, query = db.pgconn, b"COPY orders FROM STDIN"
+    connection = db.pgconn
+    query = b"COPY orders FROM STDIN"
     with cluster.fault(None) as rule:
         connection.exec_params(query, []) if is_extended else connection.exec_(query)
         connection.put_copy_data(row)
@@ -162,7 +164,8 @@ def test_log_follows_a_copy_with_sync_between_its_rows(cluster, db):
 
 @pytest.mark.parametrize("waits_for_error", [False, True])
 def test_log_follows_a_simple_query_that_a_failed_pipeline_skips(cluster, db, waits_for_error):
-    failing, rest = extended(b"TABLE missing"), encode_message(b"Q", b"DELETE FROM orders\0") + SYNC
+    failing = extended(b"TABLE missing")
+    rest = encode_message(b"Q", b"DELETE FROM orders\0") + SYNC
     with cluster.fault(None) as rule:
         kinds = exchange(db, failing, b"E") + exchange(db, rest) if waits_for_error else exchange(db, failing + rest)
         db.execute("TABLE orders")
@@ -193,7 +196,8 @@ def test_error_after_a_rollback_to_a_savepoint_in_the_same_query(cluster, db):
 
 
 def test_error_in_a_portal_with_a_row_limit(cluster, db, url):
-    insert, fetch = extended(b"INSERT INTO orders VALUES (1), (2) RETURNING id"), encode_message(b"E", bytes(4) + b"\1")
+    insert = extended(b"INSERT INTO orders VALUES (1), (2) RETURNING id")
+    fetch = encode_message(b"E", bytes(4) + b"\1")
     with cluster.fault("postgres:INSERT#2 error") as rule:
         assert exchange(db, insert[: -len(fetch)] + fetch * 3 + SYNC) == b"12DsEZ"
         assert (stored(url), logged(rule)) == ([], ["INSERT orders", "INSERT orders 40P01", "INSERT orders skipped"])
@@ -383,7 +387,8 @@ def test_asyncpg_statement_that_was_prepared_before_the_rule(cluster, db, url):
 
 
 def test_hints(cluster, db):
-    drops, delays = ["drop-request", "drop-response"], ["delay", "delay-response"]
+    drops = ["drop-request", "drop-response"]
+    delays = ["delay", "delay-response"]
     expected = {  # has_effects, is_idempotent, and the faults that are worth exploring
         "SET work_mem = '8MB'": (False, True, []),
         "SELECT oid FROM pg_catalog.pg_type LIMIT 1": (False, True, []),

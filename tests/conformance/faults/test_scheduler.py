@@ -99,7 +99,8 @@ def test_short_pages_together_contain_every_name(aws, scheduler, name, count, le
 
 
 def test_a_run_is_delivered_twice_except_to_a_fifo_queue(aws, scheduler, name):
-    queue, fifo = Queue(aws), Queue(aws, ".fifo", FifoQueue="true", ContentBasedDeduplication="true")
+    queue = Queue(aws)
+    fifo = Queue(aws, ".fifo", FifoQueue="true", ContentBasedDeduplication="true")
     with aws.fault(f"scheduler:Invoke:{name}* duplicate") as rule:
         group = {"SqsParameters": {"MessageGroupId": "a"}}
         scheduler.create_schedule(**schedule(f"{name}-fifo", fifo.arn, is_due=True, **group))

@@ -23,7 +23,8 @@ class Topic:
     def __init__(self, aws, sns, *, is_fifo=False):
         self.name = uuid.uuid4().hex + (".fifo" if is_fifo else "")
         self.arn = sns.create_topic(Name=self.name, Attributes=FIFO if is_fifo else {})["TopicArn"]
-        self._sns, self._is_fifo = sns, is_fifo
+        self._sns = sns
+        self._is_fifo = is_fifo
         self._queue = Queue(aws, ".fifo", FifoQueue="true") if is_fifo else Queue(aws)
         sns.subscribe(TopicArn=self.arn, Protocol="sqs", Endpoint=self._queue.arn)
 
@@ -120,7 +121,8 @@ def test_a_partial_batch_publishes_only_its_successful_entries(aws, sns, topic, 
 
 @pytest.mark.parametrize(("count", "lengths"), [(0, [0]), (1, [0, 1]), (4, [2, 1, 1])])
 def test_short_pages_together_contain_every_subscription(aws, sns, count, lengths):
-    arn, numbers = sns.create_topic(Name=uuid.uuid4().hex)["TopicArn"], [f"+1555555010{each}" for each in range(count)]
+    arn = sns.create_topic(Name=uuid.uuid4().hex)["TopicArn"]
+    numbers = [f"+1555555010{each}" for each in range(count)]
     for number in numbers:
         sns.subscribe(TopicArn=arn, Protocol="sms", Endpoint=number)
     with aws.fault("sns:List* partial") as rule:

@@ -50,7 +50,8 @@ class Session:
 
 
 def check_locks(session: Session) -> None:
-    call, models = session.call, session.models
+    call = session.call
+    models = session.models
     for name in NAMES:
         held = call("lock.locks_acquire", name, body=models.LockAcquireRequestBody(owner="generated"))
         queue = call("lock.locks_inspect", name).queue
@@ -63,7 +64,8 @@ def check_locks(session: Session) -> None:
 
 
 def check_registry(session: Session) -> None:
-    call, models = session.call, session.models
+    call = session.call
+    models = session.models
     watched = import_module("client.api.registry.registry_watch")._get_kwargs(service="shop")
     with session.client.get_httpx_client().stream(**watched) as stream:
         lines = stream.iter_lines()
@@ -82,8 +84,10 @@ def check_registry(session: Session) -> None:
 
 
 def check_kv(session: Session) -> None:
-    call, models = session.call, session.models
-    key, value = b64encode(b"generated/\0").decode(), b64encode(LARGE).decode()
+    call = session.call
+    models = session.models
+    key = b64encode(b"generated/\0").decode()
+    value = b64encode(LARGE).decode()
     call("kv.kv_put", body=models.EtcdserverpbPutRequest(key=key, value=value))
     (pair,) = call("kv.kv_range", body=models.EtcdserverpbRangeRequest(key=key)).kvs
     session.check("a large value", b64decode(pair.value) == LARGE, True)
@@ -91,7 +95,8 @@ def check_kv(session: Session) -> None:
 
 
 def check_queues(session: Session) -> None:
-    call, models = session.call, session.models
+    call = session.call
+    models = session.models
     settings = models.BrokerQueueSettings(lease_ms="60000")
     session.check("a new queue", call("broker.queues_create", "generated", body=settings).ready, "0")
     other = models.BrokerQueueSettings(lease_ms="1")

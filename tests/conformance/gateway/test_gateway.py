@@ -23,7 +23,8 @@ A, B, NONE = "Z2F0ZXdheS9h", "Z2F0ZXdheS9i", "Z2F0ZXdheS96"  # gateway/a, gatewa
 LEASE = "7587"
 LOCK, ENTRY = "Z2F0ZXdheS9sb2Nr", "Z2F0ZXdheS9sb2NrLzFkYTM="  # gateway/lock, gateway/lock/<the lease in hexadecimal>
 END = "Z2F0ZXdheTA="  # gateway0
-ONE, TWO = "MQ==", "Mg=="
+ONE = "MQ=="
+TWO = "Mg=="
 
 
 @dataclass(frozen=True)

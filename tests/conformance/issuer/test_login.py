@@ -68,10 +68,13 @@ def serves_new_routes(gateway: str) -> bool:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    scripts, root = BUILD_DIR / "issuer-login", tmp_path_factory.mktemp("login")
+    scripts = BUILD_DIR / "issuer-login"
+    root = tmp_path_factory.mktemp("login")
     shutil.copytree(Path(__file__).parent / "js", scripts, dirs_exist_ok=True)
     build_or_skip("npm", "ci", "--no-audit", "--no-fund", folder=scripts)
-    directory, routes, secret = ClusterDirectory(str(root / "data")), root / "routes.toml", root / "secret"
+    directory = ClusterDirectory(str(root / "data"))
+    routes = root / "routes.toml"
+    secret = root / "secret"
     routes.write_text('[[routes]]\npath = "/*"\nanswer = {}\n')
     secret.write_text("s3cret: +%\n")
     with ExitStack() as stack:
@@ -80,7 +83,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         run_orrery(directory, "up", *options, "--set", f"gateway.routes_file={routes}")
         state = directory.require_state()
         node = next(node for node in cluster_nodes(state) if node.name == "gateway-1")
-        gateway, console = f"http://{node.address('client')}", console_url(state).removesuffix("/")
+        gateway = f"http://{node.address('client')}"
+        console = console_url(state).removesuffix("/")
         command = ["node", str(scripts / "login.js"), f"{gateway}/oidc/callback", f"{console}/oidc/callback"]
         provider = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
         stack.callback(provider.terminate)

@@ -166,7 +166,8 @@ def is_signature_valid(keys: bytes, jws: object) -> bool:
     try:
         header = decode_object(decode_base64url(head))
         decode_base64url(payload)
-        kid, algorithm = header.get("kid"), str(header.get("alg"))
+        kid = header.get("kid")
+        algorithm = str(header.get("alg"))
         token = Token(algorithm, str(kid) if kid else None, "", {}, head + b"." + payload, decode_base64url(signature))
         return verify_signature(token, parse_key_set(keys, ASYMMETRIC + SYMMETRIC))
     except ValueError:

@@ -115,7 +115,8 @@ class Session:
         assert await consumer.end_offsets([partition]) == {partition: 4}
 
     async def commit(self):
-        topic, group = await self.topic(f"{CLIENT}-commit"), f"{CLIENT}-committers"
+        topic = await self.topic(f"{CLIENT}-commit")
+        group = f"{CLIENT}-committers"
         producer = await self.producer()
         for number in range(10):
             await producer.send_and_wait(topic, str(number).encode())
@@ -130,7 +131,8 @@ class Session:
         assert await second.committed(TopicPartition(topic, 0)) == 4
 
     async def rebalance(self):
-        topic, group = await self.topic(f"{CLIENT}-rebalance", 4), f"{CLIENT}-rebalancers"
+        topic = await self.topic(f"{CLIENT}-rebalance", 4)
+        group = f"{CLIENT}-rebalancers"
         both = [await self.consumer(topic, group_id=group, heartbeat_interval_ms=300) for _ in range(2)]
 
         async def wait_until_assigned(*consumers):
@@ -144,7 +146,9 @@ class Session:
         await wait_until_assigned(both[1])
 
     async def admin_(self):
-        topic, group, admin = await self.topic(f"{CLIENT}-admin", 2), f"{CLIENT}-administered", self.admin
+        topic = await self.topic(f"{CLIENT}-admin", 2)
+        group = f"{CLIENT}-administered"
+        admin = self.admin
         assert topic in await admin.list_topics()
         await admin.create_partitions({topic: NewPartitions(3)})
         (described,) = await admin.describe_topics([topic])

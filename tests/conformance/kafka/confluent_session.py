@@ -120,7 +120,8 @@ class Session:
         assert consumer.get_watermark_offsets(TopicPartition(topic, 0), TIMEOUT_S) == (0, 4)
 
     def commit(self):
-        topic, group = self.topic(f"{CLIENT}-commit"), f"{CLIENT}-committers"
+        topic = self.topic(f"{CLIENT}-commit")
+        group = f"{CLIENT}-committers"
         producer = self.producer()
         for number in range(10):
             send(producer, topic, str(number))
@@ -133,7 +134,8 @@ class Session:
         assert second.committed([TopicPartition(topic, 0)], TIMEOUT_S)[0].offset == 4
 
     def rebalance(self):
-        topic, group = self.topic(f"{CLIENT}-rebalance", 4), f"{CLIENT}-rebalancers"
+        topic = self.topic(f"{CLIENT}-rebalance", 4)
+        group = f"{CLIENT}-rebalancers"
         both = [self._broker.consumer(group, **{"heartbeat.interval.ms": 300}) for _ in range(2)]
         for each in both:
             self._stack.callback(each.close)
@@ -150,7 +152,9 @@ class Session:
         wait_for("one member has all partitions", lambda: are_shared(both[1]))
 
     def admin(self):
-        topic, group, admin = self.topic(f"{CLIENT}-admin", 2), f"{CLIENT}-administered", self._admin
+        topic = self.topic(f"{CLIENT}-admin", 2)
+        group = f"{CLIENT}-administered"
+        admin = self._admin
         single_result(admin.create_partitions([NewPartitions(topic, 3)]))
         described = admin.list_topics(timeout=TIMEOUT_S).topics[topic]
         assert sorted(described.partitions) == [0, 1, 2]

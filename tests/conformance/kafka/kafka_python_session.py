@@ -118,7 +118,8 @@ class Session:
         assert consumer.end_offsets([partition]) == {partition: 4}
 
     def commit(self):
-        topic, group = self.topic(f"{CLIENT}-commit"), f"{CLIENT}-committers"
+        topic = self.topic(f"{CLIENT}-commit")
+        group = f"{CLIENT}-committers"
         producer = self.producer()
         for number in range(10):
             producer.send(topic, str(number).encode()).get(TIMEOUT_S)
@@ -132,7 +133,8 @@ class Session:
         assert second.committed(TopicPartition(topic, 0)) == 4
 
     def rebalance(self):
-        topic, group = self.topic(f"{CLIENT}-rebalance", 4), f"{CLIENT}-rebalancers"
+        topic = self.topic(f"{CLIENT}-rebalance", 4)
+        group = f"{CLIENT}-rebalancers"
         both = [self.consumer(topic, group_id=group, heartbeat_interval_ms=300) for _ in range(2)]
 
         # Poll concurrently with a long timeout: a consumer that misses its JoinGroup response joins again.
@@ -148,7 +150,9 @@ class Session:
         wait_for("one member has all partitions", lambda: are_shared(both[1]))
 
     def admin(self):
-        topic, group, admin = self.topic(f"{CLIENT}-admin", 2), f"{CLIENT}-administered", self._admin
+        topic = self.topic(f"{CLIENT}-admin", 2)
+        group = f"{CLIENT}-administered"
+        admin = self._admin
         assert topic in admin.list_topics()
         admin.create_partitions({topic: 3})
         (described,) = admin.describe_topics([topic])

@@ -13,7 +13,8 @@ from kafka import KafkaAdminClient, TopicPartition
 
 from tests.conformance.kafka.scenarios import TIMEOUT_S, wait_for
 
-TOPIC, PARTITIONS = "orders", 6
+TOPIC = "orders"
+PARTITIONS = 6
 PAUSE_S = 0.005
 
 
@@ -21,7 +22,9 @@ class Traffic:
     """An idempotent producer and a consumer, using librdkafka."""
 
     def __init__(self, bootstrap):
-        self.written, self.failed, self.read = set(), [], []
+        self.written = set()
+        self.failed = []
+        self.read = []
         self._stopping = threading.Event()
         self._until_s = float("inf")
         self._producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "linger.ms": 1})
@@ -60,7 +63,8 @@ class Traffic:
         self._writer.join()
         self._until_s = time.monotonic() + TIMEOUT_S
         self._reader.join()
-        lost, twice = len(self.written - set(self.read)), len(self.read) - len(set(self.read))
+        lost = len(self.written - set(self.read))
+        twice = len(self.read) - len(set(self.read))
         return {"failed": self.failed[:3], "lost": lost, "twice": twice, "written": len(self.written) > 0}
 
 

@@ -26,7 +26,8 @@ INFINITE_RETENTION = {"retention.ms": "-1"}
 """Topic configuration that retains records with old timestamps."""
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 RECORDS_PER_CODEC = 50
-LARGE_BYTES, TOO_LARGE_BYTES = 900_000, 2_000_000
+LARGE_BYTES = 900_000
+TOO_LARGE_BYTES = 2_000_000
 GOOD_NAMES = ("{client}", ".{client}", "-_{client}..X", "{client:x<249}")
 BAD_NAMES = ("{client} with spaces", "{client}/slash", "{client:x<250}", "{client}ü")
 TIMEOUT_S = 20

@@ -138,7 +138,8 @@ NAMES = ["beneath", "beneath/1f", "beneath/"]
 async def test_nested_keys_neither_grant_nor_block_the_lock(
     running: OrreryCluster, stack: AsyncExitStack, name: str
 ) -> None:
-    locks, others = await client(running, stack), await client(running, stack)
+    locks = await client(running, stack)
+    others = await client(running, stack)
     async with locked_by_etcdctl(running, name) as key:
         await run(running, "put", f"{name}/colour", "green")
         async with others.hold(f"{name}/dock"):

@@ -54,7 +54,8 @@ def mail(aws, *arguments):
 def test_the_command_lists_shows_waits_and_deletes(aws, to):
     first = send(aws, to, "=?utf-8?q?One_=1B[2J?=", "Line\x1b]0;title\x07\r\nNext")
     second = send(aws, to, "Two words")
-    listed, shown = mail(aws, "list").stdout, mail(aws, "show", first).stdout
+    listed = mail(aws, "list").stdout
+    shown = mail(aws, "show", first).stdout
     assert first.encode() in listed
     assert b"\x1b" not in listed + shown
     assert shown.endswith(b"\n\nLine\\x1b]0;title\\x07\nNext\n")
@@ -136,7 +137,8 @@ def test_the_tools_and_ses_work_with_tls_and_users(tmp_path, to, monkeypatch):
         wait_for("the grant has arrived", send_as_ann, 30)
         assert json.loads(aws.command("mail", "wait", "--json"))["Username"] == "ann"
 
-        console, tls = aws.env["ORRERY_CONSOLE_URL"].partition("#")[0].rstrip("/"), aws.env["ORRERY_CA_FILE"]
+        console = aws.env["ORRERY_CONSOLE_URL"].partition("#")[0].rstrip("/")
+        tls = aws.env["ORRERY_CA_FILE"]
         pool = urllib3.PoolManager(ca_certs=tls, cert_file=certificate[0], key_file=certificate[1], timeout=60)
         aws.command("users", "grants", "add", "sender", "console", "read")
         login = urllib3.make_headers(basic_auth=f"ann:{ann['password']}")
@@ -222,7 +224,8 @@ async def test_the_console_shows_mail_without_scripts_or_requests(aws, handle, t
 
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
 async def test_the_table_of_subscriptions_fits_the_console(aws, tmp_path):
-    sns, queue = aws.client("sns"), "arn:aws:sqs:us-east-1:000000000000:missing_billing_queue"
+    sns = aws.client("sns")
+    queue = "arn:aws:sqs:us-east-1:000000000000:missing_billing_queue"
     topic = sns.create_topic(Name="orders_for_the_console")["TopicArn"]
     sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue)
     sns.publish(TopicArn=topic, Message="paid")

@@ -42,7 +42,8 @@ def session(request):
     if name == "nodemailer":
         return node_session(name, HERE / "js")
     if name == "jakarta-mail":
-        libraries, classes = java_class_path(name, HERE / "java"), BUILD_DIR / f"{name}-classes"
+        libraries = java_class_path(name, HERE / "java")
+        classes = BUILD_DIR / f"{name}-classes"
         options = [*(f"-J{option}" for option in JAVA[1:]), "-encoding", "UTF-8"]
         build_or_skip("javac", *options, "-cp", libraries, "-d", str(classes), "Session.java", folder=HERE / "java")
         return [*JAVA, "-Dfile.encoding=UTF-8", "-cp", f"{libraries}{os.pathsep}{classes}", "Session"]
@@ -53,7 +54,8 @@ def session(request):
 
 @pytest.mark.parametrize("user", ["", "anyone"])
 def test_default_settings(session, mail, user):
-    recipient, url = new_address(), mail.variables["SMTP_URL"].replace("://", f"://{user}:secret@" if user else "://")
+    recipient = new_address()
+    url = mail.variables["SMTP_URL"].replace("://", f"://{user}:secret@" if user else "://")
     assert run_session(session, recipient, variables={"SMTP_URL": url}) == {"send": "ok"}
     message = mail.get("message/latest", query=f"to:{recipient}")
     assert message["From"] == {"Name": "Zoë", "Address": "shop@example.test"}
@@ -110,7 +112,8 @@ def test_a_secure_cluster_requires_tls_a_login_and_grants(tmp_path):
             assert smtp.mail("ann@example.test")[0] == 530
             smtp.send(b"STARTTLS\r\nRSET injected\r\n")
             assert smtp.getreply()[0] == 220
-            smtp.sock, smtp.file = tls.wrap_socket(smtp.sock, server_hostname="127.0.0.1"), None
+            smtp.sock = tls.wrap_socket(smtp.sock, server_hostname="127.0.0.1")
+            smtp.file = None
             assert smtp.ehlo()[0] == 250
             with pytest.raises(smtplib.SMTPAuthenticationError):
                 smtp.login("ann", "wrong")
@@ -128,7 +131,8 @@ def test_a_secure_cluster_requires_tls_a_login_and_grants(tmp_path):
             assert smtp.docmd("STARTTLS")[0] == 503
             assert smtp.login("root", urlsplit(variables["SMTP_URL"]).password)[0] == 235
 
-        root, path = {"authorization": f"Bearer {variables['ORRERY_TOKEN']}"}, "/api/v1/messages"
+        root = {"authorization": f"Bearer {variables['ORRERY_TOKEN']}"}
+        path = "/api/v1/messages"
         (message,) = mail.request("GET", path, headers=root).json()["messages"]
         assert (message["Username"], message["Bcc"]) == ("ann", [{"Name": "", "Address": "QA-1@example.test"}])
         for method in ("GET", "DELETE"):

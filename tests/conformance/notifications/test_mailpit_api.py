@@ -11,8 +11,12 @@ COMMON = "ID MessageID From To Cc Bcc ReplyTo Subject Username Tags Size Attachm
 
 def rich_message(recipient):
     message = EmailMessage()
-    message["From"], message["To"], message["Subject"] = "Shop <shop@example.test>", recipient, "Über"
-    message["Date"], message["Message-ID"], message["X-Tags"] = "Tue, 01 Jan 2030 10:00:00 +0100", "<1@a>", "billing"
+    message["From"] = "Shop <shop@example.test>"
+    message["To"] = recipient
+    message["Subject"] = "Über"
+    message["Date"] = "Tue, 01 Jan 2030 10:00:00 +0100"
+    message["Message-ID"] = "<1@a>"
+    message["X-Tags"] = "billing"
     message["List-Unsubscribe"] = "<mailto:stop@example.test>, <https://example.test/stop>"
     message.set_content('<link rel="preconnect" href="//a.test"><img src="cid:logo"><script>a()</script>Hi', "html")
     message.add_related(b"GIF89a", "image", "gif", cid="<logo>", disposition="inline")
@@ -95,7 +99,8 @@ def test_send(mail):
 
 
 def test_optional_features_are_reported_as_disabled(mail):
-    chaos, features = mail.request("GET", "/api/v1/chaos"), mail.get("webui")
+    chaos = mail.request("GET", "/api/v1/chaos")
+    features = mail.get("webui")
     assert (chaos.status, chaos.data) == (400, b"Chaos is not enabled")
     assert (features["ChaosEnabled"], features["MessageRelay"]["Enabled"]) == (False, False)
 

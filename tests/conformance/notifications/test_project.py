@@ -50,7 +50,8 @@ def test_topics_follow_the_file_and_are_recreated_by_a_reset(tmp_path):
         publish(cluster, "orders.fifo", "order", MessageGroupId="g")
         assert [json.loads(each)["Message"] for each in receive(cluster, "all.fifo")] == ["order"]
 
-        directory, subscriptions = ClusterDirectory(cluster.data_dir), {"Action": "ListSubscriptions"}
+        directory = ClusterDirectory(cluster.data_dir)
+        subscriptions = {"Action": "ListSubscriptions"}
         before = call(cluster, "SubscriptionArn", **subscriptions)
         for policy in (ON_ATTRIBUTES, ON_BODY, ON_ATTRIBUTES, ON_BODY):
             edited = parse_project(PROJECT.replace("FILTER", policy), path)

@@ -36,7 +36,8 @@ def test_both_versions_send_through_every_endpoint(aws, to):
 
 
 def test_large_raw_messages_are_stored_unchanged(aws, to):
-    raw, mail = b"From: shop@example.test\r\n\r\n" + bytes(range(256)) * (6 << 10), MailClient(aws.env)
+    raw = b"From: shop@example.test\r\n\r\n" + bytes(range(256)) * (6 << 10)
+    mail = MailClient(aws.env)
     options = {"Tags": [{"Name": "campaign", "Value": "spring"}], "ConfigurationSetName": "any"}
     first = aws.client("ses").send_raw_email(RawMessage={"Data": raw}, Destinations=[to], **options)
     v2 = aws.client("sesv2", aws.env["ORRERY_GATEWAY_URL"])
@@ -56,7 +57,8 @@ def test_bulk_mail_has_a_result_for_each_entry(aws, to):
 
 
 def test_every_identity_is_verified(aws):
-    ses, v2 = aws.client("ses"), aws.client("sesv2")
+    ses = aws.client("ses")
+    v2 = aws.client("sesv2")
     ses.verify_email_identity(EmailAddress="a@example.test")
     ses.verify_email_address(EmailAddress="a@example.test")
     token = ses.verify_domain_identity(Domain="example.test")["VerificationToken"]
@@ -72,7 +74,8 @@ def test_every_identity_is_verified(aws):
 
 
 def test_errors_are_in_the_format_of_each_version(aws):
-    ses, v2 = aws.client("ses"), aws.client("sesv2")
+    ses = aws.client("ses")
+    v2 = aws.client("sesv2")
     assert failure_of(send, client=ses, to="invalid") == ("InvalidParameterValue", 400)
     assert failure_of(send, client=v2, to="invalid") == ("BadRequestException", 400)
     assert failure_of(ses.list_templates) == ("InvalidAction", 400)

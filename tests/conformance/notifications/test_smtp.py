@@ -50,7 +50,8 @@ def test_mail_is_kept_byte_for_byte(mail, raw):
 
 
 def test_a_single_period_after_a_bare_line_feed_is_content(mail):
-    recipient, raw = new_address(), b"\n.class {}\n.\nMAIL FROM:<a@b>\n.\r\nRSET\r\n"
+    recipient = new_address()
+    raw = b"\n.class {}\n.\nMAIL FROM:<a@b>\n.\r\nRSET\r\n"
     script = b"HELO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<%s>\r\nDATA\r\n%s.\r\n" % (recipient.encode(), raw)
     assert converse(mail, script) == [250, 250, 250, 354, 250]
     assert mail.get("message/latest/raw", query=f"bcc:{recipient}") == raw
@@ -166,7 +167,8 @@ def test_the_connection_limit(mail):
     ],
 )
 def test_faults(mail, notifications_cluster, operation, fault, seen, is_stored):
-    address, error = new_address(), ""
+    address = new_address()
+    error = ""
     with fault_rule(notifications_cluster.data_dir, f"smtp:{operation}:{address} {fault}") as rule:
         try:
             with mail.smtp() as smtp:

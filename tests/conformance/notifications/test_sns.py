@@ -29,7 +29,8 @@ class Endpoint(HTTPServer):
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.url, self.requests = f"http://127.0.0.1:{self.server_port}/sns", queue.Queue()
+        self.url = f"http://127.0.0.1:{self.server_port}/sns"
+        self.requests = queue.Queue()
 
     def receive(self, message_type):
         headers, body = self.requests.get(timeout=WAIT_S)
@@ -85,7 +86,8 @@ def subscription_arns(sns, topic):
 @pytest.mark.parametrize("version", ["1", "2"])
 @pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_SNS", "ORRERY_GATEWAY_URL"])
 def test_an_http_endpoint_confirms_verifies_and_unsubscribes(aws, endpoint, variable, version):
-    base_url, sns = aws.env[variable], aws.client("sns", aws.env[variable])
+    base_url = aws.env[variable]
+    sns = aws.client("sns", aws.env[variable])
     topic = sns.create_topic(Name=uuid.uuid4().hex, Attributes={"SignatureVersion": version})["TopicArn"]
     subscribed = sns.subscribe(TopicArn=topic, Protocol="http", Endpoint=endpoint.url)
     assert subscribed["SubscriptionArn"] == "pending confirmation"
@@ -110,7 +112,8 @@ def test_an_http_endpoint_confirms_verifies_and_unsubscribes(aws, endpoint, vari
 
 
 def test_an_endpoint_confirms_with_its_token_and_gets_raw_messages(aws, endpoint):
-    sns, raw = aws.client("sns"), {"RawMessageDelivery": "true"}
+    sns = aws.client("sns")
+    raw = {"RawMessageDelivery": "true"}
     topic = sns.create_topic(Name=uuid.uuid4().hex)["TopicArn"]
     sns.subscribe(TopicArn=topic, Protocol="http", Endpoint=endpoint.url, Attributes=raw)
     token = endpoint.receive("SubscriptionConfirmation")["Token"]
@@ -123,7 +126,10 @@ def test_an_endpoint_confirms_with_its_token_and_gets_raw_messages(aws, endpoint
 
 @pytest.mark.parametrize("protocol", ["email", "email-json"])
 def test_an_address_is_confirmed_through_the_inbox(aws, protocol):
-    sns, inbox, address, base_url = aws.client("sns"), MailClient(aws.env), new_address(), aws.env["AWS_ENDPOINT_URL"]
+    sns = aws.client("sns")
+    inbox = MailClient(aws.env)
+    address = new_address()
+    base_url = aws.env["AWS_ENDPOINT_URL"]
 
     def receive(count):
         wait_for("the mail arrives", lambda: len(inbox.search(f"to:{address}")) >= count, WAIT_S, 0.02)

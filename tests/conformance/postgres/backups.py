@@ -36,7 +36,8 @@ def query(url, statement, **parameters):
 @contextmanager
 def continuous_writes(url):
     """Yields the growing list of acknowledged numbers, which has at least one."""
-    acknowledged, stopping = [query(url, WRITE)], threading.Event()
+    acknowledged = [query(url, WRITE)]
+    stopping = threading.Event()
 
     def write():
         while not stopping.wait(0.01):

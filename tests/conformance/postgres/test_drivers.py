@@ -48,7 +48,8 @@ def session(driver: str) -> list[str]:
     if driver == "node-postgres":
         return node_session(driver, HERE / "js")
     if driver == "jdbc":
-        libraries, classes = java_class_path(driver, HERE / "java"), BUILD_DIR / "jdbc-classes"
+        libraries = java_class_path(driver, HERE / "java")
+        classes = BUILD_DIR / "jdbc-classes"
         options = [f"-J{option}" for option in JAVA[1:]]
         build_or_skip("javac", *options, "-cp", libraries, "-d", str(classes), "Session.java", folder=HERE / "java")
         return [*JAVA, "-cp", f"{libraries}{os.pathsep}{classes}", "Session"]

@@ -24,7 +24,8 @@ HARMLESS = "work_mem = '7MB'\n"
 
 class Node:
     def __init__(self, directory, bin_dir):
-        self.directory, self.port = directory, free_port()
+        self.directory = directory
+        self.port = free_port()
         self.section = PostgresSection(password="secret", server_listen=f"127.0.0.1:{self.port}", bin_dir=bin_dir)
         self.file = directory / DATA / FILE
 

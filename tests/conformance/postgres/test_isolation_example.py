@@ -11,7 +11,8 @@ EXPECTED = [line.removeprefix("    ") for line in README.split("\n\n")[1].splitl
 
 
 def run_example(variables: dict[str, str]) -> list[str]:
-    command, environment = [sys.executable, "-m", "examples.isolation"], os.environ | variables
+    command = [sys.executable, "-m", "examples.isolation"]
+    environment = os.environ | variables
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()

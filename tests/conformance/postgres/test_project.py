@@ -15,7 +15,9 @@ import pytest
 from orrery.testing import Cluster, ClusterError
 from services.postgres.server.installation import find_installation
 
-ROLE, PASSWORD, DATABASE = 'Shop "owner"', "p'a\\ss :x `id` é", "host=my-shop"
+ROLE = 'Shop "owner"'
+PASSWORD = "p'a\\ss :x `id` é"
+DATABASE = "host=my-shop"
 PROJECT = f"""
 services = ["postgres"]
 [create]

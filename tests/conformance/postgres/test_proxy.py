@@ -124,10 +124,12 @@ def test_slow_receivers_pause_their_senders(db, url):
         sender.join(0.5)
         assert sender.is_alive()
         assert db.execute(blocked).rowcount
-        received, tail = 0, b""
+        received = 0
+        tail = b""
         while b"done" not in tail:
             data = client.recv(1 << 20)
             assert data
-            received, tail = received + len(data), tail[-3:] + data[-100:]
+            received = received + len(data)
+            tail = tail[-3:] + data[-100:]
         sender.join()
         assert received > LARGE_BYTES

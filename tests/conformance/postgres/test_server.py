@@ -47,7 +47,9 @@ class Footprint:
         self.node = row["pid"]
         self.processes = {pid: process_start_time(pid) or "" for pid in descendants(self.node)}
         lines = Path(row["data_dir"], DATA, "postmaster.pid").read_text().splitlines()
-        self.postmaster, self.socket_dir, self.segment = int(lines[0]), Path(lines[4]), lines[6].split()
+        self.postmaster = int(lines[0])
+        self.socket_dir = Path(lines[4])
+        self.segment = lines[6].split()
         assert self.postmaster in self.processes
         assert self.has_segment() or not Path("/proc/sysvipc/shm").exists()
 
@@ -150,7 +152,8 @@ def test_icu_replaces_a_locale_that_sorts_by_code_point(node, psql, installation
 
 def test_logins_and_the_log(node, psql):
     variables = node.variables()
-    url, password = variables["DATABASE_URL"], variables["PGPASSWORD"]
+    url = variables["DATABASE_URL"]
+    password = variables["PGPASSWORD"]
     assert "password authentication failed" in psql({"DATABASE_URL": url.replace(password, "wrong")}, "SELECT 1")
     assert "|1|" in psql({"DATABASE_URL": f"{url}?replication=true"}, "IDENTIFY_SYSTEM")
     assert "division by zero" in psql(variables, "SELECT 'a literal', 1/0")
@@ -186,7 +189,8 @@ def test_the_api_lists_a_database_whose_name_is_not_utf8(node, psql):
 
 
 def test_committed_rows_survive_a_kill(node, psql):
-    variables, footprint = node.variables(), node.footprint()
+    variables = node.variables()
+    footprint = node.footprint()
     assert psql(variables, "CREATE TABLE kept (n int)", "INSERT INTO kept SELECT generate_series(1, 1000)") == ""
     assert psql(variables, "ALTER SYSTEM SET listen_addresses = ''", "ALTER SYSTEM SET timezone = 'CET'") == ""
     node.command("kill", "postgres")
@@ -199,7 +203,8 @@ def test_committed_rows_survive_a_kill(node, psql):
 
 
 def test_a_killed_postmaster_is_restarted(node, psql):
-    variables, footprint = node.variables(), node.footprint()
+    variables = node.variables()
+    footprint = node.footprint()
     os.kill(footprint.postmaster, signal.SIGKILL)
     wait_for("the server responds", lambda: psql(variables, "SELECT 1") == "1", WAIT_S)
     assert node.footprint().postmaster != footprint.postmaster
@@ -246,7 +251,8 @@ def test_no_statement_prevents_the_next_start(node, psql):
 
 
 def test_a_copy_starts_with_its_own_password_and_leaves_the_original_alone(node, psql, tmp_path):
-    variables, original = node.variables(), node.footprint()
+    variables = node.variables()
+    original = node.footprint()
     psql(variables, "CREATE ROLE copied", "CHECKPOINT")
     with closing(Node(tmp_path / "copy", services="postgres", options=("--profile", "small"))) as copy:
         data = Path(copy.status()[0]["data_dir"])
@@ -271,7 +277,8 @@ def test_a_killed_test_process_leaves_nothing_and_a_damaged_cache_is_replaced(tm
         "import json, sys; from orrery.testing import Cluster; cluster = Cluster(['postgres']).__enter__(); "
         "print(json.dumps([cluster.env, cluster.status()[0]]), flush=True); sys.stdin.read()"
     )
-    command, environment = [sys.executable, "-c", program], os.environ | {"XDG_CACHE_HOME": str(tmp_path)}
+    command = [sys.executable, "-c", program]
+    environment = os.environ | {"XDG_CACHE_HOME": str(tmp_path)}
     for _ in range(2):
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as process:
             variables, row = json.loads(process.stdout.readline())

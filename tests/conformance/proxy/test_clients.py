@@ -82,14 +82,16 @@ class RequestLoop(threading.Thread):
         self.statuses: list[int] = []
 
     def run(self) -> None:
-        at, connection = 0, None
+        at = 0
+        connection = None
         while not self.stopped.wait(0.005):  # Leave CPU time for the restarting processes.
             connection = connection or http.client.HTTPConnection(self._gateways[at], timeout=20)
             try:
                 connection.request("GET", CATALOG)
                 reply = connection.getresponse()
             except ConnectionError:
-                at, connection = 1 - at, None
+                at = 1 - at
+                connection = None
                 continue
             reply.read()
             self.statuses.append(reply.status)

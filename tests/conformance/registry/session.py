@@ -166,7 +166,8 @@ def check_several_checks_and_their_ids(first, last):
 
 
 def check_http_and_tcp_checks_are_probed(first, last):
-    host, port = first.http.host, first.http.port
+    host = first.http.host
+    port = first.http.port
     probes = {
         "http": consul.Check.http(f"http://{host}:{port}/v1/status/peers", "1s", timeout="1s", header={"x-a": ["b"]}),
         "tcp": consul.Check.tcp(host, port, "1s", timeout="1s"),

@@ -122,7 +122,8 @@ def discovery(
     """The configuration line that discovers targets through Consul's API."""
     if shutil.which("prometheus") is None:
         pytest.skip("prometheus not found: apt-get install prometheus")
-    folder, address = tmp_path_factory.mktemp("discovery"), served.registry_addresses[-1]
+    folder = tmp_path_factory.mktemp("discovery")
+    address = served.registry_addresses[-1]
     if has_consul_discovery(folder):
         yield f'consul_sd_configs: [{{server: "{address}", refresh_interval: 1s}}]'
         return

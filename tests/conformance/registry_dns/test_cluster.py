@@ -56,7 +56,8 @@ async def test_dns_tracks_instances_and_survives_kv_outage(running: OrreryCluste
         output = await dig(server, f"{NODES[0]}.node.consul", "A", "+short")
         assert output.text == "127.0.0.1\n"
 
-    killed, left = NODES[2], sorted(int(address.rpartition(":")[2]) for address in running.client_addresses[:2])
+    killed = NODES[2]
+    left = sorted(int(address.rpartition(":")[2]) for address in running.client_addresses[:2])
     await asyncio.to_thread(running.kill, killed)
     for server in servers:
         await until(lambda s=server: dig(s, "kv.service.consul", "SRV"), lambda o: ports(o) == left)  # type: ignore[misc]

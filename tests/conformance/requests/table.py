@@ -6,7 +6,8 @@ from tests.conformance.requests import calls
 from tests.conformance.requests.calls import Call, curl, session
 from tests.conformance.requests.target import CANARY
 
-READ, WRITE = "read", "write"
+READ = "read"
+WRITE = "write"
 
 
 @dataclass(frozen=True)

@@ -67,7 +67,8 @@ def etcdctl(cluster: ObservedCluster, user: str, *arguments: str, password: str 
 def test_rejected_http_request_is_named(
     cluster: ObservedCluster, port: str, request_line: str, headers: str, expected: str
 ) -> None:
-    target, start_s = cluster.target(port), time.time()
+    target = cluster.target(port)
+    start_s = time.time()
     headers = headers.format(**cluster.logins)
     with socket.create_connection((target.host, target.port), TIMEOUT_S) as connection:
         connection.sendall(f"{request_line} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n".encode())

@@ -73,7 +73,8 @@ def check_buckets():
 
 
 def check_objects():
-    bucket, body = new_bucket(s3), random_bytes(100_000)
+    bucket = new_bucket(s3)
+    body = random_bytes(100_000)
     response = s3.put_object(
         Bucket=bucket, Key="a", Body=body, ContentType="text/x", CacheControl="no-cache", Metadata={"colour": "blue"}
     )
@@ -114,7 +115,8 @@ def check_sizes():
 
 
 def check_ranges():
-    bucket, body = new_bucket(s3), random_bytes(3 * MIB + 7)
+    bucket = new_bucket(s3)
+    body = random_bytes(3 * MIB + 7)
     s3.put_object(Bucket=bucket, Key="a", Body=body)
     for asked, wanted in (
         ("bytes=0-0", body[:1]),
@@ -134,7 +136,8 @@ def check_conditional_reads():
     bucket = new_bucket(s3)
     etag = s3.put_object(Bucket=bucket, Key="a", Body=b"x")["ETag"]
     modified = s3.head_object(Bucket=bucket, Key="a")["LastModified"]
-    later, of_a = modified + timedelta(hours=1), {"Bucket": bucket, "Key": "a"}
+    later = modified + timedelta(hours=1)
+    of_a = {"Bucket": bucket, "Key": "a"}
     assert content(bucket, "a", IfMatch=etag) == content(bucket, "a", IfNoneMatch='"other"') == b"x"
     assert error_code(s3.get_object, **of_a, IfNoneMatch=etag) == "304"
     assert error_code(s3.get_object, **of_a, IfMatch='"other"', status=412) == "PreconditionFailed"
@@ -189,7 +192,8 @@ def check_strange_keys():
 def check_large_object():
     """Uses boto3's transfer manager, with parallel parts in both directions."""
     size = LARGE_BYTES if s3.meta.endpoint_url.startswith("http:") else LARGE_BYTES // 8
-    bucket, transfer = new_bucket(s3), TransferConfig(multipart_chunksize=16 * MIB, max_concurrency=4)
+    bucket = new_bucket(s3)
+    transfer = TransferConfig(multipart_chunksize=16 * MIB, max_concurrency=4)
     with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as target:
         for part in range(size // MIB):
             source.write(random_bytes(MIB, part))
@@ -212,7 +216,9 @@ def check_parts():
     bucket = new_bucket(s3)
     upload = {"Bucket": bucket, "Key": "a"}
     upload["UploadId"] = s3.create_multipart_upload(**upload, ContentType="text/x", Metadata={"m": "1"})["UploadId"]
-    first, second, last = random_bytes(5 * MIB, 1), random_bytes(5 * MIB, 2), b"end"
+    first = random_bytes(5 * MIB, 1)
+    second = random_bytes(5 * MIB, 2)
+    last = b"end"
     s3.upload_part(**upload, PartNumber=7, Body=b"replaced")
     etags = {number: s3.upload_part(**upload, PartNumber=number, Body=body)["ETag"]
              for number, body in ((9, last), (7, second), (2, first))}  # fmt: skip
@@ -247,7 +253,8 @@ def check_parts():
 
 
 def check_copies():
-    bucket, body = new_bucket(s3), random_bytes(6 * MIB)
+    bucket = new_bucket(s3)
+    body = random_bytes(6 * MIB)
     source = {"Bucket": bucket, "Key": "from/é +%"}
     s3.put_object(**source, Body=body, ContentType="text/x", Metadata={"m": "1"})
     s3.copy_object(Bucket=bucket, Key="same", CopySource=source)
@@ -273,7 +280,8 @@ def check_copies():
 
 
 def check_checksums():
-    bucket, body = new_bucket(s3), random_bytes(100_000)
+    bucket = new_bucket(s3)
+    body = random_bytes(100_000)
     wrong = {"CRC32": "AAAAAA==", "CRC32C": "AAAAAA==", "SHA1": 20, "SHA256": 32, "CRC64NVME": "AAAAAAAAAAA="}
     for algorithm, other in wrong.items():
         name = f"Checksum{algorithm}"
@@ -305,7 +313,8 @@ def curl(*arguments, data=b""):
 
 def check_presigned_urls():
     """A presigned URL authorizes exactly one operation, without credentials or an S3 client."""
-    bucket, trust = new_bucket(s3), []
+    bucket = new_bucket(s3)
+    trust = []
     if s3.meta.endpoint_url.startswith("https:"):
         trust = ["--cacert", boto3.Session()._session.get_config_variable("ca_bundle")]
     there = {"Bucket": bucket, "Key": "dir/é +%"}

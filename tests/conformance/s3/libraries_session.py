@@ -74,7 +74,8 @@ def check_slatedb():
         await second.shutdown()
         third = await DbBuilder("db", ObjectStore.resolve(url)).build()
         everything = KeyRange(start=None, start_inclusive=False, end=None, end_inclusive=False)
-        scan, found = await third.scan(everything), 0
+        scan = await third.scan(everything)
+        found = 0
         while (row := await scan.next()) is not None:
             assert row.value == (b"newer" if found == 42 else b"value %d" % found)
             found += 1

@@ -23,7 +23,8 @@ def read(client, bucket, key):
 
 def main():
     s3 = boto3.client("s3")
-    bucket, written = new_bucket(s3), 0
+    bucket = new_bucket(s3)
+    written = 0
     while not select.select([sys.stdin], [], [], 0)[0]:
         s3.put_object(Bucket=bucket, Key=f"{written}", Body=content(f"{written}"))
         written += 1

@@ -16,7 +16,8 @@ class Minio(SingleProcess):
     """One MinIO process with six drives, two of them for parity."""
 
     def __init__(self, folder: Path) -> None:
-        program, port = minio(), free_block()
+        program = minio()
+        port = free_block()
         assert program is not None
         folder.mkdir(parents=True)
         super().__init__(

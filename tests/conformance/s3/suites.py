@@ -116,7 +116,8 @@ def run_minio_go(server: Server) -> dict[str, str]:
     if shutil.which("go") is None:
         print("minio-go: SKIPPED: go not found")
         return {}
-    module, program = Path(__file__).with_name("go"), RESULTS / "minio-go"
+    module = Path(__file__).with_name("go")
+    program = RESULTS / "minio-go"
     listed = ["go", "list", "-m", "-f", "{{.Dir}}", "github.com/minio/minio-go/v7"]
     subprocess.run(["go", "mod", "download"], cwd=module, check=True)
     source = subprocess.run(listed, cwd=module, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
@@ -148,7 +149,8 @@ def run_minio_go(server: Server) -> dict[str, str]:
 
 def run_pytest(suite: str, server: Server, folder: Path, options: argparse.Namespace) -> dict[str, str]:
     """Returns `passed`, `skipped` or the failure reason for each test. Empty if the suite is not installed."""
-    config, report = folder / f"{suite}.conf", folder / f"{suite}.xml"
+    config = folder / f"{suite}.conf"
+    report = folder / f"{suite}.xml"
     if suite == "ceph":
         source = Path(os.environ.get("S3_TESTS", ""))
         if not (source / "s3tests").is_dir():

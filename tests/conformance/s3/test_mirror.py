@@ -38,7 +38,8 @@ async def sizes(variables: Variables, bucket: str) -> dict[str, int]:
 async def test_bucket_mirrors_to_minio_and_back(objects: Variables, tmp_path: Path) -> None:
     if minio() is None:
         pytest.skip("minio is not on this machine")
-    other, http = Minio(tmp_path / "minio"), HttpClient(EventLoopNet())
+    other = Minio(tmp_path / "minio")
+    http = HttpClient(EventLoopNet())
     try:
         key = other.credentials
         own = Credentials(objects["AWS_ACCESS_KEY_ID"], objects["AWS_SECRET_ACCESS_KEY"])
@@ -56,7 +57,8 @@ async def test_bucket_mirrors_to_minio_and_back(objects: Variables, tmp_path: Pa
                 "parts", upload, {n: await client.upload_part("parts", upload, n, data) for n, data in parts}
             )
 
-        there, secret = f"{other.urls[0]}/mirrored/copy", f"{key.id}:{key.secret}"
+        there = f"{other.urls[0]}/mirrored/copy"
+        secret = f"{key.id}:{key.secret}"
         for source, target in (("s3://mirrored", there), (there, "s3://mirrored-back")):
             assert mirror(objects, secret, source, target)["copied"] == 5
             assert mirror(objects, secret, source, target)["unchanged"] == 5

@@ -31,10 +31,8 @@ def javascript():
 @pytest.mark.parametrize(("product", "count"), [("opensearch", 22), ("elasticsearch", 17)])
 def test_java_and_spring_data(variables, product, count):
     libraries = java_class_path(f"search-{product}", PROGRAMS / product)
-    classes, sources = (
-        BUILD_DIR / f"search-{product}-classes",
-        ("Checks.java", "SpringData.java", f"{product}/Session.java"),
-    )
+    classes = BUILD_DIR / f"search-{product}-classes"
+    sources = ("Checks.java", "SpringData.java", f"{product}/Session.java")
     build_or_skip("javac", "-parameters", "-proc:none", "-cp", libraries, "-d", str(classes), *sources, folder=PROGRAMS)
     session = [*JAVA, "-Dlog4j2.statusLoggerLevel=OFF", "-cp", f"{libraries}{os.pathsep}{classes}", "Session"]
     results = run_session(session, variables[f"{product.upper()}_URL"], within_s=600)

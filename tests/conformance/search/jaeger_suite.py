@@ -54,7 +54,8 @@ def query(tmp_path_factory):
             url = json.loads(stack.enter_context(closing(cluster)).command("env", "--json"))["OPENSEARCH_URL"]
         address = url.removeprefix("http://")
         stack.callback(send, address, "DELETE", "/jaeger-*")
-        zipkin, environment = f"127.0.0.1:{free_port()}", stack.enter_context(pytest.MonkeyPatch.context())
+        zipkin = f"127.0.0.1:{free_port()}"
+        environment = stack.enter_context(pytest.MonkeyPatch.context())
         environment.setenv("SPAN_STORAGE_TYPE", "elasticsearch")
         environment.setenv("ES_SERVER_URLS", f"http://{address}")
         environment.setenv("COLLECTOR_ZIPKIN_HOST_PORT", zipkin)

@@ -76,7 +76,8 @@ def comparable(request: Any, response: Any, mode: str) -> Any:
 
 def total_request(generator: Generator) -> dict[str, Any]:
     """Returns a request that is ranked by score, and that often has more matches than `track_total_hits`."""
-    r, word = generator.random, generator.random.choice(NON_ASCII)
+    r = generator.random
+    word = generator.random.choice(NON_ASCII)
     query = r.choice([
         generator.query(),
         {"match": {"body": generator.text(2)}},
@@ -113,7 +114,8 @@ async def search_engine(index: LocalIndex, request: Any) -> Any:
 
 async def compare(indexes: TantivyIndexes, seed: int, count: int, recording: dict[str, Any], url: str) -> int:
     """Returns the number of differing responses."""
-    mode, name = MODES[seed % len(MODES)], f"orrery-peer-{seed}"
+    mode = MODES[seed % len(MODES)]
+    name = f"orrery-peer-{seed}"
     generator = Generator(seed, nested=mode == "pages" or (mode == "totals" and seed % 2 == 1))
     if mode == "aggregations":
         generator = AggregationGenerator(seed)

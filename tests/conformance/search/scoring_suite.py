@@ -14,7 +14,8 @@ from tests.conformance.search.peer import search_engine, search_server
 from tests.unit.services.search.local_index import LocalIndex
 from tests.unit.services.search.scoring_generator import DEFINITION, ScoringGenerator
 
-DOCUMENTS, REQUESTS = 80, 300
+DOCUMENTS = 80
+REQUESTS = 300
 
 
 @pytest.fixture(scope="module")

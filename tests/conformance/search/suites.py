@@ -85,7 +85,9 @@ def main(opensearch_py: str, modelsearch: str, haystack: str = "") -> int:
     )
     if not (opensearch_py or modelsearch or haystack):
         raise SystemExit("set OPENSEARCH_PY, MODELSEARCH or HAYSTACK to the directory of a checkout")
-    status, summary, peer_failed = 0, [], set[str]()
+    status = 0
+    summary = []
+    peer_failed = set[str]()
     if haystack:
         with opensearch() as peer:
             passed, peer_failed = parse_pytest(_run(haystack, HAYSTACK, f"http://{peer.address}"))

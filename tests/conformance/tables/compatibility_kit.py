@@ -12,7 +12,8 @@ from xml.etree import ElementTree as ET
 from tests.conformance.clusters import OrreryCluster
 
 CLASSES = ("RESTCompatibilityKitCatalogTests", "RESTCompatibilityKitViewCatalogTests")
-TESTS, OWN_SKIPS = 149, 8
+TESTS = 149
+OWN_SKIPS = 8
 EXPECTED_FAILURES = {
     "createViewWithCustomMetadataLocation()": "it makes the catalog write to a local directory, which is not allowed",
 }

@@ -26,7 +26,8 @@ from tests.conformance.postgres import debezium
 from tests.conformance.postgres.debezium.connect import NAME, Connect
 from tests.conformance.tables.mirrors import wait_for_mirror
 
-TOPIC, TABLE = f"{NAME}.public.orders", f"topics.{NAME}_public_orders"
+TOPIC = f"{NAME}.public.orders"
+TABLE = f"topics.{NAME}_public_orders"
 COLUMNS = {
     "id": ("bigint PRIMARY KEY", "long", ""),
     "source": ("text", "string", ""),  # Debezium's envelope has a field of this name.
@@ -72,7 +73,9 @@ class Pipeline:
     """A cluster with PostgreSQL, a broker and a catalog."""
 
     def __init__(self, cluster: OrreryCluster, folder: Path, database: psycopg.Connection[Any]) -> None:
-        self.cluster, self.folder, self.database = cluster, folder, database
+        self.cluster = cluster
+        self.folder = folder
+        self.database = database
         self.variables = json.loads(cluster.command("env", "--json"))
 
     def query(self, sql: str) -> Any:

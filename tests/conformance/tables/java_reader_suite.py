@@ -61,7 +61,8 @@ def test_a_backfill_with_unusual_names_and_all_types(catalog):
         "t": "08:30",
         "raw": "AP8=",
     }
-    mirror, topic = Mirror("db.t", "t", split_schema(schema), decoding=EXTENDED_DECODING), FakeTopic()
+    mirror = Mirror("db.t", "t", split_schema(schema), decoding=EXTENDED_DECODING)
+    topic = FakeTopic()
     records = topic.partitions[0]
     for _ in range(5):
         for day in range(DAILY_FILES_MAX + 1):

@@ -107,7 +107,8 @@ def wait_for_mirror(data_dir: Path, table: str, condition: Callable[[dict[str, A
 
 def worker_pids(cluster: OrreryCluster) -> list[int]:
     """Returns the child processes of the cluster's catalog nodes that run the mirror worker. It requires Linux."""
-    parents, pids = {row["pid"] for row in cluster.status() if row["service"] == "tables"}, []
+    parents = {row["pid"] for row in cluster.status() if row["service"] == "tables"}
+    pids = []
     for pid, stat in all_processes().items():
         try:
             if stat.parent_pid in parents and b"mirror.worker" in Path(f"/proc/{pid}/cmdline").read_bytes():

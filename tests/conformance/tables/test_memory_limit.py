@@ -45,7 +45,8 @@ def test_a_table_that_exceeds_the_limit_affects_no_other(tmp_path, monkeypatch):
             table = catalog.load_table("topics.large")
             (task,) = table.scan().plan_files()
             # These deletes match no row, and take several hundred MB as Python objects.
-            ids, partition = range(-6_000_000, 0), task.file.partition
+            ids = range(-6_000_000, 0)
+            partition = task.file.partition
             delete_rows(table, monkeypatch, ids=ids, partition=partition, spec_id=task.file.spec_id)
             for number in range(2, 6):
                 append(number)

@@ -81,9 +81,11 @@ def test_committed_records_reach_a_query_and_the_console(tables_cluster, tables_
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads the peak memory from /proc")
 @pytest.mark.parametrize("part", ["value", "header"])
 def test_compressed_records_are_read_in_small_steps(tables_cluster, tables_dir, part):
-    settings, topic = mirrors.kafka_settings(tables_cluster), f"compressed-{part}"
+    settings = mirrors.kafka_settings(tables_cluster)
+    topic = f"compressed-{part}"
     mirrors.create_topic(settings, topic, 1)
-    producer, draw = Producer(settings | {"compression.type": "zstd", "enable.idempotence": True}), random.Random(1)
+    producer = Producer(settings | {"compression.type": "zstd", "enable.idempotence": True})
+    draw = random.Random(1)
     for _ in range(800):  # 400 MB, which fit in 1 MiB when compressed.
         data = draw.randbytes(1000) + bytes(500_000)
         producer.produce(topic, **({"value": data} if part == "value" else {"headers": [("h", data)]}))

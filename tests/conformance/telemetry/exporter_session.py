@@ -42,12 +42,15 @@ def main(protocol, service):
     spans = Recorder(import_module(f"{package}.trace_exporter").OTLPSpanExporter())
     logs = Recorder(import_module(f"{package}._log_exporter").OTLPLogExporter())
     metrics = Recorder(import_module(f"{package}.metric_exporter").OTLPMetricExporter())
-    resource, reader = Resource({"service.name": service}), InMemoryMetricReader()
-    tracers, loggers = TracerProvider(resource=resource), LoggerProvider(resource=resource)
+    resource = Resource({"service.name": service})
+    reader = InMemoryMetricReader()
+    tracers = TracerProvider(resource=resource)
+    loggers = LoggerProvider(resource=resource)
     tracers.add_span_processor(SimpleSpanProcessor(spans))
     loggers.add_log_record_processor(SimpleLogRecordProcessor(logs))
     meter = MeterProvider([reader], resource).get_meter("session")
-    counter, histogram = meter.create_counter("session.rounds"), meter.create_histogram("session.duration", "s")
+    counter = meter.create_counter("session.rounds")
+    histogram = meter.create_histogram("session.duration", "s")
     for number in itertools.count(1):
         with tracers.get_tracer("session").start_as_current_span("round", attributes={"round": number}) as span:
             loggers.get_logger("session").emit(body=f"round {number}")

@@ -11,7 +11,8 @@ import pytest
 from tests.conformance.clients import BUILD_DIR, build_or_skip
 from tests.conformance.clusters import OrreryCluster
 
-SOURCES, LIBRARIES = Path(__file__).parent / "java", BUILD_DIR / "telemetry-java"
+SOURCES = Path(__file__).parent / "java"
+LIBRARIES = BUILD_DIR / "telemetry-java"
 
 
 @pytest.fixture(scope="module")

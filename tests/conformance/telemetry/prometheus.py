@@ -92,7 +92,9 @@ class Prometheus:
     def __init__(self, folder: Path, config: str = "", features: Iterable[str] = ()) -> None:
         """In `config`, the text `SELF` is replaced with the server's own address."""
         address = f"127.0.0.1:{free_port()}"
-        self.url, self.data_dir, self._log = f"http://{address}", folder / "data", folder / "prometheus.log"
+        self.url = f"http://{address}"
+        self.data_dir = folder / "data"
+        self._log = folder / "prometheus.log"
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "prometheus.yml").write_text(config.replace("SELF", address))
         command = ["prometheus", f"--config.file={folder / 'prometheus.yml'}", f"--storage.tsdb.path={self.data_dir}"]
@@ -100,7 +102,8 @@ class Prometheus:
         command += [f"--enable-feature={each}" for each in features]
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.urls, self.pids = [self.url], [self._process.pid]
+        self.urls = [self.url]
+        self.pids = [self._process.pid]
         try:
             wait_for("Prometheus is ready", self._is_ready, START_SECONDS_MAX)
         except BaseException:

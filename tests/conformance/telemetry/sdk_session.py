@@ -19,7 +19,8 @@ from opentelemetry.trace import StatusCode
 def send(protocol, service):
     package = f"opentelemetry.exporter.otlp.proto.{protocol}"
     resource = Resource.create({"service.name": service})
-    traces, logs = TracerProvider(resource=resource), LoggerProvider(resource=resource)
+    traces = TracerProvider(resource=resource)
+    logs = LoggerProvider(resource=resource)
     traces.add_span_processor(BatchSpanProcessor(import_module(f"{package}.trace_exporter").OTLPSpanExporter()))
     logs.add_log_record_processor(BatchLogRecordProcessor(import_module(f"{package}._log_exporter").OTLPLogExporter()))
     tracer = traces.get_tracer("session")

@@ -41,7 +41,8 @@ def value_of(url, expression):
 @pytest.mark.skipif(clients_skip_reason() is not None, reason=clients_skip_reason() or "")
 @pytest.mark.parametrize("temporality", ["cumulative", "delta"])
 def test_exponential_histogram_of_the_python_sdk(environment, temporality):
-    url, job = environment["ORRERY_PROMETHEUS_URL"], f"exponential-{temporality}"
+    url = environment["ORRERY_PROMETHEUS_URL"]
+    job = f"exponential-{temporality}"
     variables = environment | {
         "OTEL_EXPORTER_OTLP_ENDPOINT": f"{url}/api/v1/otlp",
         "OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION": "base2_exponential_bucket_histogram",
@@ -57,15 +58,14 @@ def test_exponential_histogram_of_the_python_sdk(environment, temporality):
 
 def test_prometheus_forwards_histograms_and_exemplars_and_returns_the_same(environment, tmp_path):
     require_prometheus()
-    url, labels = environment["ORRERY_PROMETHEUS_URL"], {"__name__": "forwarded", "job": "a"}
+    url = environment["ORRERY_PROMETHEUS_URL"]
+    labels = {"__name__": "forwarded", "job": "a"}
     features = ("native-histograms", "exemplar-storage")
     with closing(Prometheus(tmp_path, FORWARDING_CONFIG.format(url=url), features)) as prometheus:
 
         def write_and_check():  # Prometheus forwards only the samples that are newer than its start.
-            time_ms, spans = (
-                int(time.time() * 1000),
-                [pb.BucketSpan(offset=-1, length=2), pb.BucketSpan(offset=3, length=1)],
-            )
+            time_ms = int(time.time() * 1000)
+            spans = [pb.BucketSpan(offset=-1, length=2), pb.BucketSpan(offset=3, length=1)]
             histogram = pb.Histogram(count_int=12, sum=7.5, zero_threshold=0.001, zero_count_int=2, timestamp=time_ms)
             histogram.MergeFrom(pb.Histogram(positive_spans=spans, positive_deltas=[1, 2, -1]))
             histogram.MergeFrom(pb.Histogram(negative_spans=spans[:1], negative_deltas=[3, -2]))
@@ -88,11 +88,13 @@ def test_prometheus_forwards_histograms_and_exemplars_and_returns_the_same(envir
 
 def test_requests_of_grafanas_data_source(environment):
     """Replays the paths that Grafana allows its data source to call, with its methods and its fallback to GET."""
-    url, now_s = environment["ORRERY_PROMETHEUS_URL"], time.time()
+    url = environment["ORRERY_PROMETHEUS_URL"]
+    now_s = time.time()
     wait_for(
         "the members are scraped without a registry", lambda: len(query(url, 'up{job="orrery"} == 1')) == 3, 90, 0.5
     )
-    span, listing = {"start": now_s - 3600, "end": now_s + 600}, {"match[]": 'up{job=~"orr.*"}', "limit": 40_000}
+    span = {"start": now_s - 3600, "end": now_s + 600}
+    listing = {"match[]": 'up{job=~"orr.*"}', "limit": 40_000}
     requests = [
         ("POST", "query", {"query": "1+1", "time": 4, "timeout": "60s"}, "scalar"),
         ("POST", "query_range", {"query": "sum by (job) (up)", "step": 15, **span}, "orrery"),
@@ -107,15 +109,19 @@ def test_requests_of_grafanas_data_source(environment):
     ]
     with closing(HTTPConnection(urlsplit(url).netloc, timeout=60)) as connection:
         for method, path, parameters, expected in requests:
-            form, status, body = urlencode(parameters), 405, ""
+            form = urlencode(parameters)
+            status = 405
+            body = ""
             if method == "POST":
                 connection.request(
                     "POST", f"/api/v1/{path}", form, {"content-type": "application/x-www-form-urlencoded"}
                 )
-                status, body = (response := connection.getresponse()).status, response.read().decode()
+                status = (response := connection.getresponse()).status
+                body = response.read().decode()
             if status == 405:
                 connection.request("GET", f"/api/v1/{path}?{form}")
-                status, body = (response := connection.getresponse()).status, response.read().decode()
+                status = (response := connection.getresponse()).status
+                body = response.read().decode()
             assert (status, json.loads(body)["status"]) == (200, "success"), body
             assert expected in body, path
 

@@ -97,7 +97,8 @@ def label_sets() -> Iterator[dict[str, str]]:
 
 
 def counter_values(increments: list[float], reset_at: int) -> list[float]:
-    before, after = increments[:reset_at], increments[reset_at:]
+    before = increments[:reset_at]
+    after = increments[reset_at:]
     totals = [2 * COUNTER_START + total for total in accumulate(before)]
     return totals + [COUNTER_START + total for total in accumulate(after)]
 
@@ -105,7 +106,8 @@ def counter_values(increments: list[float], reset_at: int) -> list[float]:
 def generate_series(start_s: int) -> Iterator[bytes]:
     """Yields series with jitter and missed scrapes. A quarter of the counters and histograms have a reset."""
     for labels in label_sets():
-        generator, name = random.Random(str(sorted(labels.items()))), labels["__name__"]
+        generator = random.Random(str(sorted(labels.items())))
+        name = labels["__name__"]
         times_ms = [
             (start_s + number * INTERVAL_S + 7) * 1000 + generator.randrange(500)
             for number in range(SCRAPES)
@@ -137,7 +139,8 @@ def start_s() -> int:
 def urls(environment: dict[str, str], start_s: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     """The URLs of Orrery and Prometheus, after both have stored the data."""
     require_prometheus()
-    body, url = encode_write_request(generate_series(start_s)), environment["ORRERY_PROMETHEUS_URL"]
+    body = encode_write_request(generate_series(start_s))
+    url = environment["ORRERY_PROMETHEUS_URL"]
 
     def write_to_orrery() -> bool:
         try:

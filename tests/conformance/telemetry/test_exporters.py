@@ -57,7 +57,8 @@ class Session:
     """A running SDK session."""
 
     def __init__(self, command: Sequence[str], output: Path, environment: Mapping[str, str]) -> None:
-        self._output, self._errors = output, output.with_suffix(".log")
+        self._output = output
+        self._errors = output.with_suffix(".log")
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("OTEL_")}
         with output.open("wb") as stdout, self._errors.open("wb") as stderr:
             self._process = subprocess.Popen(
@@ -144,7 +145,9 @@ def wait_for_progress(run: Run, url: str, situation: str) -> None:
 
 @pytest.fixture(scope="module")
 def run(cluster: OrreryCluster, environment: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
-    folder, url, run = tmp_path_factory.mktemp("exporters"), environment["ORRERY_PROMETHEUS_URL"], Run()
+    folder = tmp_path_factory.mktemp("exporters")
+    url = environment["ORRERY_PROMETHEUS_URL"]
+    run = Run()
     builders: dict[str, Callable[[], list[str]]] = {"python": python_command, "go": go_command, "js": js_command}
     commands = {}
     for language, build in builders.items():
@@ -248,9 +251,11 @@ def test_promtool_gets_the_same_results_as_from_prometheus(run: Run, environment
     run.skip_if_missing("prometheus")
     assert run.prometheus is not None
     urls = (environment["ORRERY_PROMETHEUS_URL"], run.prometheus.url)
-    start, end = math.ceil(run.start_s), math.ceil(run.end_s)
+    start = math.ceil(run.start_s)
+    end = math.ceil(run.end_s)
     # Prometheus records these two series even if a scrape times out.
-    expression, selector = 'sum by (job) (scrape_duration_seconds{job="sender"})', 'up{job="sender"}'
+    expression = 'sum by (job) (scrape_duration_seconds{job="sender"})'
+    selector = 'up{job="sender"}'
 
     def results(url: str) -> list[object]:
         def run_query(kind: str, *arguments: str) -> list[dict[str, object]]:

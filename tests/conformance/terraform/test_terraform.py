@@ -33,7 +33,8 @@ class OpenTofu:
         provider = next(Path(program).parents[1].glob(PROVIDER), None) if program else None
         if program is None or provider is None:
             pytest.skip("tofu or its AWS provider not found: conda-forge has opentofu and terraform-provider-aws")
-        self._program, self._folder = program, folder
+        self._program = program
+        self._folder = folder
         for name, source in modules.items():
             shutil.copytree(source, folder / name)
         configuration = {

@@ -51,7 +51,9 @@ def commit(producer):
 
 
 def main(bootstrap):
-    broker, outcomes, is_over = Broker(bootstrap), {}, threading.Event()
+    broker = Broker(bootstrap)
+    outcomes = {}
+    is_over = threading.Event()
     topic = broker.topic("ordeal")
     workers = [
         threading.Thread(target=run_transactions, args=(broker, topic, f"worker-{number}", outcomes, is_over))

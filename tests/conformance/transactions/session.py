@@ -49,13 +49,16 @@ class Broker:
 
     def read(self, topic, level="read_committed"):
         """Returns all records before an end marker, which is written to each partition after any open transaction."""
-        writer, last = Producer(self.config), f"last for {level}"
+        writer = Producer(self.config)
+        last = f"last for {level}"
         for number in range(PARTITIONS):
             writer.produce(topic, last, partition=number)
         assert writer.flush(TIMEOUT_S) == 0
         consumer = self.consumer(f"readers of {topic}", level)
         consumer.assign([TopicPartition(topic, number, 0) for number in range(PARTITIONS)])
-        found, ended, deadline_s = [], 0, time.monotonic() + TIMEOUT_S
+        found = []
+        ended = 0
+        deadline_s = time.monotonic() + TIMEOUT_S
         while ended < PARTITIONS:
             assert time.monotonic() < deadline_s, f"a partition hangs; {found[:100]}"
             message = consumer.poll(0.2)
@@ -87,7 +90,8 @@ def check_read_committed_skips_aborted_records(broker):
 
 
 def check_records_are_transformed_exactly_once(broker):
-    source, target = broker.topic("source"), broker.topic("target")
+    source = broker.topic("source")
+    target = broker.topic("target")
     writer = Producer({**broker.config, "enable.idempotence": True})
     for number in range(90):
         writer.produce(source, str(number), partition=number % PARTITIONS)
@@ -169,7 +173,8 @@ async def _aiokafka(bootstrap, topic):
 
 
 def main(bootstrap):
-    broker, results = Broker(bootstrap), {}
+    broker = Broker(bootstrap)
+    results = {}
     for name, check in list(globals().items()):
         if name.startswith("check_"):
             try:

@@ -44,7 +44,8 @@ def test_console_follows_grants(users_cluster: OrreryCluster, users_env: dict[st
 
 
 def test_every_console_view_loads(users_cluster: OrreryCluster, users_env: dict[str, str]) -> None:
-    url, token = users_env[CONSOLE_VARIABLE].partition("#")[0].rstrip("/"), users_env[TOKEN_VARIABLE]
+    url = users_env[CONSOLE_VARIABLE].partition("#")[0].rstrip("/")
+    token = users_env[TOKEN_VARIABLE]
     for service in {row["service"] for row in users_cluster.status()}:
         views = f"{url}/api/views/{service}"
         for number in range(len(send("GET", views, headers={"authorization": f"Bearer {token}"}).json())):
@@ -60,7 +61,8 @@ def test_default_routes_pass_on_the_client(users_cluster: OrreryCluster, users_e
 
 def test_telemetry(users_env: dict[str, str]) -> None:
     name, _, value = users_env["OTEL_EXPORTER_OTLP_HEADERS"].partition("=")
-    headers, prometheus = {name: unquote(value)}, users_env["ORRERY_PROMETHEUS_URL"]
+    headers = {name: unquote(value)}
+    prometheus = users_env["ORRERY_PROMETHEUS_URL"]
     otlp = f"{users_env['OTEL_EXPORTER_OTLP_ENDPOINT']}/v1/traces"
     assert status(otlp, method="POST") == status(f"{prometheus}/api/v1/write", method="POST") == 401
     assert status(f"{prometheus}/api/v1/query?query=up") == 401

@@ -24,7 +24,8 @@ from tests.conformance.users.conftest import AddUser
 SKIP_REASON = etcd_skip_reason() or etcdctl_skip_reason()
 pytestmark = pytest.mark.skipif(bool(SKIP_REASON), reason=SKIP_REASON or "")
 
-ROOT, ANN = "--user root:secret", "--user etcd-ann:one"
+ROOT = "--user root:secret"
+ANN = "--user etcd-ann:one"
 SCRIPT = f"""
 auth enable
 user add root:secret
@@ -100,7 +101,8 @@ class SingleEtcd:
 
     def __init__(self, folder: Path) -> None:
         base = free_block()
-        self.address, self._peer = f"127.0.0.1:{base}", f"http://127.0.0.1:{base + 1}"
+        self.address = f"127.0.0.1:{base}"
+        self._peer = f"http://127.0.0.1:{base + 1}"
         self._folder = folder
         self._process: subprocess.Popen[bytes] | None = None
 

@@ -76,7 +76,8 @@ def policy(effect: str, action: str, resource: str, **more: object) -> str:
 def test_every_operation_denies_clients_without_grants(
     connect: Connect, add_user: AddUser, users_env: dict[str, str]
 ) -> None:
-    root, key = connect("s3"), key_of(add_user("s3-none"))
+    root = connect("s3")
+    key = key_of(add_user("s3-none"))
     connect("s3", *key)
     root.create_bucket(Bucket="closed")
     root.put_object(Bucket="closed", Key="k", Body=b"secret")
@@ -104,7 +105,8 @@ def test_every_operation_denies_clients_without_grants(
         path = {ResourceLevel.SERVICE: "/", ResourceLevel.BUCKET: "/closed", ResourceLevel.OBJECT: "/closed/k"}
         path[ResourceLevel.CONTROL] = "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aclosed"
         query = f"?{operation.subresource}" if operation.subresource else ""
-        url, body = users_env["AWS_ENDPOINT_URL"] + path[operation.level] + query, bodies.get(operation.name, b"")
+        url = users_env["AWS_ENDPOINT_URL"] + path[operation.level] + query
+        body = bodies.get(operation.name, b"")
         for is_signed in (False, True):
             headers = {"content-md5": b64encode(md5(body, usedforsecurity=False).digest()).decode()}
             headers |= {"x-amz-account-id": "000000000000"} if operation.level is ResourceLevel.CONTROL else {}
@@ -182,10 +184,12 @@ def test_sessions_and_presigned_requests(connect: Connect, add_user: AddUser, us
 
 
 def test_iam_user_policies(connect: Connect) -> None:
-    root, iam = connect("s3"), connect("iam")
+    root = connect("s3")
+    iam = connect("iam")
     root.create_bucket(Bucket="reports")
     iam.create_user(UserName="s3-app")
-    name, document = {"UserName": "s3-app", "PolicyName": "p"}, policy("Allow", "s3:Put*", "reports/*")
+    name = {"UserName": "s3-app", "PolicyName": "p"}
+    document = policy("Allow", "s3:Put*", "reports/*")
     assert error_of(iam.put_user_policy, **name, PolicyDocument="{}") == "MalformedPolicyDocument"
     iam.put_user_policy(**name, PolicyDocument=document)
     assert iam.list_user_policies(UserName="s3-app")["PolicyNames"] == ["p"]

@@ -16,7 +16,9 @@ from tests.conformance.users.test_consul_tokens import CLIENTS_PYTHON, add_token
 from tests.conformance.users.test_kafka_and_redis import expect, run
 
 HERE = Path(__file__).parent
-USER, OWN, OTHER = "single", "single-data", "foreign-data"
+USER = "single"
+OWN = "single-data"
+OTHER = "foreign-data"
 WAIT_S = 240
 
 
@@ -54,9 +56,11 @@ def partition_leader(cluster: OrreryCluster, kcat: list[str]) -> str:
 def test_clients_keep_their_grants_when_leaders_are_killed(
     users_cluster: OrreryCluster, users_env: dict[str, str], add_user: AddUser
 ) -> None:
-    cluster, java_command = users_cluster, session("java")[:-1]
+    cluster = users_cluster
+    java_command = session("java")[:-1]
     user = add_user(USER, f"* read,write,create --prefix {USER}-")
-    password, brokers = user["password"], ",".join(cluster.broker_addresses)
+    password = user["password"]
+    brokers = ",".join(cluster.broker_addresses)
     settings = ("security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", f"sasl.username={USER}")
     kcat = [
         "kcat",

@@ -31,7 +31,8 @@ WAIT_S_MAX = 180.0
 
 @pytest.mark.timeout(RUN_S + 900)
 def test_celery_loses_no_task_while_brokers_are_killed(tmp_path: Path) -> None:
-    journal, log = tmp_path / "journal", tmp_path / "celery.log"
+    journal = tmp_path / "journal"
+    log = tmp_path / "celery.log"
     journal.touch()
 
     def outcome() -> Outcome:

@@ -24,7 +24,8 @@ def play(workers: Workers, is_over: Event) -> str:
         """Sends messages until the run ends, then returns all messages once they have been received."""
         received: list[tuple[str, str]] = []
         unsent: dict[str, str] = {}
-        count, deadline_s = 0, 0.0
+        count = 0
+        deadline_s = 0.0
         while True:
             after = received[-1][0] if received else "0"
             url = f"ws://127.0.0.1:{random.choice(workers.ports)}/tea?name={name}&password={name}&after={after}"

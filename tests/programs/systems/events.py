@@ -23,7 +23,9 @@ def play(workers: Workers, is_over: threading.Event) -> str:
         draw = random.Random(source)
         moved: dict[str, int] = {}
         while not is_over.is_set():
-            id_, target, amount = f"{source}-{len(moved)}", draw.choice(CUSTOMERS), draw.randrange(1, 600)
+            id_ = f"{source}-{len(moved)}"
+            target = draw.choice(CUSTOMERS)
+            amount = draw.randrange(1, 600)
             done = source != target and workers(
                 "POST", "/transfers", source=source, target=target, amount=amount, id=id_
             )

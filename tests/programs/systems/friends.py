@@ -72,7 +72,9 @@ def _graph(kv: Kv) -> dict[str, set[str]]:
 
 def _distance(graph: dict[str, set[str]], one: str, other: str) -> int:
     """Returns the number of people on a shortest path, or 0 if there is none."""
-    met, edge, steps = {one}, {one}, 1
+    met = {one}
+    edge = {one}
+    steps = 1
     while edge and other not in met:
         edge = {friend for person in edge for friend in graph[person]} - met
         met |= edge

@@ -20,7 +20,8 @@ def play(workers: Workers, is_over: Event) -> str:
 
     def read(seed: int) -> tuple[Counter[str], Counter[str]]:
         draw = random.Random(seed)
-        asked, led = Counter[str](), Counter[str]()
+        asked = Counter[str]()
+        led = Counter[str]()
         while not is_over.wait(0.01):
             name = draw.choice(names)
             connection = http.client.HTTPConnection("127.0.0.1", draw.choice(workers.ports), timeout=15)

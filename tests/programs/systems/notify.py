@@ -112,7 +112,9 @@ def _run_workload(workers: Workers, is_over: threading.Event, url: str) -> str:
     draw = random.Random(0)
     number = 0
     while not is_over.wait(PAUSE_S):
-        name, template, priority = draw.choice(list(people)), draw.choice(["news", "order"]), draw.choice([0, 9])
+        name = draw.choice(list(people))
+        template = draw.choice(["news", "order"])
+        priority = draw.choice([0, 9])
         number += 1
         asked = {"id": f"n{number}", "to": name, "template": template, "data": {"what": name}, "priority": priority}
         assert workers("POST", "/notifications", **asked)

@@ -120,7 +120,8 @@ def test_a_failure_keeps_the_previous_result_and_does_not_affect_other_benchmark
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main([], {"first": benchmark()}) == 0
-    previous, pid_file = load_results()["first"], tmp_path / "pid"
+    previous = load_results()["first"]
+    pid_file = tmp_path / "pid"
     assert main([], {"first": benchmark(f"crash {pid_file}"), "second": benchmark()}) == 1
     output = capsys.readouterr().out
     assert "the server did not start" in output

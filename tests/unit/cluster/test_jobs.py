@@ -28,7 +28,8 @@ async def fail(error: Exception) -> None:
 
 def test_failing_job_backs_off_and_is_reported(caplog):
     async def main():
-        monitor, starts = install_monitor(), []
+        monitor = install_monitor()
+        starts = []
 
         async def work():
             starts.append(asyncio.get_running_loop().time())
@@ -51,7 +52,8 @@ def test_failing_job_backs_off_and_is_reported(caplog):
 
 def test_failing_item_does_not_stop_the_others():
     async def main():
-        monitor, done = install_monitor(), []
+        monitor = install_monitor()
+        done = []
         for number in (1, 0, 2):
             with job_item("division", str(number)):
                 done.append(2 // number)

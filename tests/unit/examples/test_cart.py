@@ -55,7 +55,8 @@ def test_a_write_after_a_handoff_does_not_reuse_a_dot(replica: Replica) -> None:
 
 
 def test_a_hint_that_changed_during_its_delivery_is_kept(replica: Replica) -> None:
-    delivered, latest = write(replica, "add", "milk"), write(replica, "add", "tea")
+    delivered = write(replica, "add", "milk")
+    latest = write(replica, "add", "tea")
     assert replica.delete_hint("ann", delivered.to_bytes()) == 0
     assert replica.hints() == [("ann", latest.to_bytes())]
 

@@ -23,7 +23,8 @@ async def test_input_after_the_end_of_tls_is_discarded(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     issued = authority.issue("node", ("localhost",))
     files = TlsFiles(TlsSection(str(issued.certificate), str(issued.key), str(authority.certificate)))
-    client, server = RelayEnd(), RelayEnd()
+    client = RelayEnd()
+    server = RelayEnd()
     client.connection_made(Wire(server))
     server.connection_made(Wire(client))
     await asyncio.gather(

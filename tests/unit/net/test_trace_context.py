@@ -63,14 +63,16 @@ def test_any_text_is_read_or_refused(traceparent: str, tracestate: str) -> None:
 
 async def test_trace_propagates_only_to_nested_calls() -> None:
     """Makes three calls on the same worker: with a trace, without one, and with one that the servicer overrides."""
-    net, random = EventLoopNet(), SystemRandomness()
+    net = EventLoopNet()
+    random = SystemRandomness()
     seen: list[dict[str, str | bytes]] = []
 
     async def inner(request: bytes, context: Any) -> bytes:
         seen.append({key: value for key, value in context.invocation_metadata() if key.startswith("trace")})
         return request
 
-    back, front = Server(net), Server(net)
+    back = Server(net)
+    front = Server(net)
     back.add_generic_rpc_handlers(
         [grpc.method_handlers_generic_handler("t.T", {"Inner": grpc.unary_unary_rpc_method_handler(inner)})]
     )
@@ -129,7 +131,8 @@ async def test_calls_carry_the_current_opentelemetry_span(monkeypatch: pytest.Mo
 
 
 def test_xray_header() -> None:
-    root, parent = "Root=1-5759E988-bd862e3fe1be46a994272793", "Parent=53995c3f42cd8ad8"
+    root = "Root=1-5759E988-bd862e3fe1be46a994272793"
+    parent = "Parent=53995c3f42cd8ad8"
     context = TraceContext("5759e988bd862e3fe1be46a994272793", "53995c3f42cd8ad8")
     assert parse_xray_context(f"{root};{parent};Sampled=0") == context
     assert parse_xray_context(f"Sampled=1; {parent}; Lineage=a:1; {root}") == replace(context, flags=1)

@@ -51,7 +51,9 @@ def test_pkcs12_bundle_contains_key_certificate_and_ca(tmp_path: Path) -> None:
 
 def handshake(ca: Path, server: Certificate, client: Certificate, *, is_strict: bool) -> None:
     """Completes a mutual TLS handshake in memory. Strict verification is the default since Python 3.13."""
-    to_server, to_client, sides = ssl.MemoryBIO(), ssl.MemoryBIO(), []
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
+    sides = []
     for purpose, own, pipes, host in (
         (ssl.Purpose.SERVER_AUTH, client, (to_client, to_server), "kv-1"),
         (ssl.Purpose.CLIENT_AUTH, server, (to_server, to_client), None),
@@ -92,7 +94,8 @@ async def test_commands_reach_a_node_of_an_earlier_release_with_strict_defaults(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     authority, server, user = issue_as_earlier_release(tmp_path)
-    context, create = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH), ssl.create_default_context
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    create = ssl.create_default_context
     context.load_cert_chain(server.certificate, server.key)
 
     def create_strict(cafile: str) -> ssl.SSLContext:

@@ -45,7 +45,8 @@ def test_compose_file_is_up_to_date() -> None:
 
 @pytest.mark.parametrize("service", SERVICES)
 def test_a_container_registers_its_host_name_and_client_port(service: str) -> None:
-    spec, node = SERVICES[service], f"{service}-1"
+    spec = SERVICES[service]
+    node = f"{service}-1"
     text = re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", COMPOSE.read_text())
     variables = _load_yaml(text)["services"][node]["environment"]
     main, *_ = load(config_class(spec), None, variables).endpoints.values()
@@ -170,7 +171,8 @@ def test_promtool_accepts_panel_queries_and_alert_tests(tmp_path: Path) -> None:
     tests = ROOT / "deploy/prometheus/alerts_test.yml"
     # promtool evaluates all rules at one interval per file. A case that spans a day has sparse samples, so each
     # sample interval gets its own file, with one evaluation per sample.
-    suite, files = yaml.safe_load(tests.read_text()), []
+    suite = yaml.safe_load(tests.read_text())
+    files = []
     suite["rule_files"] = [str(tests.parent / name) for name in suite["rule_files"]]
     for interval in sorted({case["interval"] for case in suite["tests"]}):
         cases = [case for case in suite["tests"] if case["interval"] == interval]

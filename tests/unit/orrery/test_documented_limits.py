@@ -78,8 +78,13 @@ def plain(limits: HttpLimits) -> list[float]:
     return http(limits, limits.body_bytes_max, limits.receive_s_max)
 
 
-BROKER, DNS, GATEWAY, GOSSIP = BrokerSection(), DnsSection(), GatewaySection().limits(), MembershipOptions("member")
-JSON, KV, REGISTRY = http_limits_for_json(0), kv_limits(0), registry_limits(RegistrySection().http_waiting_max)
+BROKER = BrokerSection()
+DNS = DnsSection()
+GATEWAY = GatewaySection().limits()
+GOSSIP = MembershipOptions("member")
+JSON = http_limits_for_json(0)
+KV = kv_limits(0)
+REGISTRY = registry_limits(RegistrySection().http_waiting_max)
 HTTP2 = ServerOptions().limits
 LIMITS: dict[str, list[float]] = {
     "gRPC": grpc(

@@ -30,7 +30,9 @@ async def echo(reader, writer):
 
 
 async def test_requests_go_to_a_ready_node():
-    public, private, admin = free_port(), free_port(), free_port()
+    public = free_port()
+    private = free_port()
+    admin = free_port()
     statuses = dict.fromkeys(HOSTS, b"200")
 
     async def readiness(reader, writer):
@@ -72,8 +74,10 @@ async def test_requests_go_to_a_ready_node():
 
 
 async def test_a_name_that_does_not_resolve_does_not_delay_the_other_nodes(monkeypatch):
-    public, private = free_port(), free_port()
-    lookups, resolve = [], asyncio.get_running_loop().getaddrinfo
+    public = free_port()
+    private = free_port()
+    lookups = []
+    resolve = asyncio.get_running_loop().getaddrinfo
 
     async def slow_resolver(host, *arguments, **options):
         lookups.append(host)

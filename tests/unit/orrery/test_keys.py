@@ -27,7 +27,8 @@ def test_key_file_is_created_once(tmp_path: Path, capsys: pytest.CaptureFixture[
 
 
 def test_secret_file_contains_only_the_key(tmp_path: Path) -> None:
-    keys, secret = tmp_path / "membership.keys", tmp_path / "objects.root_secret_key"
+    keys = tmp_path / "membership.keys"
+    secret = tmp_path / "objects.root_secret_key"
     assert main(["make-key", str(keys), str(secret)]) == 0
     assert len(base64.b64decode(secret.read_text().strip(), validate=True)) == KEY_BYTES
     assert secret.stat().st_mode & 0o777 == 0o600

@@ -58,7 +58,8 @@ def test_no_two_nodes_share_a_port() -> None:
 
 
 def test_generated_configuration_files_load(tmp_path: object) -> None:
-    directory, state = ClusterDirectory(str(tmp_path)), cluster()
+    directory = ClusterDirectory(str(tmp_path))
+    state = cluster()
     text = render_config(directory, state, resolve_node(state, "kv-2"))
     members = ("kv-1=127.0.0.1:20001", "kv-2=127.0.0.1:20011", "kv-3=127.0.0.1:20021")
     kv = load(KvConfig, text, {})
@@ -82,7 +83,8 @@ def test_generated_configuration_files_load(tmp_path: object) -> None:
 
 
 def test_settings_apply_only_to_their_service(tmp_path: object) -> None:
-    directory, state = ClusterDirectory(str(tmp_path)), cluster()
+    directory = ClusterDirectory(str(tmp_path))
+    state = cluster()
     state.settings = {"kv": {"kv.engine": "lsm", "log.level": "debug", "membership.tick_ms": 50}}
     kv = load(KvConfig, render_config(directory, state, resolve_node(state, "kv-3")), {})
     assert (kv.kv.engine, kv.log.level, kv.membership.tick_ms) == ("lsm", "debug", 50)
@@ -137,7 +139,8 @@ def test_secrets_are_exported_and_passed_by_file(tmp_path: Path) -> None:
 
 
 def test_environment_uses_node_port_until_shared_port_is_served(tmp_path):
-    directory, state = ClusterDirectory(str(tmp_path)), cluster()
+    directory = ClusterDirectory(str(tmp_path))
+    state = cluster()
     own = state.nodes["registry-2"]
     own.pid, own.start = os.getpid(), process_start_time(os.getpid()) or ""
     told = client_environment(directory, state)

@@ -19,7 +19,8 @@ def test_rotation_keeps_newest_lines_within_limit(tmp_path: Path) -> None:
     path = tmp_path / "node.log"
     subprocess.run([sys.executable, "-c", PROGRAM, str(path)], check=True, timeout=20)
     assert sorted(file.name for file in tmp_path.iterdir()) == ["node.log", "node.log.1"]
-    old, new = (tmp_path / "node.log.1").read_text(), path.read_text()
+    old = (tmp_path / "node.log.1").read_text()
+    new = path.read_text()
     assert 1000 < len(old) < 1100
     assert len(new) < 1100
     numbers = [int(line[5:]) for line in (old + new).splitlines() if line.startswith("line")]

@@ -86,10 +86,12 @@ def test_example_is_under_100_lines(files: dict[str, str]) -> None:
 async def test_a_process_has_status_metrics_a_command_a_view_and_traffic_for_chaos(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    spec, start = SERVICES["seats"], process_start_time(os.getpid()) or ""
+    spec = SERVICES["seats"]
+    start = process_start_time(os.getpid()) or ""
     nodes = {"seats-1": NodeState("seats", "running", os.getpid(), start)}
     state = ClusterState("127.0.0.1", free_port() - spec.first_port, "standard", "token", nodes)
-    directory, node = ClusterDirectory(str(tmp_path)), resolve_node(state, "seats-1")
+    directory = ClusterDirectory(str(tmp_path))
+    node = resolve_node(state, "seats-1")
     directory.create()
     directory.save(state)
     config = load(config_class(spec), render_config(directory, state, node).replace("keys_file", "# keys_file"), {})

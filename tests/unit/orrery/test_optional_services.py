@@ -103,7 +103,8 @@ def test_a_missing_extra_is_one_line_with_the_install_command(echo, cluster, cap
 
 
 def test_compose_has_a_profile_and_kubernetes_a_component(echo):
-    compose, files = compose_file(), kubernetes_files()
+    compose = compose_file()
+    files = kubernetes_files()
     containers = {block.partition(":")[0].strip(): block for block in compose.split("\n\n")}
     for name in ("echo-1", "echo-2", "echo-addresses"):
         assert 'profiles: ["echo", "all"]' in containers[name]

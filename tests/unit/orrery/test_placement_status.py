@@ -26,7 +26,8 @@ def shard(group: int, *numbers: int, **changes: object) -> ShardSummary:
 
 def report(*shards: ShardSummary, down: tuple[int, ...] = (), has_allocator: bool = True) -> StatusReport:
     """Returns the status of six nodes. The first Raft group moves too, so no group is on all of them."""
-    summary, reports = PlacementSummary(3, dict.fromkeys(NAMES, ""), list(shards)), []
+    summary = PlacementSummary(3, dict.fromkeys(NAMES, ""), list(shards))
+    reports = []
     for number, name in enumerate(NAMES, 1):
         is_leader = has_allocator and number == 1
         sections = {"placement": summary} if is_leader else {"placement_table": {"version": 1, "placement": summary}}

@@ -68,7 +68,8 @@ def engines(cluster):
 
 def test_set_restarts_only_the_affected_nodes(cluster, capsys):
     assert cluster.up("--services", "lock") == 0
-    before, lock = pids(cluster), cluster.pid("lock-1")
+    before = pids(cluster)
+    lock = cluster.pid("lock-1")
     assert cluster.run("up", "--set", "kv.engine=lsm") == 0
     assert "Restarted kv-1, kv-2, kv-3 to apply" in capsys.readouterr().out
     after = pids(cluster)

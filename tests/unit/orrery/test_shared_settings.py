@@ -18,7 +18,8 @@ from plugin.local.state import ClusterDirectory, ClusterState
 def prepare(root: Path, *settings: str, host: str = "127.0.0.1") -> tuple[ClusterDirectory, ClusterState]:
     directory = ClusterDirectory(str(root))
     directory.create()
-    services, parsed = ["objects", "broker", "cache"], parse_settings(settings)
+    services = ["objects", "broker", "cache"]
+    parsed = parse_settings(settings)
     return directory, Supervisor(directory).prepare_state(services, host, None, "small", settings=parsed, dev=True)
 
 
@@ -29,7 +30,8 @@ def configs(directory: ClusterDirectory, state: ClusterState) -> dict[str, dict[
 @pytest.mark.parametrize("name", ["aws", "objects", "broker.aws"])
 def test_every_spelling_sets_the_keys_of_all_apis(tmp_path: Path, name: str) -> None:
     directory, state = prepare(tmp_path, f"{name}.root_access_key=id", f"{name}.root_secret_key=chosen")
-    nodes, env = configs(directory, state), client_variables_with_secrets(directory, state)
+    nodes = configs(directory, state)
+    env = client_variables_with_secrets(directory, state)
     assert nodes["objects"]["objects"]["root_access_key"] == nodes["broker"]["aws"]["root_access_key"] == "id"
     assert (env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"]) == ("id", "chosen")
     assert (directory.secrets / "objects.root_secret_key").stat().st_mode & 0o077 == 0
@@ -45,7 +47,8 @@ def store_in_release_0_4(root: Path, settings: Settings) -> None:
 
 def key_ids(directory: ClusterDirectory, state: ClusterState) -> list[object]:
     """Returns the root access key IDs of S3, of SQS and of `orrery env`."""
-    nodes, env = configs(directory, state), client_variables_with_secrets(directory, state)
+    nodes = configs(directory, state)
+    env = client_variables_with_secrets(directory, state)
     sections = nodes["objects"]["objects"], nodes["broker"]["aws"]
     return [*(each.get("root_access_key", "orrery") for each in sections), env["AWS_ACCESS_KEY_ID"]]
 

@@ -80,7 +80,8 @@ def test_specs_declare_distinct_ports_for_their_own_endpoints():
 
 @pytest.mark.parametrize("profile", ["standard", "small"])
 def test_variables_hold_the_standard_ports(tmp_path, profile):
-    directory, state = ClusterDirectory(str(tmp_path)), cluster({"dynamodb": [8000]}, *SERVICES, profile=profile)
+    directory = ClusterDirectory(str(tmp_path))
+    state = cluster({"dynamodb": [8000]}, *SERVICES, profile=profile)
     expected = {
         "REDIS_URL": "redis://127.0.0.1:6379",
         "ORRERY_KAFKA_BOOTSTRAP": "127.0.0.1:9092",
@@ -151,7 +152,8 @@ def test_an_automatic_range_avoids_the_chosen_ports(monkeypatch):
 
 
 def test_brokers_give_up_the_aws_port_when_the_object_store_is_added(tmp_path):
-    directory, state = ClusterDirectory(str(tmp_path)), cluster({}, "broker")
+    directory = ClusterDirectory(str(tmp_path))
+    state = cluster({}, "broker")
     holder = state.nodes["broker-2"]
     holder.pid, holder.start = os.getpid(), process_start_time(os.getpid())
     directory.shared_sockets_dir.mkdir(parents=True)

@@ -9,7 +9,8 @@ from plugin.local.state import ClusterDirectory
 
 
 def test_suggested_commands_quote_their_paths(tmp_path, monkeypatch):
-    directory, program = ClusterDirectory(str(tmp_path / "it's my cluster")), str(tmp_path / "my projects/orrery")
+    directory = ClusterDirectory(str(tmp_path / "it's my cluster"))
+    program = str(tmp_path / "my projects/orrery")
     directory.create()
     state = Supervisor(directory).prepare_state(["cache", "broker"], "127.0.0.1", None, None, secure=True)
     monkeypatch.setattr(sys, "argv", [program])

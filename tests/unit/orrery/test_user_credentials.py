@@ -44,7 +44,8 @@ def application_port() -> Iterator[int]:
 @pytest.fixture(scope="module")
 def data_dir(tmp_path_factory: pytest.TempPathFactory, application_port: int) -> Iterator[str]:
     parent = tmp_path_factory.mktemp("credentials")
-    directory, routes = str(parent / "cluster"), parent / "routes.toml"
+    directory = str(parent / "cluster")
+    routes = parent / "routes.toml"
     routes.write_text(ROUTES)
     options = "up --detach --users --secure --profile small --services gateway --port-base auto"
     try:

@@ -51,7 +51,9 @@ async def check_views(cluster: SimCluster, runtime: Runtime) -> None:
     assert long is not None
     assert (long.text, long.note) == ("ä" * 2000, "The first 4.0 KB of 6.0 KB")
 
-    net, clock, random = runtime.net, runtime.clock, runtime.random
+    net = runtime.net
+    clock = runtime.clock
+    random = runtime.random
     api = Api("lock", cluster, runtime)
     async with Locks([cluster.address("lock-1")], clock=clock, random=random, net=net) as locks, locks.hold("a/b"):
         found = await read_view(api, 0, opened="a/b")

@@ -6,7 +6,8 @@ import pytest
 
 from runtime.failpoints import FailpointError, arm, disarm, disarm_all, failpoint, register
 
-SITE, OTHER = register("test.site"), register("test.other")
+SITE = register("test.site")
+OTHER = register("test.other")
 
 
 @pytest.fixture(autouse=True)

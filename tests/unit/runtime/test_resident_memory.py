@@ -7,7 +7,9 @@ from runtime.real import resident_memory
 
 @pytest.mark.parametrize(("objects", "expected"), [(100_000, [400, 900, 400]), (10_000_000, [])])
 async def test_garbage_is_collected_when_large_buffers_have_doubled_the_memory(monkeypatch, objects, expected):
-    sizes_mib, collected_at_mib, read_mib = [100, 300, 400, 400, 700, 900, 900, 100, 300, 400, 50], [], []
+    sizes_mib = [100, 300, 400, 400, 700, 900, 900, 100, 300, 400, 50]
+    collected_at_mib = []
+    read_mib = []
 
     def private_bytes():
         if not sizes_mib:

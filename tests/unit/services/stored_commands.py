@@ -32,7 +32,8 @@ def commands():
     """Returns the concrete commands and queries of all services, by package and tag."""
     for service in NAMES:
         import_module(f"services.{service}.main")
-    found, pending = {}, [Command, Query]
+    found = {}
+    pending = [Command, Query]
     while pending:
         kind = pending.pop()
         pending += kind.__subclasses__()

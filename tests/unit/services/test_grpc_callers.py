@@ -76,7 +76,8 @@ async def test_a_call_is_checked_if_the_log_stops_before_its_message(serve, perm
         async with grpc.aio.insecure_channel(address, [("grpc.enable_http_proxy", 0)]) as channel:
             # The later calls repeat the headers, and therefore use the cached admission.
             for _ in range(4):
-                recorder, has_started = Recorder(pipeline), asyncio.Event()
+                recorder = Recorder(pipeline)
+                has_started = asyncio.Event()
                 begin = interceptor.metrics.on_start
                 interceptor.metrics.on_start = lambda call, begin=begin, event=has_started: (begin(call), event.set())
                 call = channel.stream_unary(f"/orrery.{service}.v1.{method}")(metadata=metadata)

@@ -10,7 +10,8 @@ STEP = st.tuples(st.sampled_from(["add", "range", "discard"]), st.integers(0, 30
 
 @given(st.lists(STEP, max_size=60))
 def test_against_a_set(steps: list[tuple[str, int, int]]) -> None:
-    ids, model = IdSet(), set[int]()
+    ids = IdSet()
+    model = set[int]()
     for action, number, length in steps:
         if action == "add":
             ids.add(number)

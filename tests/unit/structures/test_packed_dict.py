@@ -13,7 +13,8 @@ _VALUES = st.binary(max_size=4) | st.integers(0, 3000).map(lambda length: b"\xff
 
 @given(st.lists(st.tuples(st.sampled_from(["put", "put", "add", "pop", "rebuild"]), _WORDS, _VALUES), max_size=300))
 def test_against_a_dict(steps: list[tuple[str, bytes, bytes]]) -> None:
-    packed, model = PackedDict(), dict[bytes, bytes]()
+    packed = PackedDict()
+    model = dict[bytes, bytes]()
     for step, key, value in steps:
         assert packed.get(key) == model.get(key)
         if step == "rebuild":
@@ -31,12 +32,15 @@ def test_against_a_dict(steps: list[tuple[str, bytes, bytes]]) -> None:
 
 @given(st.integers(0, 1 << 32), st.integers(1, 3000), st.integers(1, 200))
 def test_scan_returns_every_stable_key(seed: int, keys: int, count: int) -> None:
-    lots, packed = random.Random(seed), PackedDict()
+    lots = random.Random(seed)
+    packed = PackedDict()
     stay = [b"stay:%d" % number for number in range(keys)]
     for key in stay:
         packed.put(key, b"")
     goes = [b"goes:%d" % number for number in range(2 * keys)]
-    cursor, met, growing = 0, set[bytes](), lots.random() < 0.5
+    cursor = 0
+    met = set[bytes]()
+    growing = lots.random() < 0.5
     for key in goes if not growing else ():
         packed.put(key, b"")
     while True:
@@ -50,7 +54,8 @@ def test_scan_returns_every_stable_key(seed: int, keys: int, count: int) -> None
 
 
 def test_random_choice_is_uniform() -> None:
-    lots, packed = random.Random(1), PackedDict()
+    lots = random.Random(1)
+    packed = PackedDict()
     for number in range(1000):
         packed.put(b"%d" % number, b"v" * (number % 50))
     drawn = dict.fromkeys(packed.keys(), 0)
@@ -71,12 +76,15 @@ def test_deletions_shrink_to_one_bucket() -> None:
 
 
 def test_update_matches_repeated_put() -> None:
-    source, packed, model = random.Random(1), PackedDict(), dict[bytes, bytes]()
+    source = random.Random(1)
+    packed = PackedDict()
+    model = dict[bytes, bytes]()
     for _ in range(300):
         keys = [b"key:%d" % source.randrange(2000) for _ in range(source.randrange(1, 20))]
         values = [b"v" * source.randrange(30) for _ in keys]
         if source.random() < 0.1:
-            keys[0], values[-1] = b"\xfe", b"\xff"
+            keys[0] = b"\xfe"
+            values[-1] = b"\xff"
         packed.update(keys, values)
         model.update(zip(keys, values, strict=True))
     packed.update([b"a", b"b", b"c"], [b"v" * 2000] * 3)

@@ -55,7 +55,9 @@ class PackedMapMachine(RuleBasedStateMachine):
 
 def test_against_a_dict_with_small_leaves() -> None:
     sizes = packed_map.LEAF_ENTRIES_MAX, packed_map.LOADED_LEAF_ENTRIES, packed_map.LOAD_STEP_ENTRIES
-    packed_map.LEAF_ENTRIES_MAX, packed_map.LOADED_LEAF_ENTRIES, packed_map.LOAD_STEP_ENTRIES = 8, 6, 4
+    packed_map.LEAF_ENTRIES_MAX = 8
+    packed_map.LOADED_LEAF_ENTRIES = 6
+    packed_map.LOAD_STEP_ENTRIES = 4
     try:
         PackedMapMachine.TestCase.settings = settings(max_examples=100, stateful_step_count=20, deadline=None)
         PackedMapMachine.TestCase().runTest()

@@ -29,7 +29,8 @@ def test_against_a_sorted_list(kind: type, begin: set[int], steps: list[tuple[st
         model = sorted(b"%02d" % number for number in begin)
         keys = SkipList(model, Random(1).random) if kind is SkipList else RankedKeys(model.copy())
         for step, number, length in steps:
-            key, stop = b"%02d" % number, min(number + length, len(model))
+            key = b"%02d" % number
+            stop = min(number + length, len(model))
             if step == "rank":
                 assert keys.rank(key) == bisect_left(model, key)
             elif step == "between":

@@ -14,7 +14,8 @@ def test_ranks_match_a_sorted_list_for_any_node_heights(scale: float) -> None:
     keys = SkipList([], lambda: source.random() * scale)
     model: list[bytes] = []
     for step in range(2000):
-        key, start = source.randbytes(source.randrange(3)), source.randrange(len(model) + 3)
+        key = source.randbytes(source.randrange(3))
+        start = source.randrange(len(model) + 3)
         if step % 50 == 0:
             keys.remove_by_rank(start, start + 9)
             del model[start : start + 9]

@@ -40,7 +40,9 @@ def test_an_installed_wheel_starts_a_cluster_in_an_empty_folder(tmp_path: Path) 
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet")
     run(*pip, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", tmp_path, ROOT, cwd=tmp_path)
     venv.create(tmp_path / "installed", with_pip=False, symlinks=True)
-    binaries, empty, port = tmp_path / "installed/bin", tmp_path / "empty", free_block()
+    binaries = tmp_path / "installed/bin"
+    empty = tmp_path / "empty"
+    port = free_block()
     (wheel,) = tmp_path.glob("*.whl")
     run(
         *pip, "--python", binaries / "python", "install", "--no-deps", "--no-compile", "--no-index", wheel, cwd=tmp_path

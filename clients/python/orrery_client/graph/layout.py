@@ -36,7 +36,8 @@ Indexes: TypeAlias = dict[str, dict[str, Any]]
 def escape(name: NodeId) -> str:
     """Returns a part of a key. Raises TypeError or ValueError."""
     if isinstance(name, int) and not isinstance(name, bool):
-        name, is_text = f"#{name:d}", False
+        name = f"#{name:d}"
+        is_text = False
     elif not (is_text := isinstance(name, str)):
         raise TypeError(f"a node's ID must be a string or an integer, not {name!r:.80}")
     if len(name.encode()) > NAME_BYTES_MAX:

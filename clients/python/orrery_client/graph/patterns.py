@@ -31,7 +31,9 @@ def plan_pattern(edges: Sequence[PatternEdge], constrained: Iterable[str]) -> tu
     """Returns the variables and the joins. Edges between bound variables come first, because they only remove rows."""
     if not edges or {*map(len, edges)} != {3} or not all(each[0] and each[2] for each in edges):
         raise ValueError("a pattern needs one or more edges of the form (variable, type, variable)")
-    variables, remaining, joins = [edges[0][0]], [*edges], []
+    variables = [edges[0][0]]
+    remaining = [*edges]
+    joins = []
     while remaining:
         edge = max(remaining, key=lambda each: (each[0] in variables) + (each[2] in variables))
         remaining.remove(edge)

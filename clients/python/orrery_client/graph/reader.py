@@ -99,7 +99,9 @@ class Reader:
             yield [pair for _, response in batch for pair in response.kvs]
             for request, response in batch:
                 if response.more:
-                    request.key, request.limit, request.revision = response.kvs[-1].key + b"\0", 0, self.revision
+                    request.key = response.kvs[-1].key + b"\0"
+                    request.limit = 0
+                    request.revision = self.revision
                     async for page in self._client.pages(request):
                         self._count_response(page)
                         yield page.kvs
@@ -140,7 +142,8 @@ class Reader:
 
     async def scan_links(self, prefixes: Sequence[str], *, keys_only: bool = False) -> AsyncIterator[list[Link]]:
         """Yields the edges with the prefixes, except those of removed nodes."""
-        start, removed = len(self.keys.root), self.removed
+        start = len(self.keys.root)
+        removed = self.removed
         async for records in self.scan(prefixes, keys_only=keys_only):
             links = []
             for record in records:
@@ -152,7 +155,8 @@ class Reader:
         self.count(len(response.kvs) + response.ByteSize() // ITEM_BYTES)
 
     async def _read(self, requests: list[RangeRequest]) -> AsyncIterator[list[tuple[RangeRequest, RangeResponse]]]:
-        done, size = 0, OPERATIONS_MAX
+        done = 0
+        size = OPERATIONS_MAX
         while batch := requests[done : done + size]:
             for each in batch:
                 each.revision = self.revision
@@ -161,7 +165,8 @@ class Reader:
             for response in responses:
                 self._count_response(response)
             yield [*zip(batch, responses, strict=False)]
-            done, size = done + len(responses), len(responses)
+            done = done + len(responses)
+            size = len(responses)
 
 
 def _range(prefix: str, limit: int, *, keys_only: bool = False) -> RangeRequest:

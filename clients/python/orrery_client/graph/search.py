@@ -25,7 +25,9 @@ class Search:
 
     async def breadth_first(self, start: NodeId, depth_max: float) -> dict[NodeId, int]:
         await self._reader.require_nodes(start)
-        depths, level, depth = {start: 0}, [start], 0
+        depths = {start: 0}
+        level = [start]
+        depth = 0
         parents: dict[NodeId, NodeId | None] = {start: None}
         while level and (depth := depth + 1) <= depth_max:
             level = await self._next_level(level, self._direction, parents)
@@ -34,7 +36,8 @@ class Search:
 
     async def depth_first(self, start: NodeId) -> list[NodeId]:
         await self._reader.require_nodes(start)
-        visited, stack = dict[NodeId, None](), [start]
+        visited = dict[NodeId, None]()
+        stack = [start]
         while stack:
             if (node := stack.pop()) not in visited:
                 visited[node] = None
@@ -47,7 +50,9 @@ class Search:
         """Searches from both ends, and extends the smaller level first."""
         await self._reader.require_nodes(source, target)
         parents: list[dict[NodeId, NodeId | None]] = [{source: None}, {target: None}]
-        levels, met, length = [[source], [target]], [source] if source == target else [], 0
+        levels = [[source], [target]]
+        met = [source] if source == target else []
+        length = 0
         while not met:
             if not all(levels) or (length := length + 1) > cost_max:
                 return None
@@ -87,9 +92,11 @@ class Search:
                 if heuristic is not None:
                     nodes = await self._reader.nodes(each.neighbor for each in read)
             for link in self._links[node]:
-                total, neighbor = cost + _weight(link, weight), link.neighbor
+                total = cost + _weight(link, weight)
+                neighbor = link.neighbor
                 if total < costs.get(neighbor, inf) and total <= cost_max:
-                    costs[neighbor], parents[neighbor] = total, node
+                    costs[neighbor] = total
+                    parents[neighbor] = node
                     rest = heuristic(nodes[neighbor], nodes[target]) if heuristic and target is not None else 0
                     if (estimate := total + (max(0, rest))) <= cost_max:  # NaN counts as 0 too.
                         heappush(heap, (estimate, next(order), total, neighbor))

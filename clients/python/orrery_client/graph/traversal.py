@@ -79,7 +79,8 @@ def _follow(
 
     async def step(query: _Query, stream: Stream) -> Stream:
         async for paths in stream:
-            by_node, followed = defaultdict[NodeId, Paths](list), set[tuple[NodeId, NodeId]]()
+            by_node = defaultdict[NodeId, Paths](list)
+            followed = set[tuple[NodeId, NodeId]]()
             for path in paths:
                 by_node[path[at]].append(path)
             cost = 1 + max(map(len, paths), default=0) // PATH_NODES
@@ -214,9 +215,11 @@ class Traversal(Generic[ResultT_co]):
         """
 
         async def step(query: _Query, stream: Stream) -> Stream:
-            level, iterations = [path async for paths in stream for path in paths], 0
+            level = [path async for paths in stream for path in paths]
+            iterations = 0
             while level and iterations != times:
-                following, iterations = Paths(), iterations + 1
+                following = Paths()
+                iterations = iterations + 1
                 query.reader.count(len(level))
                 async for paths in _apply(inner._steps, query, _stream(level)):
                     nodes = await query.reader.nodes(path[-1] for path in paths) if until else {}
@@ -296,7 +299,8 @@ async def _start(traversal: Traversal[Any], reader: Reader) -> Stream:
 
 async def run_traversal(traversal: Traversal[Any], reader: Reader) -> list[Any]:
     """Returns the results of a traversal."""
-    output, results = traversal._output or _Output(lambda nodes: nodes[0]), list[Any]()
+    output = traversal._output or _Output(lambda nodes: nodes[0])
+    results = list[Any]()
     async for paths in _apply(traversal._steps, _Query(reader), _start(traversal, reader)):
         rows: list[list[Any]] = [[*path[output.nodes]] for path in paths]
         if output.reads_nodes:

@@ -47,7 +47,8 @@ CHANGE_BYTES_MAX = 1400 << 10
 BATCH_RECORDS = 56
 """The edges that a transaction deletes, or the nodes that it indexes. They fit even with the longest names."""
 IMPORT_ATTEMPTS = 2
-IMPORT_ELEMENTS, IMPORT_TRANSACTIONS = 30, 8
+IMPORT_ELEMENTS = 30
+IMPORT_TRANSACTIONS = 8
 """The nodes or edges in one transaction of an import, and the number of its concurrent transactions."""
 
 
@@ -205,7 +206,8 @@ class Writer:
                     Put(keys.guard(key), ""),
                 ]
 
-        keys, key = self._keys, self._keys.key("node", node)
+        keys = self._keys
+        key = self._keys.key("node", node)
         await self._change(draft_removal)
         with suppress(Unavailable):  # The removal has taken effect.
             await self.delete_edges(node)
@@ -254,7 +256,8 @@ class Writer:
                 draft.writes.append(Put(keys.indexes, encode(indexes | {name: {"since": since, "is_ready": True}})))
             return records[-1].key if records else b""
 
-        keys, after = self._keys, b""
+        keys = self._keys
+        after = b""
         keys.prefix("index", require_text(name))
         since = await self._change(draft_start, is_repeatable=True)
         while after := await self._change(draft_batch, is_repeatable=True):

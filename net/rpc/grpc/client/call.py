@@ -216,7 +216,8 @@ class ClientCall:
     def _reset_and_finish(self, code: grpc.StatusCode, details: str, reset: Http2ErrorCode) -> None:
         if self._ended:
             return
-        connection, stream = self._connection, self._stream
+        connection = self._connection
+        stream = self._stream
         if connection is not None and stream is not None:
             connection.http2.reset_stream(stream, reset)
             connection.on_stream_closed()

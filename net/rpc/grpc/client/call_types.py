@@ -41,9 +41,11 @@ class UnaryRequestCall(ClientCall):
     def set_request(self, request: object) -> None:
         """Serializes and frames the request. Fails the call if that is not possible."""
         try:
-            body, flag = self._method.serialize(request), 0
+            body = self._method.serialize(request)
+            flag = 0
             if not self.is_uncompressed:
-                body, flag = framing.compress(body, self._encoding), 1
+                body = framing.compress(body, self._encoding)
+                flag = 1
             self.request = _pack_prefix(flag, len(body)) + body
         except Exception as error:
             log.exception("%s: cannot serialize the request", self._method.path)
@@ -134,7 +136,8 @@ class StreamRequestCall(ClientCall):
         body = self._method.serialize(request)
         if self._stream is None:
             await self._wait_for_stream()
-        connection, stream = self._connection, self._stream
+        connection = self._connection
+        stream = self._stream
         if connection is None or stream is None or self._ended:
             return
         outbox = self._outbox

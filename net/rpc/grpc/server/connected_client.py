@@ -117,7 +117,8 @@ class ConnectedClient(Http2Protocol):
         serving.connections_peak = max(serving.connections_peak, len(serving.connections))
         address = transport.get_extra_info("peername")
         if isinstance(address, tuple):
-            host, port = str(address[0]), address[1]
+            host = str(address[0])
+            port = address[1]
             self.peer = f"ipv6:%5B{host}%5D:{port}" if ":" in host else f"ipv4:{host}:{port}"
             self.http2.address_reset_limiter = self.serving.addresses.reset_limiter_for(host)
         if transport.get_extra_info("ssl_object") is not None:

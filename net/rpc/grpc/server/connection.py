@@ -102,7 +102,8 @@ class ServerConnection(ConnectedClient):
 
         A ping is allowed if data was sent since the previous one, because clients use pings to measure bandwidth.
         """
-        sent, now_s = self.http2.data_frames, self.loop.time()
+        sent = self.http2.data_frames
+        now_s = self.loop.time()
         if sent != self._sent_at_ping or now_s - self._pinged_s >= self.options.ping_interval_s_min:
             self._ping_strikes = 0
         else:
@@ -112,7 +113,8 @@ class ServerConnection(ConnectedClient):
                 self.flush()
                 self.close()
                 return
-        self._sent_at_ping, self._pinged_s = sent, now_s
+        self._sent_at_ping = sent
+        self._pinged_s = now_s
 
     # ---- calls
 

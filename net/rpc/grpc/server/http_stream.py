@@ -87,7 +87,8 @@ class HttpStream(asyncio.Transport):
     # The transport.
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        http2, stream = self._connection.http2, self._stream
+        http2 = self._connection.http2
+        stream = self._stream
         for event in self._reader.receive(bytes(data)) if not self._is_closing else ():
             if stream.closed or stream.local_ended:
                 break
@@ -113,7 +114,8 @@ class HttpStream(asyncio.Transport):
         if self._is_closing:
             return
         self._is_closing = True
-        connection, stream = self._connection, self._stream
+        connection = self._connection
+        stream = self._stream
         self._end_response()
         if not stream.local_ended:
             connection.http2.reset_stream(stream, self._reset_code)

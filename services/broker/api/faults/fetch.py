@@ -55,9 +55,11 @@ async def shorten_fetch(
             records = _records_of(partition)
             ends = await _data_batch_ends(records, pacer)
             if has_batch and ends:
-                partition.records, is_shortened = [], True
+                partition.records = []
+                is_shortened = True
             elif len(ends) > 1:
-                partition.records, is_shortened = [records[: ends[0]]], True
+                partition.records = [records[: ends[0]]]
+                is_shortened = True
             has_batch |= bool(ends)
     if not is_shortened:
         fault.withdraw()

@@ -57,7 +57,8 @@ class KafkaFaults:
         return partial(self._handle, handler, checked)
 
     async def _handle(self, handler: Handler, checked: Handler, message: Any, call: RequestContext) -> Any:
-        request, injector = call.client_request, self._pipeline.fault_injector
+        request = call.client_request
+        injector = self._pipeline.fault_injector
         if request is None or injector is None:
             return await handler(message, call)
         if isinstance(message, FetchRequest):
@@ -157,7 +158,8 @@ async def _fail(
     handler: Handler, message: Any, request: KafkaClientRequest, call: RequestContext, fault: Fault
 ) -> KafkaMessage | None:
     """Produces `error` or `error-after` for the entries that the rule selects, and executes the others."""
-    errors, code = API_ERRORS[type(message)], ErrorCode[fault.code]
+    errors = API_ERRORS[type(message)]
+    code = ErrorCode[fault.code]
     if (entries := errors.entries_in(call.version)) is None:
         if fault.kind == ERROR_AFTER and (failure := await _apply(handler, message, call, fault)) is not None:
             return failure
@@ -168,7 +170,8 @@ async def _fail(
     async for entry in call.pacer.each(getattr(message, entries.request_field)):
         (selected if any(map(fault.selects, request.names_in(entry))) else others).append(entry)
     if not selected or errors.fails_all_entries(code):  # Without an entry, the rule names a group or a transaction.
-        selected, others = getattr(message, entries.request_field), []
+        selected = getattr(message, entries.request_field)
+        others = []
     failure = None
     if fault.kind == ERROR_AFTER:
         failure = await _apply(handler, replace(message, **{entries.request_field: selected}), call, fault)

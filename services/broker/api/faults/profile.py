@@ -85,7 +85,8 @@ async def profile_of(message: KafkaMessage, pacer: RequestPacer) -> FaultProfile
 
 
 async def _produce_profile(message: ProduceRequest, pacer: RequestPacer) -> FaultProfile:
-    partitions, is_idempotent = 0, True
+    partitions = 0
+    is_idempotent = True
     async for topic in pacer.each(message.topic_data):
         async for partition in pacer.each(topic.partitions):
             partitions += 1

@@ -60,7 +60,8 @@ def map_errors_to_status(method: Method[ServicerT, RequestT, ResponseT]) -> Meth
         try:
             return await method(servicer, request, context)
         except GrpcStatusError as refusal:
-            code, message = refusal.code, refusal.message
+            code = refusal.code
+            message = refusal.message
         except CommandRefused as refused:
             code, text = _QUEUE_ERRORS[refused.code]
             message = text.format(refused.message)

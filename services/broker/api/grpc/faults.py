@@ -42,7 +42,8 @@ class BrokerFaultSupport(GrpcFaultSupport):
 
     def expiry_s(self, request: ClientRequest) -> float:
         call = cast(GrpcRequest, request)
-        subject, response = call.subject, call.response
+        subject = call.subject
+        response = call.response
         if isinstance(subject, pb.RenewRequest) and response is not None:
             return subject.lease_ms / 1000
         if not isinstance(subject, pb.ReceiveRequest) or subject.acknowledge or subject.keep_available:

@@ -7,8 +7,10 @@ from cluster.pb.orrery.broker.v1 import broker_pb2 as pb
 
 SEARCH_S = 0.4
 """The time after which a search starts no further read."""
-DEFAULT_LIMIT, LIMIT_MAX = 100, 1000
-DEFAULT_EXCERPT_BYTES, EXCERPT_BYTES_MAX = 1024, 2 << 20
+DEFAULT_LIMIT = 100
+LIMIT_MAX = 1000
+DEFAULT_EXCERPT_BYTES = 1024
+EXCERPT_BYTES_MAX = 2 << 20
 HEADERS_MAX = 1000
 HEADER_OVERHEAD_BYTES = 16
 """The bytes that each header counts in addition to its name and value, so that empty ones are limited too."""
@@ -22,7 +24,9 @@ def select_names(
     is_visible: Callable[[str], bool] = lambda name: True,
 ) -> list[str]:
     """Returns the names that a request selects, in order."""
-    prefix, contains, after = request.prefix, request.contains, request.after if request.HasField("after") else None
+    prefix = request.prefix
+    contains = request.contains
+    after = request.after if request.HasField("after") else None
     found = (name for name in names if name.startswith(prefix) and contains in name and (after is None or name > after))
     return list(islice(filter(is_visible, sorted(found)), request.limit or None))
 

@@ -35,8 +35,11 @@ async def search_messages(
     limit, excerpt_bytes = response_limits(request)
     is_search = bool(request.contains or request.state)
     numbers = _message_numbers(queue, request.first_id, (SCANNED_MESSAGES_MAX if is_search else limit) + 1)
-    loop, yielder, response = asyncio.get_running_loop(), CooperativeYielder(), pb.ListMessagesResponse()
-    until_s, scanned = loop.time() + SEARCH_S, 0
+    loop = asyncio.get_running_loop()
+    yielder = CooperativeYielder()
+    response = pb.ListMessagesResponse()
+    until_s = loop.time() + SEARCH_S
+    scanned = 0
     end = min(len(numbers), SCANNED_MESSAGES_MAX if is_search else limit)
     while scanned < end and len(response.messages) < limit and loop.time() < until_s:
         part = numbers[scanned : min(end, scanned + READ_MESSAGES_MAX)]
@@ -61,7 +64,8 @@ async def search_messages(
 
 def _message_numbers(queue: Queue, first: int, count: int) -> list[int]:
     """Returns the first message numbers from `first` on. A number is the offset of its body, unless that was copied."""
-    copies, first_word = queue.record.copies, first // WORD_BITS
+    copies = queue.record.copies
+    first_word = first // WORD_BITS
     offsets = IdSet({index: word for index, word in queue.live.words.items() if index >= first_word})
     copied_offsets = set(copies.values())
     original = (each for each in offsets if each >= first and each not in copied_offsets)

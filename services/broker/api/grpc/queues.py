@@ -81,7 +81,8 @@ class QueueServicer(QueuesServicer):
     @map_errors_to_status
     async def Tag(self, request: pb.TagQueueRequest, context: CallContext) -> pb.Queue:  # noqa: N802
         def change(definition: QueueDefinition) -> QueueDefinition:
-            merged, removed = definition.tags | dict(sorted(request.tags.items())), set(request.remove)
+            merged = definition.tags | dict(sorted(request.tags.items()))
+            removed = set(request.remove)
             tags = {name: value for name, value in merged.items() if name not in removed}
             if reason := tags_error(tags):
                 raise invalid_argument(reason)
@@ -150,7 +151,8 @@ class QueueServicer(QueuesServicer):
 
     @map_errors_to_status
     async def Receive(self, request: pb.ReceiveRequest, context: CallContext) -> pb.ReceiveResponse:  # noqa: N802
-        count, wait_s = min(request.count, MESSAGES_MAX) or 1, min(request.wait_ms, WAIT_MS_MAX) / 1000
+        count = min(request.count, MESSAGES_MAX) or 1
+        wait_s = min(request.wait_ms, WAIT_MS_MAX) / 1000
         lease_ms = _validate_duration_ms("lease_ms", request.lease_ms)
         authorize = partial(require_queue_grant, context, "read", request.queue)
         if not request.keep_available:
@@ -271,7 +273,8 @@ class QueueServicer(QueuesServicer):
         )
 
     def _queue_to_proto(self, name: str, queue: Queue) -> pb.Queue:
-        settings, now = queue.record.settings, queue.statistics(self._node.now_ms())
+        settings = queue.record.settings
+        now = queue.statistics(self._node.now_ms())
         return pb.Queue(
             name=name,
             settings=pb.QueueSettings(**asdict(settings), **asdict(queue.record.policy)),  # The field names match.

@@ -50,7 +50,9 @@ WINDOW_BYTES_MAX = 1 << 20
 """The size of the batches that a backward search holds at once, to which one read can add."""
 SKIPPED_RECORDS_MAX = 25_000
 """The records of a batch that are skipped without yielding."""
-RECORD_US, RESULT_US, READ_US = 3, 50, 100
+RECORD_US = 3
+RESULT_US = 50
+READ_US = 100
 """The estimated times to examine a record, header or batch, to convert a record, and to start a read."""
 _TIMESTAMP_MS_MAX = (1 << 63) - 1
 _COMMIT_MARKER_KEY = b"\0\0\0\1"
@@ -63,7 +65,9 @@ class _Matcher:
     """Finds and converts the matching records of batches."""
 
     def __init__(self, request: pb.SearchRecordsRequest, unpacker: BatchDecompressor, excerpt_bytes: int) -> None:
-        self._key, self._value, self._header = request.key_contains, request.value_contains, request.header_contains
+        self._key = request.key_contains
+        self._value = request.value_contains
+        self._header = request.header_contains
         self._required = {self._key, self._value, max(self._header.split(b"="), key=len)} - {b""}
         """The byte strings that a batch must contain. Most batches of a search are rejected without being parsed."""
         is_backward_seek = request.newest_first and request.HasField("timestamp_ms")
@@ -92,7 +96,8 @@ class _Matcher:
             payload, remaining = await self._skip_to(offsets.start, header, payload)
             transaction = _transaction_state(partition, header)
             for span in iter_record_spans(payload, header._replace(record_count=remaining)):
-                offset, cost_us = header.base_offset + span.offset_delta, RECORD_US
+                offset = header.base_offset + span.offset_delta
+                cost_us = RECORD_US
                 if offset >= offsets.stop:
                     return
                 if offset >= offsets.start and self._matches_without_headers(header, payload, span):
@@ -102,7 +107,8 @@ class _Matcher:
                         cost_us += RESULT_US
                         record = self._convert(partition.key[1], header, payload, span, transaction)
                         record.headers.extend(header_excerpts(headers, self._excerpt_bytes))
-                        record.header_count, record.error = len(headers), problem
+                        record.header_count = len(headers)
+                        record.error = problem
                         yield record
                 if self.yielder.should_yield(cost_us):
                     await asyncio.sleep(0)
@@ -120,7 +126,8 @@ class _Matcher:
         """Returns records that include all from `offset` on, and their number. Raises MalformedMessage."""
         # A record's position in the batch follows from its offset, unless compaction has removed records.
         is_dense = header.record_count == header.last_offset_delta + 1
-        skipped, position = max(0, offset - header.base_offset) if is_dense else 0, 0
+        skipped = max(0, offset - header.base_offset) if is_dense else 0
+        position = 0
         for done in range(0, skipped, SKIPPED_RECORDS_MAX):
             count = min(SKIPPED_RECORDS_MAX, skipped - done)
             position = skip_records(payload, position, count)
@@ -163,7 +170,8 @@ def _try_decode_headers(payload: bytes, span: RecordSpan) -> tuple[Headers, str]
 def _transaction_state(partition: Partition, header: BatchHeader) -> str:
     if not header.is_transactional:
         return ""
-    producers, offset = partition.producers, header.base_offset
+    producers = partition.producers
+    offset = header.base_offset
     if producers.transactions.get(header.producer_id, offset + 1) <= offset:
         return "open"
     return "aborted" if is_aborted(header, producers.aborted_transactions(offset, offset)) else "committed"
@@ -229,9 +237,11 @@ class _PartitionReader:
                 async for record in records:
                     self.matches.append(record)
                     if len(self.matches) == self._capacity:
-                        self.unread, self._reached_ms = range(record.offset + 1, offsets.stop), record.timestamp_ms
+                        self.unread = range(record.offset + 1, offsets.stop)
+                        self._reached_ms = record.timestamp_ms
                         return
-            self.unread, self._reached_ms = range(_end_offset(header), offsets.stop), header.max_timestamp
+            self.unread = range(_end_offset(header), offsets.stop)
+            self._reached_ms = header.max_timestamp
             if matcher.is_overdue:
                 return
 
@@ -247,29 +257,36 @@ class _PartitionReader:
                 self.unread, self._reached_ms = range(start, self.matches[-1].offset), self.matches[-1].timestamp_ms
                 self._window = max(len(window), 2 * self._capacity)
                 return
-            self.unread, self._reached_ms = range(start, max(window.start, header.base_offset)), header.max_timestamp
+            self.unread = range(start, max(window.start, header.base_offset))
+            self._reached_ms = header.max_timestamp
             if matcher.is_overdue:
                 return
-        self.unread, self._window = range(start, window.start), 4 * len(window)
+        self.unread = range(start, window.start)
+        self._window = 4 * len(window)
 
     async def _read_window(self, yielder: CooperativeYielder) -> tuple[range, list[_Batch]]:
         """Returns the last offsets of `unread`, at least one, and their batches. A log can be read only forward."""
-        log, end = self._partition.log, self.unread.stop
+        log = self._partition.log
+        end = self.unread.stop
         estimate = WINDOW_BYTES_MAX * (log.end - log.start) // max(1, log.size_bytes)
         first = position = max(self.unread.start, end - max(1, min(self._window, estimate)))
-        batches, size = list[_Batch](), 0
+        batches = list[_Batch]()
+        size = 0
         while position < end and (more := await self._read_batches(range(position, end), yielder)):
             batches += more
             size += sum(len(batch) for _, batch in more)
             position = _end_offset(more[-1][0])
             if size > WINDOW_BYTES_MAX and position < end:  # These records are larger than the average.
                 first = position = max(position, end - max(1, (position - first) // 2))
-                batches, size = [], 0
+                batches = []
+                size = 0
         return range(first, end), batches
 
     async def _read_batches(self, offsets: range, yielder: CooperativeYielder) -> list[_Batch]:
         """Returns the first batches that overlap `offsets`, or none if compaction has removed them all."""
-        log, start, end = self._partition.log, offsets.start, offsets.stop
+        log = self._partition.log
+        start = offsets.start
+        end = offsets.stop
         # The first read omits a batch that extends past the range; the second returns just that batch.
         data = memoryview(b"".join(await log.read(start, self._read_bytes, end) or await log.read(start, 1, log.end)))
         batches = [(each, data[at : at + each.size]) for each, at in iter_batches(data) if each.base_offset < end]
@@ -288,7 +305,8 @@ async def search_records(
     if request.timestamp_ms < 0:
         raise invalid_argument("the time must not be before 1970")
     await node.refresh_catalog()
-    topic, response = find_topic(node, request.topic), pb.SearchRecordsResponse()
+    topic = find_topic(node, request.topic)
+    response = pb.SearchRecordsResponse()
     await _catch_up(node, topic)
     ranges = await _find_ranges(node, topic, request, response)
     limit, excerpt_bytes = response_limits(request)
@@ -322,14 +340,16 @@ async def _find_ranges(
     node: BrokerNode, topic: Topic, request: pb.SearchRecordsRequest, response: pb.SearchRecordsResponse
 ) -> list[tuple[Partition, range]]:
     """Returns the partitions that have offsets to examine. Sets `end_offsets` and the initial `positions`."""
-    ranges, yielder = [], CooperativeYielder()
+    ranges = []
+    yielder = CooperativeYielder()
     for number in dict.fromkeys(request.partitions) or range(len(topic.shards)):
         if number >= len(topic.shards):
             raise GrpcStatusError(StatusCode.NOT_FOUND, f"{topic.name} has no partition {number}")
         await yielder.record_work(RESULT_US)
         if (partition := node.shards[topic.shards[number]].partitions.get(topic.id, number)) is None:
             continue
-        start, end = max(partition.log.start, request.start_offsets.get(number, 0)), partition.log.end
+        start = max(partition.log.start, request.start_offsets.get(number, 0))
+        end = partition.log.end
         response.end_offsets[number] = max(start, end)
         if (position := await _first_position(partition, request)) is not None:
             start, end = (start, min(end, position)) if request.newest_first else (max(start, position), end)
@@ -360,7 +380,8 @@ async def _first_position(partition: Partition, request: pb.SearchRecordsRequest
 
 async def _include_late_records(partition: Partition, offset: int, timestamp_ms: int) -> int:
     """Returns the edge of a backward seek, given the offset of the first record after `timestamp_ms`."""
-    log, edge = partition.log, offset + LATE_OFFSETS_MAX
+    log = partition.log
+    edge = offset + LATE_OFFSETS_MAX
     with suppress(OffsetOutOfRange):
         if edge < log.end and (data := b"".join(await log.read(edge, 1, log.end))):
             # If the records there are still not later, the one at `offset` came from a clock that is ahead.

@@ -35,7 +35,8 @@ async def parse_messages(
     queue: QueueRecord, context: CallContext, messages: Sequence[pb.SqsMessage], now_ms: int
 ) -> tuple[list[KafkaRecord], list[SendOptions]]:
     """Validates the `sqs_messages` of a request, and returns their records and send options."""
-    sender, prepared = _sender(context), []
+    sender = _sender(context)
+    prepared = []
     for index, message in enumerate(messages):
         if index and index % MESSAGES_PER_YIELD == 0:
             await asyncio.sleep(0)

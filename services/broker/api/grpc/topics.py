@@ -83,7 +83,8 @@ class TopicServicer(TopicsServicer):
 
     async def List(self, request: pb.ListTopicsRequest, context: CallContext) -> pb.ListTopicsResponse:  # noqa: N802
         await self._node.refresh_catalog()
-        response, visibility = pb.ListTopicsResponse(), Visibility(context)
+        response = pb.ListTopicsResponse()
+        visibility = Visibility(context)
         topics = dict(self._node.catalog.topics)
         for name in select_names(topics, request, partial(visibility.may_describe, TOPIC)):
             response.topics.append(self._topic_to_proto(topics[name], visibility))
@@ -117,7 +118,8 @@ class TopicServicer(TopicsServicer):
                 if isinstance(taken, GrpcStatusError):
                     await context.abort(taken.code, taken.message)
                     raise AssertionError("abort raises")
-                number, appended = taken[0], await taken[1]
+                number = taken[0]
+                appended = await taken[1]
                 if appended.error:
                     await context.abort(_CODES.get(appended.error, StatusCode.INTERNAL), appended.error.name)
                 yield pb.ProduceResponse(partition=number, offset=appended.base_offset)

@@ -14,7 +14,9 @@ from services.broker.queues.records import QUEUE_ARN, QueueDefinition, QueuePoli
 from structures.json_depth import exceeds_depth
 
 MESSAGE_BYTES_MAX = 1 << 20
-VISIBILITY_S_MAX, DELAY_S_MAX, WAIT_S_MAX = 43_200, 900, 20
+VISIBILITY_S_MAX = 43_200
+DELAY_S_MAX = 900
+WAIT_S_MAX = 20
 ATTRIBUTE_CHARACTERS_MAX = 8192
 RETENTION_DEFAULT_MS = 4 * 86_400_000
 _RANGES = {
@@ -149,7 +151,9 @@ def _invalid_attribute(name: str, reason: str) -> AwsError:
 
 def with_attributes(definition: QueueDefinition, normalized: Mapping[str, str]) -> QueueDefinition:
     """Returns a definition with the given attributes changed."""
-    settings, policy, stored = definition.settings, definition.policy, dict(definition.attributes)
+    settings = definition.settings
+    policy = definition.policy
+    stored = dict(definition.attributes)
     for name, value in normalized.items():
         if name == "VisibilityTimeout":
             settings = replace(settings, lease_ms=int(value) * 1000)
@@ -173,7 +177,8 @@ def with_attributes(definition: QueueDefinition, normalized: Mapping[str, str]) 
 
 def settable_attributes(definition: QueueDefinition) -> dict[str, str]:
     """Returns the attributes that correspond to a definition."""
-    settings, target = definition.settings, definition.policy.dead_letter_queue
+    settings = definition.settings
+    target = definition.policy.dead_letter_queue
     defaults = _DEFAULTS | _KMS_DEFAULTS if "KmsMasterKeyId" in definition.attributes else _DEFAULTS
     attributes = defaults | definition.attributes | {"VisibilityTimeout": str(settings.lease_ms // 1000)}
     if settings.ttl_ms:
@@ -188,7 +193,8 @@ def settable_attributes(definition: QueueDefinition) -> dict[str, str]:
 
 def select_attributes(name: str, queue: Queue, wanted: list[str], now_ms: int) -> dict[str, str]:
     """Returns the requested attributes of a queue, including its message counts. Raises AwsError."""
-    record, counts = queue.record, queue.statistics(now_ms)
+    record = queue.record
+    counts = queue.statistics(now_ms)
     attributes = {
         QUEUE_ARN: queue_arn(name, record.attributes),
         "ApproximateNumberOfMessages": str(counts.ready + counts.behind),

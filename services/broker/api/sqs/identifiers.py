@@ -78,7 +78,9 @@ def parse_receipt_handle(handle: str, queue_id: bytes) -> tuple[int, int]:
     try:
         issuer, number, lease = _RECEIPT.unpack(bytes.fromhex(handle))
     except (ValueError, struct.error):
-        issuer, number, lease = None, 0, 0
+        issuer = None
+        number = 0
+        lease = 0
     if issuer != queue_id:
         message = f'The input receipt handle "{quoted(handle)}" is not a valid receipt handle.'
         raise sqs_error("ReceiptHandleIsInvalid", message)

@@ -160,7 +160,8 @@ class MessageOperations:
 def _parse_updates(
     entries: dict[str, _ReceiptInput], queue_id: bytes
 ) -> tuple[dict[str, LeaseUpdate], dict[str, AwsError]]:
-    updates, errors = {}, {}
+    updates = {}
+    errors = {}
     for key, entry in entries.items():
         try:
             number, lease = identifiers.parse_receipt_handle(entry.receipt_handle, queue_id)

@@ -76,7 +76,8 @@ def prepare(
             or len(value) > TRACE_HEADER_CHARACTERS_MAX
         ):
             raise invalid_parameter("The only message system attribute is AWSTraceHeader, a String of at most 1 KiB.")
-        trace_header, digests["MD5OfMessageSystemAttributes"] = value.decode(), attributes_md5(system)
+        trace_header = value.decode()
+        digests["MD5OfMessageSystemAttributes"] = attributes_md5(system)
     key = encode_envelope(Envelope(sender, message.message_group_id or "", dedup, trace_header, data_types))
     return PreparedMessage(KafkaRecord(key, body, now_ms, headers), options, digests)
 
@@ -103,7 +104,9 @@ def apply_sqs_rules(
     queue: Mapping[str, str], sender: str, record: KafkaRecord, options: SendOptions
 ) -> tuple[KafkaRecord, SendOptions]:
     """Returns a message from the gRPC API as SendMessage would store it. Raises ValueError if it is too large."""
-    body, group, dedup = record.value or b"", options.group or "", ""
+    body = record.value or b""
+    group = options.group or ""
+    dedup = ""
     if len(body) > (limit := int(queue.get("MaximumMessageSize", MESSAGE_BYTES_MAX))):
         raise ValueError(f"a message of {len(body)} bytes; the queue's MaximumMessageSize is {limit}")
     if not is_fifo(queue):
@@ -142,7 +145,9 @@ def require_fifo_parameters(queue: Mapping[str, str], message: OutgoingMessage) 
 
 def _send_options(queue: Mapping[str, str], message: OutgoingMessage, body: bytes) -> tuple[SendOptions, str]:
     """Returns the engine's options for a message, and its SQS deduplication ID."""
-    group, dedup, delay_s = message.message_group_id, message.message_deduplication_id, message.delay_seconds
+    group = message.message_group_id
+    dedup = message.message_deduplication_id
+    delay_s = message.delay_seconds
     for name, value in (("MessageGroupId", group), ("MessageDeduplicationId", dedup)):
         if value is not None and not _is_token(value):
             reason = f"{name} can only include alphanumeric and punctuation characters. 1 to 128 in length."
@@ -172,7 +177,8 @@ def _validate_attributes(attributes: Mapping[str, AttributeValue]) -> list[Attri
         raise invalid_parameter(f"A message has at most {ATTRIBUTES_MAX} attributes. You have sent {len(attributes)}.")
     validated = []
     for name, value in attributes.items():
-        subject, kind = f"Message (user) attribute '{quoted(name)}'", value.data_type.partition(".")[0]
+        subject = f"Message (user) attribute '{quoted(name)}'"
+        kind = value.data_type.partition(".")[0]
         if not _is_attribute_name(name) or "" in name.split(".") or name.lower().startswith(("aws.", "amazon.")):
             raise invalid_parameter(f"{subject} has an invalid name.")
         is_type_valid = len(value.data_type) <= NAME_CHARACTERS_MAX and not _find_non_xml(value.data_type)
@@ -215,7 +221,8 @@ def as_text(data: bytes) -> str | None:
 
 def to_output(queue: QueueRecord, message: DeliveredMessage, request: ReceiveMessage) -> dict[str, Any]:
     """Returns a message as ReceiveMessage reports it. A binary body from a gRPC client is encoded in Base64."""
-    (delivery, record), envelope = message, decode_envelope(message.record.key)
+    delivery, record = message
+    envelope = decode_envelope(message.record.key)
     body = record.value or b""
     text = body.decode() if envelope.sender else as_text(body)
     if text is None:
@@ -246,7 +253,8 @@ def to_output(queue: QueueRecord, message: DeliveredMessage, request: ReceiveMes
 def _system_attributes(
     queue: QueueRecord, message: DeliveredMessage, envelope: Envelope, identifier: str
 ) -> list[tuple[str, str]]:
-    delivery, source = message.delivery, envelope.source_queue
+    delivery = message.delivery
+    source = envelope.source_queue
     return [
         ("SenderId", envelope.sender),
         ("SentTimestamp", str(message.record.timestamp)),

@@ -44,7 +44,8 @@ class MoveOperations:
 
     async def start_message_move_task(self, call: Call, request: inputs.StartMessageMoveTask) -> Output:
         name, source = await self._find(call, "SourceArn", request.source_arn, "admin")
-        rate, destination = request.max_number_of_messages_per_second, ""
+        rate = request.max_number_of_messages_per_second
+        destination = ""
         if rate is not None and not 1 <= rate <= RATE_MAX:
             raise invalid_value("MaxNumberOfMessagesPerSecond", rate, f"Must be between 1 and {RATE_MAX}.")
         if not (origins := await self._queues.dead_letter_sources(name)):
@@ -66,7 +67,8 @@ class MoveOperations:
         name, source = await self._find(call, "SourceArn", request.source_arn, "read")
         if not 1 <= request.max_results <= MOVE_TASKS_MAX:
             raise invalid_value("MaxResults", request.max_results, f"Must be between 1 and {MOVE_TASKS_MAX}.")
-        arn, tasks = queue_arn(name, source.attributes), source.move_tasks[: request.max_results]
+        arn = queue_arn(name, source.attributes)
+        tasks = source.move_tasks[: request.max_results]
         return {"Results": [_describe(arn, await self._destination_arn(each, source), each) for each in tasks]}
 
     async def _destination_arn(self, task: MoveTask, source: QueueRecord) -> str:

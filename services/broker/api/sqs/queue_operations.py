@@ -147,7 +147,8 @@ class QueueOperations:
         await self._queues.redefine(name, lambda definition: _with_tags(definition, definition.tags | request.tags))
 
     async def untag_queue(self, call: Call, request: inputs.UntagQueue) -> None:
-        name, removed = authorized_queue_name(call, request.queue_url, "admin"), set(request.tag_keys)
+        name = authorized_queue_name(call, request.queue_url, "admin")
+        removed = set(request.tag_keys)
         await self._queues.redefine(
             name, lambda old: _with_tags(old, {key: value for key, value in old.tags.items() if key not in removed})
         )

@@ -60,7 +60,8 @@ class Receiver:
     ) -> Response:
         """Serves a request. `render` encodes the output in the client's protocol."""
         plan = await self._operations.plan_receive(call, request)
-        caller, pipeline = call.caller, call.caller.operation.pipeline
+        caller = call.caller
+        pipeline = call.caller.operation.pipeline
 
         def before_lease() -> None:
             call.require("read", plan.name)
@@ -85,7 +86,8 @@ class Receiver:
         async def execute() -> Response:
             return render(await self._to_output(call, request, plan, await self._take(call, plan)))
 
-        caller, turns = call.caller, self._turns.setdefault(plan.name, _Turns())
+        caller = call.caller
+        turns = self._turns.setdefault(plan.name, _Turns())
         while True:
             queue = await self._queues.get_cached_queue(plan.name)
             if not queue.has_ready_message or (injector := caller.operation.pipeline.fault_injector) is None:
@@ -108,8 +110,10 @@ class Receiver:
 
     async def _take(self, call: Call, plan: ReceivePlan) -> list[DeliveredMessage]:
         """Leases the messages that a poll has found, and produces `partial` and `duplicate`."""
-        caller, authorize = call.caller, partial(call.require, "read", plan.name)
-        fault, count = caller.fault, plan.messages_max
+        caller = call.caller
+        authorize = partial(call.require, "read", plan.name)
+        fault = caller.fault
+        count = plan.messages_max
         if fault is not None and fault.kind == PARTIAL:
             count = (caller.available or 0) // 2
         try:
@@ -130,7 +134,8 @@ class Receiver:
         A copy is an ordinary message, so it outlives the deletion of its original, and any broker delivers it. The
         deduplication ID prevents a copy of a copy, so that a consumer can drain the queue under a permanent rule.
         """
-        records, options = [], []
+        records = []
+        options = []
         for delivery, record in delivered:
             if delivery.group is not None:  # The gRPC API guarantees the order of a message group.
                 continue

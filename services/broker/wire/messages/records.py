@@ -20,7 +20,11 @@ from services.broker.wire.messages.topics import ByTopic
 
 READ_COMMITTED = 1
 """The isolation level that hides open and aborted transactions."""
-LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -3, -4, -5
+LATEST = -1
+EARLIEST = -2
+MAX_TIMESTAMP = -3
+EARLIEST_LOCAL = -4
+LATEST_TIERED = -5
 """The sentinel timestamps with which ListOffsets requests the latest, earliest or another special offset."""
 
 

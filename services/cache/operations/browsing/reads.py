@@ -16,9 +16,11 @@ from services.cache.operations.browsing.replies import CutString, digest_of, siz
 from services.cache.operations.browsing.search import id_of, resolve, search
 from services.cache.operations.browsing.sources import LENGTH_COMMANDS, START, Collection, Element, Keys
 
-PATTERN_BYTES_MAX, GLOB_BYTES_MAX = 4096, 256
+PATTERN_BYTES_MAX = 4096
+GLOB_BYTES_MAX = 256
 """The length of a pattern that is looked up as a name, and of one that is also matched with other names."""
-ROW_VALUES_MAX, ELEMENT_VALUES_MAX = 8, 1000
+ROW_VALUES_MAX = 8
+ELEMENT_VALUES_MAX = 1000
 """The most fields and values of a stream entry in a row, and in the detail view."""
 _GLOB = re.compile(rb"[*?[\\]")
 

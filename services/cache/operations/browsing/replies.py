@@ -40,12 +40,14 @@ class ReplyReader:
         """The text for `CutString.has_search_text`."""
         self.kept_bytes = 0
         """The bytes of the parsed replies, without the parts that were cut. The caller resets it for each request."""
-        self._input, self._position = b"", 0
+        self._input = b""
+        self._position = 0
         self._replies = deque[Any]()
         self._parser = self._parse_replies()
 
     def feed(self, data: bytes) -> None:
-        self._input, self._position = self._input[self._position :] + data, 0
+        self._input = self._input[self._position :] + data
+        self._position = 0
         next(self._parser)
 
     def gets(self) -> Any:
@@ -63,9 +65,11 @@ class ReplyReader:
     def _parse_reply(self) -> _Parser[Any]:
         while (end := self._input.find(b"\r\n", self._position)) < 0:
             yield
-        line, self._position = self._input[self._position : end], end + 2
+        line = self._input[self._position : end]
+        self._position = end + 2
         self.kept_bytes += len(line)
-        kind, text = line[:1], line[1:]
+        kind = line[:1]
+        text = line[1:]
         if kind == b"+":
             return text
         if kind == b"-":
@@ -86,9 +90,11 @@ class ReplyReader:
         kept = min(size, max(HEAD_BYTES, KEPT_BYTES_MAX - self.kept_bytes))
         self.kept_bytes += kept
         if kept == size and (end := self._position + size) + 2 <= len(self._input):
-            data, self._position = self._input[self._position : end], end + 2
+            data = self._input[self._position : end]
+            self._position = end + 2
             return data
-        chunks, missing = [], kept
+        chunks = []
+        missing = kept
         while missing:
             chunks.append((yield from self._take(missing)))
             missing -= len(chunks[-1])
@@ -102,15 +108,20 @@ class ReplyReader:
         return data
 
     def _skip_rest(self, head: CutString, size: int) -> _Parser[CutString]:
-        text, digest, missing = self.search_text, sha256(head), size - len(head)
-        window, is_found = head[-len(text) - 1 :], head.find(text) >= 0
+        text = self.search_text
+        digest = sha256(head)
+        missing = size - len(head)
+        window = head[-len(text) - 1 :]
+        is_found = head.find(text) >= 0
         while missing:
             chunk = yield from self._take(missing)
             digest.update(chunk)
             missing -= len(chunk)
             window = window[-len(text) - 1 :] + chunk
             is_found = is_found or text in window
-        head.size, head.digest, head.has_search_text = size, digest.hexdigest(), is_found
+        head.digest = digest.hexdigest()
+        head.size = size
+        head.has_search_text = is_found
         return head
 
     def _take(self, bytes_max: int) -> _Parser[bytes]:

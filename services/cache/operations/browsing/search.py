@@ -42,11 +42,15 @@ async def search(
     position is `CURSOR/NEXT_CURSOR/SORT_KEY`, and the next page skips the part of that batch up to the sort key.
     """
     cursor, _, partial_batch = (position or START).partition("/")
-    count, held_bytes = 1, 0
-    rows, scanned, end_s = list[Element](), 0, time.monotonic() + within_s
+    count = 1
+    held_bytes = 0
+    rows = list[Element]()
+    scanned = 0
+    end_s = time.monotonic() + within_s
     while True:
         following, found = await source.read(cursor, count)
-        found, room = list(filter(matches, found)), limit - len(rows)
+        found = list(filter(matches, found))
+        room = limit - len(rows)
         if len(found) > room and count > 1:
             count = max(1, count * room // len(found))
             continue
@@ -58,7 +62,9 @@ async def search(
             break
         rows += found
         held_bytes += source.connection.reply_bytes if found else 0
-        cursor, partial_batch, scanned = following, "", scanned + count
+        cursor = following
+        partial_batch = ""
+        scanned = scanned + count
         position = "" if cursor == START else cursor
         if not position or len(rows) == limit or held_bytes > PAGE_BYTES or time.monotonic() > end_s:
             break

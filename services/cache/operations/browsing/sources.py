@@ -55,7 +55,8 @@ class Keys:
         return following.decode(), list(map(Element, names if superset == self.pattern else self._filter(names)))
 
     def _filter(self, names: list[bytes]) -> Iterator[bytes]:
-        matches, steps = matcher(self.pattern), 0
+        matches = matcher(self.pattern)
+        steps = 0
         for name in sorted(names, key=len):
             steps += len(name) * len(self.pattern)
             if steps > MATCH_STEPS_MAX or isinstance(name, CutString):
@@ -81,7 +82,8 @@ class Collection:
 
     async def read(self, cursor: str, count: int) -> tuple[str, list[Element]]:
         """Returns the next cursor and about `count` elements, or at most that many if they are ordered."""
-        run, key = self.connection.run, self.key
+        run = self.connection.run
+        key = self.key
         if not self.is_ordered:
             following, words = await run("HSCAN" if self.type == "hash" else "SSCAN", key, cursor, "COUNT", count)
             return following.decode(), _pairs(words) if self.type == "hash" else list(map(Element, words))
@@ -90,7 +92,8 @@ class Collection:
             return entries[count][0].decode() if entries[count:] else START, [Element(*e) for e in entries[:count]]
         if not cursor.isdecimal():
             raise HttpError(400, "the cursor is invalid")
-        start, end = int(cursor), int(cursor) + count
+        start = int(cursor)
+        end = int(cursor) + count
         read = ("LRANGE", key, start, end - 1) if self.type == "list" else ("ZRANGE", key, start, end - 1, "WITHSCORES")
         words, length = await self.connection.run_all([read, (LENGTH_COMMANDS[self.type], key)])
         if self.type == "list":
@@ -101,7 +104,8 @@ class Collection:
 
     async def find(self, name: bytes) -> Element | None:
         """Returns the element with this name, or None."""
-        run, key = self.connection.run, self.key
+        run = self.connection.run
+        key = self.key
         if self.type == "set":
             return Element(name) if await run("SISMEMBER", key, name) else None
         if self.type == "stream":

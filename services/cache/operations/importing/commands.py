@@ -57,11 +57,13 @@ def _commands_for_collection(key: bytes, value: ListValue | SetValue | Hash | So
 
 
 def _batched_commands(name: bytes, key: bytes, rows: Iterable[Sequence[bytes]]) -> Iterator[Argv]:
-    batch, size = list[Sequence[bytes]](), 0
+    batch = list[Sequence[bytes]]()
+    size = 0
     for row in rows:
         if len(batch) == ELEMENTS_MAX or size >= BYTES_MAX:
             yield name, key, *chain.from_iterable(batch)
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(row)
         size += sum(map(len, row))
     yield name, key, *chain.from_iterable(batch)

@@ -41,7 +41,8 @@ class Connection:
         invalid = OperatorError(f"the URL of {role} must have the form {form}", code=2)
         try:
             parts = urlsplit(url)
-            host, port = parts.hostname, parts.port or DEFAULT_PORT
+            host = parts.hostname
+            port = parts.port or DEFAULT_PORT
         except ValueError:
             raise invalid from None
         if not host or parts.scheme not in {"redis", "rediss"} or parts.path not in {"", "/", "/0"}:

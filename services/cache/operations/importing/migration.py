@@ -96,7 +96,8 @@ def migrate(
         with _report_incomplete_on_error():
             control = stack.enter_context(closing(Connection(url, tls, "the source")))
             _ReplicationFollower(control, stream, target, report).run(cut_over=cut_over)
-        source_keys, cache_keys = count_keys(control), target.count_keys()
+        source_keys = count_keys(control)
+        cache_keys = target.count_keys()
     report.finish(
         f"Cut-over complete: the source has {source_keys:,} keys and the cache {cache_keys:,}. "
         f"Point your clients at {target.name}.",
@@ -202,7 +203,9 @@ class _ReplicationFollower:
             self._apply_next_batch()
 
     def _apply_next_batch(self) -> None:
-        stream, target, report = self._stream, self._target, self._report
+        stream = self._stream
+        target = self._target
+        report = self._report
         for argv in stream.read(POLL_INTERVAL_S):
             self._apply(argv)
         if report.is_progress_due:

@@ -31,7 +31,8 @@ def receive_snapshot(connection: Connection, file: BinaryIO, on_progress: Callab
         raise OperatorError(
             f"{connection.name} rejected PSYNC: {b' '.join(reply).lstrip(b'-').decode(errors='replace')}"
         )
-    header, rest = connection.receive_line(), b""
+    header = connection.receive_line()
+    rest = b""
     if header.startswith(b"$") and header[1:].isdigit():
         while left := int(header[1:]) - file.tell():
             file.write(connection.receive(min(left, RECEIVE_BYTES)))
@@ -111,7 +112,8 @@ class CommandStream:
             self._changed.notify()
 
     def _receive_loop(self) -> None:
-        acknowledged_s, received_s = 0.0, time.monotonic()
+        acknowledged_s = 0.0
+        received_s = time.monotonic()
         try:
             while not self._is_closed:
                 if time.monotonic() >= acknowledged_s + ACK_INTERVAL_S:

@@ -71,7 +71,9 @@ class ImportTarget:
             self._send_batch()
 
     def _send_batch(self) -> None:
-        batch, self._batch, self._batch_bytes = self._batch, [], 0
+        batch = self._batch
+        self._batch = []
+        self._batch_bytes = 0
         if self._is_holding:
             batch.append((b"IMPORT", b"HOLD", b"%d" % EXPIRY_SUSPENSION_S))
         while len(self._in_flight) >= BATCHES_IN_FLIGHT_MAX:

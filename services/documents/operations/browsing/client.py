@@ -20,18 +20,21 @@ class DynamoDb:
     """Sends requests with the caller's credentials to the running node with the fewest faults."""
 
     def __init__(self, context: CallContext) -> None:
-        api, variables = context.api, context.aws_variables()
+        api = context.api
+        variables = context.aws_variables()
         node = min(api.live_nodes(), key=lambda each: api.rank(each.name), default=None)
         if node is None:
             raise HttpError(503, "no process of documents is running")
         self._http = api.http
         self._url = parse_url(f"{node.endpoints['dynamodb']}/")
-        key, secret = variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"]
+        key = variables["AWS_ACCESS_KEY_ID"]
+        secret = variables["AWS_SECRET_ACCESS_KEY"]
         self._credentials = Credentials(key, secret, variables.get("AWS_SESSION_TOKEN", ""))
 
     async def request(self, action: str, **fields: object) -> Any:
         """Makes one attempt, and returns the response. Raises OSError, or HttpError with 409 if a condition fails."""
-        body, content = msgspec.json.encode(fields), bytearray()
+        body = msgspec.json.encode(fields)
+        content = bytearray()
         headers = {"host": self._url.authority, "content-type": JSON_1_0, "x-amz-target": f"DynamoDB_20120810.{action}"}
         headers["x-amz-content-sha256"] = sha256(body).hexdigest()
         headers |= signing_headers(

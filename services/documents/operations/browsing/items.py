@@ -127,7 +127,8 @@ def _describe_item(key: dict[str, Any], item: dict[str, Any]) -> _ItemDetails:
 
 async def create_item(context: CallContext, asked: CreateItem) -> str:
     """Stores an item unless its key exists, and returns its ID."""
-    client, item = DynamoDb(context), await _parse_item(asked.text)
+    client = DynamoDb(context)
+    item = await _parse_item(asked.text)
     table = (await read_indexes(client, asked.table))[0]
     expected = {table.key_names[0]: {"Exists": False}}
     conflict = "an item with this key already exists"
@@ -137,7 +138,9 @@ async def create_item(context: CallContext, asked: CreateItem) -> str:
 
 async def update_item(context: CallContext, asked: UpdateItem) -> None:
     """Writes the attributes that the user has changed, if the item exists and no other client has changed them."""
-    key, old, new = _parse(asked.key), await _parse_item(asked.original), await _parse_item(asked.text)
+    key = _parse(asked.key)
+    old = await _parse_item(asked.original)
+    new = await _parse_item(asked.text)
     if any(name not in old or new.get(name) != old[name] for name in key):
         raise HttpError(400, "the key of an item cannot be changed; create a new item instead")
     if not (changed := [name for name in old | new if old.get(name) != new.get(name)]):
@@ -153,7 +156,9 @@ async def delete_item(context: CallContext, asked: DeleteItem) -> None:
 
     A condition cannot exclude additional attributes, so the item is also read and compared just before the deletion.
     """
-    client, key, seen = DynamoDb(context), _parse(asked.key), await _parse_item(asked.original)
+    client = DynamoDb(context)
+    key = _parse(asked.key)
+    seen = await _parse_item(asked.original)
     if await _read_item(client, asked.table, key) not in (seen, None):  # The condition rejects a missing item.
         raise HttpError(409, _CHANGED)
     expected = {name: {"Value": value} for name, value in list(seen.items())[:EXPECTED_ATTRIBUTES_MAX]}

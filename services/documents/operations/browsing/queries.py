@@ -51,7 +51,8 @@ def _key_conditions(asked: ListItems, index: Index) -> tuple[list[str], list[dic
     conditions = [f"{_quote(each.name)} = ?" for each in index.partition_key]
     values = [{each.type: text} for each, text in zip(index.partition_key, asked.partition, strict=True)]
     if asked.sort and index.sort_key:
-        name, kind = _quote(index.sort_key[0].name), index.sort_key[0].type
+        name = _quote(index.sort_key[0].name)
+        kind = index.sort_key[0].type
         forms = {"between": f"{name} BETWEEN ? AND ?", "begins_with": f"begins_with({name}, ?)"}
         conditions.append(forms.get(asked.operator, f"{name} {asked.operator} ?"))
         values.append({kind: asked.sort})
@@ -98,16 +99,22 @@ async def list_items(context: CallContext, asked: ListItems) -> ListPage[_ItemRo
     indexes = await read_indexes(client, asked.table)
     if (index := next((each for each in indexes if each.name == asked.index), None)) is None:
         raise HttpError(404, "the index does not exist")
-    fields, token, count = _select(asked, index), asked.cursor, asked.limit
-    rows, scanned, end_s = list[_ItemRow](), 0, time.monotonic() + SEARCH_S
+    fields = _select(asked, index)
+    token = asked.cursor
+    count = asked.limit
+    rows = list[_ItemRow]()
+    scanned = 0
+    end_s = time.monotonic() + SEARCH_S
     while True:
         page = await client.request("ExecuteStatement", **fields, Limit=count, **{"NextToken": token} if token else {})
-        items, room = page["Items"], asked.limit - len(rows)
+        items = page["Items"]
+        room = asked.limit - len(rows)
         if len(items) > room:
             count = max(room, count * room // len(items))
             continue
         rows += await asyncio.to_thread(_item_rows, items, indexes[0], index)
-        token, scanned = page.get("NextToken", ""), scanned + count
+        token = page.get("NextToken", "")
+        scanned = scanned + count
         if not token or len(rows) == asked.limit or time.monotonic() > end_s:
             return ListPage(rows, token, scanned)
         count = min(4 * count, SCANNED_ITEMS)

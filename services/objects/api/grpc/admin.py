@@ -62,10 +62,12 @@ class ObjectsAdmin(AdminServicer):
     async def Verify(self, request: pb.VerifyRequest, context: Context) -> AsyncIterator[pb.VerifyResponse]:  # noqa: N802
         unreachable: set[int] = set()
         async with _map_errors_to_status(context):
-            rest, span = range(FIRST_BYTES), INITIAL_GROUPS_PER_COMPARISON
+            rest = range(FIRST_BYTES)
+            span = INITIAL_GROUPS_PER_COMPARISON
             while rest:
                 found = await compare_metadata_with_drives(self._metadata, self._drives, rest[:span], self._now_ms())
-                rest, span = rest[span:], next_prefix_batch_size(span, found)
+                rest = rest[span:]
+                span = next_prefix_batch_size(span, found)
                 for drive in sorted(set(found.unreachable) - unreachable):
                     yield pb.VerifyResponse(finding=pb.Finding(kind=pb.Finding.UNREACHABLE, drive=drive))
                 unreachable.update(found.unreachable)
@@ -158,7 +160,8 @@ async def _findings_to_proto(
     gone = {drive.number for drive in drives.drive_records if drive.state is DriveState.GONE}
     upload_keys: dict[bytes, str] = {}
     for known in found.blobs:
-        blob, lacking = known.blob, found.lacking.get(known.blob.id, {})
+        blob = known.blob
+        lacking = found.lacking.get(known.blob.id, {})
         lost = lacking | {drive: layout.stripe_count(blob) for drive in blob.drives if drive in gone}
         # A blob that can be read without the drives that are gone only waits for their replacement.
         reported = lost if len(blob.drives) - len(lost) < blob.data_shards else lacking

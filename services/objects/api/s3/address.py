@@ -59,7 +59,8 @@ def parse_target(target: str, host: str, domains: tuple[str, ...]) -> S3Address:
     else:
         path = percent_decode(raw)
         canonical = quote(path, safe="/~")
-    bucket, key = bucket_of_host(host, domains), path[1:]
+    bucket = bucket_of_host(host, domains)
+    key = path[1:]
     resource = f"/{bucket}{canonical}" if bucket else canonical
     if not bucket:
         bucket, _, key = key.partition("/")
@@ -78,7 +79,8 @@ def parse_control_target(target: str, host: str) -> S3Address:
         raise S3Error(
             ErrorCode.NOT_IMPLEMENTED, "Of S3 Control, only the operations for a bucket's tags are supported."
         )
-    canonical, parameters = quote(path, safe="/~"), parse_query(query)
+    canonical = quote(path, safe="/~")
+    parameters = parse_query(query)
     repeated = Counter(_parse_parameter(pair) for pair in query.split("&") if pair) - Counter(parameters.items())
     return S3Address(found[1], "", parameters, canonical, canonical, True, tuple(repeated.elements()))
 

@@ -134,7 +134,8 @@ def _session_user(session: RootSession) -> RootSessionUser:
 
 
 async def _authenticate(find_key: _KeyFinder, now_s: float, sent: SignedRequest) -> AuthenticatedUser | None:
-    headers, query = sent.headers, sent.query
+    headers = sent.headers
+    query = sent.query
     authorization = headers.get("authorization")
     payload = headers.get("x-amz-content-sha256")
     if authorization is not None:
@@ -197,7 +198,9 @@ async def _authenticate_query_v2(find_key: _KeyFinder, now_s: float, sent: Signe
 
 def _parse_query_v2(query: Mapping[str, str], now_s: float) -> tuple[str, str, str]:
     """Returns the access key, signature and expiry of a presigned URL. Raises S3Error if it has expired."""
-    access_key, signature, expires = query["AWSAccessKeyId"], query.get("Signature"), query.get("Expires", "")
+    access_key = query["AWSAccessKeyId"]
+    signature = query.get("Signature")
+    expires = query.get("Expires", "")
     if not signature or not (expires.isascii() and expires.isdigit() and len(expires) <= 18):
         raise S3Error(
             ErrorCode.ACCESS_DENIED,

@@ -57,7 +57,8 @@ async def _list_buckets(call: S3Request) -> S3Response:
     if call.requester is None or is_denied_by_policy(call.creation_request("s3:ListAllMyBuckets")):
         raise S3Error.access_denied("s3:ListAllMyBuckets", "")
     limit = call.int_parameter("max-buckets", BUCKETS_MAX, BUCKETS_MAX)
-    prefix, after = call.query.get("prefix", ""), call.query.get("continuation-token", "")
+    prefix = call.query.get("prefix", "")
+    after = call.query.get("continuation-token", "")
     wanted = ListBuckets(owner=call.requester.id, prefix=prefix, after=after, limit=limit + 1)
     found = await _visible_buckets(call, wanted, call.query.get("bucket-region"))
     # S3 reports regions only if the request has at least one parameter.
@@ -83,7 +84,8 @@ def _arn(bucket: str) -> str:
 
 async def _visible_buckets(call: S3Request, wanted: ListBuckets, region: str | None) -> list[Bucket]:
     """Returns the user's own buckets, and those that a shared user's grants or IAM policies let it see."""
-    user, metadata = call.requester, call.store.metadata
+    user = call.requester
+    metadata = call.store.metadata
     may_see_others = isinstance(user, SharedUser) or (user and user.is_root and call.store.users is not None)
     if not may_see_others and region is None:
         return await metadata.query(wanted)
@@ -156,7 +158,8 @@ async def _create_bucket(call: S3Request) -> S3Response:
 
 def _check_namespace(call: S3Request, region: str) -> None:
     """Raises S3Error unless the new bucket's name belongs to the requested namespace, which only reserves a suffix."""
-    namespace, suffix = call.headers.get("x-amz-bucket-namespace", "global"), f"-{ACCOUNT_ID}-{region}-an"
+    namespace = call.headers.get("x-amz-bucket-namespace", "global")
+    suffix = f"-{ACCOUNT_ID}-{region}-an"
     if namespace not in ("global", "account-regional"):
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "x-amz-bucket-namespace must be global or account-regional.")
     if namespace != "global" and not call.bucket.endswith(suffix):
@@ -211,7 +214,8 @@ async def _head_bucket(call: S3Request) -> S3Response:
 
 
 async def _delete_bucket(call: S3Request) -> S3Response:
-    metadata, delete = call.store.metadata, DeleteBucket(bucket=call.bucket)
+    metadata = call.store.metadata
+    delete = DeleteBucket(bucket=call.bucket)
     try:
         await metadata.propose(delete)
     except S3Error as error:

@@ -123,7 +123,8 @@ class ChunkedBody:
             self._digest = sha256()
 
     async def _read_trailer(self) -> None:
-        signed, signature = b"", ""
+        signed = b""
+        signature = ""
         for _ in range(TRAILERS_MAX):
             line = await self._read_line(may_end=True)
             if not line:
@@ -131,7 +132,8 @@ class ChunkedBody:
             name, colon, value = line.decode("latin-1").partition(":")
             if not colon:
                 raise _incomplete_body_error()
-            name, value = name.strip().lower(), value.strip()
+            name = name.strip().lower()
+            value = value.strip()
             if name == "x-amz-trailer-signature":
                 signature = value
             else:
@@ -161,7 +163,8 @@ class ChunkedBody:
                     return b""
                 raise _incomplete_body_error()
             self._read_ahead += more
-        line, self._read_ahead = self._read_ahead[:end], self._read_ahead[end + 2 :]
+        line = self._read_ahead[:end]
+        self._read_ahead = self._read_ahead[end + 2 :]
         return line
 
 

@@ -19,7 +19,8 @@ class ConditionVerdict(Enum):
 
 def evaluate_preconditions(headers: Mapping[str, str], version: Version, prefix: str = "") -> ConditionVerdict:
     """Evaluates the HTTP preconditions (RFC 9110, 13.2.2). `prefix` is prepended to the header names."""
-    matches, differs = headers.get(f"{prefix}if-match"), headers.get(f"{prefix}if-none-match")
+    matches = headers.get(f"{prefix}if-match")
+    differs = headers.get(f"{prefix}if-none-match")
     modified_s = version.modified_ms // 1000
     if matches is not None:
         if not etag_matches(matches, version.etag):
@@ -41,8 +42,10 @@ def etag_matches(field: str, etag: str) -> bool:
 
 def write_condition(headers: Mapping[str, str]) -> WriteCondition:
     """Returns the precondition on the current version for a write or delete. Raises S3Error."""
-    matches, differs = headers.get("if-match"), headers.get("if-none-match")
-    size, modified = headers.get("x-amz-if-match-size"), headers.get("x-amz-if-match-last-modified-time")
+    matches = headers.get("if-match")
+    differs = headers.get("if-none-match")
+    size = headers.get("x-amz-if-match-size")
+    modified = headers.get("x-amz-if-match-last-modified-time")
     if matches is differs is size is modified is None:
         return ALWAYS
     return make_condition(_parse_etag(matches), _parse_etag(differs), size, modified)

@@ -19,7 +19,8 @@ UPLOAD_BYTES_MAX = 5 << 30
 """Maximum size of an object or part in a single upload or copy."""
 PARTS_PER_QUERY = 100
 
-BEFORE_KEEP, AFTER_KEEP = register("objects.keep.before"), register("objects.keep.after")
+BEFORE_KEEP = register("objects.keep.before")
+AFTER_KEEP = register("objects.keep.after")
 
 _INDETERMINATE_ERRORS = frozenset({ErrorCode.SERVICE_UNAVAILABLE, ErrorCode.INTERNAL_ERROR})
 """Errors after which the metadata command may still have been applied."""

@@ -110,7 +110,8 @@ class S3FaultSupport(HttpFaultSupport):
 
     def is_idempotent(self, request: ClientRequest) -> bool:
         """Returns False if a repetition creates another upload, version or delete marker."""
-        call, name = cast("S3Request", request), request.operation.name
+        call = cast("S3Request", request)
+        name = request.operation.name
         if name == "CreateMultipartUpload":
             return False
         if call.known_bucket is None or call.known_bucket.versioning is not Versioning.ENABLED:
@@ -138,7 +139,9 @@ class S3FaultSupport(HttpFaultSupport):
         """Receives the rest of a body, which stays readable. Returns the reserved bytes, or None if it is too large."""
         if (stream.length or 0) > DELAYED_BODY_BYTES_MAX:
             return None
-        body, reserved_bytes, is_complete = bytearray(), 0, False
+        body = bytearray()
+        reserved_bytes = 0
+        is_complete = False
         try:
             while chunk := await stream.read(DELAYED_BODY_BYTES_MAX):
                 body += chunk
@@ -192,7 +195,8 @@ async def _cut(body: bytes | AsyncIterator[bytes | memoryview], kept_bytes: int)
 
 def _has_event(call: S3Request) -> bool:
     """Returns whether a notification rule of the bucket selects an event of a write."""
-    bucket, name = call.known_bucket, call.operation.name
+    bucket = call.known_bucket
+    name = call.operation.name
     if bucket is None or not (rules := decode_rules(bucket.settings.get(SETTING))):
         return False
     if name not in _DELETIONS:

@@ -60,7 +60,8 @@ class MultipartForm:
             if not more:
                 raise malformed_form_error()
             self._rest += more
-        found, self._rest = self._rest[:position], self._rest[position + len(end) :]
+        found = self._rest[:position]
+        self._rest = self._rest[position + len(end) :]
         if position > size_max:
             raise malformed_form_error()
         return found

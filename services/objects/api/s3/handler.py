@@ -152,7 +152,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
         return request.route.name
 
     def _parse(self, call: S3Request) -> None:
-        target, host = call.http.target, call.http.headers.get("host") or ""
+        target = call.http.target
+        host = call.http.headers.get("host") or ""
         if "/v2018" in target and is_control_target(target, host) and call.http.headers.get(ACCOUNT_HEADER):
             call.envelope = users.IAM_ENVELOPE  # S3 Control's errors have the format of the Query protocol.
             address = parse_control_target(target, host)
@@ -302,7 +303,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
 
     async def _identify_again(self, call: S3Request) -> None:
         """Replaces the requester, which has the grants of the request's arrival. Raises S3Error for a revoked key."""
-        store, token = self._store, call.form_session_token
+        store = self._store
+        token = call.form_session_token
         if token is None:
             token = session_token_of(call.headers, call.query)
         _, user = await find_access_key(store.metadata, store.shared_users, token, call.key_id, store.root_access)

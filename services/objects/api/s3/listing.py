@@ -182,7 +182,8 @@ def _list_bucket_response(
 async def _list_versions(call: S3Request) -> S3Response:
     text = ListingRenderer(call)
     limit = call.int_parameter("max-keys", KEYS_MAX, KEYS_MAX)
-    marker, version_marker = call.query.get("key-marker", ""), call.query.get("version-id-marker", "")
+    marker = call.query.get("key-marker", "")
+    version_marker = call.query.get("version-id-marker", "")
     after_version = parse_version_id(version_marker or None) if "key-marker" in call.query else None
     if version_marker and not marker:
         message = "A version-id marker cannot be specified without a key marker."

@@ -35,7 +35,9 @@ _IMPLIED_ACTIONS = {
 
 async def new_version(call: S3Request) -> Version:
     """Returns an object version without data, from request headers and bucket settings. Raises S3Error."""
-    headers, bucket, now_ms = call.headers, await call.find_bucket(), call.store.now_ms()
+    headers = call.headers
+    bucket = await call.find_bucket()
+    now_ms = call.store.now_ms()
     if any(name.startswith(LOCK_PREFIX) for name in headers):
         await call.authorize("s3:PutObjectRetention", call.bucket, call.key)
     for header, action in _IMPLIED_ACTIONS.items():
@@ -50,7 +52,8 @@ async def new_version(call: S3Request) -> Version:
     owner = owner_of_new_object(bucket, writer, headers)
     authorize_initial_acl(call, "s3:PutObjectAcl")
     retention, legal_hold = resolve_version_lock(bucket, headers, now_ms)
-    stored, tags = stored_headers(headers), parse_tagging_header(headers.get("x-amz-tagging", ""))
+    stored = stored_headers(headers)
+    tags = parse_tagging_header(headers.get("x-amz-tagging", ""))
     acl = await acl_from_request(call, bucket, owner) or b""
     encryption = encryption_of_new_version(bucket, headers, call.store.random.bytes(NONCE_BYTES))
     if uses_bucket_key(bucket, headers, encryption):

@@ -150,7 +150,8 @@ async def _get_attributes(call: S3Request) -> S3Response:
 
 async def _list_parts(call: S3Request, version: Version, content: Parts) -> list[tuple[str, Content]]:
     """Returns the XML elements that list an object's parts, renumbered from 1 as in GetObject."""
-    limit, after = _int_header(call, "x-amz-max-parts", PARTS_MAX), _int_header(call, "x-amz-part-number-marker", 0)
+    limit = _int_header(call, "x-amz-max-parts", PARTS_MAX)
+    after = _int_header(call, "x-amz-part-number-marker", 0)
     total = len(content.numbers)
     last = min(after + min(limit, PARTS_MAX), total)
     elements: list[tuple[str, Content]] = [

@@ -253,7 +253,8 @@ class S3Request(AwsRequest):
         if key and action not in BUCKET_ACL_ACTIONS:
             found = await self.store.metadata.query(GetObject(bucket=bucket, key=key, version_id=version_id))
             self._cached_lookup = ((bucket, key, version_id), found)
-            record, version = found.bucket, found.version
+            record = found.bucket
+            version = found.version
         else:
             record = await self.find_bucket()
         if bucket == self.bucket:
@@ -278,7 +279,8 @@ class S3Request(AwsRequest):
         """Raises S3Error (AccessDenied) if a write compares the ETag of an object whose reading is denied."""
         if condition.matches in ("", "*"):
             return
-        bucket, version = await self.find_bucket(), None
+        bucket = await self.find_bucket()
+        version = None
         if applicable_policies(self.requester, bucket):  # A policy can depend on the object's tags.
             version = (await self.store.metadata.query(GetObject(bucket=self.bucket, key=key))).version
         if is_explicitly_denied(self.access_request("s3:GetObject", bucket, key, version)):

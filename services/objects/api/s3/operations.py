@@ -77,7 +77,8 @@ class Router:
         """
         if method == "OPTIONS":  # A CORS preflight carries the query of a request with another method.
             query = {}
-        found, refused = None, ""
+        found = None
+        refused = ""
         for name, value in query.items():
             if name not in self._routing_parameters:
                 continue

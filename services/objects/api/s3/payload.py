@@ -210,7 +210,8 @@ def check_content_sha256(value: str) -> None:
 
 def _declared_checksum(headers: Mapping[str, str], *, has_trailer: bool) -> tuple[str, str] | None:
     """Returns the client's checksum algorithm and value. The value is empty if it comes in the trailer."""
-    found, trailers = checksum_from_headers(headers), _declared_trailers(headers.get("x-amz-trailer"))
+    found = checksum_from_headers(headers)
+    trailers = _declared_trailers(headers.get("x-amz-trailer"))
     if len(trailers) > 1:
         raise S3Error(ErrorCode.INVALID_REQUEST, _SEVERAL)
     if found is not None and trailers:

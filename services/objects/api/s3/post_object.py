@@ -83,7 +83,8 @@ async def _post_object(call: S3Request) -> S3Response:
 
 async def _authenticate_form(call: S3Request, fields: dict[str, str]) -> User:
     """Verifies the policy's signature (Version 4 or Version 2) and returns the signer. Raises S3Error."""
-    store, root = call.store, call.store.root_access
+    store = call.store
+    root = call.store.root_access
     if root is not None and root.accepts_any_credentials and ("x-amz-signature" in fields or "signature" in fields):
         return ROOT
     find_key = partial(find_access_key, store.metadata, store.shared_users, fields.get(SESSION_TOKEN, ""), root=root)
@@ -92,7 +93,8 @@ async def _authenticate_form(call: S3Request, fields: dict[str, str]) -> User:
         if found is None or fields.get("x-amz-algorithm") != ALGORITHM:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "The form's signature is missing its credential or algorithm.")
         access_key, user = await find_key(found[0])
-        expected, given = sign(signing_key(access_key.secret, found[1]), fields["policy"]), fields["x-amz-signature"]
+        expected = sign(signing_key(access_key.secret, found[1]), fields["policy"])
+        given = fields["x-amz-signature"]
     else:
         if "signature" not in fields or "awsaccesskeyid" not in fields:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "Bucket POST must contain a field named 'Signature'.")

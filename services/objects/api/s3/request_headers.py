@@ -62,11 +62,13 @@ def parse_range(field: str | None, size: int) -> ByteRange | None:
     if field is None or found is None or found[1] == found[2] == "":
         return None
     if found[1] == "":
-        start, end = max(0, size - int(found[2])), size
+        start = max(0, size - int(found[2]))
+        end = size
         if not size and int(found[2]):
             return None  # A suffix range of an empty object is the entire object (RFC 9110, 14.1.2).
     else:
-        start, end = int(found[1]), min(int(found[2]) + 1, size) if found[2] else size
+        start = int(found[1])
+        end = min(int(found[2]) + 1, size) if found[2] else size
         if found[2] and int(found[2]) < start:
             return None
     if start >= end:

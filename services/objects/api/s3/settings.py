@@ -84,7 +84,8 @@ class BucketSetting(NamedTuple):
             await _store_setting(call, self.subresource, None)
             return S3Response(204)
 
-        read, write = f"s3:Get{self.permission}", f"s3:Put{self.permission}"
+        read = f"s3:Get{self.permission}"
+        write = f"s3:Put{self.permission}"
         delete_action = "s3:DeleteBucketPolicy" if self.subresource == POLICY else write
         yield S3Operation(f"Get{self.title}", "GET", ResourceLevel.BUCKET, read, get, self.subresource)
         if self.accept is not None:

@@ -38,7 +38,8 @@ T = TypeVar("T")
 
 async def run_shared_action(call: S3Request, users: "ProcessUsers", form: dict[str, str]) -> "Content | None":
     """Runs an IAM action on the user store. Returns None if it concerns the metadata's own users. Raises AwsError."""
-    action, name = form.get("Action", ""), form.get("UserName", "")
+    action = form.get("Action", "")
+    name = form.get("UserName", "")
     own = [user for user in await call.store.metadata.query(ListUsers()) if not user.is_root]
     try:
         if action == "ImportUsers":
@@ -108,7 +109,8 @@ def _read(action: str, user: User, form: dict[str, str]) -> "Content | None":
 
 
 def _edit(action: str, name: str, form: dict[str, str], change: Change) -> Content:
-    user, policy = change.user(name), form.get("PolicyName", "")
+    user = change.user(name)
+    policy = form.get("PolicyName", "")
     match action:
         case "DeleteUser":
             if user.access_keys:

@@ -58,7 +58,10 @@ class NamedSettings(NamedTuple):
     list_root: str
 
     def operations(self) -> Iterator[S3Operation]:
-        read, write, level, name = f"s3:Get{self.root}", f"s3:Put{self.root}", ResourceLevel.BUCKET, self.subresource
+        read = f"s3:Get{self.root}"
+        write = f"s3:Put{self.root}"
+        level = ResourceLevel.BUCKET
+        name = self.subresource
         yield S3Operation(f"ListBucket{self.root}s", "GET", level, read, self._list, name)
         yield S3Operation(f"GetBucket{self.root}", "GET", level, read, self._get, f"{name}&id")
         yield S3Operation(f"PutBucket{self.root}", "PUT", level, write, self._put, name, parameters=("id",))
@@ -86,7 +89,8 @@ class NamedSettings(NamedTuple):
         return S3Response(200, {"content-type": XML}, document)
 
     async def _put(self, call: S3Request) -> S3Response:
-        name, document = self._setting_name(call), await call.read_document()
+        name = self._setting_name(call)
+        document = await call.read_document()
         if parse_stored_only(document, self.root).child_text("Id") != call.query["id"]:
             raise malformed_xml_error("The document's Id differs from the id parameter.")
         documents = await self._read_all(call) | {name: document}

@@ -47,7 +47,8 @@ from services.objects.xml_documents import Content, escape_text, malformed_xml_e
 PARTS_MAX = 10_000
 LISTED_MAX = 1000
 
-BEFORE_COMPLETE, AFTER_COMPLETE = register("objects.complete.before"), register("objects.complete.after")
+BEFORE_COMPLETE = register("objects.complete.before")
+AFTER_COMPLETE = register("objects.complete.after")
 
 
 async def _create_upload(call: S3Request) -> S3Response:
@@ -142,7 +143,8 @@ async def _copy_part(call: S3Request) -> S3Response:
     number = parse_part_number(call.query.get("partNumber", ""))
     upload = await _find_upload(call)
     source = await find_source(call)
-    field, size = call.headers.get("x-amz-copy-source-range"), source.version.size
+    field = call.headers.get("x-amz-copy-source-range")
+    size = source.version.size
     requested = parse_range(field, size)
     start, end = requested or (0, size)
     # Unlike a GET range, this range must lie entirely within the source.
@@ -187,7 +189,8 @@ async def _complete_upload(call: S3Request) -> S3Response:
     document = await parse_large(body, "CompleteMultipartUpload")
     parts = {}
     for element in document.find_all("Part"):
-        number, etag = element.child_text("PartNumber") or "", element.child_text("ETag")
+        number = element.child_text("PartNumber") or ""
+        etag = element.child_text("ETag")
         if not (number.isascii() and number.isdigit() and len(number) < 9) or etag is None:
             raise malformed_xml_error()
         values = [child.text.strip() for child in element.children if child.name.startswith("Checksum")]
@@ -249,11 +252,14 @@ async def _check_object_size(call: S3Request, parts: Mapping[int, CompletedPart]
     stated = call.headers.get("x-amz-mp-object-size")
     if stated is None:
         return
-    size, after, is_last = 0, 0, False
+    size = 0
+    after = 0
+    is_last = False
     while not is_last:
         page = await call.store.metadata.query(ListParts(bucket=call.bucket, upload=_upload_id(call), after=after))
         size += sum(part.size for part in page.parts if part.number in parts)
-        after, is_last = page.parts[-1].number if page.parts else 0, page.is_last
+        after = page.parts[-1].number if page.parts else 0
+        is_last = page.is_last
     if stated != str(size):
         message = f"The provided 'x-amz-mp-object-size' header value {stated} does not match what was computed: {size}"
         raise S3Error(ErrorCode.INVALID_REQUEST, message)

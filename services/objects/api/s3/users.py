@@ -138,7 +138,8 @@ async def _list_users(call: S3Request, _form: dict[str, str]) -> Content:
 
 
 async def _create_access_key(call: S3Request, form: dict[str, str]) -> Content:
-    user, random = await _find_user(call, form), call.store.random
+    user = await _find_user(call, form)
+    random = call.store.random
     key = AccessKey(
         id=f"AKIA{b32encode(random.bytes(10)).decode()}",
         secret=b64encode(random.bytes(30)).decode(),
@@ -150,7 +151,8 @@ async def _create_access_key(call: S3Request, form: dict[str, str]) -> Content:
 
 
 async def _delete_access_key(call: S3Request, form: dict[str, str]) -> Content:
-    key_id, user = form.get("AccessKeyId", ""), await _find_user(call, form)
+    key_id = form.get("AccessKeyId", "")
+    user = await _find_user(call, form)
     if not any(key.id == key_id and key.user == user.id for key in await call.store.metadata.query(ListAccessKeys())):
         raise AwsError("NoSuchEntity", f"The Access Key with id {key_id} cannot be found.", 404)
     await call.store.metadata.propose(DeleteAccessKey(id=key_id))

@@ -36,7 +36,8 @@ from services.objects.xml_schemas import check_elements
 DELETIONS_MAX = 1000
 POLICY_CHECKS_AT_ONCE = 25
 
-BEFORE_DELETE, AFTER_DELETE = register("objects.delete.before"), register("objects.delete.after")
+BEFORE_DELETE = register("objects.delete.before")
+AFTER_DELETE = register("objects.delete.after")
 
 
 async def _put_object(call: S3Request) -> S3Response:

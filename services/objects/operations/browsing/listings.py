@@ -69,8 +69,11 @@ _KINDS = {"CommonPrefixes": "folder", "Contents": "object", "Version": "object",
 
 def _parse_entry(element: Element) -> Entry:
     text = element.child_text
-    key, kind = unquote_plus(text("Key") or text("Prefix") or ""), _KINDS[element.name]
-    size, modified, version = int(text("Size") or 0), text("LastModified") or "", text("VersionId") or ""
+    key = unquote_plus(text("Key") or text("Prefix") or "")
+    kind = _KINDS[element.name]
+    size = int(text("Size") or 0)
+    modified = text("LastModified") or ""
+    version = text("VersionId") or ""
     return Entry(key, kind, size, modified, version, text("IsLatest") != "false")
 
 
@@ -120,7 +123,8 @@ async def list_objects(context: CallContext, asked: ListObjects) -> ListPage[Ent
             with suppress(HttpError):
                 async with open_store(context) as s3:
                     headers = (await s3("HEAD", asked.bucket, asked.prefix)).headers
-                size, modified = int(headers.get("content-length", "0")), headers.get("last-modified", "")
+                size = int(headers.get("content-length", "0"))
+                modified = headers.get("last-modified", "")
                 return ListPage([Entry(asked.prefix, "object", size, modified)], note=hint)
         raise HttpError(403, f"{error.message.removesuffix('.')}. {hint}") from error
 
@@ -130,14 +134,18 @@ async def _search_objects(context: CallContext, asked: ListObjects) -> ListPage[
     query = {"prefix": asked.prefix, "max-keys": str(SCANNED_NAMES if asked.contains else asked.limit)}
     query |= ({} if asked.contains else {"delimiter": "/"}) | ({"versions": ""} if asked.with_deleted else {})
     marker = "key-marker" if asked.with_deleted else "marker"
-    rows, after, scanned, end_s = list[Entry](), asked.cursor, 0, time.monotonic() + SEARCH_S
+    rows = list[Entry]()
+    after = asked.cursor
+    scanned = 0
+    end_s = time.monotonic() + SEARCH_S
     async with open_store(context) as s3:
         while True:
             entries, has_more = await _read_entries(s3, asked.bucket, query | ({marker: after} if after else {}))
             for entry in (each for each in entries if each.is_latest):
                 if len(rows) == asked.limit:
                     return ListPage(rows, after, scanned)
-                after, scanned = entry.key, scanned + 1
+                after = entry.key
+                scanned = scanned + 1
                 if asked.contains in entry.key:
                     rows.append(entry)
             if not has_more:

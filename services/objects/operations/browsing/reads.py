@@ -60,7 +60,8 @@ async def get_object(context: CallContext, asked: OfVersion) -> ObjectDetails:
         for name, value in reply.headers
         if name.startswith(_METADATA_PREFIXES)
     )
-    modified, version = reply.headers.get("last-modified", ""), reply.headers.get("x-amz-version-id", "")
+    modified = reply.headers.get("last-modified", "")
+    version = reply.headers.get("x-amz-version-id", "")
     return ObjectDetails(Value(bytes(reply.body), size), reply.etag, modified, version, headers, tags)
 
 

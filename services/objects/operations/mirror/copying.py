@@ -98,7 +98,8 @@ class Copier:
     async def _plan_parts(self, listed: ListedObject) -> _PartPlan | None:
         """Returns the part layout for a multipart copy, or None if the object is sent in one request."""
         if is_multipart(listed.etag):
-            size, count = await _first_part_size(self._source, listed.key), listed.etag.rpartition("-")[2]
+            size = await _first_part_size(self._source, listed.key)
+            count = listed.etag.rpartition("-")[2]
             if 0 < size <= SOURCE_PART_BYTES_MAX and str(-(-listed.size // size)) == count:
                 return _PartPlan(size, matches_source=True)
         if listed.size <= PART_BYTES_MIN:
@@ -121,7 +122,8 @@ class Copier:
             is_encrypted = any(name.startswith("x-amz-server-side-encryption") for name in received)
             if not is_encrypted and not is_multipart(listed.etag) and await _md5(body) != listed.etag:
                 raise StoreError("the downloaded data does not match its ETag")
-            headers, key = await self._target_headers(listed.key, received), self._target.prefix + listed.key
+            headers = await self._target_headers(listed.key, received)
+            key = self._target.prefix + listed.key
             await self._send_with_tags(headers, lambda: self._target.bucket.put(key, body, headers))
 
     async def _target_headers(self, key: str, headers: Mapping[str, str]) -> dict[str, str]:
@@ -141,7 +143,8 @@ class Copier:
             return await send()
 
     async def _copy_parts(self, listed: ListedObject, plan: _PartPlan) -> None:
-        bucket, key = self._target.bucket, self._target.prefix + listed.key
+        bucket = self._target.bucket
+        key = self._target.prefix + listed.key
         upload, parts = await self._resumable_upload(listed, plan)
         if upload is not None:
             if await self._send_parts(listed, plan, upload, parts):
@@ -156,7 +159,8 @@ class Copier:
     ) -> tuple[str | None, dict[int, UploadedPart]]:
         """Returns the ID and parts of the interrupted upload that best fits `plan`, or (None, {}) if none fits."""
         best: tuple[str | None, dict[int, UploadedPart]] = None, {}
-        bucket, key = self._target.bucket, self._target.prefix + listed.key
+        bucket = self._target.bucket
+        key = self._target.prefix + listed.key
         sizes = {number: end - start for number, start, end in _part_ranges(listed.size, plan.part_bytes)}
         try:
             for upload in await bucket.list_uploads(key):
@@ -172,7 +176,9 @@ class Copier:
         self, listed: ListedObject, plan: _PartPlan, upload: str, parts: dict[int, UploadedPart]
     ) -> bool:
         """Sends missing parts and completes the upload. Returns False if a resumed one mismatches the source ETag."""
-        bucket, key, is_resumed = self._target.bucket, self._target.prefix + listed.key, bool(parts)
+        bucket = self._target.bucket
+        key = self._target.prefix + listed.key
+        is_resumed = bool(parts)
         missing = iter([part for part in _part_ranges(listed.size, plan.part_bytes) if part[0] not in parts])
 
         async def upload_missing_parts() -> None:

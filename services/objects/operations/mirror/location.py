@@ -46,7 +46,8 @@ class Location(NamedTuple):
 
     async def list_objects(self) -> AsyncGenerator[ListedObject, None]:
         """Yields all objects in key order, with the prefix removed from their keys. Raises OperatorError."""
-        last, url = "", f"{self.bucket.endpoint}/{self.bucket.name}"
+        last = ""
+        url = f"{self.bucket.endpoint}/{self.bucket.name}"
         try:
             async with aclosing(self.bucket.list_objects(self.prefix)) as listing:
                 async for each in listing:

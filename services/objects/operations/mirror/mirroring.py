@@ -199,7 +199,8 @@ async def merge_listings(
     source: AsyncIterator[ListedObject], target: AsyncIterator[ListedObject]
 ) -> AsyncIterator[tuple[ListedObject | None, ListedObject | None]]:
     """Merges two sorted listings. Yields each key once, with None for the side that does not have it."""
-    ours, theirs = await anext(source, None), await anext(target, None)
+    ours = await anext(source, None)
+    theirs = await anext(target, None)
     while ours is not None or theirs is not None:
         # Strings compare by code points, which is the order of their bytes in UTF-8.
         if theirs is None or (ours is not None and ours.key < theirs.key):
@@ -210,7 +211,8 @@ async def merge_listings(
             theirs = await anext(target, None)
         else:
             yield ours, theirs
-            ours, theirs = await anext(source, None), await anext(target, None)
+            ours = await anext(source, None)
+            theirs = await anext(target, None)
 
 
 def print_totals(totals: MirrorTotals, options: MirrorOptions) -> int:

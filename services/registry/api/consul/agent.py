@@ -82,7 +82,8 @@ class AgentHandler:
         def find() -> list[Endpoint]:
             return [each for each in self._catalogue.endpoints(name) if domain.fold_case(each.instance.node) == node]
 
-        found, body = find(), b""
+        found = find()
+        body = b""
 
         def build_items() -> LazyItems:
             nonlocal found
@@ -113,7 +114,8 @@ class AgentHandler:
         self._validate_read(query)
         text = query.get("filter")
         predicate = compile_filter(text, shape)
-        topic, key = WatchTopic(WatchTopicKind.NODE, self._shared_node), ("agent", key_field, text)
+        topic = WatchTopic(WatchTopicKind.NODE, self._shared_node)
+        key = ("agent", key_field, text)
         _, body = await self._reading.cached_body(
             topic, key, lambda: LazyItems.filtered(make(), predicate, named_by=key_field), pretty="pretty" in query
         )

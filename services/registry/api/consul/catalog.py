@@ -52,7 +52,8 @@ class CatalogHandler:
 
     async def list_services(self, rest: str, query: ConsulQuery) -> Response:
         """Handles `/v1/catalog/services`: returns all service names and the tags of each."""
-        metadata, text = query.node_metadata, query.get("filter").strip()
+        metadata = query.node_metadata
+        text = query.get("filter").strip()
         predicate = compile_filter(text, FilterableItemType.SERVICE_NODE)
 
         def matching_services() -> Iterator[dict[str, Json] | None]:
@@ -80,7 +81,8 @@ class CatalogHandler:
 
     async def list_service_instances(self, name: str, query: ConsulQuery) -> Response:
         """`/v1/catalog/service/:service`: the instances of a service, whatever their health."""
-        tags, metadata = query.get_all("tag"), query.node_metadata
+        tags = query.get_all("tag")
+        metadata = query.node_metadata
 
         def build_items() -> Iterator[dict[str, Json]]:
             for endpoint in self._catalogue.endpoints(name):
@@ -123,7 +125,8 @@ class CatalogHandler:
         reject_namespace_and_partition(query)
         fields = decode_body(request.body, "RegisterRequest")
         check_datacenter(fields.get_string("Datacenter"), self._reading.datacenter)
-        name, address = fields.get_string("Node"), fields.get_string("Address")
+        name = fields.get_string("Node")
+        address = fields.get_string("Address")
         if not name:
             raise HttpError(400, "Must provide node")
         keeps_node = fields.get_bool("SkipNodeUpdate")
@@ -176,7 +179,8 @@ class CatalogHandler:
         return _TRUE
 
     async def _remove_entry(self, node: str, fields: JsonFields) -> None:
-        instance_id, check_id = fields.get_string("ServiceID"), fields.get_string("CheckID")
+        instance_id = fields.get_string("ServiceID")
+        check_id = fields.get_string("CheckID")
         if instance_id:
             await self._registrar.deregister(node, instance_id)
         elif check_id:

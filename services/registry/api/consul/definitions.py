@@ -83,7 +83,8 @@ def _parse_instance(fields: JsonFields, node: str, name: str, address: str, weig
         raise HttpError(400, "Invalid service address")
     if fields.get_string("Kind") or fields.get_string("SocketPath", "socket_path"):
         raise HttpError(400, "Validation failed: Kind and SocketPath are not supported")
-    connect, proxy = fields.get_object("Connect"), fields.get_object("Proxy")
+    connect = fields.get_object("Connect")
+    proxy = fields.get_object("Proxy")
     # A client that reads an instance and writes it back sends empty Connect and Proxy objects.
     is_proxy = proxy is not None and proxy.has("DestinationServiceName")
     if is_proxy or (connect is not None and not connect.are_all_values_empty):
@@ -152,7 +153,8 @@ def _parse_agent_check(fields: JsonFields, id_field: str) -> CheckDefinition:
     for name in _UNSERVED:
         if fields.has(name):
             raise HttpError(400, f"Invalid check: {name} is not supported; use TTL, HTTP, TCP and GRPC")
-    ttl_ns, interval_ns = fields.get_duration_ns("TTL"), fields.get_duration_ns("Interval")
+    ttl_ns = fields.get_duration_ns("TTL")
+    interval_ns = fields.get_duration_ns("Interval")
     probes = [name for name in _PROBES if fields.get_string(name)]
     if interval_ns > 0 and ttl_ns > 0:
         raise HttpError(400, "Invalid check: Interval and TTL cannot both be specified")
@@ -171,7 +173,8 @@ def _parse_agent_check(fields: JsonFields, id_field: str) -> CheckDefinition:
     # Parse these for every kind of check, so that an invalid value is rejected rather than ignored.
     timeout_ms = max(0, ns_to_ms(fields.get_duration_ns("Timeout")))
     after_ns = fields.get_duration_ns("DeregisterCriticalServiceAfter", "deregister_critical_service_after")
-    method, body = fields.get_string("Method"), fields.get_string("Body")
+    method = fields.get_string("Method")
+    body = fields.get_string("Body")
     follows_redirects = not fields.get_bool("DisableRedirects", "disable_redirects")
     use_tls = fields.get_bool("GRPCUseTLS", "grpc_use_tls")
     skip_tls_verification = fields.get_bool("TLSSkipVerify", "tls_skip_verify")
@@ -218,7 +221,9 @@ def parse_catalogue_check(fields: JsonFields, now_ms: int) -> tuple[CheckDefinit
     if not check_id:
         raise HttpError(400, "Must provide CheckID or Name of the check")
     health = _parse_health(fields)
-    instance_id, notes, output = fields.get_string("ServiceID"), fields.get_string("Notes"), fields.get_string("Output")
+    instance_id = fields.get_string("ServiceID")
+    notes = fields.get_string("Notes")
+    output = fields.get_string("Output")
     nested = fields.get_object("Definition")
     if nested is not None and any(nested.get_string(probe) for probe in _PROBES):
         check = _parse_agent_check(nested, "")

@@ -145,7 +145,8 @@ class _Token(NamedTuple):
 
 def _tokenize(text: str) -> list[_Token]:
     tokens: list[_Token] = []
-    place, end = 0, len(text.rstrip())
+    place = 0
+    end = len(text.rstrip())
     while place < end:
         found = _PATTERN.match(text, place)
         if found is None:

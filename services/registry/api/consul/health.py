@@ -24,7 +24,9 @@ class HealthHandler:
 
     async def list_service_health(self, name: str, query: ConsulQuery) -> Response:
         """`/v1/health/service/:service`: the instances of a service, their nodes and checks."""
-        tags, nodes, passing = query.get_all("tag"), query.node_metadata, query.get_bool("passing")
+        tags = query.get_all("tag")
+        nodes = query.node_metadata
+        passing = query.get_bool("passing")
 
         def build_items() -> Iterator[dict[str, Json]]:
             for endpoint in self._catalogue.endpoints(name):

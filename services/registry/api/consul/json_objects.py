@@ -85,7 +85,8 @@ def agent_service_json(instance: domain.Instance, index: int, datacenter: str) -
 
 def service_node_json(endpoint: Endpoint, datacenter: str) -> dict[str, Json]:
     """An instance with its node, as in `/v1/catalog/service`."""
-    instance, node = endpoint.instance, endpoint.node
+    instance = endpoint.instance
+    node = endpoint.node
     return {
         "ID": "",
         "Node": node.name,
@@ -115,7 +116,8 @@ def service_node_json(endpoint: Endpoint, datacenter: str) -> dict[str, Json]:
 
 def render_health_check(check: HealthCheck, tags: Sequence[str]) -> dict[str, Json]:
     """Returns the Consul JSON object for a health check. `tags` are the tags of the check's service."""
-    definition, state = check.definition, check.state
+    definition = check.definition
+    state = check.state
     return {
         "Node": check.node,
         "CheckID": definition.id,

@@ -82,7 +82,9 @@ def parse_read_options(query: ConsulQuery, datacenter: str) -> ReadOptions:
     """Parses the blocking and staleness parameters of a read request. Raises HttpError."""
     reject_namespace_and_partition(query)
     check_datacenter(query.get("datacenter") or query.get("dc"), datacenter)
-    stale, consistent, stale_ms_max = "stale" in query, "consistent" in query, 0
+    stale = "stale" in query
+    consistent = "consistent" in query
+    stale_ms_max = 0
     if query.get("max_stale"):
         try:
             stale_ms_max = max(0, parse_duration(query.get("max_stale")) // 1_000_000)

@@ -124,7 +124,9 @@ class LazyItems:
         Raises HttpError (500) as soon as the response exceeds its limit.
         """
         parts: list[bytes] = []
-        is_exhausted, bytes_max, end = True, limits.RESPONSE_BYTES_MAX, self.encoded_bytes + BYTES_AT_ONCE
+        is_exhausted = True
+        bytes_max = limits.RESPONSE_BYTES_MAX
+        end = self.encoded_bytes + BYTES_AT_ONCE
         for item in islice(self.each, ITEMS_AT_ONCE):
             is_exhausted = False
             if item is None:

@@ -13,7 +13,8 @@ from services.registry.api.consul.reads import JSON, ReadResponder, encode_json
 from services.registry.domain import NODE_CHECK_ID, Health
 from services.registry.interface import NodeView
 
-_ALIVE, _FAILED = 1, 4
+_ALIVE = 1
+_FAILED = 4
 """The Serf status codes of an alive and of a failed member, as Consul's API reports them."""
 _PROTOCOL = {"ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2, "DelegateMin": 2, "DelegateMax": 5, "DelegateCur": 4}
 

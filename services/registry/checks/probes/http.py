@@ -83,7 +83,8 @@ async def _fetch_with_redirects(
 ) -> FetchResponse:
     """Follows redirects and returns the final response. Raises FetchFailed, OSError and ValueError."""
     loop = asyncio.get_running_loop()
-    deadline_s, within_s = loop.time() + timeout_s, timeout_s
+    deadline_s = loop.time() + timeout_s
+    within_s = timeout_s
     probe = build_probe_request(definition)
     for _ in range(REDIRECTS_MAX + 1):
         request = probe.to_outgoing()

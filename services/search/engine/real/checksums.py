@@ -131,6 +131,7 @@ def _verify_file(path: str) -> None:
         crc = 0
         file.seek(0)
         while block := file.read(min(remaining, READ_BYTES)):
-            crc, remaining = zlib.crc32(block, crc), remaining - len(block)
+            crc = zlib.crc32(block, crc)
+            remaining = remaining - len(block)
     if crc != footer.crc:
         raise OSError(f"the checksum of {os.path.basename(path)} does not match")

@@ -48,9 +48,11 @@ LARGE_SEGMENT_RATIO = 50
 """A segment is large unless the snapshot has this many times more rows."""
 SHARED_TERMS_MIN = 10_000
 """The fewest terms of large segments whose merged column is cached."""
-TERM_COST, STORED_COST = 60, 20
+TERM_COST = 60
+STORED_COST = 20
 """The cost of a search for one term and of reading one stored document, relative to reading one match."""
-_FIRST, _SECOND = itemgetter(0), itemgetter(1)
+_FIRST = itemgetter(0)
+_SECOND = itemgetter(1)
 
 
 class ColumnReader:
@@ -82,7 +84,8 @@ class ColumnReader:
     def search(self, query: Native, count: int | None = None) -> Matches:
         """Returns all matches of a query, of which there are `count`, with tantivy's scores."""
         count = self._searcher.search(query, 1).count if count is None else count
-        rows, scores = np.empty(count, np.int64), np.empty(count)
+        rows = np.empty(count, np.int64)
+        scores = np.empty(count)
         batch = max(BATCH_ROWS, count // 8)  # Each batch repeats the search.
         for start in range(0, count, batch):
             hits = self._scoring_searcher.search(query, min(batch, count - start), False, None, start).hits
@@ -171,7 +174,8 @@ class ColumnReader:
 
     def _per_segment(self, key: Hashable, load: Callable[[list[int]], Iterator[Any]]) -> list[Any]:
         """Returns a cached value for each segment. `load` yields the values of the segments that have none."""
-        values, missing = [], []
+        values = []
+        missing = []
         for number, segment in enumerate(self._segments):
             deleted, value = segment.cache.get(key) or (0, None)
             # A later snapshot does not read the documents that it has deleted, but this one needs them.
@@ -179,7 +183,8 @@ class ColumnReader:
                 missing.append(number)
             values.append(value)
         for number, value in zip(missing, load(missing) if missing else (), strict=True):
-            segment, values[number] = self._segments[number], value
+            segment = self._segments[number]
+            values[number] = value
             segment.cache.put(key, (segment.deleted, value), value.nbytes)
         return values
 
@@ -216,7 +221,8 @@ class ColumnReader:
         # A commit can reorder segments of the same size.
         numbers = sorted(range(count), key=lambda at: self._segments[at].name)
         large = [self._segments[at] for at in numbers]
-        names, deleted = [each.name for each in large], sum(each.deleted for each in large)
+        names = [each.name for each in large]
+        deleted = sum(each.deleted for each in large)
         cached_names, cached_deleted, merged = large[0].cache.get(("merged", field)) or ([], 0, None)
         if merged is None or cached_names != names or cached_deleted > deleted:  # As in `_per_segment`.
             merged = Column.concatenate(field, [parts[at] for at in numbers])

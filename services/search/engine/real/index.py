@@ -271,7 +271,8 @@ class TantivyIndex:
         self._slots_changed = False
 
     def _assign_slots(self, entry: Entry) -> None:
-        slots, capacity = self._state.slots, self._state.capacity
+        slots = self._state.slots
+        capacity = self._state.capacity
         names = entry.fields.keys() - slots.keys()
         used = Counter(name[0] for name in slots if name != "k:_id")
         for name in sorted(names):
@@ -302,14 +303,16 @@ class TantivyIndex:
         self._estimate_commit()
 
     def _document(self, document_id: str, entry: Entry) -> tantivy.Document:
-        document, slots = tantivy.Document(), self._state.slots
+        document = tantivy.Document()
+        slots = self._state.slots
         document.add_text("key", document_id)
         document.add_bytes("stored", entry.stored)
         self._uncommitted_bytes += len(entry.stored)
         for name, values in entry.fields.items():
             if name not in slots:
                 self._assign_slots(entry)
-            slot, kind = slots[name], name[0]
+            slot = slots[name]
+            kind = name[0]
             for value in values:
                 if kind == "k":
                     document.add_text(slot, value)
@@ -330,7 +333,8 @@ class TantivyIndex:
         if self._writer is not None:
             self._writer.commit()
         self._uncommitted_documents = self._uncommitted_bytes = 0
-        self._state.watermark, self._state.summary = watermark, read_metadata(self._path).summary()
+        self._state.summary = read_metadata(self._path).summary()
+        self._state.watermark = watermark
         self._save_state()
         self._publish()
 

@@ -19,10 +19,12 @@ SIMILAR_SHARE_MIN = 2**-0.75
 
 def is_merge_due(path: str) -> bool:
     """Returns whether the committed segments start a merge. It is true from that commit until the merge succeeds."""
-    largest, similar = inf, 0
+    largest = inf
+    similar = 0
     for segment in sorted(read_metadata(path).segments, key=lambda each: -each.max_doc):
         if (documents := max(segment.documents, SMALL_SEGMENT_DOCUMENTS)) < largest * SIMILAR_SHARE_MIN:
-            largest, similar = documents, 0
+            largest = documents
+            similar = 0
         if (similar := similar + 1) == MERGED_SEGMENTS_MIN:
             return True
     return False

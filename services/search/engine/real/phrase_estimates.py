@@ -16,7 +16,8 @@ POSITION_BYTE_COST = 0.25
 """The additional cost of a posting for each further byte. It assumes that the term fills much of the document."""
 LONG_CHARACTERS_PER_COST = 256
 """The characters of long texts that add one to a phrase's cost. Short documents could hide them in the average."""
-CHARACTER_BYTES, SLOP_FACTOR = 4, 4
+CHARACTER_BYTES = 4
+SLOP_FACTOR = 4
 """The memory of a phrase for each character of the longest text, and its factor if the phrase has a slop."""
 UNMARKED_CHARACTERS = 1 << 15
 """The length that is assumed for the texts that release 0.4 has indexed."""
@@ -42,7 +43,8 @@ class PhraseEstimates:
         by_field: defaultdict[str, LongTexts] = defaultdict(LongTexts)
         for mark, count in self._marks():
             bits, _, field = mark.removeprefix(LONG_MARK).partition(":")
-            size, before = 1 << int(bits), by_field[field]
+            size = 1 << int(bits)
+            before = by_field[field]
             by_field[field] = LongTexts(max(before.longest, size), before.characters + size * count)
         return by_field
 

@@ -43,7 +43,8 @@ AUTOMATON_INSTRUCTIONS_MAX = 64
 """tantivy builds an automaton recursively, and holds the GIL for up to a few milliseconds per instruction."""
 EXPANSION_BYTES_MAX = 512 << 20
 """The limit on the estimated memory for the terms that the clauses of one query select."""
-TERM_BYTES, POSTINGS_BYTES = 128, 2048
+TERM_BYTES = 128
+POSTINGS_BYTES = 2048
 """The memory for a term in a set, without its text, and for a term whose positions a phrase reads."""
 CLAUSE_BYTES = 3072
 """The memory of a clause. One with several terms also has a bit for each document."""
@@ -162,7 +163,8 @@ class TantivySnapshot:
         return self._reader.rows(addresses)
 
     def cost(self, query: q.Query) -> float:
-        pending, total = [query], 0
+        pending = [query]
+        total = 0
         for _ in range(ESTIMATED_CLAUSES_MAX):
             match each := pending.pop():
                 case q.Term():

@@ -58,7 +58,8 @@ def separate_words(text: str) -> str:
 
 def _blank_in_windows(pattern: re.Pattern[bytes], text: bytes) -> bytes:
     """Replaces each match of a joiner's pattern with a space. A window has one byte of context on each side."""
-    padded, starts = b" " + text + b" ", range(0, len(text), WINDOW_CHARACTERS)
+    padded = b" " + text + b" "
+    starts = range(0, len(text), WINDOW_CHARACTERS)
     return b"".join([pattern.sub(b" ", padded[start : start + WINDOW_CHARACTERS + 2])[1:-1] for start in starts])
 
 
@@ -74,7 +75,8 @@ def find_words(text: str, tokenizer: tantivy.TextAnalyzer = _TOKENIZER) -> Itera
     start = 0
     while start < len(text):
         window = text[start : start + WINDOW_CHARACTERS]
-        words, length = tokenizer.analyze(window), len(window)
+        words = tokenizer.analyze(window)
+        length = len(window)
         # The last word may continue after the window, so the next window starts with it.
         if start + length < len(text) and words and (last := window.rfind(words[-1])) > 0:
             words.pop()

@@ -45,7 +45,8 @@ def run(address: str, steps: Sequence[Step]) -> list[Reply]:
 
 def normalize(step: Step, reply: Reply) -> Reply:
     """Sorts unordered replies, and removes differences in formatting between Redis versions."""
-    (kind, content), name = reply, step.argv[0]
+    kind, content = reply
+    name = step.argv[0]
     if name == b"HELLO":
         return kind, None
     if not isinstance(content, list):

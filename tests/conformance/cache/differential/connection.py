@@ -36,7 +36,8 @@ class Connection:
         line = self._file.readline()
         if not line:
             raise ConnectionError("the server closed the connection")
-        kind, text = chr(line[0]), line[1:-2]
+        kind = chr(line[0])
+        text = line[1:-2]
         if kind not in "$=*~%":
             return kind, text
         if text == b"-1":

@@ -16,7 +16,8 @@ os.environ["SET_BY_TEST"] = "red"
 def _record(clean_orrery, request):
     yield
     assert os.environ["COLOR"] == "red"
-    resets, has_controller = len(Path("resets").read_text()), clean_orrery._controller is not None
+    resets = len(Path("resets").read_text())
+    has_controller = clean_orrery._controller is not None
     with Path("runs").open("a") as file:
         print(json.dumps({"test": request.node.name, "resets": resets, "has_controller": has_controller}), file=file)
 

@@ -6,7 +6,8 @@ internal/storage/v2/elasticsearch/tracestore/core/{reader,service_operation,summ
 
 from tests.conformance.search.applications.model import Application, Search, typed
 
-_SPANS, _SERVICES = "jaeger-span-2025-03-01", "jaeger-service-2025-03-01"
+_SPANS = "jaeger-span-2025-03-01"
+_SERVICES = "jaeger-service-2025-03-01"
 _PARAMETERS = "ignore_unavailable=true&rest_total_hits_as_int=true"
 _START_MS = 1_740_823_200_000
 
@@ -49,7 +50,8 @@ _OPERATIONS = [("frontend", "GET /cart"), ("cart", "load"), ("redis", "HGETALL")
 
 def _span(n):
     service, operation = _OPERATIONS[n % 4]
-    start_ms, trace = _START_MS + 100 * n, f"{n // 4 + 1:016x}"
+    start_ms = _START_MS + 100 * n
+    trace = f"{n // 4 + 1:016x}"
     status = {"key": "http.status_code", "type": "int64", "value": (200, 404, 503)[n % 3]}
     url = {"key": "http.url", "type": "string", "value": f"http://shop.example/cart/{n % 5}"}
     event = {"timestamp": 1000 * start_ms, "fields": [{"key": "event", "type": "string", "value": "cache miss"}]}

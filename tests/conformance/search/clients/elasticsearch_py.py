@@ -8,7 +8,8 @@ from importlib import import_module
 MAJOR = sys.argv[1]
 INDEX = f"python-{MAJOR}"
 URL = os.environ["ELASTICSEARCH_URL"]
-package, helpers = import_module(f"elasticsearch{MAJOR}"), import_module(f"elasticsearch{MAJOR}.helpers")
+package = import_module(f"elasticsearch{MAJOR}")
+helpers = import_module(f"elasticsearch{MAJOR}.helpers")
 client = package.Elasticsearch(URL, http_compress=True)
 
 

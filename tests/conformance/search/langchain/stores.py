@@ -11,7 +11,8 @@ from langchain_core.embeddings import Embeddings
 from langchain_elasticsearch import ElasticsearchStore
 
 DIMENSION = 24
-COLORS, THINGS = ("red", "green", "blue", "black", "white"), ("fox", "boat", "lamp", "river", "stone", "kite")
+COLORS = ("red", "green", "blue", "black", "white")
+THINGS = ("fox", "boat", "lamp", "river", "stone", "kite")
 TEXTS = [f"{color} {thing} number{at}" for at, color in enumerate(COLORS) for thing in THINGS]
 METADATA = [{"color": text.split()[0], "page": page} for page, text in enumerate(TEXTS)]
 IDS = [str(page) for page in range(len(TEXTS))]
@@ -36,10 +37,8 @@ def nearest(count, space="l2", texts=TEXTS):
 
     def score(text):
         a, b = HashedWords().embed_documents([QUESTION, text])
-        product, differences = (
-            sum(x * y for x, y in zip(a, b, strict=True)),
-            [abs(x - y) for x, y in zip(a, b, strict=True)],
-        )
+        product = sum(x * y for x, y in zip(a, b, strict=True))
+        differences = [abs(x - y) for x, y in zip(a, b, strict=True)]
         return {
             "l2": 1 / (1 + math.dist(a, b) ** 2),
             "l1": 1 / (1 + sum(differences)),
@@ -100,7 +99,8 @@ def test_a_boolean_filter_applies_after_the_search(create):
 
 @pytest.mark.parametrize("space", ["l2", "l1", "linf", "cosinesimil", "innerproduct"])
 def test_script_scoring(create, space):
-    store, options = create(is_appx_search=False), {"search_type": "script_scoring", "space_type": space}
+    store = create(is_appx_search=False)
+    options = {"search_type": "script_scoring", "space_type": space}
     assert search(store, **options) == nearest(4, space)
     assert search(store, pre_filter=IS_BLUE, **options) == nearest(4, space, BLUE)
 

@@ -65,7 +65,8 @@ def load_tests(archive: ZipFile) -> Iterator[Test]:
         if file.endswith(".yml") and file.partition("/")[0] in FOLDERS:
             documents = filter(None, yaml.load_all(archive.read(path), _Loader))
             sections = {name: steps for document in documents for name, steps in document.items()}
-            setup, teardown = sections.pop("setup", []), sections.pop("teardown", [])
+            setup = sections.pop("setup", [])
+            teardown = sections.pop("teardown", [])
             for name, steps in sections.items():
                 if not any(map(_is_skipped, setup + steps)):
                     yield Test(f"{file.removesuffix('.yml')}: {name}", setup + steps, teardown)
@@ -73,7 +74,8 @@ def load_tests(archive: ZipFile) -> Iterator[Test]:
 
 def run_test(address: str, apis: dict[str, Any], test: Test) -> str:
     """Returns the reason of a failure, or an empty string. It deletes all indexes and templates afterward."""
-    session, reason = Session(address, apis), ""
+    session = Session(address, apis)
+    reason = ""
     for steps in (test.steps, test.teardown):
         try:
             for step in steps:

@@ -32,7 +32,8 @@ def send(address: str, method: str, target: str, body: bytes | None = None, head
     with closing(HTTPConnection(address, timeout=REQUEST_S_MAX)) as connection:
         connection.request(method, target, body, headers)
         response = connection.getresponse()
-        content, media_type = response.read().decode(), response.getheader("content-type", "")
+        content = response.read().decode()
+        media_type = response.getheader("content-type", "")
     if content and "json" in media_type:
         return response.status, json.loads(content)
     return response.status, yaml.safe_load(content) if "yaml" in media_type else content
@@ -109,7 +110,8 @@ class Session:
         return re.sub(r"\$\{(\w+)}", lambda name: str(self._saved.get(name[1], name[0])), value)
 
     def _select(self, path: Any) -> Any:
-        value, parts = self._saved["body"], re.split(r"(?<!\\)\.", _text(path))
+        value = self._saved["body"]
+        parts = re.split(r"(?<!\\)\.", _text(path))
         for part in filter(None, parts[parts[0] == "$body" :]):
             key = str(self._substitute(part.replace("\\.", ".")))
             if isinstance(value, list) and key.isdigit() and int(key) < len(value):
@@ -122,10 +124,13 @@ class Session:
 
     def _request(self, options: dict[str, Any]) -> None:
         options = {key: value for key, value in options.items() if key not in _IGNORED_OPTIONS}
-        error, headers = options.pop("catch", None), options.pop("headers", None)
+        error = options.pop("catch", None)
+        headers = options.pop("headers", None)
         ((name, given),) = options.items()
-        api, parameters = self._apis[name], dict(given or {})
-        body, ignored = parameters.pop("body", None), _text(parameters.pop("ignore", "")).split(",")
+        api = self._apis[name]
+        parameters = dict(given or {})
+        body = parameters.pop("body", None)
+        ignored = _text(parameters.pop("ignore", "")).split(",")
         paths = [each for each in api["url"]["paths"] if each.get("parts", {}).keys() <= parameters.keys()]
         if error == "param":  # The test expects its own client to reject the request.
             return

@@ -34,7 +34,8 @@ import orrery_client
 assert not {{"caches", "containers", "crdt", "resilience"}} & set(vars(orrery_client)), "imported eagerly"
 """
     async with LocalNode.start(clock=SystemClock(), random=SystemRandomness()) as node:
-        command, variables = [sys.executable, "-c", "\n".join([setup, *examples])], {"ETCDCTL_ENDPOINTS": node.address}
+        command = [sys.executable, "-c", "\n".join([setup, *examples])]
+        variables = {"ETCDCTL_ENDPOINTS": node.address}
         await asyncio.to_thread(subprocess.run, command, cwd=tmp_path, env=os.environ | variables, check=True)
 
 
@@ -101,7 +102,8 @@ def test_caches_store_none_and_reject_negative_weights(kind: Any) -> None:
 
 
 def test_an_oversized_value_evicts_only_the_previous_value_of_its_key() -> None:
-    cache, large = GenerationCache(2000), bytes(1000)
+    cache = GenerationCache(2000)
+    large = bytes(1000)
     for key in (b"a", b"b", b"c"):
         cache.put(key, b"old")
     cache.put(b"a", large)

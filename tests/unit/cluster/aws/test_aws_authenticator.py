@@ -82,7 +82,8 @@ def test_foreign_pages_are_allowed_only_if_they_need_a_secret(secret: str, is_de
 
 
 def test_damaged_requests_raise_only_aws_errors() -> None:
-    rng, valid = random.Random(1), signed("/?a=b", b'{"Action=": 1}')
+    rng = random.Random(1)
+    valid = signed("/?a=b", b'{"Action=": 1}')
 
     def damage(text: str) -> str:
         at = rng.randrange(len(text))

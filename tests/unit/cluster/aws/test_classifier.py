@@ -90,7 +90,8 @@ def test_damaged_requests_give_a_short_printable_name():
 
     for _ in range(3000):
         method, target, headers, body, _ = source.choice(REQUESTS)
-        target, header = damage(target), {name: damage(value) for name, value in headers.items()}.get
+        target = damage(target)
+        header = {name: damage(value) for name, value in headers.items()}.get
         api = find_api(method, target, header, damage(body.decode()).encode("latin-1"))
         assert len(api) <= 64
         assert api.isascii()

@@ -4,7 +4,8 @@ import pytest
 
 from cluster.aws.forwarded_header import ForwardedHeader, Hop
 
-OLD, NEW = b"o" * 32, b"n" * 32
+OLD = b"o" * 32
+NEW = b"n" * 32
 VALUE = ForwardedHeader([OLD]).encode(Hop.ANY_API, "[::1]:80", "/a")
 
 

@@ -26,7 +26,8 @@ def test_a_session_ends_with_its_expiry_the_secret_and_the_mode() -> None:
 
 
 def test_modified_tokens_are_unknown() -> None:
-    rng, root = random.Random(1), root_access()
+    rng = random.Random(1)
+    root = root_access()
     issued = root.issue_session("ci", "", 2000)
     assert root.find_session(issued.id, root.issue_session("ci", "", 9000).token) is None
     for _ in range(300):

@@ -29,7 +29,8 @@ class FakeNotifications(NotificationsServicer):
     """Has the topic `news`, and records its messages."""
 
     def __init__(self):
-        self.published, self.has_quorum = [], True
+        self.published = []
+        self.has_quorum = True
 
     async def GetTopic(self, request, context):
         await self._require(request.name, context)
@@ -76,7 +77,9 @@ async def joined(own, service, address):
 
 @asynccontextmanager
 async def notifications(own):
-    servicer, server, address = FakeNotifications(), create_server(net=EventLoopNet()), f"127.0.0.1:{free_port()}"
+    servicer = FakeNotifications()
+    server = create_server(net=EventLoopNet())
+    address = f"127.0.0.1:{free_port()}"
     add_NotificationsServicer_to_server(servicer, server)
     await listen(server, address)
     await server.start()
@@ -123,7 +126,8 @@ async def test_the_registry_knows_a_service_that_the_membership_has_forgotten(ow
         async with joined(own, "registry", registry.address):
             registry.instances["host", "app"] = Instance(service="notifications", id="app", node="host")
             assert not await sender.has_sns_topic("news", 10), "an application may have the same service name"
-            name, metadata = "notifications-1", {"admin": "127.0.0.1:1", "version": "0"}
+            name = "notifications-1"
+            metadata = {"admin": "127.0.0.1:1", "version": "0"}
             registry.instances[name, name] = Instance(service="notifications", id=name, node=name, metadata=metadata)
             assert (await failure_of(sender.has_sns_topic("news", 10))).retryable
             registry.clear_state()

@@ -182,7 +182,8 @@ class Traffic:
 
     async def measure(self, seconds: float) -> tuple[Counter[str], int]:
         """Returns the responses per server and the number of failures during the next `seconds`."""
-        answers, failures = self.answers.copy(), len(self.failures)
+        answers = self.answers.copy()
+        failures = len(self.failures)
         await asyncio.sleep(seconds)
         return self.answers - answers, len(self.failures) - failures
 

@@ -14,7 +14,9 @@ from runtime.config import ConfigError, load
 from runtime.real import EventLoopNet, SystemClock
 from runtime.sim import SeededRandomness
 
-NET, RANDOM, CLOCK = EventLoopNet(), SeededRandomness(random.Random(1)), SystemClock()
+NET = EventLoopNet()
+RANDOM = SeededRandomness(random.Random(1))
+CLOCK = SystemClock()
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -30,7 +32,8 @@ def test_discovery_section_loads_and_validates() -> None:
 
 
 def test_source_type_depends_on_configuration() -> None:
-    alone, with_registry = DiscoverySection(), DiscoverySection(registry=("r:1", "r:2"))
+    alone = DiscoverySection()
+    with_registry = DiscoverySection(registry=("r:1", "r:2"))
     plain = service_source(alone, "kv", ["a:1"], net=NET, random=RANDOM, clock=CLOCK)
     assert isinstance(plain, StaticSource)
     followed = service_source(with_registry, "kv", ["a:1", "b:1"], net=NET, random=RANDOM, clock=CLOCK)

@@ -14,14 +14,16 @@ def channel() -> Channel:
 
 
 async def test_idle_channel_closes_immediately() -> None:
-    made, draining = channel(), DrainingChannels()
+    made = channel()
+    draining = DrainingChannels()
     draining.add(made, "a:1", 60.0)
     await until(lambda: made.get_state() is grpc.ChannelConnectivity.SHUTDOWN, within_s=5)
     await draining.close()
 
 
 async def test_close_shuts_down_all_draining_channels() -> None:
-    channels, draining = [channel() for _ in range(3)], DrainingChannels()
+    channels = [channel() for _ in range(3)]
+    draining = DrainingChannels()
     for each in channels[:2]:
         draining.add(each, "a:1", 60.0)
     await asyncio.sleep(0)

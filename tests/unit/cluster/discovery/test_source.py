@@ -34,7 +34,8 @@ def endpoint_set(addresses: Iterable[str]) -> EndpointSet:
 
 async def test_source_runs_only_while_subscribed_and_keeps_endpoints() -> None:
     source = RecordingSource()
-    one, two = source.subscribe(lambda _: None), source.subscribe(lambda _: None)
+    one = source.subscribe(lambda _: None)
+    two = source.subscribe(lambda _: None)
     assert source.steps == ["start"]
     source.publish(endpoint_set(["a:1"]))
     await one.close()
@@ -107,7 +108,8 @@ def endpoints_with_health(*addresses: str, health: EndpointHealth = EndpointHeal
 
 
 async def test_fallback_is_used_while_primary_has_no_healthy_endpoint() -> None:
-    fallback, better = StaticSource(["a:1", "b:1"]), Registry()
+    fallback = StaticSource(["a:1", "b:1"])
+    better = Registry()
     source = CompositeSource(fallback, better)
     heard: list[tuple[str, ...]] = []
     assert current_addresses(source) == ("a:1", "b:1")
@@ -128,7 +130,8 @@ async def test_fallback_is_used_while_primary_has_no_healthy_endpoint() -> None:
 
 
 async def test_keeps_fallback_merges_both_sources() -> None:
-    fallback, better = StaticSource(["a:1", "b:1"]), Registry()
+    fallback = StaticSource(["a:1", "b:1"])
+    better = Registry()
     source = CompositeSource(fallback, better, keeps_fallback=True)
     subscription = source.subscribe(lambda _: None)
     better.publish(endpoints_with_health("b:1", "c:1"))

@@ -80,7 +80,8 @@ class FirstUsableBalancer:
         self.usable: Sequence[SubChannel] = ()
 
     def update(self, targets: Sequence[SubChannel], usable: Sequence[SubChannel]) -> None:
-        self.targets, self.usable = targets, usable
+        self.targets = targets
+        self.usable = usable
 
     def pick(self, key: bytes | None, tried: Collection[BalancerTarget], in_flight: int) -> SubChannel | None:
         return next((target for target in self.usable or (() if tried else self.targets) if target not in tried), None)

@@ -21,7 +21,9 @@ from cluster.membership.envelope import (
 )
 from runtime.sim import SeededRandomness
 
-OLD, NEW, OTHER = b"o" * 32, b"n" * 32, b"x" * 16
+OLD = b"o" * 32
+NEW = b"n" * 32
+OTHER = b"x" * 16
 
 
 def make_key_ring(*keys: bytes, seed: int = 1) -> KeyRing:
@@ -94,7 +96,8 @@ def test_envelope_round_trip(sealed: bool) -> None:
 
 
 def test_invalid_envelopes_are_rejected_with_reason() -> None:
-    plain, sealed = GossipEnvelopeCodec("here"), GossipEnvelopeCodec("here", ring())
+    plain = GossipEnvelopeCodec("here")
+    sealed = GossipEnvelopeCodec("here", ring())
     data = plain.wrap(b"message", Channel.DATAGRAM)
     assert rejection_reason(plain, b"") is EnvelopeRejectReason.SHORT
     assert rejection_reason(plain, b"\x02" + data[1:]) is EnvelopeRejectReason.VERSION

@@ -80,7 +80,8 @@ def test_examples_of_the_rfcs(algorithm: str) -> None:
     key, jws = EXAMPLES[algorithm]
     keys = parse_key_set(key_set(key), ALL)
     text, _, sealed = jws.rpartition(".")
-    message, signature = text.encode(), decode_base64url(sealed)
+    message = text.encode()
+    signature = decode_base64url(sealed)
     assert verify_signature(Token(algorithm, None, "", {}, message, signature), keys)
     for other in ((message + b"A", signature), (message, signature[:-1]), (message, signature + b"\0"), (message, b"")):
         assert not verify_signature(Token(algorithm, None, "", {}, *other), keys)

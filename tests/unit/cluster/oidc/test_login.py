@@ -24,7 +24,8 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> FakeProvider:
 
 
 async def test_session_lasts_until_expiry_or_logout(provider: FakeProvider) -> None:
-    party, jar = provider.relying_party(), CookieJar()
+    party = provider.relying_party()
+    jar = CookieJar()
     provider.claims = {"groups": ["operators", *map(str, range(900))], "name": "A", "email": "a@b"}
     provider.claims["email_verified"] = False
     response = await provider.log_in(party, jar, "/orders?page=2")
@@ -60,7 +61,8 @@ async def test_session_lasts_until_expiry_or_logout(provider: FakeProvider) -> N
     ],
 )
 async def test_id_token_validation(provider: FakeProvider, claims: dict[str, object], status: int) -> None:
-    provider.claims, jar = claims, CookieJar()
+    jar = CookieJar()
+    provider.claims = claims
     assert (await provider.log_in(provider.relying_party(), jar)).status == status
     assert len(jar) == (status == 303)
 
@@ -71,8 +73,10 @@ def random_groups(count: int) -> list[str]:
 
 
 async def test_login_with_hundreds_of_groups(provider: FakeProvider) -> None:
-    party, jar = provider.relying_party(claims=("groups",), userinfo=True), CookieJar()
-    provider.userinfo, provider.access_token = {"sub": "alice"}, "x" * 30_000
+    party = provider.relying_party(claims=("groups",), userinfo=True)
+    jar = CookieJar()
+    provider.userinfo = {"sub": "alice"}
+    provider.access_token = "x" * 30_000
     for count, cookies in (400, 3), (1, 1), (500, 4), (200, 2):
         provider.claims = {"groups": random_groups(count)}
         assert (await provider.log_in(party, jar)).status == 303
@@ -98,7 +102,8 @@ async def test_errors_name_the_size_limit(
 
 
 async def test_callback_is_bound_to_browser_issuer_and_time(provider: FakeProvider) -> None:
-    party, jar = provider.relying_party(), CookieJar()
+    party = provider.relying_party()
+    jar = CookieJar()
     first, second, third, fourth = [await provider.start(party, jar) for _ in range(4)]
     assert (await provider.finish(party, CookieJar(), first)).status == 400
     assert (await provider.finish(party, jar, first + ".other")).status == 400
@@ -111,7 +116,8 @@ async def test_callback_is_bound_to_browser_issuer_and_time(provider: FakeProvid
 
 
 async def test_tabs_log_in_independently_with_bounded_cookies(provider: FakeProvider) -> None:
-    party, jar = provider.relying_party(), CookieJar()
+    party = provider.relying_party()
+    jar = CookieJar()
     queries = [await provider.start(party, jar, f"/{tab}") for tab in range(30)]
     assert len(jar) == ATTEMPTS_MAX
     for tab in (28, 29, 22):
@@ -121,7 +127,8 @@ async def test_tabs_log_in_independently_with_bounded_cookies(provider: FakeProv
 
 
 async def test_session_is_found_after_many_tabs_start_logins_at_once(provider: FakeProvider) -> None:
-    party, jar = provider.relying_party(), CookieJar()
+    party = provider.relying_party()
+    jar = CookieJar()
     # A browser that restores its tabs sends all requests before it has received any cookie.
     responses = [await party.start_login(party.authority, "/", "") for _ in range(COOKIES_MAX + 8)]
     for response in responses:
@@ -133,7 +140,8 @@ async def test_session_is_found_after_many_tabs_start_logins_at_once(provider: F
 async def test_log_names_the_error_of_the_token_endpoint(
     provider: FakeProvider, caplog: pytest.LogCaptureFixture
 ) -> None:
-    party, jar = provider.relying_party(), CookieJar()
+    party = provider.relying_party()
+    jar = CookieJar()
     query = await provider.start(party, jar)
     assert (await provider.finish(party, jar, query.replace("code=", "code=other"))).status == 502
     assert vars(caplog.records[-1])["reason"].endswith("/token responded with 400 (invalid_grant)")
@@ -154,7 +162,8 @@ async def test_login_moves_to_the_host_of_the_callback(provider: FakeProvider) -
 
 
 async def test_key_rotation_and_isolation(provider: FakeProvider) -> None:
-    party, jar = provider.relying_party(), CookieJar()
+    party = provider.relying_party()
+    jar = CookieJar()
     provider.signing_key = 1
     assert (await provider.log_in(party, jar)).status == 502
     provider.published_key = 1
@@ -169,7 +178,8 @@ async def test_key_rotation_and_isolation(provider: FakeProvider) -> None:
 
 
 async def test_provider_outage(provider: FakeProvider) -> None:
-    party, jar = provider.relying_party(), CookieJar()
+    party = provider.relying_party()
+    jar = CookieJar()
     provider.is_down = True
     assert {(await party.start_login("shop.test", "/", "")).status for _ in range(5)} == {503}
     assert len(provider.requests) == 1
@@ -183,7 +193,8 @@ async def test_provider_outage(provider: FakeProvider) -> None:
 
 async def test_client_secret_and_userinfo(provider: FakeProvider, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("a:b\n")
-    party, jar = provider.relying_party(userinfo=True, client_secret_file=str(tmp_path / "secret")), CookieJar()
+    party = provider.relying_party(userinfo=True, client_secret_file=str(tmp_path / "secret"))
+    jar = CookieJar()
     provider.userinfo = {"sub": "bob", "groups": ["operators"]}
     assert (await provider.log_in(party, jar)).status == 502
     assert b64encode(b"shop:a%3Ab") in provider.requests[1].head
@@ -195,11 +206,14 @@ async def test_client_secret_and_userinfo(provider: FakeProvider, tmp_path: Path
 
 
 async def test_damaged_cookies_and_queries_are_rejected(provider: FakeProvider) -> None:
-    party, jar, generator = provider.relying_party(), CookieJar(), random.Random(1)
+    party = provider.relying_party()
+    jar = CookieJar()
+    generator = random.Random(1)
     await provider.log_in(party, jar)
     ((name, value),) = jar.items()
     for _ in range(500):
-        at, noise = generator.randrange(len(value)), generator.randbytes(generator.randrange(4)).decode("latin-1")
+        at = generator.randrange(len(value))
+        noise = generator.randbytes(generator.randrange(4)).decode("latin-1")
         damaged = f"{name}={value[:at]}{noise}{value[at + generator.randrange(1, 200) :]}"
         if damaged.partition(";")[0].strip() != str(jar):
             assert party.find_session(damaged) is None

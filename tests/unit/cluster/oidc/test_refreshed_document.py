@@ -87,14 +87,16 @@ def test_failing_source_keeps_last_valid_document() -> None:
     async def scenario(document: RefreshedDocument[int]) -> None:
         await asyncio.sleep(1)
         for is_away, text, fault in ((True, b"2", "away"), (False, b"x", "invalid literal")):
-            source.is_down, source.text = is_away, text
+            source.is_down = is_away
+            source.text = text
             renewal = document.request_refresh()
             assert renewal is not None
             await renewal
             assert fault in document.fault
             assert document.value == 1
             assert document.request_refresh() is None  # Callers do not wait while the source is failing.
-            source.is_down, source.text = False, b"1"
+            source.is_down = False
+            source.text = b"1"
             await asyncio.sleep(2 * (ON_DEMAND_INTERVAL_S + RETRY_S))
             assert document.fault == ""
 

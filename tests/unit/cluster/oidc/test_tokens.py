@@ -86,7 +86,8 @@ def test_keys_embedded_in_token_are_ignored() -> None:
 
 
 def test_ambiguous_tokens_are_rejected() -> None:
-    header, payload = b'{"alg": "ES256", "kid": "a"}', json.dumps(claims()).encode()
+    header = b'{"alg": "ES256", "kid": "a"}'
+    payload = json.dumps(claims()).encode()
     assert accepts(sign_raw(header, payload))
     assert not accepts(sign_raw(b'{"alg": "none", "alg": "ES256", "kid": "a"}', payload))
     assert not accepts(sign_raw(header, payload[:-1] + b', "sub": "root"}'))
@@ -142,7 +143,8 @@ def test_claims(changes: dict[str, object], told: str) -> None:
 
 
 def test_audiences_and_types_as_configured() -> None:
-    for_nobody, for_the_shop = parse_token(token(aud=None)), parse_token(token())
+    for_nobody = parse_token(token(aud=None))
+    for_the_shop = parse_token(token())
     check_claims(for_nobody, issuer(audiences=()), NOW_S)
     with pytest.raises(BadToken, match="another audience"):  # RFC 7519, 4.1.3.
         check_claims(for_the_shop, issuer(audiences=()), NOW_S)

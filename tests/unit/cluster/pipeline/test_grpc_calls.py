@@ -352,7 +352,8 @@ async def test_the_deadline_of_a_call_is_not_a_client_error_of_its_method():
         await asyncio.Event().wait()
 
     pipeline = new_pipeline(permissions={"S/Acquire": WRITE.blocking().rejecting_with("DEADLINE_EXCEEDED")})
-    server, recorder = intercepted_server(pipeline), Recorder(pipeline)
+    server = intercepted_server(pipeline)
+    recorder = Recorder(pipeline)
     server.add_registered_method_handlers("p.S", {"Acquire": grpc.unary_unary_rpc_method_handler(acquire)})
     for name in b"taken", b"no quorum":
         with pytest.raises(grpc.aio.AioRpcError):

@@ -26,7 +26,8 @@ class Shop:
     def __init__(self, rule):
         self.calls = []
         pipeline = new_pipeline(permissions={"Shop/Wait": WRITE.blocking()})
-        self.server, self.recorder = intercepted_server(pipeline), Recorder(pipeline)
+        self.server = intercepted_server(pipeline)
+        self.recorder = Recorder(pipeline)
         handlers = {
             "Buy": grpc.unary_unary_rpc_method_handler(self._buy),
             "Wait": grpc.unary_unary_rpc_method_handler(self._buy),

@@ -20,7 +20,8 @@ class ManualClock:
 
 class Api:
     def __init__(self):
-        self.registry, self.clock = CollectorRegistry(), ManualClock()
+        self.registry = CollectorRegistry()
+        self.clock = ManualClock()
         self.protocol = new_pipeline(self.registry, clock=self.clock).protocol("seats")
         self.get = self.protocol.operation("Get")
 

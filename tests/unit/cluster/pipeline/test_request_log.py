@@ -28,7 +28,8 @@ class InternalRequest(ClientRequest):
 
 class Node:
     def __init__(self, **settings):
-        self.pipeline, self.tracer = new_pipeline(), Tracer(SystemClock(), SystemRandomness())
+        self.pipeline = new_pipeline()
+        self.tracer = Tracer(SystemClock(), SystemRandomness())
         self.log = RequestLog(self.pipeline, SpanNames(self.tracer), SystemClock(), "n-1", RequestsSection(**settings))
         self.put = self.pipeline.protocol("seats").operation("Put", is_write=True)
 
@@ -137,7 +138,8 @@ async def test_the_page_needs_root_and_valid_parameters(query, options, status):
 
 
 async def test_fuzzed_queries_are_served_or_rejected():
-    source, node = random.Random(1), Node()
+    source = random.Random(1)
+    node = Node()
     pieces = ["start", "reader", "record_s", "details", "=", "=", "&", "1", "-", ".", "e", "%ff", "traces", "9" * 30]
     statuses = set()
     for _ in range(3000):
@@ -177,7 +179,8 @@ def test_a_pattern_that_can_never_match_is_rejected(pattern, message):
 
 
 def test_fuzzed_patterns_match_or_are_rejected():
-    source, results = random.Random(1), set()
+    source = random.Random(1)
+    results = set()
     for _ in range(3000):
         pattern = RequestPattern.parse("".join(source.choices(":*?[]!-\\a\n", k=source.randrange(12))))
         results.add(pattern.matches("a", "a", ["a" * 200]))

@@ -17,7 +17,8 @@ def zoned(count, zones=3):
 
 def converge(nodes, shards, replicas=3):
     """Applies plans until one is empty. Returns the shards and all moves."""
-    by_group, moves = {shard.group: shard for shard in shards}, []
+    by_group = {shard.group: shard for shard in shards}
+    moves = []
     while plan := plan_moves(nodes, list(by_group.values()), replicas).moves:
         targets = [move.target for move in plan if move.target]
         assert len(set(targets)) == len(targets)
@@ -38,7 +39,8 @@ def loads(nodes, shards):
 
 @pytest.mark.parametrize("zones", [0, 4])
 def test_ten_thousand_shards_on_two_hundred_nodes_are_balanced_without_oscillation(zones):
-    random, nodes = Random(zones), zoned(200, zones)
+    random = Random(zones)
+    nodes = zoned(200, zones)
     # The cluster has just doubled, and its first replicas ignored the zones.
     shards = [
         ShardState(group, tuple(random.sample(range(1, 101), 3)), random.randint(1, 128) * MIB)

@@ -172,7 +172,8 @@ async def test_discovers_registry_by_gossip_and_reports_health() -> None:
 
 
 async def test_registration_is_restarted_after_an_unexpected_error() -> None:
-    monitor, errors = install_monitor(), [KeyError()]
+    monitor = install_monitor()
+    errors = [KeyError()]
 
     def checks() -> list[Check]:
         if errors:

@@ -5,7 +5,8 @@ from cluster.replica.leadership_balance import STEADY_S, LeadershipBalancer, Pre
 from runtime.real import SystemClock
 from tests.unit.cluster.replica.test_local import Journal
 
-OWN, OTHER = 1, 2
+OWN = 1
+OTHER = 2
 
 
 def make_balancer(

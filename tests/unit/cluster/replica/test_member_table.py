@@ -8,7 +8,8 @@ from cluster.replica.commands import CommandRefused
 from cluster.replica.member_table import AddMember, MemberEntry, MemberTable, RemoveMember, SetInitialMembers
 from tests.unit.mutations import mutations_of
 
-ANN, BOB = MemberEntry("ann", "a:1"), MemberEntry("bob", "b:1")
+ANN = MemberEntry("ann", "a:1")
+BOB = MemberEntry("bob", "b:1")
 
 
 def bootstrapped_table() -> MemberTable:

@@ -35,7 +35,8 @@ async def test_confirmation_slower_than_retry_interval_completes_read() -> None:
 
 async def test_leadership_check_does_not_wait_for_apply() -> None:
     rounds = ReadIndexRounds(incarnation=7)
-    reader, proof = rounds.add_waiter(60), rounds.add_waiter(60, applied=False)
+    reader = rounds.add_waiter(60)
+    proof = rounds.add_waiter(60, applied=False)
     [context] = rounds.take_due_request_ids()
     rounds.on_confirmed([ReadState(5, context)], applied_index=4)
     await asyncio.sleep(0)
@@ -97,7 +98,9 @@ async def test_reads_time_out_or_fail_when_replica_stops() -> None:
     rounds = ReadIndexRounds(incarnation=7)
     with pytest.raises(ReadTimeout):
         await rounds.add_waiter(0.001)
-    asked, confirmed, unasked = rounds.add_waiter(60), None, None
+    asked = rounds.add_waiter(60)
+    confirmed = None
+    unasked = None
     [context] = rounds.take_due_request_ids()
     rounds.on_confirmed([ReadState(5, context)], applied_index=4)
     confirmed = rounds.add_waiter(60)

@@ -21,7 +21,8 @@ commands = st.tuples(
 @example([("add", b"a", True, ""), ("put", b"b", False, "")])
 @example([("add", b"a", True, ""), ("delete", b"a", True, "")])
 def test_counters_do_not_depend_on_records_or_batching(steps):
-    state, model = RecordState(MemoryEngine(CounterOperator())), {}
+    state = RecordState(MemoryEngine(CounterOperator()))
+    model = {}
 
     def stored():
         return {key: CounterOperator.decode(value) for key, value in state.scan(b"a", b"z")}

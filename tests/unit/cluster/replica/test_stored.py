@@ -294,7 +294,8 @@ async def test_persist_waits_for_idle_disk_or_log_growth(
     disk.pending_writeback_bytes = lambda: 1 << 30  # type: ignore[method-assign]
     await cluster.start()
     await cluster.leader()
-    snapshots, group = cluster.hosts[1].raft.snapshots, cluster.replica(1).group
+    snapshots = cluster.hosts[1].raft.snapshots
+    group = cluster.replica(1).group
 
     async def write_until(condition: Callable[[], bool]) -> None:
         while not condition():

@@ -61,7 +61,8 @@ def test_other_pages_are_foreign(origin: str) -> None:
 
 
 def test_damaged_headers_raise_only_http_errors() -> None:
-    rng, guard = random.Random(1), WebGuard(["https://*.app.example"], ["*.app.example"])
+    rng = random.Random(1)
+    guard = WebGuard(["https://*.app.example"], ["*.app.example"])
     pieces = ["http://", "[", "]", ":", ".", "::1", "localhost", "app.example", "%", "\xff", "127.0.0.1", "@", ""]
     for _ in range(2000):
         host, origin = ("".join(rng.choices(pieces, k=rng.randrange(6))) for _ in range(2))

@@ -7,7 +7,8 @@ from cluster.service.features import FeatureGate, Features
 
 
 async def test_older_member_blocks_a_feature_while_it_is_down(monkeypatch):
-    responses, queried = {"a": frozenset({"new"}), "b": frozenset()}, asyncio.Event()
+    responses = {"a": frozenset({"new"}), "b": frozenset()}
+    queried = asyncio.Event()
 
     async def query(member):
         queried.set()

@@ -161,7 +161,8 @@ async def test_failing_job_is_reported_and_the_process_continues() -> None:
 async def test_unhealthy_process_delays_accept_on_shared_port(monkeypatch: pytest.MonkeyPatch) -> None:
     kind, config = make_service_class()
     kind.open_now.set()
-    runtime, stop = real_runtime("", "", ""), StopSignal()
+    runtime = real_runtime("", "", "")
+    stop = StopSignal()
     net = SharedPortsNet(runtime.net, [], "")
     serving = asyncio.create_task(serve(kind, replace(runtime, net=net), config, stop))
     await until(lambda: "port opens" in kind.told, "the port is open")

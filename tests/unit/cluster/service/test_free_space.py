@@ -10,7 +10,8 @@ MIB = 1 << 20
 
 
 async def test_disk_full_state_has_reserve_and_hysteresis() -> None:
-    disk, registry = SimDisk(random.Random(1)), CollectorRegistry()
+    disk = SimDisk(random.Random(1))
+    registry = CollectorRegistry()
     patient = WaitForSpaceDisk(disk)
     space = FreeSpaceMonitor(patient, DiskSection(kept_free_bytes=8 * MIB, kept_free_share=0.5), registry)
     assert await space.check() == POLL_INTERVAL_S_MAX

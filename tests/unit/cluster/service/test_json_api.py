@@ -37,7 +37,8 @@ async def page(request: Request) -> Response:
 
 @pytest.fixture
 async def port() -> AsyncIterator[str]:
-    address, interceptor = f"127.0.0.1:{free_port()}", GrpcInterceptor(new_pipeline(), SystemClock())
+    address = f"127.0.0.1:{free_port()}"
+    interceptor = GrpcInterceptor(new_pipeline(), SystemClock())
     served = GrpcPort(
         EventLoopNet(),
         SystemClock(),

@@ -67,7 +67,8 @@ def test_leader_sends_member_list_only_to_members() -> None:
 
 def test_leaderless_member_learns_list_from_longer_log() -> None:
     async def scenario(world: World) -> None:
-        before, now = (FIRST, SECOND, THIRD), (FIRST, SECOND, GONE)
+        before = (FIRST, SECOND, THIRD)
+        now = (FIRST, SECOND, GONE)
         ahead, behind, removed = (ClusterIdentity(1, own, before) for own in before)
         boot(world, ahead, now, leader=0, applied=2)
         boot(world, behind, before, leader=0, applied=1)

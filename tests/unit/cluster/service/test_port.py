@@ -42,7 +42,8 @@ def client_credentials(authority: CertificateAuthority, issued: Certificate | No
 async def test_mutual_tls_port_requires_client_certificate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_module, "RELOAD_S", 0.2)
     authority = CertificateAuthority(tmp_path / "ca")
-    issued, client = authority.issue("talking-1", ["127.0.0.1"]), authority.issue("client")
+    issued = authority.issue("talking-1", ["127.0.0.1"])
+    client = authority.issue("client")
     files = TlsSection(str(issued.certificate), str(issued.key), str(authority.certificate), "required")
     config = RecordingConfig(node="talking-1", admin=AdminSection("127.0.0.1:0"), tls=files)
     process = Process("talking", real_runtime(""), config, list)

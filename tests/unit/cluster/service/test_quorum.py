@@ -101,7 +101,8 @@ def test_partitioned_member_closes_http_connections() -> None:
             return reader, transport
 
         request = b'POST /v3/kv/put HTTP/1.1\r\nhost: kv\r\ncontent-length: 14\r\n\r\n{"key":"YQ=="}'
-        (busy, busy_transport), (idle, idle_transport) = await connect(), await connect()
+        busy, busy_transport = await connect()
+        idle, idle_transport = await connect()
         idle_transport.write(request)
         assert b"connection: close" not in (await idle.readuntil(b"}}")).lower()
         isolate(world, cluster, "kv-1")
@@ -161,7 +162,8 @@ async def test_election_among_responsive_members_gets_more_time(responsive: tupl
         return responsive
 
     replicas = {1: replica(1, leader=2), 2: replica(2, leader=0), 3: replica(3, leader=0)}
-    detector, leaderless_s = RaftQuorumDetector(replicas, 1.0, responsive_members, new_groups=lambda: {3}), 0.0
+    detector = RaftQuorumDetector(replicas, 1.0, responsive_members, new_groups=lambda: {3})
+    leaderless_s = 0.0
     while not await detector.poll(0.25):
         leaderless_s += 0.25
     detector.fail_waiting_requests("no quorum")

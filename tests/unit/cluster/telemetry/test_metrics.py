@@ -8,7 +8,8 @@ from cluster.telemetry.metrics import LoopLagMonitor, process_registry
 
 async def test_lag_buckets_distinguish_long_stalls() -> None:
     registry = process_registry()
-    lag, loop = LoopLagMonitor(registry), asyncio.get_running_loop()
+    lag = LoopLagMonitor(registry)
+    loop = asyncio.get_running_loop()
     for stood_s in (0.2, 3.0, 8.0, 20.0):
         lag.sample(loop, loop.time() - stood_s)
     lag.stop()

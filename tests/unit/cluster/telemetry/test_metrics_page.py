@@ -46,7 +46,8 @@ async def test_reused_text_equals_a_complete_encoding(accept: str) -> None:
     ScrapeTimeCollector(registry, "", None, Sample(GAUGE, "large", "Exceeds 64 bits.", lambda: 1 << 70))
     calls = Counter("calls", "Calls.", ["method"], registry=registry)
     durations = Histogram("duration_seconds", "Durations.", registry=registry)
-    page, (encode, _) = MetricsPage(registry), choose_encoder(accept)
+    page = MetricsPage(registry)
+    encode, _ = choose_encoder(accept)
     for method in ("a", "a", 'b"\n', "%s 100% # é\r", "a"):
         calls.labels(method).inc()
         durations.observe(0.1, {"trace_id": "1"})

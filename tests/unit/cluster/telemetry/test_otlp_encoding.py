@@ -18,13 +18,13 @@ def test_random_spans_match_the_official_encoding() -> None:
     scope = resource.scope_spans.add(scope={"name": "orrery"})
     spans = []
     for start_s in range(200):
-        trace_id, span_id, parent_id = (
-            source.randbytes(16),
-            source.randbytes(8),
-            source.randbytes(source.choice((0, 8))),
-        )
-        name, number = "é" * source.randrange(1, 200), source.randrange(-5, 1 << source.randrange(1, 63))
-        kind, error = source.choice(list(SpanKind)), source.choice(("", "503"))
+        trace_id = source.randbytes(16)
+        span_id = source.randbytes(8)
+        parent_id = source.randbytes(source.choice((0, 8)))
+        name = "é" * source.randrange(1, 200)
+        number = source.randrange(-5, 1 << source.randrange(1, 63))
+        kind = source.choice(list(SpanKind))
+        error = source.choice(("", "503"))
         ids = trace_id.hex(), span_id.hex(), parent_id.hex()
         spans.append(FinishedSpan(*ids, name, kind, start_s, start_s + 0.5, {"text": name, "number": number}, error))
         span = scope.spans.add(trace_id=trace_id, span_id=span_id, parent_span_id=parent_id, name=name, kind=kind)

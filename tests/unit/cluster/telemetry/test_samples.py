@@ -24,7 +24,8 @@ class ExampleMetrics:
 
 
 def test_metric_fields_and_callbacks_are_exported() -> None:
-    registry, counted = CollectorRegistry(), ExampleMetrics()
+    registry = CollectorRegistry()
+    counted = ExampleMetrics()
     ScrapeTimeCollector(registry, "t_", counted, Sample(GAUGE, "now", "The present.", lambda: 3))
     counted.whole += 2
     counted.parts["left", "a"] += 1

@@ -26,7 +26,8 @@ from runtime.real import SystemClock, SystemRandomness
 from tests.unit.cluster.pipeline.standalone import intercepted_server, pipeline_with_users
 
 T = TypeVar("T")
-KEY, PEER = b"k" * 32, "127.0.0.1:1"
+KEY = b"k" * 32
+PEER = "127.0.0.1:1"
 VERIFIERS = {"sha256": make_verifier(b"secret", "sha256", b"s" * 16, 16)}
 
 
@@ -91,7 +92,8 @@ def test_withdrawing_a_credential_ends_sessions_and_derived_credentials() -> Non
     store = Store()
     access = store.access
     ann = access.authenticate_token(store.token)
-    signed, session = access.sign_token(ann, 86_400), access.session_credentials(ann, 86_400)
+    signed = access.sign_token(ann, 86_400)
+    session = access.session_credentials(ann, 86_400)
     store.commit(lambda change: change.add_access_key("ann"))
     assert ann.allows("read", "a1")
     assert not ann.allows("read", "b")
@@ -151,7 +153,8 @@ def test_scram_accepts_only_the_right_proof() -> None:
 
 
 def test_malformed_credentials_are_rejected() -> None:
-    rng, store = random.Random(2), Store()
+    rng = random.Random(2)
+    store = Store()
     parts = [b"n", b",", b"n=", b"r=", b",p=", b"c=biws", b"ors_", b".", b"\xff", b"=", b"ann", b"QUJD"]
     scram = store.logins.start_scram("sha256", b"n,,n=ann,r=abc", PEER)
     for _ in range(2000):

@@ -84,7 +84,8 @@ def test_cached_access_keys_end_with_the_key_or_the_session() -> None:
     clock = ManualWallClock()
     users = LocalUsers("objects", clock)
     users.set_user("ann")
-    key, shared = users.commit(lambda change: change.add_access_key("ann")), SharedUsers(users.access)
+    key = users.commit(lambda change: change.add_access_key("ann"))
+    shared = SharedUsers(users.access)
     session = users.access.session_credentials(shared.find_access_key(key.id, "")[1].principal, 900)
     assert shared.find_access_key(session.id, session[2]) is not None
     clock.now_s += 900
@@ -114,7 +115,8 @@ def test_shared_policies_are_separate_for_each_role_and_service() -> None:
     users.commit(lambda change: change.add_role("auditor"))
     users.commit(lambda change: change.update_role("auditor", grants=(Grant("documents", ("read",)),)))
     users.set_user("ann", Grant("documents", ("write",)))
-    access, user = users.access, users.commit(lambda change: change.update_user("ann", roles=("auditor",)))
+    access = users.access
+    user = users.commit(lambda change: change.update_user("ann", roles=("auditor",)))
     ann = access.principal(user)
     assert ann.policy.granted_actions == {"read", "write"}
     assert access.assume_role(ann, "auditor").policy.granted_actions == {"read"}

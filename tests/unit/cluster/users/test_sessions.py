@@ -16,7 +16,8 @@ ASSUME = {"Action": "AssumeRole", "RoleArn": "arn:aws:iam::000000000000:role/wri
 
 
 def test_role_session_keeps_denials_and_ends_with_the_role_or_its_duration() -> None:
-    store, now_s = Store(), 1000.0
+    store = Store()
+    now_s = 1000.0
     access = store.access
     access.clock = cast(Any, SimpleNamespace(wall_s=lambda: now_s))
     ann = access.authenticate_token(store.token)

@@ -24,7 +24,8 @@ ANN = User("ann", "1", grants=GRANTS)
 
 @pytest.fixture
 def access():
-    access, directory = AccessControl("scheduler", [bytes(32)], SystemClock()), Directory({})
+    access = AccessControl("scheduler", [bytes(32)], SystemClock())
+    directory = Directory({})
     directory.users["ann"] = ANN
     access.install(directory)
     return access
@@ -48,7 +49,8 @@ async def test_the_scheduler_checks_both_targets(access, denied):
     async def abort(code, _message):
         return code
 
-    api, request = SchedulerApi(None, access), pb.Schedule(name="job", expression="every 1s")
+    api = SchedulerApi(None, access)
+    request = pb.Schedule(name="job", expression="every 1s")
     request.target.queue.name = request.dead_letter.queue.name = "mine"
     getattr(request, denied).queue.name = "other"
     context = SimpleNamespace(principal=access.principal(ANN), abort=abort)

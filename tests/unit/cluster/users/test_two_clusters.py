@@ -7,7 +7,8 @@ from tests.unit.cluster.users.local_users import LocalUsers
 
 
 def test_a_cluster_with_the_same_user_names_accepts_no_credential() -> None:
-    first, second = LocalUsers("kv", SystemClock()), LocalUsers("kv", SystemClock())
+    first = LocalUsers("kv", SystemClock())
+    second = LocalUsers("kv", SystemClock())
     for users in first, second:
         users.set_user("ann")
     token = first.commit(lambda change: change.add_token("ann"))[1]
@@ -21,7 +22,8 @@ def test_a_cluster_with_the_same_user_names_accepts_no_credential() -> None:
 
 
 def test_a_restored_cluster_accepts_only_stored_credentials() -> None:
-    original, restored = LocalUsers("kv", SystemClock()), AccessControl("kv", [b"r" * 32], SystemClock())
+    original = LocalUsers("kv", SystemClock())
+    restored = AccessControl("kv", [b"r" * 32], SystemClock())
     original.set_user("ann")
     token = original.commit(lambda change: change.add_token("ann"))[1]
     restored.install(original.directory)

@@ -23,7 +23,8 @@ def as_edges(pairs: list[tuple[int, int]]) -> dict[int, list[Dependency]]:
 
 
 def reachable_from(pairs: list[tuple[int, int]], start: int) -> set[int]:
-    found, todo = {start}, [start]
+    found = {start}
+    todo = [start]
     while todo:
         node = todo.pop()
         new = {target for source, target in pairs if source == node} - found
@@ -52,7 +53,8 @@ def test_shortest_path_matches_breadth_first_distance(pairs: list[tuple[int, int
     if path is not None:
         assert [path[0].source, path[-1].target] == [source, target]
         assert all(one.target == next_one.source for one, next_one in itertools.pairwise(path))
-        distance, layer = 0, {source}
+        distance = 0
+        layer = {source}
         while target not in layer:
             layer = {t for s, t in pairs if s in layer}
             distance += 1

@@ -125,7 +125,8 @@ fields = st.fixed_dictionaries(
 @settings(deadline=None)
 @given(st.lists(st.binary(max_size=40) | fields.map(lambda line: json.dumps(line).encode()), max_size=8))
 def test_any_bytes_are_read_or_refused(lines: list[bytes]) -> None:
-    refused_at, found = 1, 0
+    refused_at = 1
+    found = 0
     try:
         found = len(pair_events(parse_events(lines)))
     except HistoryUnreadable as error:

@@ -38,17 +38,20 @@ def store_allows(order: Iterable[Operation]) -> bool:
             elif (told["value"], told["version"]) != (value, version):
                 return False
         elif operation.f == "put":
-            value, version = operation.input, version + 1
+            value = operation.input
+            version = version + 1
         elif operation.f == "delete":
             if operation.outcome == "ok" and told["deleted"] != int(value is not None):
                 return False
-            value, version = None, 0
+            value = None
+            version = 0
         else:
             old, new = cast("list[Json]", operation.input)
             if operation.outcome == "ok" and told["succeeded"] != (value == old):
                 return False
             if value == old:
-                value, version = new, version + 1
+                value = new
+                version = version + 1
     return True
 
 

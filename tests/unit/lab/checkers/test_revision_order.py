@@ -102,7 +102,8 @@ def test_search_accepts_every_witnessed_history(seed: int, lost_part: float) -> 
         gets = [place for place, each in enumerate(operations) if each.f == "get" and each.outcome == "ok"]
         if len(gets) > 1:
             one, other = source.sample(gets, 2)
-            first, second = operations[one], operations[other]
+            first = operations[one]
+            second = operations[other]
             operations[one] = replace(first, output=second.output)
             operations[other] = replace(second, output=first.output)
     history = History(tuple(operations))

@@ -49,6 +49,7 @@ def test_filtered_hosts_take_no_rows_and_headers_repeat() -> None:
     log = [
         TraceEvent(at, "a", "sends", "b", 3, 10) for at in range(2 * space_time_diagram.HOST_HEADER_INTERVAL_ROWS)
     ] + [TraceEvent(999, "a", "boot 1")]
-    alone, both = render_diagram(log, only=["a"]), render_diagram([*log, TraceEvent(1000, "b", "boot 1")])
+    alone = render_diagram(log, only=["a"])
+    both = render_diagram([*log, TraceEvent(1000, "b", "boot 1")])
     assert (alone.count(">a</text>"), alone.count("sans-serif"), ">0.000000<" in alone) == (1, 1, False)
     assert both.count(">a</text>") == 3

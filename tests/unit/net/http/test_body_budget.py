@@ -42,7 +42,8 @@ async def scenario() -> None:
 
 def test_a_body_counts_until_its_handler_returns():
     async def scenario():
-        budget, may_return = BodyBudget(LARGE), asyncio.Event()
+        budget = BodyBudget(LARGE)
+        may_return = asyncio.Event()
 
         async def wait(request):
             await may_return.wait()

@@ -211,7 +211,8 @@ async def test_a_closing_tls_connection_does_not_wait_for_the_server(tmp_path: P
         writer.write(b"HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok")
         await finished.wait()
 
-    (server, path), finished = certificate(tmp_path, name="right", address="127.0.0.1"), asyncio.Event()
+    server, path = certificate(tmp_path, name="right", address="127.0.0.1")
+    finished = asyncio.Event()
     tls = ssl.create_default_context(cafile=str(path))
     client = HttpClient(EventLoopNet(), ClientLimits(connections_max=1), tls=tls)
     async with serving(behave, server) as port, asyncio.timeout(20):
@@ -229,7 +230,9 @@ async def test_a_request_that_was_accepted_early_is_sent_whole() -> None:
         await responded.wait()
         received.set_result(len(await reader.read()))
 
-    responded, received, client = asyncio.Event(), asyncio.Future[int](), HttpClient(EventLoopNet())
+    responded = asyncio.Event()
+    received = asyncio.Future[int]()
+    client = HttpClient(EventLoopNet())
     async with serving(behave) as port, asyncio.timeout(20):
         reply = await client.request("POST", parse_url(f"http://127.0.0.1:{port}"), (), bytes(20 << 20))
         responded.set()

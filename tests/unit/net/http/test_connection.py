@@ -254,7 +254,8 @@ def test_response_to_reset_connection_raises_no_error(uv: bool) -> None:
     async def scenario() -> None:
         faults: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: faults.append(context))
-        begun, answered = asyncio.Event(), asyncio.Event()
+        begun = asyncio.Event()
+        answered = asyncio.Event()
 
         async def handle_anyway(request: Request) -> Response:
             begun.set()

@@ -12,7 +12,10 @@ class Connection:
 
 
 def test_silent_connections_are_evicted_before_idle_ones() -> None:
-    idle, silent, later, busy = Connection(True), Connection(), Connection(), Connection(True, True)
+    idle = Connection(True)
+    silent = Connection()
+    later = Connection()
+    busy = Connection(True, True)
     connections = dict.fromkeys((busy, idle, silent, later))
     new = dict(connections)
     left = []

@@ -24,7 +24,9 @@ LINES = [
 
 
 def test_the_parser_accepts_only_what_the_general_parser_reads_identically():
-    generator, limits, accepted = random.Random(1), HttpLimits(headers_max=5), 0
+    generator = random.Random(1)
+    limits = HttpLimits(headers_max=5)
+    accepted = 0
     parser = SimplePostParser(limits)
     for _ in range(5000):
         data = bytearray(SIMPLE)

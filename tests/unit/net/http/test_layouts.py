@@ -45,13 +45,16 @@ def test_split_accepts_exactly_the_valid_fields() -> None:
 
 
 def test_layout_pattern_accepts_exactly_the_blocks_with_its_layout() -> None:
-    cache, prefixes = LayoutCache(lambda _, prefixes: prefixes), [b"X.: ", b"A+b:"]
-    pattern, valid = re.compile(layout_pattern(prefixes)), b"X.: y\r\nA+b:cd"
+    cache = LayoutCache(lambda _, prefixes: prefixes)
+    prefixes = [b"X.: ", b"A+b:"]
+    pattern = re.compile(layout_pattern(prefixes))
+    valid = b"X.: y\r\nA+b:cd"
     for byte in range(256):
         for at in range(len(valid) + 1):
             for replaced in (0, 1):
                 lines = b"%b%c%b" % (valid[:at], byte, valid[at + replaced :])
-                split, found = cache.split(b"\r\n" + lines), pattern.fullmatch(lines + b"\r\n\r\n")
+                split = cache.split(b"\r\n" + lines)
+                found = pattern.fullmatch(lines + b"\r\n\r\n")
                 assert (found and list(found.groups())) == (split[1] if split and split[0] == prefixes else None), lines
 
 

@@ -15,7 +15,8 @@ PATHS = st.lists(st.sampled_from(["a", "ab", "abc", "", "%", "a/b", "%2F", "é"]
 
 def model_match(template: list[str], path: list[str]) -> tuple[list[int], dict[str, str]] | None:
     """Returns the template's rank, which is lowest for the most specific one, and its parameters."""
-    rank, parameters = [], {}
+    rank = []
+    parameters = {}
     for index, (expected, segment) in enumerate(zip(template, path, strict=False)):
         if expected == "{rest...}":
             return [*rank, 2], {**parameters, "rest": "/".join(path[index:])}

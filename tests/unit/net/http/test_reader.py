@@ -114,7 +114,8 @@ class Llhttp:
             self.fields.append(name + b":" + value)
 
     def on_headers_complete(self) -> None:
-        self.is_whole, self.keep_alive = True, self._parser.should_keep_alive()
+        self.keep_alive = self._parser.should_keep_alive()
+        self.is_whole = True
 
     def on_body(self, body: bytes) -> None:
         self.body += body

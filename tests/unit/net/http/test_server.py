@@ -48,7 +48,8 @@ async def test_public_host_names_are_rejected_on_loopback(host: str) -> None:
 
 
 async def test_connection_limit_and_graceful_close() -> None:
-    begun, go_on = asyncio.Event(), asyncio.Event()
+    begun = asyncio.Event()
+    go_on = asyncio.Event()
 
     async def wait(request: Request) -> Response:
         begun.set()

@@ -98,7 +98,8 @@ def test_a_body_that_several_clients_read_is_charged_once() -> None:
         return Response(200, body)
 
     async def scenario() -> None:
-        budget, readers = ResponseBudget(), []
+        budget = ResponseBudget()
+        readers = []
         for _ in range(3):
             connection = HttpConnection(cached, SystemClock(), HttpLimits(write_s_max=60.0), budget=budget)
             connection.connection_made(transport := SlowTransport(connection, 10_000))
@@ -116,7 +117,8 @@ def test_a_body_that_several_clients_read_is_charged_once() -> None:
 
 def test_only_as_many_stalled_readers_are_dropped_as_necessary() -> None:
     async def scenario() -> None:
-        budget, transports = ResponseBudget(8 * BODY_BYTES), []
+        budget = ResponseBudget(8 * BODY_BYTES)
+        transports = []
         for _ in range(7):
             connection = HttpConnection(answer, SystemClock(), HttpLimits(write_s_max=60.0), budget=budget)
             connection.connection_made(transport := SlowTransport(connection, 0))

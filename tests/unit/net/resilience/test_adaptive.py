@@ -14,7 +14,8 @@ def simulate(workers: Callable[[float], int], calls_per_s: float, seconds: float
     """Simulates calls of about 50 ms. Returns the throughput and median latency of the last quarter of the run, and the
     total number of rejected calls.
     """
-    random, limit = Random(1), AdaptiveLimit(1000)
+    random = Random(1)
+    limit = AdaptiveLimit(1000)
     events = [(0.0, "comes", 0.0)]
     waiting: deque[float] = deque()
     running = refused = 0

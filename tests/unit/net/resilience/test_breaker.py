@@ -27,7 +27,8 @@ def test_breaker_opens_probes_and_closes() -> None:
     assert state(breaker) is BreakerState.OPEN
     assert breaker.open_until_s == 5.0
     assert not breaker.admit(4.9)
-    first, second = breaker.admit(5.0), breaker.admit(5.0)
+    first = breaker.admit(5.0)
+    second = breaker.admit(5.0)
     assert first
     assert second
     assert not breaker.admit(5.0)
@@ -76,7 +77,9 @@ class BreakerModel(RuleBasedStateMachine):
         self.stale: list[int] = []
 
     def enter_state(self, state: BreakerState) -> None:
-        self.state, self.began_s, self.outcomes = state, self.now_s, []
+        self.began_s = self.now_s
+        self.state = state
+        self.outcomes = []
         self.stale += self.current
         self.current = []
 

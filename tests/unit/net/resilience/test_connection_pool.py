@@ -11,7 +11,8 @@ from net.resilience import ConnectionPool, PoolOptions
 from runtime.real import SystemRandomness
 from runtime.sim import SeededRandomness
 
-OPEN_MAX, PLACES = 3, 4
+OPEN_MAX = 3
+PLACES = 4
 OPTIONS = PoolOptions(idle_s=5.0, lifetime_s=100.0, wait_s=1.5, waiting_max=PLACES)
 
 

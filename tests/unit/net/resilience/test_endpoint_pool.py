@@ -21,13 +21,12 @@ from net.resilience import (
 )
 from runtime.real import SystemRandomness
 
-WELL, ILL = EndpointHealth.HEALTHY, EndpointHealth.UNHEALTHY
-READY, NEW, LOST, AWAY = (
-    EndpointConnectivity.READY,
-    EndpointConnectivity.NEW,
-    EndpointConnectivity.LOST,
-    EndpointConnectivity.AWAY,
-)
+WELL = EndpointHealth.HEALTHY
+ILL = EndpointHealth.UNHEALTHY
+READY = EndpointConnectivity.READY
+NEW = EndpointConnectivity.NEW
+LOST = EndpointConnectivity.LOST
+AWAY = EndpointConnectivity.AWAY
 
 
 @dataclass(frozen=True)

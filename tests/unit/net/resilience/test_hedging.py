@@ -25,7 +25,8 @@ def test_share_of_calls_exceeding_delay_is_bounded(latencies_s: list[float], sha
 
 @pytest.mark.parametrize("share", [0.05, 0.5])
 def test_delay_converges_to_quantile(share: float) -> None:
-    delay, source = HedgeDelay(share), random.Random(1)
+    delay = HedgeDelay(share)
+    source = random.Random(1)
     seen = []
     for number in range(40_000):
         delay.record_latency(source.expovariate(100.0))
@@ -36,12 +37,15 @@ def test_delay_converges_to_quantile(share: float) -> None:
 
 def test_hedging_cuts_tail_latency_with_little_extra_load() -> None:
     """One response in twenty takes a hundred times as long."""
-    hedge, budget, source = HedgeDelay(0.06), RetryBudget(), random.Random(1)
+    hedge = HedgeDelay(0.06)
+    budget = RetryBudget()
+    source = random.Random(1)
 
     def answer_s() -> float:
         return 1.0 if source.random() < 0.05 else 0.01
 
-    latencies_s, again = [], 0
+    latencies_s = []
+    again = 0
     for _ in range(10_000):
         budget.record_call()
         latency_s = answer_s()

@@ -35,7 +35,8 @@ def test_consecutive_failures_eject_temporarily() -> None:
 def test_ejection_time_grows_to_limit_and_decays() -> None:
     outliers, records = make_outliers(4, OutlierOptions(consecutive_failures=1, interval_s=1000.0, base_ejection_s=5.0,
                                                ejection_s_max=12.0))  # fmt: skip
-    now_s, lengths = 0.0, []
+    now_s = 0.0
+    lengths = []
     for _ in range(4):
         assert outliers.record_failure(records[0], now_s)
         lengths.append((records[0].ejected_until_s or 0.0) - now_s)

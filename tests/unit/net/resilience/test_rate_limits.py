@@ -16,7 +16,8 @@ from net.resilience import (
     TokenBucketLimiter,
 )
 
-QUOTA, BURST = 8, 5
+QUOTA = 8
+BURST = 5
 LIMITER_FACTORIES: dict[str, Callable[[int, float], RateLimiter[str]]] = {
     "bucket": lambda quota, window_s: TokenBucketLimiter(quota, window_s, quota),
     "paced": lambda quota, window_s: TokenBucketLimiter(quota, window_s, quota, is_paced=True),
@@ -35,7 +36,8 @@ LIMITER_FACTORIES: dict[str, Callable[[int, float], RateLimiter[str]]] = {
 def test_token_bucket_matches_model_per_key(is_paced: bool, history: list[tuple[int, str]]) -> None:
     """Compares with buckets of exact fractions. Time advances in steps of 1/64 s, and a token refills in 1/8 s."""
     limits: TokenBucketLimiter[str] = TokenBucketLimiter(QUOTA, 1.0, BURST, is_paced=is_paced)
-    used, at = dict.fromkeys("abc", Fraction(0)), dict.fromkeys("abc", Fraction(0))
+    used = dict.fromkeys("abc", Fraction(0))
+    at = dict.fromkeys("abc", Fraction(0))
     now = Fraction(1_000)
     for step, key in history:
         now += Fraction(step, 64)

@@ -7,7 +7,10 @@ from net.resilience.request_slots import RequestSlots
 
 
 async def test_hanging_endpoints_stay_within_the_total_and_leave_slots_for_others():
-    slots, active, peak, release = RequestSlots(16), [], [], asyncio.Event()
+    slots = RequestSlots(16)
+    active = []
+    peak = []
+    release = asyncio.Event()
 
     async def request(url, *, hangs=True):
         async with slots.hold(url, parse_url(url).host):

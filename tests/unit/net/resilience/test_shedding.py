@@ -10,7 +10,9 @@ def simulate(calls_per_s: float, seconds: int) -> tuple[LoadShedder, float, floa
     Returns the shedder, and the mean queue delay and throughput of the second half of the run.
     """
     shedder = LoadShedder(LATE_S_MAX)
-    late_s, late_sum_s, done = 0.0, 0.0, 0
+    late_s = 0.0
+    late_sum_s = 0.0
+    done = 0
     for sample in range(seconds * 4):
         refused = sum(shedder.should_reject() for _ in range(int(calls_per_s / 4)))
         passed = int(calls_per_s / 4) - refused

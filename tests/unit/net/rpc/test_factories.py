@@ -9,7 +9,8 @@ from runtime.real import EventLoopNet, SystemRandomness
 
 
 async def test_port_in_use_error_names_port() -> None:
-    first, second = create_server(net=EventLoopNet()), create_server(net=EventLoopNet())
+    first = create_server(net=EventLoopNet())
+    second = create_server(net=EventLoopNet())
     port = await listen(first, "127.0.0.1:0")
     with pytest.raises(OSError, match=str(port)):
         await listen(second, f"127.0.0.1:{port}")
@@ -56,7 +57,8 @@ async def test_request_size_limit_does_not_limit_responses(calling: str) -> None
 
 
 async def test_channel_enforces_response_size_limit() -> None:
-    net, random = EventLoopNet(), SystemRandomness()
+    net = EventLoopNet()
+    random = SystemRandomness()
     server = create_server(net=net)
     server.add_generic_rpc_handlers([SizedResponseHandler()])
     port = await listen(server, "127.0.0.1:0")

@@ -36,11 +36,9 @@ async def run_iterations() -> None:
 
 async def test_responses_wait_for_budget_in_fifo_order() -> None:
     budget = ResponseBudget(10 * MIB)
-    first, second, third = (
-        PendingResponse(budget, 6 * MIB),
-        PendingResponse(budget, 6 * MIB),
-        PendingResponse(budget, MIB),
-    )
+    first = PendingResponse(budget, 6 * MIB)
+    second = PendingResponse(budget, 6 * MIB)
+    third = PendingResponse(budget, MIB)
     await run_iterations()
     assert (first.begun, second.begun, third.begun) == (True, False, False)
     assert (budget.held, budget.waiting_count) == (6 * MIB, 2)
@@ -55,7 +53,8 @@ async def test_responses_wait_for_budget_in_fifo_order() -> None:
 async def test_small_responses_never_wait() -> None:
     budget = ResponseBudget(MIB)
     budget.charge(MIB)
-    large, small = PendingResponse(budget, SMALL_RESPONSE_BYTES + 1), PendingResponse(budget, SMALL_RESPONSE_BYTES)
+    large = PendingResponse(budget, SMALL_RESPONSE_BYTES + 1)
+    small = PendingResponse(budget, SMALL_RESPONSE_BYTES)
     await run_iterations()
     assert (large.begun, small.begun) == (False, True)
     budget.release(MIB)
@@ -65,11 +64,9 @@ async def test_small_responses_never_wait() -> None:
 
 async def test_response_larger_than_budget_runs_alone() -> None:
     budget = ResponseBudget(MIB)
-    other, huge, after = (
-        PendingResponse(budget, MIB // 2),
-        PendingResponse(budget, 5 * MIB),
-        PendingResponse(budget, MIB // 2),
-    )
+    other = PendingResponse(budget, MIB // 2)
+    huge = PendingResponse(budget, 5 * MIB)
+    after = PendingResponse(budget, MIB // 2)
     await run_iterations()
     assert (huge.begun, after.begun) == (False, False)
     await other.end()
@@ -102,7 +99,8 @@ async def test_reservation_is_handed_over_to_server() -> None:
 async def test_cancelled_wait_releases_reservation(admitted: bool) -> None:
     budget = ResponseBudget(MIB)
     budget.charge(MIB)
-    gone, next_one = PendingResponse(budget, MIB // 2), PendingResponse(budget, MIB // 2)
+    gone = PendingResponse(budget, MIB // 2)
+    next_one = PendingResponse(budget, MIB // 2)
     await run_iterations()
     if admitted:
         budget.release(MIB)
@@ -119,7 +117,8 @@ async def test_cancelled_wait_releases_reservation(admitted: bool) -> None:
 
 
 async def test_slow_readers_are_disconnected_far_above_the_budget() -> None:
-    budget, readers = ResponseBudget(), [Mock(held_bytes=0, flushed_bytes=read.__int__) for read in (9, 0, 1, 2, 3)]
+    budget = ResponseBudget()
+    readers = [Mock(held_bytes=0, flushed_bytes=read.__int__) for read in (9, 0, 1, 2, 3)]
     for reader in readers:
         budget.set_held_bytes(reader, HELD_BYTES_MAX // 3)
     await run_iterations()

@@ -16,7 +16,8 @@ from runtime import Net, Runtime
 from runtime.real import EventLoopNet, SystemRandomness
 from runtime.sim import SwarmOptions, World, run
 
-KEY, OTHER = b"k" * 32, b"o" * 32
+KEY = b"k" * 32
+OTHER = b"o" * 32
 
 
 class Echo(asyncio.Protocol):
@@ -132,7 +133,8 @@ async def test_silent_connections_do_not_block_authenticated_ones(
 @pytest.mark.parametrize(("prove", "refuse"), [(False, False), (True, False), (True, True)])
 async def test_keys_can_be_enabled_by_rolling_restart(prove: bool, refuse: bool) -> None:
     """Members at each rollout step can connect to members at the same step and at the previous one."""
-    random, plain = SystemRandomness(), EventLoopNet()
+    random = SystemRandomness()
+    plain = EventLoopNet()
     now: Net = AuthenticatedNet(plain, [KEY], random, prove_outgoing=prove, refuse_unproven=refuse)
     before: Net = (
         plain if not prove else AuthenticatedNet(plain, [KEY], random, prove_outgoing=refuse, refuse_unproven=False)

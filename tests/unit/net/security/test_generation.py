@@ -8,7 +8,9 @@ import pytest
 from net.security.generation import ORIGINAL_GENERATION, RestoreGeneration
 from net.security.handshake import HELLO, ClientHandshake, PeerNotAuthenticated, ServerHandshake
 
-KEY, CALLER, LISTENER = b"k" * 32, b"c" * 32, b"l" * 32
+KEY = b"k" * 32
+CALLER = b"c" * 32
+LISTENER = b"l" * 32
 
 
 def released_proof(role: bytes, nonces: bytes) -> bytes:
@@ -18,7 +20,8 @@ def released_proof(role: bytes, nonces: bytes) -> bytes:
 
 @pytest.mark.parametrize(("calling", "listening"), list(product((None, ORIGINAL_GENERATION, 7, 8), repeat=2)))
 def test_handshake_fails_only_between_different_generations(calling, listening):
-    caller, listener = ClientHandshake([KEY], CALLER, calling), ServerHandshake([KEY], LISTENER, listening)
+    caller = ClientHandshake([KEY], CALLER, calling)
+    listener = ServerHandshake([KEY], LISTENER, listening)
     response = listener.receive(caller.greeting)
     if None not in (calling, listening) and calling != listening:
         with pytest.raises(PeerNotAuthenticated, match="not restored from the same backup"):
@@ -58,7 +61,9 @@ class Connection:
 
 
 def test_a_member_that_receives_data_drops_its_connections_to_other_generations():
-    generation, original, restored = RestoreGeneration(), Connection(), Connection()
+    generation = RestoreGeneration()
+    original = Connection()
+    restored = Connection()
     generation.has_data = lambda: False
     assert generation.admit_connection(original, ORIGINAL_GENERATION)
     assert generation.admit_connection(restored, 7)

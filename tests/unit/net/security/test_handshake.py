@@ -13,8 +13,10 @@ from net.security.handshake import (
     ServerHandshake,
 )
 
-OLD, NEW = b"o" * 32, b"n" * 16
-CALLER_NONCE, LISTENER_NONCE = b"c" * NONCE_BYTES, b"l" * NONCE_BYTES
+OLD = b"o" * 32
+NEW = b"n" * 16
+CALLER_NONCE = b"c" * NONCE_BYTES
+LISTENER_NONCE = b"l" * NONCE_BYTES
 
 
 def caller(*keys: bytes) -> ClientHandshake:
@@ -30,7 +32,8 @@ def listener(*keys: bytes, refuse_unproven: bool = True) -> ServerHandshake:
     [([OLD], [OLD]), ([OLD, NEW], [OLD]), ([NEW, OLD], [OLD, NEW]), ([OLD, NEW], [NEW, OLD]), ([NEW], [NEW, OLD])],
 )
 def test_handshake_succeeds_with_listener_primary_key(calling: list[bytes], listening: list[bytes]) -> None:
-    ours, theirs = caller(*calling), listener(*listening)
+    ours = caller(*calling)
+    theirs = listener(*listening)
     proof = ours.receive(theirs.receive(ours.greeting))
     assert ours.rest == b""
     assert theirs.rest is None, "the listener accepted an unauthenticated peer"
@@ -39,7 +42,8 @@ def test_handshake_succeeds_with_listener_primary_key(calling: list[bytes], list
 
 
 def test_bytes_after_handshake_are_passed_on() -> None:
-    ours, theirs = caller(OLD), listener(OLD)
+    ours = caller(OLD)
+    theirs = listener(OLD)
     proof = ours.receive(theirs.receive(ours.greeting) + b"settings")
     theirs.receive(proof + b"PRI")
     assert (ours.rest, theirs.rest) == (b"settings", b"PRI")
@@ -47,8 +51,10 @@ def test_bytes_after_handshake_are_passed_on() -> None:
 
 @given(sizes=st.lists(st.integers(1, 40), min_size=1))
 def test_handshake_accepts_any_chunking(sizes: list[int]) -> None:
-    ours, theirs = caller(OLD), listener(OLD)
-    to_theirs, to_ours = ours.greeting, b""
+    ours = caller(OLD)
+    theirs = listener(OLD)
+    to_theirs = ours.greeting
+    to_ours = b""
     turn = 0
     while ours.rest is None or theirs.rest is None:
         size = sizes[turn % len(sizes)]
@@ -76,7 +82,8 @@ def test_reflected_proof_is_rejected() -> None:
 
 
 def test_replayed_proof_is_rejected() -> None:
-    ours, theirs = caller(OLD), listener(OLD)
+    ours = caller(OLD)
+    theirs = listener(OLD)
     recorded = ours.receive(theirs.receive(ours.greeting))
     later = ServerHandshake([OLD], b"m" * NONCE_BYTES)
     later.receive(ours.greeting)

@@ -56,7 +56,9 @@ async def test_a_process_in_another_container_is_not_assumed_dead():
 async def test_renewal_survives_failed_requests_and_lost_responses(monkeypatch):
     monkeypatch.setattr(module, "RENEW_S", 0.001)
     monkeypatch.setattr(module, "RETRY_S", 0.001)
-    storage, script, renewed = MemoryStorage(), ["fail", "fail", "lose", "fail"], asyncio.Event()
+    storage = MemoryStorage()
+    script = ["fail", "fail", "lose", "fail"]
+    renewed = asyncio.Event()
 
     async def before(operation, name):
         if script[:1] == ["fail"]:
@@ -68,7 +70,8 @@ async def test_renewal_survives_failed_requests_and_lost_responses(monkeypatch):
         renewed.set()
 
     async with hold_lock(storage) as lock:
-        storage.before, storage.after = before, after
+        storage.before = before
+        storage.after = after
         await renewed.wait()
         await lock.renew()
 
@@ -107,7 +110,8 @@ async def test_a_backup_that_lost_the_lock_fails_and_deletes_nothing(moment, mes
 
 async def test_a_suspended_process_does_not_resume_garbage_collection(capsys):
     uncommitted = f"orrery-chunks/ab/{'ab' * 32}"
-    storage, clock = MemoryStorage(), [time.time()]
+    storage = MemoryStorage()
+    clock = [time.time()]
 
     async def before(operation, name):
         if (operation, name) == ("list", "orrery-chunks") and any(file.endswith(".json") for file in storage.files):

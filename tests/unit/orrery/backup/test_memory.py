@@ -34,6 +34,7 @@ async def peak_bytes(folder, count):
 async def test_ten_times_as_many_files_need_no_more_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(chunks, "CHUNK_BYTES", 16 << 10)
     monkeypatch.setattr("orrery.backup.storage.READ_BYTES", 16 << 10)
-    small, large = await peak_bytes(tmp_path / "small", 250), await peak_bytes(tmp_path / "large", 2500)
+    small = await peak_bytes(tmp_path / "small", 250)
+    large = await peak_bytes(tmp_path / "large", 2500)
     # An entry in memory for each file would take more than 100 bytes.
     assert large - small < 2250 * 40

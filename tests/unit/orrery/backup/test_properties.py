@@ -27,7 +27,9 @@ from tests.unit.orrery.backup.memory_storage import MemoryStorage
 
 pytestmark = pytest.mark.slow
 
-ROUNDS, KEEP, SEEDS = 20, 2, range(8)
+ROUNDS = 20
+KEEP = 2
+SEEDS = range(8)
 SERVICES = ("kv", "objects")
 
 
@@ -36,7 +38,8 @@ class Process(MemoryStorage):
 
     def __init__(self, world):
         super().__init__(world.files)
-        self.world, rng = world, world.rng
+        self.world = world
+        rng = world.rng
         self.fault = rng.choice([None, None, None, "crash", "errors", "suspension"])
         self.countdown = rng.randrange(1, 70)
 
@@ -94,7 +97,8 @@ class World:
             for name, data in self.clusters[identity].items()
             if data is not None and name.startswith(services)
         }
-        repository, keep = self.repository(Process(self)), self.rng.choice([None, KEEP, KEEP])
+        repository = self.repository(Process(self))
+        keep = self.rng.choice([None, KEEP, KEEP])
         commit = repository.commit
 
         async def recording_commit(manifest, lock):

@@ -64,7 +64,8 @@ async def test_verify_names_any_damaged_chunk_and_the_next_backup_repairs_it(pas
 
 
 async def test_skip_verify_reads_no_data_but_replaces_missing_chunks():
-    storage, read = MemoryStorage(), []
+    storage = MemoryStorage()
+    read = []
     repository = Repository(storage)
     await back_up(repository, FILES)
     del storage.files[path_of(b"a secret state")]
@@ -79,7 +80,8 @@ async def test_skip_verify_reads_no_data_but_replaces_missing_chunks():
 
 
 async def test_encryption_hides_content_and_content_hashes():
-    first, second = MemoryStorage(), MemoryStorage()
+    first = MemoryStorage()
+    second = MemoryStorage()
     for storage in (first, second):
         await back_up(Repository(storage, b"open sesame"), FILES, token="cluster-token")
     everything = b"".join(name.encode() + data for name, data in first.files.items())
@@ -149,13 +151,16 @@ async def test_manifest_of_newer_format_is_rejected():
 @pytest.mark.slow
 @pytest.mark.parametrize("passphrase", [None, b"open sesame"])
 async def test_fuzzed_manifests_raise_only_known_errors(passphrase):
-    storage, rng = MemoryStorage(), random.Random(1)
+    storage = MemoryStorage()
+    rng = random.Random(1)
     repository = Repository(storage, passphrase)
     manifest, _ = await back_up(repository, FILES)
-    path, rejected = manifest_path(manifest.name), 0
+    path = manifest_path(manifest.name)
+    rejected = 0
     original = storage.files[path].partition(b"\n")[0]
     for _ in range(300):
-        line, position = bytearray(original), rng.randrange(len(original))
+        line = bytearray(original)
+        position = rng.randrange(len(original))
         line[position : position + rng.randrange(4)] = rng.choice([b"", b"0", b'"', b"[" * 999, rng.randbytes(2)])
         storage.files[path] = bytes(line) + b"\n" + hashlib.sha256(line).hexdigest().encode()
         try:

@@ -8,7 +8,8 @@ from plugin.backup.service import RESTORE_TERM_INCREMENT
 from tests.unit.orrery.backup.fake_cluster import back_up, verify_errors
 from tests.unit.orrery.backup.memory_storage import MemoryStorage
 
-KV, OBJECTS = {"kv/state": b"keys"}, {"objects/state": b"objects"}
+KV = {"kv/state": b"keys"}
+OBJECTS = {"objects/state": b"objects"}
 
 
 @pytest.fixture

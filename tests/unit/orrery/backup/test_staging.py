@@ -31,7 +31,8 @@ def test_a_mount_point_keeps_its_inode_and_its_lost_and_found(tmp_path):
 
 
 def test_all_other_entries_are_durable_before_the_last_one_appears(tmp_path, monkeypatch):
-    root, synced = tmp_path / "new" / "data", []
+    root = tmp_path / "new" / "data"
+    synced = []
     monkeypatch.setattr(
         staging, "_sync_path", lambda path: synced.append((path, {each.name for each in root.iterdir()}))
     )
@@ -47,7 +48,8 @@ def test_all_other_entries_are_durable_before_the_last_one_appears(tmp_path, mon
 def test_a_restore_that_crashed_while_it_moved_the_entries_is_repeated(tmp_path, monkeypatch):
     replace = Path.replace
     for survived in range(3):
-        root, calls = tmp_path / str(survived), count()
+        root = tmp_path / str(survived)
+        calls = count()
 
         def crash(path, target, calls=calls, survived=survived):
             if next(calls) == survived:

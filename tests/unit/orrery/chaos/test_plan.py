@@ -25,7 +25,8 @@ def test_plan_covers_every_fault_and_service() -> None:
 
 
 def test_leaders_are_hit_more_often() -> None:
-    nodes, source = ["kv-1", "kv-2", "kv-3"], random.Random(1)
+    nodes = ["kv-1", "kv-2", "kv-3"]
+    source = random.Random(1)
     hit = [choose_targets(nodes, ["kv-2", "broker-1"], FAULTS["kill"], source) for _ in range(100)]
     assert all(len(each) == 1 for each in hit)
     assert 55 < hit.count(["kv-2"]) < 80

@@ -28,7 +28,9 @@ def test_impossible_size_is_rejected(service: str, size: int, message: str) -> N
 
 
 def test_removal_runs_during_the_fault_and_is_repeated_if_it_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    events, is_struck, nodes = [], threading.Event(), {"search-2": None}
+    events = []
+    is_struck = threading.Event()
+    nodes = {"search-2": None}
 
     def run_orrery(directory: object, *argv: str) -> None:
         if "healed" in events and "failed" in events:

@@ -41,7 +41,8 @@ async def test_a_console_without_a_key_names_the_cause(call, message):
 
 
 async def test_reads_of_one_name_wait_for_each_other(monkeypatch):
-    running, finish = [], asyncio.Event()
+    running = []
+    finish = asyncio.Event()
 
     async def run(*_):
         running.append(None)

@@ -71,7 +71,8 @@ def test_console_runs_from_up_until_down(cluster: Cluster, capsys: pytest.Captur
 
 def test_an_empty_key_closes_the_console_until_it_is_restored(cluster: Cluster, capsys) -> None:
     assert cluster.up("--profile", "small") == 0
-    original, pid = key(cluster), cluster.directory.require_state().console_pid
+    original = key(cluster)
+    pid = cluster.directory.require_state().console_pid
     cluster.directory.console_key.write_text("\n")
     with pytest.raises((ConnectionError, urllib.error.URLError)):
         call_api(cluster, "api/picture")

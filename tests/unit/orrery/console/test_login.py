@@ -25,7 +25,8 @@ roles = {{read = {{team = "read"}}, write = {{team = "write"}}, admin = {{team =
 
 def statuses(access: AccessControl, *headers: tuple[str, str]) -> list[int]:
     """Returns the statuses of a read, a change and a log request."""
-    request, found = Request("GET", "/api/picture", Headers(headers), b"", "1.1"), []
+    request = Request("GET", "/api/picture", Headers(headers), b"", "1.1")
+    found = []
     for check in (
         access.require_read_access,
         lambda request: access.require_operator_key(request, "write"),
@@ -40,12 +41,14 @@ def statuses(access: AccessControl, *headers: tuple[str, str]) -> list[int]:
 
 
 async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    provider, file = FakeProvider(monkeypatch), tmp_path / "login.toml"
+    provider = FakeProvider(monkeypatch)
+    file = tmp_path / "login.toml"
     access = AccessControl("secret", is_open=True, login=LoginFile(str(file), b"secret"))
     assert statuses(access) == [200, 401, 401]
     file.write_text(LOGIN)
     assert statuses(access) == [401] * 3
-    party, jar = access.relying_party, CookieJar()
+    party = access.relying_party
+    jar = CookieJar()
     assert party is not None
     access.require_same_origin(Request("GET", "/", Headers([("host", "console.example.org")]), b"", "1.1"))
     for allowed, team in enumerate(("none", "read", "write", "admin")):
@@ -66,7 +69,9 @@ async def test_roles_and_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 @pytest.mark.parametrize("new_login", [None, LOGIN.replace('"admin"}', '"root"}'), "invalid", "anonymous"])
 async def test_a_changed_login_file_ends_streams(tmp_path, monkeypatch, new_login):
-    provider, file, jar = FakeProvider(monkeypatch), tmp_path / "login.toml", CookieJar()
+    provider = FakeProvider(monkeypatch)
+    file = tmp_path / "login.toml"
+    jar = CookieJar()
     access = AccessControl("secret", is_open=True, login=LoginFile(str(file), b"secret"))
     console = Console(LocalCluster(ClusterDirectory(str(tmp_path))), access, None, None)
     if new_login != "anonymous":
@@ -91,7 +96,8 @@ async def test_a_changed_login_file_ends_streams(tmp_path, monkeypatch, new_logi
 
 
 async def test_a_logout_ends_only_its_session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    provider, file = FakeProvider(monkeypatch), tmp_path / "login.toml"
+    provider = FakeProvider(monkeypatch)
+    file = tmp_path / "login.toml"
     file.write_text(LOGIN)
     access = AccessControl("secret", is_open=True, login=LoginFile(str(file), b"secret"))
     console = Console(LocalCluster(ClusterDirectory(str(tmp_path))), access, None, None)

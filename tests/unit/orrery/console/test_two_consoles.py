@@ -15,7 +15,9 @@ def request(name: str, value: str) -> Request:
 
 
 async def test_sessions_are_independent(tmp_path: Path) -> None:
-    users, jar, consoles = LocalUsers("console", SystemClock()), CookieJar(), []
+    users = LocalUsers("console", SystemClock())
+    jar = CookieJar()
+    consoles = []
     users.set_user("ann")
     for name in "ab":
         (tmp_path / name).write_bytes(b64encode(name.encode() * 32))

@@ -31,7 +31,8 @@ class ScriptedRunner:
     [((FAILS, PASSES, FAILS), "wrong-result"), ((FAILS, FAILS), "flaky"), ((FAILS, PASSES, PASSES), "flaky")],
 )
 def test_a_failure_is_confirmed_without_and_with_the_rule(runs, outcome):
-    runner, (trial,) = ScriptedRunner(*runs), plan(TARGET.name, PASSES, PASSES)
+    runner = ScriptedRunner(*runs)
+    (trial,) = plan(TARGET.name, PASSES, PASSES)
     rerun = run_trial(runner, SETTINGS, Baseline(TARGET, PASSES, forks=True), trial)
     assert (rerun.outcome, runner.runs) == (outcome, [])
     assert [entry.message for entry in rerun.requests] == [""] * rerun.is_finding
@@ -93,13 +94,15 @@ def test_each_test_that_is_not_explored_has_a_reason(first, alone, reason):
 
 def test_a_finding_lists_the_end_of_a_stream_after_its_messages():
     stream = request("etcd:Watch", ends_stream=True, duration_s=2.0), request("etcd:Watch", outcome="received", time=1)
-    run, (trial,) = failing(*FAILS.requests, *stream, errors=["AssertionError: "]), plan(TARGET.name, PASSES, PASSES)
+    run = failing(*FAILS.requests, *stream, errors=["AssertionError: "])
+    (trial,) = plan(TARGET.name, PASSES, PASSES)
     rerun = run_trial(ScriptedRunner(run, PASSES, run), SETTINGS, Baseline(TARGET, PASSES, forks=True), trial)
     assert [(entry.outcome, entry.time) for entry in rerun.requests[1:]] == [("received", 1), ("ok", 2)]
 
 
 def test_a_trial_starts_before_all_tests_of_a_junit_file_have_run_alone():
-    agenda, tasks = Agenda(Exploration(command=[]), KINDS), []
+    agenda = Agenda(Exploration(command=[]), KINDS)
+    tasks = []
     for name in "abc":
         agenda.add_test(Target(name, ()), None)
     while task := agenda.take():

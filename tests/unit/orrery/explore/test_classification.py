@@ -105,7 +105,8 @@ def test_only_an_assertion_makes_a_teardown_a_finding():
 
 
 def test_a_delay_is_a_finding_only_if_another_request_overtook_it():
-    late, other = write(fault="delay=2s"), request("dynamodb:PutItem:accounts", time=1.1)
+    late = write(fault="delay=2s")
+    other = request("dynamodb:PutItem:accounts", time=1.1)
     assert verdict("delay=2s", failing(late, other, errors=[ASSERTION], ended=2.1)).outcome == "wrong-result"
     assert verdict("delay=2s", failing(late, errors=[ASSERTION], ended=2.1)).outcome == "surfaced"
     timed = failing(late, other, errors=[ASSERTION], source="assert elapsed < 1", ended=2.1)
@@ -114,7 +115,8 @@ def test_a_delay_is_a_finding_only_if_another_request_overtook_it():
 
 
 def test_a_test_that_ends_during_the_delay_is_a_finding_only_after_a_retry():
-    late, other = write(fault="delay=2s"), request("redis:GET:done", time=0.5)
+    late = write(fault="delay=2s")
+    other = request("redis:GET:done", time=0.5)
     assert verdict("delay=2s", failing(late, other, errors=[ASSERTION], ended=0.6)).outcome == "surfaced"
     assert verdict("delay=2s", failing(late, write(time=0.5), errors=[ASSERTION], ended=0.6)).outcome == "wrong-result"
 
@@ -139,7 +141,8 @@ def test_a_hang_is_located_in_the_projects_code():
 
 
 def test_a_retry_is_recognized_after_the_read_of_another_thread():
-    read, other = request("redis:GET:a", access="read"), request("redis:SET:b")
+    read = request("redis:GET:a", access="read")
+    other = request("redis:SET:b")
     run = failing(write(fault="error", is_applied=False), read, write(), other, errors=[ASSERTION])
     assert verdict("error", run, passing(write(), other, read, write())).was_retried
     assert not verdict("error", run, passing(write(), read, write(), other)).was_retried

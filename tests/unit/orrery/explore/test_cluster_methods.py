@@ -7,7 +7,8 @@ from orrery.testing import Cluster
 
 @pytest.mark.parametrize("method", ["kill", "pause"])
 def test_the_log_is_read_first(method):
-    cluster, calls = Cluster(), []
+    cluster = Cluster()
+    calls = []
     cluster._read_log = lambda _: calls.append("read-log")
     cluster._request = lambda name, **_: calls.append(name)
     getattr(cluster, method)("cache-1")

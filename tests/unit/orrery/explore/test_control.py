@@ -16,7 +16,8 @@ PASSES = passing(request("redis:INCR:a", KINDS))
 def failed(fault, retry_time=None, message="job 1767078000 is finished", location="t.py:3"):
     retries = [] if retry_time is None else [request("redis:INCR:a", KINDS, time=retry_time)]
     run = failing(request("redis:INCR:a", KINDS, fault=fault), *retries, errors=["AssertionError: "])
-    run.failure.message, run.failure.location = message, location
+    run.failure.message = message
+    run.failure.location = location
     return run
 
 
@@ -39,13 +40,15 @@ def test_only_a_pause_before_a_retry_gets_a_control_run(retry_time, control):
     ],
 )
 def test_the_same_failure_after_a_mere_delay_is_not_a_finding(control, outcome):
-    run, (trial,) = failed("drop-response", 0.8), plan(TARGET.name, PASSES, PASSES, {"drop-response"})
+    run = failed("drop-response", 0.8)
+    (trial,) = plan(TARGET.name, PASSES, PASSES, {"drop-response"})
     runner = ScriptedRunner(run, control, PASSES, run)
     assert run_trial(runner, SETTINGS, Baseline(TARGET, PASSES, forks=True), trial).outcome == outcome
 
 
 def test_a_lock_that_expires_during_the_pause_remains_a_finding():
-    run, control = failed("drop-response", 0.8), failed("delay-response")
+    run = failed("drop-response", 0.8)
+    control = failed("delay-response")
     control.requests = [request("redis:SET:lock", expiry_s=0.5), *control.requests, request("redis:SET:lock", time=0.6)]
     control.ended = 2.0
     assert not is_explained_by_pause(
@@ -55,7 +58,8 @@ def test_a_lock_that_expires_during_the_pause_remains_a_finding():
 
 @pytest.mark.parametrize(("message", "is_explained"), [("1 job after 1.04 s", True), ("0 job after 0.83 s", False)])
 def test_only_the_measurements_in_the_messages_may_differ(message, is_explained):
-    run, control = failed("drop-response", 0.8, "1 job after 0.83 s"), failed("delay-response", message=message)
+    run = failed("drop-response", 0.8, "1 job after 0.83 s")
+    control = failed("delay-response", message=message)
     assert is_explained_by_pause(Rule.parse("redis:INCR:a#1 delay-response=1s"), control, run, PASSES) == is_explained
 
 
@@ -75,7 +79,8 @@ def test_the_text_in_which_a_string_is_missing_may_differ():
     ],
 )
 def test_a_hang_is_due_to_the_pause_only_if_it_has_missed_an_unrelated_write(during, connection, outcome):
-    run, control = failed("drop-response", 0.8), failed("delay-response")
+    run = failed("drop-response", 0.8)
+    control = failed("delay-response")
     run.status = control.status = "hang"
     control.requests += [request(during, time=0.3)] if during else []
     control.requests.append(request("redis:GET:b", time=1.0, connection=connection))

@@ -15,8 +15,11 @@ from tests.unit.orrery.explore.observations import error, failing, passing, requ
 SCRIPT = request("redis:EVALSHA:a", has_effects=False)
 WRITING_SCRIPT = request("redis:EVALSHA:a")
 FAULTED = request("redis:EVALSHA:a", has_effects=False, fault="drop-response")
-READ, WRITE, OTHER = request("redis:GET:a", access="read"), request("redis:SET:a"), request("redis:SADD:b")
-PUT, ACK = request("dynamodb:PutItem:t"), request("redis:XACK:s")
+READ = request("redis:GET:a", access="read")
+WRITE = request("redis:SET:a")
+OTHER = request("redis:SADD:b")
+PUT = request("dynamodb:PutItem:t")
+ACK = request("redis:XACK:s")
 
 
 def outcome(requests, usual, logged="ConnectionError: closed", **fields):

@@ -33,7 +33,8 @@ from tests.unit.orrery.explore.observations import failing, passing, request
     ],
 )
 def test_only_an_assertion_that_reads_nothing_but_logs_is_recognized(tmp_path, caplog, statement, is_about_logs):
-    log, case = logging.getLogger(__name__), unittest.TestCase()
+    log = logging.getLogger(__name__)
+    case = unittest.TestCase()
     application = SimpleNamespace(logger=log, info=print)
     with case.assertLogs(log) as logs:
         log.info("started")

@@ -111,7 +111,8 @@ def test_a_delay_outlasts_the_expiries_so_far(expiries, delay):
 
 def test_untried_combinations_and_writes_go_first():
     run = passing(request("redis:GET:a", access="read"), request("redis:SET:a", ("delay", "error")))
-    schedule, order = Schedule(), []
+    schedule = Schedule()
+    order = []
     schedule.add([*plan("one", run, run), *plan("two", run, run)])
     while trial := schedule.peek():
         schedule.start(trial)
@@ -122,7 +123,8 @@ def test_untried_combinations_and_writes_go_first():
 
 def test_a_slow_test_yields_to_the_others():
     slow, fast = (passing(*(request(f"redis:SET:{name}") for name in names)) for names in ("abc", "bde"))
-    schedule, order = Schedule(), []
+    schedule = Schedule()
+    order = []
     schedule.add([*plan("slow", slow, slow), *plan("fast", fast, fast)])
     while trial := schedule.peek():
         schedule.start(trial)
@@ -133,7 +135,8 @@ def test_a_slow_test_yields_to_the_others():
 
 def test_a_test_with_three_findings_on_one_line_goes_last():
     first, second = (passing(*(request(f"redis:SET:{name}") for name in names)) for names in ("abcd", "ab"))
-    schedule, order = Schedule(), []
+    schedule = Schedule()
+    order = []
     schedule.add([*plan("first", first, first), *plan("second", second, second)])
     while trial := schedule.peek():
         schedule.start(trial)

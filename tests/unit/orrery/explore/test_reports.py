@@ -135,8 +135,11 @@ def test_names_stay_text_in_every_report(capsys):
     ).stdout
     assert words.decode(errors="surrogateescape").split("\0")[:-1] == found.replay
 
-    tags, texts, parser = set(), [], HTMLParser()
-    parser.handle_starttag, parser.handle_data = lambda tag, _: tags.add(tag), texts.append
+    tags = set()
+    texts = []
+    parser = HTMLParser()
+    parser.handle_starttag = lambda tag, _: tags.add(tag)
+    parser.handle_data = texts.append
     parser.feed(Path("out/report.html").read_text())
     assert "script" not in tags
     assert sum("<script>alert(1)</script>" in text for text in texts) >= 6
@@ -198,7 +201,8 @@ def test_a_named_file_must_exist():
 
 
 def test_a_damaged_file_is_read_or_rejected():
-    generator, valid = random.Random(1), f'[[finding]]\ntest = "a"\nrule = "{RULE}"\nreason = ""\n'.encode()
+    generator = random.Random(1)
+    valid = f'[[finding]]\ntest = "a"\nrule = "{RULE}"\nreason = ""\n'.encode()
     accepted = 0
     for _ in range(300):
         at = generator.randrange(len(valid))

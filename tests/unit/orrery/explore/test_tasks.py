@@ -20,7 +20,8 @@ EXC_INFO = (ConnectionError, ERROR, None)
     ],
 )
 def test_the_error_of_a_green_thread_is_reported(monkeypatch, module, owner, method, arguments):
-    hub, reported = type(owner, (), {method: lambda _, *received: received}), []
+    hub = type(owner, (), {method: lambda _, *received: received})
+    reported = []
     monkeypatch.setitem(sys.modules, module, SimpleNamespace(**{owner: hub}))
     with report_unhandled_task_errors(reported.append):
         assert getattr(hub(), method)(*arguments) == arguments

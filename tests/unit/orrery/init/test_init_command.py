@@ -144,7 +144,8 @@ def test_localstack_keeps_its_init_scripts_and_their_variables(capsys):
 
 
 def test_mounted_data_is_not_run_and_is_reported_if_scripts_cannot_find_it(capsys):
-    folder, data = "/etc/localstack/init/ready.d", [".env", "cors.json", "fixtures", "names"]
+    folder = "/etc/localstack/init/ready.d"
+    data = [".env", "cors.json", "fixtures", "names"]
     write("a.sh", " ".join(f"{folder}/{name}" for name in data))
     for name in (".env", "cors.json", "fixtures/a.csv", "names"):
         write(name, "")

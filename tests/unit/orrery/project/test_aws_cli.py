@@ -30,7 +30,8 @@ def test_arguments_and_the_endpoint_of_another_emulator(tmp_path, shell, api, va
     assert not result.stderr
 
 
-URL, ARN = "http://localhost:4566/queue/jobs.fifo", "arn:aws:sqs:eu-west-2:000000000000:jobs.fifo"
+URL = "http://localhost:4566/queue/jobs.fifo"
+ARN = "arn:aws:sqs:eu-west-2:000000000000:jobs.fifo"
 
 
 @pytest.mark.parametrize(

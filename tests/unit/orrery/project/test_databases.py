@@ -74,7 +74,8 @@ def test_a_url_without_a_port_implies_the_standard_one():
 def test_tests_do_not_start_while_another_server_has_the_port(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as server:
         text = f'services = ["postgres"]\nports = {{ postgres = {server.getsockname()[1]}, etcd = false }}'
-        project, state = parse_project(text, tmp_path / "orrery.toml"), ClusterState("127.0.0.1", 0, "small", "")
+        project = parse_project(text, tmp_path / "orrery.toml")
+        state = ClusterState("127.0.0.1", 0, "small", "")
         with pytest.raises(OperatorError, match=r"the postgres port .* would reach that server"):
             reject_other_servers(project, ClusterDirectory(str(tmp_path / "temporary")), state)
 

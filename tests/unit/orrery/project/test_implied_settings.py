@@ -22,7 +22,8 @@ def test_the_name_turns_the_setting_on_unless_it_is_set():
 
 
 def test_the_variable_depends_on_the_setting(tmp_path):
-    directory, state = ClusterDirectory(str(tmp_path)), cluster({}, "search")
+    directory = ClusterDirectory(str(tmp_path))
+    state = cluster({}, "search")
     assert "ELASTICSEARCH_URL" not in client_environment(directory, state)
     state.settings = settings(None, "elasticsearch")
     assert client_environment(directory, state)["ELASTICSEARCH_URL"] == "http://127.0.0.1:9200"

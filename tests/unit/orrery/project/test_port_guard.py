@@ -18,7 +18,8 @@ STATE = ClusterState("127.0.0.1", 0, "small", "")
 def test_the_probe_of_another_worker_is_not_a_server(tmp_path, monkeypatch):
     port = free_port()
     (tmp_path / "orrery.toml").write_text(f'services = ["etcd"]\nports = {{ etcd = {port} }}')
-    project, directory = load_project(tmp_path / "orrery.toml"), ClusterDirectory(str(tmp_path / "temporary"))
+    project = load_project(tmp_path / "orrery.toml")
+    directory = ClusterDirectory(str(tmp_path / "temporary"))
     with socket.create_server(("127.0.0.1", port)) as probe:
         monkeypatch.setattr(port_guard.time, "sleep", lambda _: probe.close())
         port_guard.reject_other_servers(project, directory, STATE)
@@ -28,7 +29,8 @@ def test_the_probe_of_another_worker_is_not_a_server(tmp_path, monkeypatch):
 @pytest.mark.parametrize("url", ["redis://localhost/0", "redis://127.0.0.1:6379"])
 def test_a_variable_must_not_name_the_persistent_cluster(tmp_path, monkeypatch, url):
     (tmp_path / "orrery.toml").write_text(f'[env]\nCACHE = "{url}"')
-    project, directory = load_project(tmp_path / "orrery.toml"), ClusterDirectory(str(tmp_path / "temporary"))
+    project = load_project(tmp_path / "orrery.toml")
+    directory = ClusterDirectory(str(tmp_path / "temporary"))
     port_guard.reject_other_servers(project, directory, STATE)
     monkeypatch.setattr(port_guard, "_is_held", lambda held, port: (held.root.name, port) == (".orrery", 6379))
     with pytest.raises(OperatorError, match="line 2: CACHE is an address of the cluster"):
@@ -37,7 +39,8 @@ def test_a_variable_must_not_name_the_persistent_cluster(tmp_path, monkeypatch, 
 
 @pytest.mark.slow
 def test_a_reset_does_not_seed_a_server_that_has_started_since(tmp_path):
-    port, log = free_port(), tmp_path / "log"
+    port = free_port()
+    log = tmp_path / "log"
     steps = '[create]\ncommands = ["echo seeded >> log"]'
     (tmp_path / "orrery.toml").write_text(f'services = ["etcd"]\nports = {{ etcd = {port} }}\n{steps}')
     with Cluster(project_dir=tmp_path, ports="auto") as cluster:
@@ -50,7 +53,8 @@ def test_a_reset_does_not_seed_a_server_that_has_started_since(tmp_path):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs the address 127.0.0.2")
 def test_a_cluster_on_another_host_does_not_hide_a_server_on_localhost(tmp_path, monkeypatch):
-    port, directory = free_port(), ClusterDirectory(str(tmp_path))
+    port = free_port()
+    directory = ClusterDirectory(str(tmp_path))
     directory.create()
     directory.save(ClusterState("127.0.0.2", 0, "small", ""))
     monkeypatch.setattr(port_guard, "is_port_held_by_cluster", lambda *_: True)

@@ -49,7 +49,8 @@ def test_entries_are_merged_in_time_order(kv, cache, follow, capsys, lines, earl
 
 def test_entries_wait_for_the_earlier_ones_of_a_slow_node(kv, cache, follow, capsys, monkeypatch):
     monkeypatch.setattr(follower_module, "HOLD_S_MAX", 60.0)
-    follower, answers = follow(), Event()
+    follower = follow()
+    answers = Event()
     read = follower._read_if_selected
     follower._read_if_selected = lambda node: (node.name != kv.name or answers.wait(60)) and read(node)
     kv.log("first")

@@ -113,7 +113,8 @@ def test_it(clean_orrery):
 
 @pytest.mark.slow
 def test_the_setting_names_the_command_relative_to_the_root_directory(run, tmp_path):
-    tests, options = "def test_it(clean_orrery): pass", ("-o", "orrery_command=bin/orrery")
+    tests = "def test_it(clean_orrery): pass"
+    options = ("-o", "orrery_command=bin/orrery")
     assert f"orrery: the command '{tmp_path}/bin/orrery' was not found" in run(tests, *PYTEST, *options)
     output = run(tests, *PYTEST, *options, "-o", "orrery_autostart=true", ORRERY_COMMAND="no-orrery")
     assert output.startswith("ERROR: orrery: the command 'no-orrery' was not found")

@@ -39,7 +39,8 @@ def _own_ports(monkeypatch):
 
 class Clients:
     def __init__(self, cluster):
-        self.cluster, self.env = cluster, cluster.env
+        self.cluster = cluster
+        self.env = cluster.env
         self._session = botocore.session.Session()
 
     def http(self, url, body=None, method=None):
@@ -154,7 +155,8 @@ def wait_for_standby(cluster, count):
 
 
 def assert_reset_removes_everything(cluster):
-    clients, state = Clients(cluster), load_state(cluster)
+    clients = Clients(cluster)
+    state = load_state(cluster)
     states = [each for each in STATES if each[0] in state.services]
     for service, write, read in states:
         write(clients)
@@ -202,7 +204,8 @@ def reset_until_only_one_service_starts(cluster, use):
 def test_services_that_start_on_demand_find_each_other():
     with Cluster(timeout_s=120) as cluster:
         clients = Clients(cluster)
-        s3, sqs = clients.aws("s3"), clients.aws("sqs")
+        s3 = clients.aws("s3")
+        sqs = clients.aws("sqs")
         reset_until_only_one_service_starts(cluster, s3.list_buckets)
         s3.create_bucket(Bucket="uploads")
         missing = {"QueueArn": "arn:aws:sqs:us-east-1:000000000000:missing", "Events": ["s3:ObjectCreated:*"]}
@@ -325,7 +328,8 @@ def test_a_standby_is_discarded_if_a_test_changes_keys_or_routes(tmp_path):
     route = '[[routes]]\npath = "/a"\nauth = {api_keys = "x-api-key"}\nanswer = {status = %d}\n'
     (file := tmp_path / "routes.toml").write_text(route % 200)
     with Cluster("gateway", settings={"gateway.routes_file": file}) as cluster:
-        url, clients = cluster.env["ORRERY_GATEWAY_URL"] + "/a", Clients(cluster)
+        url = cluster.env["ORRERY_GATEWAY_URL"] + "/a"
+        clients = Clients(cluster)
         cluster.reset()
         key = json.loads(clients.orrery("gateway", "keys", "add", MARK, "--json"))[0]["key"]
         while status_of(url, key) != 200:

@@ -23,7 +23,8 @@ def test_pulse_fires_when_busy_but_not_when_idle() -> None:
 
 @pytest.mark.slow
 def test_watchdog_calls_listeners_only_during_native_calls() -> None:
-    returned, overlaps = False, []
+    returned = False
+    overlaps = []
 
     def listener() -> None:
         if threading.current_thread() is not threading.main_thread():

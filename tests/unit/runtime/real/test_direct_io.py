@@ -69,7 +69,8 @@ def disk(tmp_path: Path) -> Iterator[RealDisk]:
 async def test_mixed_writes_and_reads_match_a_model(disk, spy, monkeypatch, seed):
     monkeypatch.setattr(direct_io, "BUFFER_BYTES", 4 * BLOCK_BYTES)
     monkeypatch.setattr("runtime.real.disk.DIRECT_WRITE_BYTES_MIN", 0)
-    generator, model = random.Random(seed), bytearray()
+    generator = random.Random(seed)
+    model = bytearray()
     file = await disk.open("file", create=True)
 
     def near_boundary(blocks_max: int) -> int:
@@ -162,7 +163,8 @@ async def test_a_range_whose_middle_bypassed_the_cache_is_not_read_on_the_event_
 
 
 async def test_wal_keeps_records_when_direct_writes_overwrite_its_padding(disk, spy):
-    generator, records = random.Random(1), []
+    generator = random.Random(1)
+    records = []
     wal, recovered = await Wal.open(
         disk, "wal", random=SystemRandomness(), clock=SystemClock(), segment_bytes_max=1 << 20
     )

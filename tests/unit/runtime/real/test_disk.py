@@ -35,7 +35,8 @@ async def test_writes_are_read_back_in_order_of_parts(disk: RealDisk) -> None:
 
 
 async def test_truncation_keeps_the_time_of_the_last_write(disk: RealDisk, tmp_path: Path) -> None:
-    file, path = await disk.open("log", create=True), tmp_path / "data" / "log"
+    file = await disk.open("log", create=True)
+    path = tmp_path / "data" / "log"
     await file.pwrite([b"record", bytes(100)], 0)
     os.utime(path, (1000, 2000))
     await file.truncate(6)
@@ -113,7 +114,8 @@ async def test_close_rejects_new_calls_but_lets_running_call_finish(
     disk: RealDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = await disk.open("f", create=True)
-    began, go_on = asyncio.Event(), threading.Event()
+    began = asyncio.Event()
+    go_on = threading.Event()
     loop = asyncio.get_running_loop()
     real_sync = os.fdatasync
 
@@ -259,7 +261,8 @@ async def test_free_bytes_of_directory(disk: RealDisk) -> None:
 
 
 async def test_sync_fails_if_a_concurrent_sync_gets_the_error(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    has_started, may_return = threading.Event(), threading.Event()
+    has_started = threading.Event()
+    may_return = threading.Event()
 
     def report_error_once(descriptor: int) -> None:
         if not has_started.is_set():
@@ -283,7 +286,8 @@ async def test_sync_fails_if_a_concurrent_sync_gets_the_error(disk: RealDisk, mo
 async def test_rewrite_writes_the_range_and_keeps_contents_and_modification_time(
     disk: RealDisk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file, path = await disk.open("log", create=True), tmp_path / "data" / "log"
+    file = await disk.open("log", create=True)
+    path = tmp_path / "data" / "log"
     await file.pwrite([b"0123456789"], 0)
     os.utime(path, (1000, 2000))
     calls = Mock(wraps=os)

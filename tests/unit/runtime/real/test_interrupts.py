@@ -55,7 +55,8 @@ def test_another_thread_is_interrupted_and_remains_usable():
 
 
 def test_an_interruption_never_reaches_the_code_after_its_step():
-    started, proceed = threading.Semaphore(0), threading.Semaphore(0)
+    started = threading.Semaphore(0)
+    proceed = threading.Semaphore(0)
 
     def step():
         started.release()

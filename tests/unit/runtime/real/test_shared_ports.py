@@ -32,10 +32,12 @@ class Greeter(asyncio.Protocol, asyncio.DatagramProtocol):
 
 class Service:
     def __init__(self, directory):
-        self.directory, self.port = directory, free_port()
+        self.directory = directory
+        self.port = free_port()
 
     async def start(self, name):
-        own, offers = free_port(), self.offers()
+        own = free_port()
+        offers = self.offers()
         net = SharedPortsNet(EventLoopNet(), [SharedAddress(own, self.port)], str(self.directory))
         server = await net.listen(lambda: Greeter(name), HOST, own)
         transport, _ = await net.datagram(lambda: Greeter(name), HOST, own)

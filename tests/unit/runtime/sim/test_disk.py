@@ -168,7 +168,8 @@ async def test_synchronous_open_and_close() -> None:
 
 async def test_synchronous_write_is_counted_and_subject_to_faults() -> None:
     disk = SimDisk(random.Random(1))
-    disk.latency_s, disk.sync_latency_s = 0.25, 0.5
+    disk.latency_s = 0.25
+    disk.sync_latency_s = 0.5
     file = await disk.open("f", create=True)
     await disk.sync_directory(".")
     before = disk.operations

@@ -58,8 +58,11 @@ def test_loop_clock_starts_at_random_offset() -> None:
 def test_producers_consumers_locks_and_groups(schedule: Schedule) -> None:
     async def main() -> int:
         queue: asyncio.Queue[int | None] = asyncio.Queue(maxsize=3)
-        lock, gate, total = asyncio.Lock(), asyncio.Event(), 0
-        semaphore, inside = asyncio.Semaphore(2), 0
+        lock = asyncio.Lock()
+        gate = asyncio.Event()
+        total = 0
+        semaphore = asyncio.Semaphore(2)
+        inside = 0
 
         async def produce(start: int) -> None:
             await gate.wait()
@@ -142,7 +145,8 @@ def test_timeouts_cancellation_and_waiting(schedule: Schedule) -> None:
 
 def test_callbacks_stay_ordered_while_tasks_are_shuffled() -> None:
     def orders(schedule: Schedule) -> tuple[set[tuple[int, ...]], set[tuple[int, ...]]]:
-        plain, steps = set(), set()
+        plain = set()
+        steps = set()
         for seed in range(40):
 
             async def main() -> tuple[tuple[int, ...], tuple[int, ...]]:

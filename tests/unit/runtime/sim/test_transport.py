@@ -286,7 +286,8 @@ def test_abort_drops_what_was_buffered() -> None:
 
 def test_extra_info_and_argument_validation() -> None:
     async def work(world: World, source: Source, sink: Sink) -> None:
-        client, server = source.transport, sink.transport
+        client = source.transport
+        server = sink.transport
         assert client.get_extra_info("peername") == server.get_extra_info("sockname") == ("10.0.0.1", 7000)
         assert client.get_extra_info("sockname") == server.get_extra_info("peername")
         assert client.get_extra_info("ssl_object", "none") == "none"
@@ -359,7 +360,8 @@ def test_streams_echo_through_seeded_worlds_and_faults() -> None:
         return answered
 
     async def scenario(world: World) -> None:
-        server, client = world.host("server"), world.host("client")
+        server = world.host("server")
+        client = world.host("client")
         server.boot(serve)
         client.boot(forever)
         asks = [client.spawn(ask(world, number), name=f"ask-{number}") for number in range(5)]

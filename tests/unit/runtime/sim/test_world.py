@@ -40,7 +40,8 @@ def run_program(kind: str, hash_seed: int, seeds: range) -> list[str]:
 
 @pytest.mark.slow
 def test_fifty_seeds_give_equal_traces_in_two_processes() -> None:
-    one, other = run_program("clean", 1, range(50)), run_program("clean", 2, range(50))
+    one = run_program("clean", 1, range(50))
+    other = run_program("clean", 2, range(50))
     assert one == other
     assert len({line.split()[1] for line in one}) == 50
 
@@ -67,7 +68,8 @@ def test_recording_shows_where_runs_diverge() -> None:
         return run(seed, scenario, options=SwarmOptions(), record=True).recorded
 
     assert recorded(1, False) == recorded(1, False)
-    one, other = recorded(1, False), recorded(1, True)
+    one = recorded(1, False)
+    other = recorded(1, True)
     parted = next(place for place, lines in enumerate(zip(one, other, strict=False)) if lines[0] != lines[1])
     assert parted > 0
     assert all("0x" not in line for line in one + other)

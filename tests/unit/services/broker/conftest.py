@@ -24,7 +24,8 @@ SHARDS = 3
 @pytest.fixture
 async def node() -> BrokerNode:
     """Brokers 1 to 3 are members 101 to 103. Broker 1 leads all shards."""
-    disk, catalog = SimDisk(random.Random(1)), Catalog()
+    disk = SimDisk(random.Random(1))
+    catalog = Catalog()
     machine = ShardMachine({ShardSectionId.CATALOG: StructStateSection(catalog)})
     catalog_shard = Shard(-1, LocalReplica(machine, member_id=101))
     shards = []

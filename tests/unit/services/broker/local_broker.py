@@ -93,7 +93,9 @@ class LocalBroker:
     @asynccontextmanager
     async def running() -> AsyncIterator["LocalBroker"]:
         """Starts a broker with one topic, `t`, that has a partition in each shard."""
-        disk, crash, catalog = SimDisk(random.Random(1)), Crash(), Catalog()
+        disk = SimDisk(random.Random(1))
+        crash = Crash()
+        catalog = Catalog()
         catalog_shard = Shard(-1, LocalReplica(ShardMachine({ShardSectionId.CATALOG: StructStateSection(catalog)})))
         shards = []
         for number in range(SHARDS):

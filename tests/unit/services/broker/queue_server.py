@@ -34,7 +34,8 @@ class QueueServer:
 @asynccontextmanager
 async def serving_queues() -> AsyncIterator[QueueServer]:
     """Starts the service and creates the queue `jobs`."""
-    address, net = f"127.0.0.1:{free_port()}", EventLoopNet()
+    address = f"127.0.0.1:{free_port()}"
+    net = EventLoopNet()
     async with LocalBroker.running() as broker, TaskScope("queues") as scope:
         service = QueueService(broker.node)
         scope.spawn(service.run(), name="queues")

@@ -22,7 +22,8 @@ def test_reregistering_broker_cancels_its_removal() -> None:
 
 
 def test_initial_brokers_are_numbered_by_name_and_others_by_catalog() -> None:
-    catalog, first = Catalog(), identity("broker-1", "broker-3", "broker-2")
+    catalog = Catalog()
+    first = identity("broker-1", "broker-3", "broker-2")
     founder = BrokerIdMap(first, TOKEN, catalog, has_joined=False)
     assert [founder()[member.id] for member in sorted(first.members, key=lambda each: each.name)] == [1, 2, 3]
 

@@ -36,7 +36,8 @@ def test_new_producer_is_not_deduplicated_against_a_lost_one() -> None:
 def test_transactional_id_is_usable_if_its_coordinator_has_lost_transactions() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker, running_transaction_coordinator(broker) as coordinator:
-            old, now_ms = await init(coordinator), broker.node.now_ms()
+            old = await init(coordinator)
+            now_ms = broker.node.now_ms()
             await broker.node.shards[0].propose(OpenTransaction(*old, 5, [(TOPIC_ID, 0)], now_ms))
             await broker.node.shard_for_key("g").propose(BeginTxnOffsets(*old, 5, "g"))
             await broker.write(0, old, 0)
@@ -57,7 +58,8 @@ def test_transactional_id_is_usable_if_its_coordinator_has_lost_transactions() -
 def test_offsets_are_clamped_once_and_only_beyond_the_log_end() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            shard, recovery = broker.node.shard_for_key("g"), OffsetRecovery(broker.node)
+            shard = broker.node.shard_for_key("g")
+            recovery = OffsetRecovery(broker.node)
             for number in (0, 1):
                 for sequence in range(2):
                     await broker.write(number, ProducerEpoch(1, 0), sequence, attributes=0)
@@ -77,7 +79,8 @@ def test_offsets_are_clamped_once_and_only_beyond_the_log_end() -> None:
 def test_queue_accepts_a_moved_message_whose_number_is_reused() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            shard, options = broker.node.shards[0], [SendOptions(dedup=each) for each in (f"{MOVE_DEDUP_PREFIX}1", "a")]
+            shard = broker.node.shards[0]
+            options = [SendOptions(dedup=each) for each in (f"{MOVE_DEDUP_PREFIX}1", "a")]
             await shard.propose(CreateQueue("q", b"q" * 16, QueueSettings(), 0))
             queue = shard.queues.queues["q"]
             assert queue.send(0, 2, options, 0) == [0, 1]

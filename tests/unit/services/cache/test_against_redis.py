@@ -128,7 +128,8 @@ def _send_commands(redis: socket.socket, commands: list[list[bytes]]) -> list[An
         b"*%d\r\n" % len(argv) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in argv) for argv in commands
     )
     Thread(target=redis.sendall, args=(request,)).start()
-    replies, reader = list[Any](), hiredis.Reader()
+    replies = list[Any]()
+    reader = hiredis.Reader()
     while len(replies) < len(commands):
         reader.feed(redis.recv(1 << 16))
         while (reply := reader.gets()) is not False:

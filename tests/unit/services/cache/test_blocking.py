@@ -15,7 +15,8 @@ import pytest
 async def test_a_push_runs_only_the_first_blocked_commands(client, monkeypatch, blocking, push):
     client("XGROUP", "CREATE", "stream", "g", "$", "MKSTREAM")
     replies = [client.new_client().call_blocking(*blocking) for _ in range(100)]
-    retried, retry = [], client.node._retry
+    retried = []
+    retry = client.node._retry
     monkeypatch.setattr(client.node, "_retry", lambda waiting: retried.append(waiting) or retry(waiting))
     client(*push)
     assert [reply.done() for reply in replies] == [True] + [False] * 99

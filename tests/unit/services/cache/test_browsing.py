@@ -36,7 +36,8 @@ async def test_large_elements_are_read_one_at_a_time():
 
 
 async def test_small_elements_do_not_make_a_batch_of_large_ones_unbounded():
-    sizes, batches = [1] * 1400 + [1 << 20] * 1000, []
+    sizes = [1] * 1400 + [1 << 20] * 1000
+    batches = []
 
     async def run_all(commands):
         batch = sizes[commands[0][2] : commands[0][3] + 1]
@@ -55,7 +56,8 @@ def test_long_names_and_linear_patterns_match_as_the_regular_expression_does(mon
     chance = random.Random(1)
     for _ in range(3000):
         pattern = bytes(chance.choices(b"aaab****??[]^-\\", k=chance.randrange(9)))
-        expected, superset = glob._compile(pattern, False), glob.matcher(glob.linear_superset(pattern))
+        expected = glob._compile(pattern, False)
+        superset = glob.matcher(glob.linear_superset(pattern))
         for _ in range(20):
             name = bytes(chance.choices(b"aaaabb*[\\", k=chance.randrange(7)))
             assert bool(glob.matcher(pattern)(name)) == bool(expected(name)), (pattern, name)
@@ -86,7 +88,8 @@ async def test_names_above_the_limit_of_work_are_reported_as_approximate():
 def test_long_strings_are_cut_and_still_searched(monkeypatch, chunk_bytes):
     monkeypatch.setattr(replies, "KEPT_BYTES_MAX", 0)
     monkeypatch.setattr(replies, "HEAD_BYTES", 4)
-    reader, long = replies.ReplyReader(), b"01\r\n456789"
+    reader = replies.ReplyReader()
+    long = b"01\r\n456789"
     reader.search_text = b"\n4567"
     data = b"*5\r\n$10\r\n%b\r\n$5\r\nabcde\r\n$0\r\n\r\n$-1\r\n*1\r\n:-2\r\n+OK\r\n-ERR no\r\n" % long
     for start in range(0, len(data), chunk_bytes):

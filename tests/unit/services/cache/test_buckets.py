@@ -15,13 +15,16 @@ def test_buckets_split_without_losing_keys(client: Client) -> None:
     assert set(database.slot_contents(slot_of(b"tag"))) == tagged
     assert len(slots_sharing_bucket(database.slots, slot_of(b"tag"))) == 1
 
-    before, first = set[bytes](tagged), True
-    scanned, cursor = set[bytes](), b"0"
+    before = set[bytes](tagged)
+    first = True
+    scanned = set[bytes]()
+    cursor = b"0"
     for number in range(KEYS):
         client("SET", b"%d" % number, number)
         if first or (cursor != b"0" and number % 20 == 0):
             cursor, found = client("SCAN", cursor, "COUNT", 50)
-            scanned, first = scanned | set(found), False
+            scanned = scanned | set(found)
+            first = False
     assert cursor == b"0"
     assert before <= scanned
 

@@ -32,7 +32,8 @@ class Server:
     """A primary and a node that relays to it. The clock moves only in `tick`."""
 
     def __init__(self, is_relayed):
-        net, base = EventLoopNet(), free_block()
+        net = EventLoopNet()
+        base = free_block()
         self.clock = ManualClock()
         self.node = Node(self.clock, SystemRandomness())
         self.port = CachePort(net, f"127.0.0.1:{base}", self.node)
@@ -75,7 +76,9 @@ async def server(request):
 
 async def test_all_commands_before_a_half_close_are_answered(server):
     gate = server.port.gate = SlowGate()
-    gate.holds, gate.has_capacity, gate.call_when_capacity_available = False, False, gate.held.append
+    gate.holds = False
+    gate.has_capacity = False
+    gate.call_when_capacity_available = gate.held.append
     sent = request(b"INCR", b"a") * 5000 + b"*2\r\n$4\r\nINCR"
     reader, writer = await server.connect(sent)
     writer.write_eof()
@@ -135,7 +138,8 @@ async def test_unread_replies_take_little_memory(server, sent):
 
 @pytest.mark.slow
 async def test_pipeline_sent_before_reading_does_not_deadlock(server):
-    value, pairs = b"v" * 100_000, 500
+    value = b"v" * 100_000
+    pairs = 500
     reader, writer = await server.connect((request(b"SET", b"a", value) + request(b"GET", b"a")) * pairs)
     await until(lambda: not writer.transport.get_write_buffer_size())
     for _ in range(pairs):

@@ -25,7 +25,8 @@ def new_client(databases):
 
 
 def write(commands):
-    client, effects = new_client(32), []
+    client = new_client(32)
+    effects = []
     client.node.set_journal(effects.extend)
     for command in commands.split("; "):
         client(*command.split())
@@ -50,7 +51,8 @@ def keys_of(node):
 @pytest.mark.parametrize("commands", WRITES)
 async def test_a_node_with_fewer_databases_keeps_all_keys(commands):
     primary, effects = write(commands)
-    replayed, restored = new_client(16), new_client(16)
+    replayed = new_client(16)
+    restored = new_client(16)
     list(EffectApplier(replayed.node).apply(encode_effects(effects)))
     await copy_by_snapshot(replayed.node, restored.node)
     assert keys_of(replayed.node) == keys_of(restored.node) == keys_of(primary)

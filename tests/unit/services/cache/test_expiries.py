@@ -7,7 +7,9 @@ from services.cache.keyspace.expiries import _HEAP_SIZE_MAX, ExpiryIndex
 
 
 def test_due_keys_are_popped_exactly_once() -> None:
-    rng, expiries, plain = random.Random(1), ExpiryIndex(), dict[bytes, int]()
+    rng = random.Random(1)
+    expiries = ExpiryIndex()
+    plain = dict[bytes, int]()
     for now_ms in range(0, 60_000, 10):
         key = b"{%d}%d" % (rng.randrange(3), rng.randrange(KEYS_MAX))
         if rng.random() < 0.2:

@@ -43,7 +43,9 @@ async def test_export_is_point_in_time_during_writes_and_snapshot(client, monkey
     view.save_before_write([key for keys in databases_of(client.node).values() for key in keys])  # Copies all values.
     expected = {(number, key): (value, deadline_ms) for number, key, deadline_ms, value in view.items()}
     view.close()
-    writer, parts, snapshots = client.new_client(), [], []
+    writer = client.new_client()
+    parts = []
+    snapshots = []
 
     async def stream(data):
         parts.append(data)
@@ -68,7 +70,8 @@ async def test_export_is_point_in_time_during_writes_and_snapshot(client, monkey
 @pytest.mark.parametrize("cause", ["disconnected", "stalled"])
 async def test_an_aborted_export_releases_the_keys(client, monkeypatch, cause):
     monkeypatch.setattr(export, "STALLED_S_MAX", 0.05 if cause == "stalled" else 60)
-    started, closed = asyncio.Event(), asyncio.Event()
+    started = asyncio.Event()
+    closed = asyncio.Event()
     client.session.close = closed.set
 
     async def stream(_):

@@ -59,7 +59,8 @@ class _RecordingNode:
     def replica(self, *, in_bulk: bool) -> Node:
         """Applies the effects as this release does, or through the command handlers like release 0.3."""
         node = Node(self.clock, SeededRandomness(), databases=1)
-        node.is_replicated, node.keyspace.now_ms = True, 0
+        node.is_replicated = True
+        node.keyspace.now_ms = 0
         if in_bulk:
             list(EffectApplier(node).apply(encode_effects(self.effects)))
         else:
@@ -80,7 +81,8 @@ class _RecordingNode:
 @settings(max_examples=60)
 @given(BATCHES, st.sampled_from([b"0", b"0", b"100000000"]))
 def test_fast_paths_match_command_handlers(batches: list[list[Argv]], maxmemory: bytes) -> None:
-    plain, quick = _RecordingNode(maxmemory), _RecordingNode(maxmemory)
+    plain = _RecordingNode(maxmemory)
+    quick = _RecordingNode(maxmemory)
     for batch in batches:
         for each in (plain, quick):
             each.clock.now_s += 1
@@ -93,7 +95,8 @@ def test_fast_paths_match_command_handlers(batches: list[list[Argv]], maxmemory:
     assert quick.session.is_watched_key_changed == plain.session.is_watched_key_changed
     assert databases_of(quick.replica(in_bulk=True)) == databases_of(quick.replica(in_bulk=False))
     assert databases_of(quick.replica(in_bulk=True)) == databases_of(plain.node)
-    ours, theirs = quick.node.keyspace, plain.node.keyspace
+    ours = quick.node.keyspace
+    theirs = plain.node.keyspace
     assert (ours.statistics.writes, ours.hits, ours.misses) == (theirs.statistics.writes, theirs.hits, theirs.misses)
     assert ours.memory is None or theirs.memory is None or ours.memory.used == theirs.memory.used
 

@@ -7,7 +7,8 @@ from services.cache.replication.forwarder import REPLY_TOO_LONG, CommandForwarde
 
 
 async def test_oversized_reply_becomes_an_error():
-    proposed, spawned = [], []
+    proposed = []
+    spawned = []
 
     async def propose(command, timeout_s):
         proposed.append(command)

@@ -46,11 +46,13 @@ def test_view_does_not_see_later_writes(client: Client) -> None:
 
 
 def test_each_key_is_read_once_with_its_old_value_while_buckets_change_and_split(client: Client) -> None:
-    source, database = random.Random(1), client.node.keyspace.databases[0]
+    source = random.Random(1)
+    database = client.node.keyspace.databases[0]
     for number in range(300):
         client("RPUSH", f"{{{number % 9}}}{number}", number)
     expected = {key: list(database.peek(key)) for key in database.keys()}  # noqa: SIM118
-    frozen, found = KeyspaceSnapshot(client.node.keyspace), []
+    frozen = KeyspaceSnapshot(client.node.keyspace)
+    found = []
     for _, key, deadline_ms, value in frozen.items():
         found.append((key, list(value), deadline_ms))
         for number in source.sample(range(1500), 5):
@@ -86,7 +88,8 @@ def test_loading_a_snapshot_frees_the_replaced_values(client: Client) -> None:
         for chunk in chunks:
             yield chunk
 
-    keyspace, value = client.node.keyspace, TrackedValue()
+    keyspace = client.node.keyspace
+    value = TrackedValue()
     keyspace.databases[0].put(b"old", value)
     reference = weakref.ref(value)
     del value

@@ -29,7 +29,8 @@ def expire_actively(client, limit=100):
 
 
 def record_effects(client):
-    effects, journal = [], client.node.journal
+    effects = []
+    journal = client.node.journal
     client.node.journal = lambda batch: (effects.extend(argv for _, argv in batch), journal(batch))
     return effects
 

@@ -9,7 +9,9 @@ from tests.unit.services.cache.client import Client
 
 @pytest.mark.parametrize("count", [1, 100, 4000])
 def test_estimate_is_accurate_in_sparse_and_dense_encodings(count: int) -> None:
-    sparse, dense, at_once = hyperloglog.empty(), hyperloglog.empty(), hyperloglog.empty()
+    sparse = hyperloglog.empty()
+    dense = hyperloglog.empty()
+    at_once = hyperloglog.empty()
     hyperloglog.make_dense(dense)
     elements = [b"%d" % number for number in range(count)]
     for element in elements:

@@ -13,7 +13,9 @@ ELEMENTS = (b"", b"\xff", b"\xfd\x01", b"\xfe", b"x" * 100, b"x" * 2000, *(b"%d"
 
 @pytest.mark.slow
 def test_multi_block_list_matches_python_list() -> None:
-    rng, value, plain = random.Random(1), ListValue(), list[bytes]()
+    rng = random.Random(1)
+    value = ListValue()
+    plain = list[bytes]()
     for number in range(3000):
         elements = rng.choices(ELEMENTS, k=rng.choice([1, 2, 700]))
         place = rng.randrange(len(plain) + 1)

@@ -39,7 +39,9 @@ def test_random_members_are_distinct_unless_count_is_negative(client: Client, si
 
 def test_a_large_value_is_scanned_in_steps(client: Client) -> None:
     client("HSET", "hash", *(word for number in range(2000) for word in (number, "v")))
-    cursor, steps, fields = b"0", 0, set[bytes]()
+    cursor = b"0"
+    steps = 0
+    fields = set[bytes]()
     while steps == 0 or cursor != b"0":
         cursor, found = client("HSCAN", "hash", cursor, "COUNT", 50, "NOVALUES")
         fields.update(found)

@@ -89,7 +89,8 @@ def test_repeated_key_is_accounted_once(client: Client) -> None:
 @pytest.mark.parametrize("prefix", ["cold:", "{one-slot}:"])
 def test_eviction_spares_the_hot_keys_of_a_small_database(client: Client, policy: str, prefix: str) -> None:
     client("CONFIG", "SET", "maxmemory", "60kb", "maxmemory-policy", policy)
-    small, hot = client.new_client(), [f"hot:{number}" for number in range(5)]
+    small = client.new_client()
+    hot = [f"hot:{number}" for number in range(5)]
     small("SELECT", 1)
     for key in hot:
         small("SET", key, 1, "EX", 100_000)

@@ -28,7 +28,8 @@ async def target() -> AsyncIterator[CachePort]:
 async def test_keys_move_to_another_server(client: Client, target: CachePort, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migrate, "KEPT_S", 0.2)
     client.node.net = EventLoopNet()
-    other, number = Client(target.node, ManualClock()), target.node.settings.get_int("port")
+    other = Client(target.node, ManualClock())
+    number = target.node.settings.get_int("port")
     other("AUTH", "secret")
     other("SELECT", 3)
 

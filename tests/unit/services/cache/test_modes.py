@@ -134,8 +134,11 @@ def test_keys_of_several_slots_are_refused() -> None:
 
 
 def test_replica_redirects_key_commands_and_forwards_others() -> None:
-    nodes, primary = FakeCluster(), FakeForwarder()
-    nodes.topology.own_id, nodes.node.forwarder, nodes.node.keyspace.served_shards = IDS[1], primary, bytes(SHARDS + 1)
+    nodes = FakeCluster()
+    primary = FakeForwarder()
+    nodes.topology.own_id = IDS[1]
+    nodes.node.forwarder = primary
+    nodes.node.keyspace.served_shards = bytes(SHARDS + 1)
     client = nodes.client()
     assert isinstance(client("SET", "a", 1), BlockOnKeys)  # The node first checks that its slot map is current.
     for argv in (("SET", "a", 1), ("GET", "a")):
@@ -169,7 +172,8 @@ def test_replica_hides_partially_applied_effects() -> None:
 
 def test_delegated_slots_are_listed_and_redirected() -> None:
     nodes = FakeCluster()
-    client, plain = nodes.client(), Client(nodes.node, nodes.clock)
+    client = nodes.client()
+    plain = Client(nodes.node, nodes.clock)
     client("SET", "a", 1)
     client("SET", "b", 1)
     nodes.delegate(IDS[2], range(60, 64))
@@ -226,7 +230,8 @@ def test_sentinel_requires_cache_password() -> None:
 def test_sentinel_flags_a_disconnected_master_before_the_election_and_publishes_the_failover() -> None:
     nodes = FakeCluster()
     nodes.topology.own_id = IDS[1]
-    client, subscriber = Client(nodes.sentinel, nodes.clock), Client(nodes.sentinel, nodes.clock)
+    client = Client(nodes.sentinel, nodes.clock)
+    subscriber = Client(nodes.sentinel, nodes.clock)
     subscriber("PSUBSCRIBE", "*")
     nodes.links.disconnected.add(IDS[0])
     assert client("SENTINEL", "master", "mymaster")[b"flags"] == b"master,disconnected"
@@ -282,7 +287,8 @@ def test_info_and_role_report_the_replicas() -> None:
 
 
 def test_script_flags_restrict_scripts_in_cluster_mode() -> None:
-    client, two_slots = FakeCluster().client(), "redis.call('GET', 'a') return redis.call('EXISTS', 'b')"
+    client = FakeCluster().client()
+    two_slots = "redis.call('GET', 'a') return redis.call('EXISTS', 'b')"
     with pytest.raises(CommandError, match=r"^ERR Can not run script on cluster, 'no-cluster' flag is set"):
         client("EVAL", "#!lua flags=no-cluster\nreturn 1", 1, "a")
     with pytest.raises(CommandError, match=r"^ERR Script attempted to access keys that do not hash to the same slot"):

@@ -8,7 +8,9 @@ from services.cache.patterns import PatternIndex
 
 
 def test_index_matches_linear_scan():
-    choose, index, added = random.Random(1), PatternIndex(), []
+    choose = random.Random(1)
+    index = PatternIndex()
+    added = []
     for _ in range(3000):
         pattern = bytes(choose.choices(b"aabb**?[]\\^-", k=choose.randrange(6)))
         if pattern in added:

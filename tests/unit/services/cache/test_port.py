@@ -57,7 +57,8 @@ async def test_disconnected_blocked_client_pops_nothing(tmp_path: Path) -> None:
 
 
 async def test_client_info_reports_traffic_counters() -> None:
-    node, number = Node(SystemClock(), SystemRandomness()), free_port()
+    node = Node(SystemClock(), SystemRandomness())
+    number = free_port()
     port = CachePort(EventLoopNet(), f"127.0.0.1:{number}", node)
     await port.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", number)
@@ -92,7 +93,9 @@ class SlowGate(AlwaysOpenGate):
 
 
 async def test_half_closed_client_receives_held_replies() -> None:
-    node, gate, number = Node(SystemClock(), SystemRandomness()), SlowGate(), free_port()
+    node = Node(SystemClock(), SystemRandomness())
+    gate = SlowGate()
+    number = free_port()
     port = CachePort(EventLoopNet(), f"127.0.0.1:{number}", node, gate)
     await port.start()
     for sent, answered in (b"INCR a\r\nINCR a\r\n", b":1\r\n:2\r\n"), (b"INCR a\r\nBLPOP jobs 0\r\n", b":3\r\n"):
@@ -108,7 +111,8 @@ async def test_half_closed_client_receives_held_replies() -> None:
 
 
 async def test_replies_stay_ordered_when_commits_are_reordered() -> None:
-    gate, number = SlowGate(), free_port()
+    gate = SlowGate()
+    number = free_port()
     port = CachePort(EventLoopNet(), f"127.0.0.1:{number}", Node(SystemClock(), SystemRandomness()), gate)
     await port.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", number)

@@ -15,7 +15,8 @@ from tests.waiting import until
 
 
 def test_a_message_reaches_each_subscription(client: Client) -> None:
-    one, other = client.new_client(), client.new_client()
+    one = client.new_client()
+    other = client.new_client()
     assert one("SUBSCRIBE", "news", "rest") == [[b"subscribe", b"news", 1], [b"subscribe", b"rest", 2]]
     assert one("PSUBSCRIBE", "n*") == [[b"psubscribe", b"n*", 3]]
     assert other("SSUBSCRIBE", "news") == [[b"ssubscribe", b"news", 1]]

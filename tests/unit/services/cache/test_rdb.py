@@ -89,7 +89,8 @@ def test_released_entries_of_redis_8_8_can_be_claimed_at_once(client):
 
 @pytest.mark.parametrize("version", [11, 12, 14, 80])
 def test_replicas_receive_a_version_that_earlier_releases_read(client, version):
-    effects, journal = [], client.node.journal
+    effects = []
+    journal = client.node.journal
     client.node.journal = lambda batch: (effects.extend(batch), journal(batch))
     client("RESTORE", "a", 0, payload_of(b"\x00\x05hello", version))
     [(_, argv)] = effects
@@ -152,7 +153,8 @@ def check_usable(value):
 
 @pytest.mark.slow
 def test_fuzzed_files_and_payloads_are_rejected_or_usable():
-    generator, outcomes = random.Random(33), set()
+    generator = random.Random(33)
+    outcomes = set()
     values = [each.value for each in RdbFile(FILES["redis-8.8"]).records() if isinstance(each, KeyRecord)]
     payloads = [payload for payload in map(encode_dump, values) if len(payload) < 1000]
     payloads += NACKED_STREAM_OF_REDIS_8_8, IDEMPOTENT_STREAM_OF_REDIS_8_8, STREAM_OF_22BB1ED0

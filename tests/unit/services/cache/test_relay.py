@@ -15,7 +15,8 @@ from tests.waiting import until
 
 @pytest.mark.parametrize("is_elsewhere", [False, True])
 async def test_client_connected_before_election_is_served(is_elsewhere: bool) -> None:
-    net, base = EventLoopNet(), free_block()
+    net = EventLoopNet()
+    base = free_block()
     places: list[str | None] = [None]
     relays = PrimaryRelays(net, lambda: places[-1])
     nodes = [Node(SystemClock(), SystemRandomness()) for _ in range(2)]
@@ -39,8 +40,10 @@ async def test_client_connected_before_election_is_served(is_elsewhere: bool) ->
 
 
 async def test_relay_to_a_former_primary_delivers_replies_but_no_commands() -> None:
-    net, base = EventLoopNet(), free_block()
-    relays, gate = PrimaryRelays(net, lambda: f"127.0.0.1:{base + 1}"), SlowGate()
+    net = EventLoopNet()
+    base = free_block()
+    relays = PrimaryRelays(net, lambda: f"127.0.0.1:{base + 1}")
+    gate = SlowGate()
     node = Node(SystemClock(), SystemRandomness())
     follower = CachePort(net, f"127.0.0.1:{base}", node, route=relays.route_client)
     primary = CachePort(net, f"127.0.0.1:{base + 1}", node, gate)
@@ -62,8 +65,10 @@ async def test_relay_to_a_former_primary_delivers_replies_but_no_commands() -> N
 
 @pytest.mark.parametrize("is_stopped", [False, True])
 async def test_relay_delivers_pending_replies_before_closing(is_stopped: bool) -> None:
-    net, base = EventLoopNet(), free_block()
-    relays, gate = PrimaryRelays(net, lambda: f"127.0.0.1:{base + 1}"), SlowGate()
+    net = EventLoopNet()
+    base = free_block()
+    relays = PrimaryRelays(net, lambda: f"127.0.0.1:{base + 1}")
+    gate = SlowGate()
     node = Node(SystemClock(), SystemRandomness())
     asked = CachePort(net, f"127.0.0.1:{base}", node, route=relays.route_client)
     primary = CachePort(net, f"127.0.0.1:{base + 1}", node, gate)

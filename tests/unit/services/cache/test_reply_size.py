@@ -112,7 +112,8 @@ def test_bitop_holds_one_operand_at_a_time(client: Client) -> None:
 
 
 def test_the_name_of_a_new_consumer_is_limited(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    old, new = b"o" * 1025, b"n" * 1025
+    old = b"o" * 1025
+    new = b"n" * 1025
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr("services.cache.commands.stream_groups.CONSUMER_NAME_BYTES_MAX", 2000)
         client("XGROUP", "CREATECONSUMER", "stream", "g", old)
@@ -148,7 +149,8 @@ def test_the_names_that_replicated_claims_repeat_are_limited(client: Client, key
 
 
 def test_claims_are_replicated_together_and_once_per_entry() -> None:
-    clock, effects = ManualClock(), []
+    clock = ManualClock()
+    effects = []
     client = Client(Node(clock, SeededRandomness()), clock)
     client.node.set_journal(effects.extend)
     ids = [client("XADD", "s", f"1-{number}", "f", "v") for number in range(1, 21)]

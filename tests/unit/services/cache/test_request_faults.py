@@ -32,7 +32,8 @@ class Cache:
     """A cache node with an injector. With `is_counted_remotely`, the test answers each claim."""
 
     def __init__(self):
-        self.pipeline, self.support = new_pipeline(), RedisFaultSupport()
+        self.pipeline = new_pipeline()
+        self.support = RedisFaultSupport()
         self.pipeline.protocol(PROTOCOL).fault_support = self.support
         self.node = Node(ManualClock(), SeededRandomness(), requests=RedisProtocol(self.pipeline))
         self.port = CachePort(None, "127.0.0.1:1", self.node)
@@ -182,8 +183,10 @@ async def test_a_rule_sees_every_key_of_a_request(cache, operation, commands):
 
 async def test_a_delayed_command_waits_for_capacity(cache):
     cache.add(f"redis:INCR delay={HOUR}")
-    gate, waiters = SlowGate(), []
-    gate.holds, gate.call_when_capacity_available = False, waiters.append
+    gate = SlowGate()
+    waiters = []
+    gate.holds = False
+    gate.call_when_capacity_available = waiters.append
     client = cache.client(gate)
     client.send("INCR a")
     gate.has_capacity = False
@@ -234,7 +237,8 @@ async def test_delayed_responses_keep_the_order_of_replies_and_messages(cache):
 
 @pytest.mark.parametrize("command", ["CLIENT KILL USER ann", "ACL DELUSER ann"])
 async def test_a_delayed_response_does_not_keep_a_killed_connection_open(cache, command):
-    admin, client = cache.client(), cache.client()
+    admin = cache.client()
+    client = cache.client()
     await admin("ACL SETUSER ann on nopass ~* &* +@all")
     await run(client, "HELLO 3 AUTH ann any", "SUBSCRIBE news")
     cache.add(f"redis:GET delay-response={HOUR}")
@@ -309,7 +313,8 @@ async def test_a_command_is_not_restarted_if_its_connection_closes_as_its_slot_a
 
 
 async def test_rejected_and_internal_commands_are_not_counted(cache):
-    client, internal = cache.client(is_cluster=True), cache.client()
+    client = cache.client(is_cluster=True)
+    internal = cache.client()
     await run(client, "ACL SETUSER ann on nopass ~a* +@all", "AUTH ann any")
     cache.add("redis:* drop-request")
     commands = "GET", "GET b", "NONSENSE", "CLIENT NONSENSE", "EXEC", "MGET a1 a2", "SORT a NONSENSE"
@@ -450,7 +455,8 @@ WRITE = "drop-request drop-response error delay delay-response"
     ],
 )
 async def test_hints(cache, commands, worthwhile, is_idempotent, expiry_s):
-    request, support = await cache.last_request(*commands.split(";")), cache.support
+    request = await cache.last_request(*commands.split(";"))
+    support = cache.support
     kinds = [kind for kind in KINDS if kind in request.fault_kinds and support.is_worth_exploring(request, kind)]
     assert (kinds, support.is_idempotent(request), support.expiry_s(request)) == (
         worthwhile.split(),

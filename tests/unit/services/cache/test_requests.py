@@ -175,7 +175,8 @@ async def test_a_misplaced_auth_option_of_migrate_is_not_a_resource(cache):
 
 
 async def test_a_blocked_command_finishes_at_wake_up_or_disconnect(cache):
-    served, gone = Client(cache), Client(cache)
+    served = Client(cache)
+    gone = Client(cache)
     served.send("BLPOP jobs 0")
     gone.send("BLPOP jobs 0", "GET parsed")
     gone.send("GET unparsed")
@@ -204,7 +205,8 @@ async def test_a_command_that_blocked_before_the_log_started_is_reported():
 
 
 async def test_a_paused_command_is_one_entry_with_its_final_reply(cache):
-    admin, client = Client(cache), Client(cache)
+    admin = Client(cache)
+    client = Client(cache)
     await run(admin, "SET a 1", "CLIENT PAUSE 60000 WRITE")
     client.send("LPUSH a x")
     await admin("CLIENT UNPAUSE")
@@ -271,7 +273,8 @@ async def test_sentinel_commands_are_requests(cache):
 
 async def test_a_follower_without_a_primary_reports_the_first_command(cache, monkeypatch):
     monkeypatch.setattr(relay, "PRIMARY_WAIT_S", 60.0)
-    relays, number = relay.PrimaryRelays(EventLoopNet(), lambda: None), free_port()
+    relays = relay.PrimaryRelays(EventLoopNet(), lambda: None)
+    number = free_port()
     port = CachePort(EventLoopNet(), f"127.0.0.1:{number}", cache.node, route=relays.route_client)
     await port.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", number)

@@ -10,8 +10,11 @@ JOURNAL_ROLES = {Role.PRIMARY, Role.DELEGATE, Role.RETURNING}
 
 
 def test_random_walks_keep_the_role_and_its_resources_in_step():
-    source, seen = random.Random(1), set()
-    machine, has_journal, has_offline_log = RoleStateMachine(), False, False
+    source = random.Random(1)
+    seen = set()
+    machine = RoleStateMachine()
+    has_journal = False
+    has_offline_log = False
     for stream in range(1, 20_000):
         before = machine.role
         if has_journal and source.random() < 0.3:

@@ -40,7 +40,8 @@ def random_script(rng):
 
 
 def test_results_equal_those_of_the_original_text(client):
-    rng, lua = random.Random(1), LuaRuntime(encoding=None)
+    rng = random.Random(1)
+    lua = LuaRuntime(encoding=None)
     for _ in range(300):
         script = random_script(rng)
         assert client("EVAL", script, 0) == lua.execute(script.encode()), script

@@ -192,7 +192,8 @@ def test_evalsha_fails_after_script_flush(client: Client) -> None:
 @pytest.mark.parametrize("source", ["primary", "replica", "snapshot"])
 def test_eval_evicts_only_scripts_cached_by_eval(monkeypatch: pytest.MonkeyPatch, source: str) -> None:
     monkeypatch.setattr(script_cache, "EVICTABLE_SCRIPTS_MAX", 3)
-    clock, effects = ManualClock(), list[Effect]()
+    clock = ManualClock()
+    effects = list[Effect]()
     primary, other = (Client(Node(clock, SeededRandomness()), clock) for _ in range(2))
     primary.node.set_journal(effects.extend)
     primary("EVAL", "return 'evaluated, then loaded'", 0)
@@ -204,7 +205,8 @@ def test_eval_evicts_only_scripts_cached_by_eval(monkeypatch: pytest.MonkeyPatch
             other.node.call(other.session, lookup_command(argv), argv)
     elif source == "snapshot":
         restore_server_state(other.node, dump_server_state(primary.node))
-    client, evaluated = primary if source == "primary" else other, sha1_hex(b"return 'evaluated'")
+    client = primary if source == "primary" else other
+    evaluated = sha1_hex(b"return 'evaluated'")
     assert client("EVALSHA", evaluated, 0) == b"evaluated"
     for number in range(3):
         client("EVAL", f"return {number}", 0)
@@ -303,12 +305,14 @@ async def test_long_function_makes_other_clients_get_busy(client: Client) -> Non
 async def test_effects_of_another_node_do_not_disturb_a_long_function() -> None:
     clock = ManualClock()
     node = Node(clock, SeededRandomness())
-    state, client = CacheState(node), Client(node, clock)
+    state = CacheState(node)
+    client = Client(node, clock)
     node.set_journal(lambda effects: None)
     state.roles.handle(Event.DELEGATED, -1)
     body = "redis.call('rpush', 'jobs', 1) for i = 1, 1e7 do end return redis.call('get', 'other')"
     client("FUNCTION", "LOAD", f"#!lua name=lib\nredis.register_function('f', function() {body} end)")
-    popped, reply = client.new_client().call_blocking("BLPOP", "jobs", 0), start_busy_script(client, "FCALL", "f", 0)
+    popped = client.new_client().call_blocking("BLPOP", "jobs", 0)
+    reply = start_busy_script(client, "FCALL", "f", 0)
     library = b"#!lua name=other\nredis.register_function('g', function() return 2 end)"
     list(state.apply_effects(Effects(0, 1, encode_effects([(0, [b"FUNCTION", b"LOAD", library])]))))
     await asyncio.sleep(0)
@@ -325,7 +329,8 @@ async def test_transaction_with_long_script_is_atomic(client: Client) -> None:
     client("INCR", "a")
     client("EVAL", "for i = 1, 1e6 do end return redis.call('exists', 'expiring')", 0)
     client("INCR", "a")
-    reply, node = start_busy_script(client, "EXEC"), client.node
+    reply = start_busy_script(client, "EXEC")
+    node = client.node
     client.clock.now_s += 2
     node.flush_effects()
     assert node.keyspace.effects
@@ -354,7 +359,8 @@ def test_errors_are_counted_once(client: Client, call: str, script: str, counts:
     except CommandError as error:
         statistics.count_error(error)  # The port normally records the error.
     word, name, *rest = counts
-    inner, outer = statistics.usages[name.decode()], statistics.usages[call.lower()]
+    inner = statistics.usages[name.decode()]
+    outer = statistics.usages[call.lower()]
     assert (statistics.errors, [inner.calls, inner.rejected, inner.failed, outer.failed]) == ({word.decode(): 1}, rest)
 
 

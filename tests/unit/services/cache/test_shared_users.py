@@ -49,7 +49,9 @@ class Client(asyncio.Transport):
 
     def __init__(self, cache: Cache) -> None:
         super().__init__({"peername": ("127.0.0.1", 2)})
-        self._reader, self._changed, self._is_closed = hiredis.Reader(), asyncio.Event(), False
+        self._reader = hiredis.Reader()
+        self._changed = asyncio.Event()
+        self._is_closed = False
         self._connection = Connection(cache.port)
         self._connection.connection_made(self)
 
@@ -114,7 +116,8 @@ async def test_a_paused_login_is_answered_when_the_pause_ends(cache: Cache, pass
 
 
 async def test_every_command_declares_a_permission_and_rejects_clients_without_it(cache: Cache) -> None:
-    anonymous, without_grants = Client(cache), await cache.log_in("ann")
+    anonymous = Client(cache)
+    without_grants = await cache.log_in("ann")
     public = {command.name for command in iter_all_commands() if "no_auth" in command.flags}
     assert public == {"auth", "hello", "quit", "reset"}
     for command in iter_all_commands():
@@ -132,7 +135,8 @@ async def test_every_command_declares_a_permission_and_rejects_clients_without_i
 
 async def test_logins(cache: Cache) -> None:
     cache.users.set_user("ann", OWN)
-    token, client = cache.users.commit(lambda change: change.add_token("ann"))[1], Client(cache)
+    token = cache.users.commit(lambda change: change.add_token("ann"))[1]
+    client = Client(cache)
     for command in "AUTH ann wrong", "AUTH bob secret", "AUTH default any", "AUTH any", f"AUTH root {token}":
         assert await client(command) == "WRONGPASS"
     assert await client("HELLO 2") == "NOAUTH"
@@ -171,7 +175,8 @@ async def test_commands_can_be_granted_and_denied_by_name(cache: Cache) -> None:
 
 
 async def test_acl_users_keep_working_and_cannot_replace_shared_users(cache: Cache) -> None:
-    admin, client = await cache.log_in("admin", Grant("cache", ("admin",))), Client(cache)
+    admin = await cache.log_in("admin", Grant("cache", ("admin",)))
+    client = Client(cache)
     assert [await admin(f"ACL SETUSER {name} on >pw ~* +get") for name in ("admin", "root", "old")] == [
         "ERR",
         "ERR",
@@ -217,7 +222,8 @@ async def test_quick_key_checks_admit_only_what_the_full_check_admits(cache: Cac
     read_only = Grant("cache", ("read",)).for_prefix(b"r:")
     for extra in (), (read_only,):
         client = await cache.log_in("ann", *extra, *(OWN.for_prefix(prefix) for prefix in prefixes))
-        user, own = client._connection._session.user, prefixes[0] + b"1"
+        user = client._connection._session.user
+        own = prefixes[0] + b"1"
         assert user.key_checks[b"MSET"]([b"MSET", own, b"value", own, b"value"])
         for name, check in user.key_checks.items():
             command = SIMPLE_COMMANDS[name]
@@ -238,7 +244,8 @@ async def test_pipeline_of_a_user_with_one_prefix_stops_at_each_other_key(cache:
 async def test_option_values_do_not_hide_keys_from_the_permission_check(cache: Cache) -> None:
     everything = Grant("cache", ("read", "write"))
     denial = Grant("cache", ("read", "write"), deny=True).for_prefix(b"s")
-    owner, client = await cache.log_in("bob", everything), await cache.log_in("ann", everything, denial)
+    owner = await cache.log_in("bob", everything)
+    client = await cache.log_in("ann", everything, denial)
     for key in "secret", "open":
         assert await owner(f"XGROUP CREATE {key} g 0 MKSTREAM") == b"OK"
     for options in "COUNT 1 GROUP g STREAMS", "NOACK GROUP x STREAMS GROUP g c", "BLOCK 1 GROUP STREAMS c GROUP g c":
@@ -256,7 +263,8 @@ async def test_the_acl_log_omits_unknown_user_names(cache: Cache) -> None:
 
 
 async def test_shared_user_disables_the_acl_user_with_its_name(cache: Cache) -> None:
-    admin, old = await cache.log_in("admin", Grant("cache", ("*",))), Client(cache)
+    admin = await cache.log_in("admin", Grant("cache", ("*",)))
+    old = Client(cache)
     assert await admin("ACL SETUSER worker on >old ~* +@all") == b"OK"
     assert await old("AUTH worker old") == b"OK"
     shared = await cache.log_in("worker", OWN)
@@ -278,7 +286,8 @@ async def test_denial_overrides_a_command_that_is_granted_by_name(
     cache: Cache, denial: Grant, commands: list[str]
 ) -> None:
     every_command = Grant("cache", ("execute",), kind="command")
-    ann, bob = await cache.log_in("ann", every_command), await cache.log_in("bob", every_command, denial)
+    ann = await cache.log_in("ann", every_command)
+    bob = await cache.log_in("bob", every_command, denial)
     for command in commands:
         assert await ann(command) != "NOPERM", command
         assert await bob(command) == "NOPERM", command

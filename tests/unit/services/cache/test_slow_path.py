@@ -8,10 +8,8 @@ from tests.unit.services.cache.client import Client
 
 async def test_paused_commands_run_in_order(client: Client) -> None:
     client("CLIENT", "PAUSE", 10_000, "WRITE")
-    first, second = (
-        client.new_client().call_blocking("RPUSH", "a", 1),
-        client.new_client().call_blocking("EVAL", "redis.call('rpush', 'a', 2)", 0),
-    )
+    first = client.new_client().call_blocking("RPUSH", "a", 1)
+    second = client.new_client().call_blocking("EVAL", "redis.call('rpush', 'a', 2)", 0)
     taken = client.new_client().call_blocking("BLPOP", "b", 0)
     assert client("LRANGE", "a", 0, -1) == []
     client("CLIENT", "UNPAUSE")

@@ -38,7 +38,8 @@ def decoded(tag):
 
 @pytest.mark.parametrize("tag", RECORDED["commands"])
 def test_a_recorded_command_decodes_and_keeps_its_tag_and_field_names(tag):
-    command, (name, fields) = decoded(tag), EXPECTED[tag]
+    command = decoded(tag)
+    name, fields = EXPECTED[tag]
     assert type(command).__name__ == name
     assert {field: getattr(command, field) for field in fields} == fields
     recorded = msgspec.msgpack.decode(bytes.fromhex(RECORDED["commands"][tag]))

@@ -11,7 +11,9 @@ from tests.unit.services.cache.client import Client
 
 @pytest.mark.parametrize("packs", [False, True])
 def test_id_index_matches_sorted_dict(packs: bool) -> None:
-    rng, values, plain = random.Random(1), StreamIdMap[tuple[bytes, ...]](packs=packs), dict[int, tuple[bytes, ...]]()
+    rng = random.Random(1)
+    values = StreamIdMap[tuple[bytes, ...]](packs=packs)
+    plain = dict[int, tuple[bytes, ...]]()
     for step in range(5000):
         number = step if step < 4000 or step % 2 else 3 * step << 64
         entry_id = rng.choice([number, rng.randrange(1, 4000)])
@@ -22,7 +24,8 @@ def test_id_index_matches_sorted_dict(packs: bool) -> None:
             case 5 | 6:
                 assert values.remove(entry_id) == plain.pop(entry_id, None)
             case 7:
-                ordered, high = sorted(plain.items()), entry_id + 200
+                ordered = sorted(plain.items())
+                high = entry_id + 200
                 expected = [pair for pair in ordered if entry_id <= pair[0] <= high]
                 assert list(values.items(entry_id, high)) == expected
                 assert list(values.items(entry_id, high, from_end=True)) == expected[::-1]
@@ -59,7 +62,8 @@ def test_xadd_assigns_ids_and_trims_old_entries(client: Client) -> None:
 
 async def test_a_group_gives_each_entry_to_one_consumer(client: Client) -> None:
     client("XGROUP", "CREATE", "jobs", "workers", "$", "MKSTREAM")
-    one, other = client.new_client(), client.new_client()
+    one = client.new_client()
+    other = client.new_client()
     waiting = [
         each.call_blocking("XREADGROUP", "GROUP", "workers", name, "COUNT", 1, "BLOCK", 0, "STREAMS", "jobs", ">")
         for each, name in ((one, "x"), (other, "y"))

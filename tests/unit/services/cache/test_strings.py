@@ -64,7 +64,8 @@ def test_reply_is_unaffected_by_later_mutation(client: Client) -> None:
 
 def test_lcs_matches_occur_in_both_strings() -> None:
     assert lcs_matches(b"ohmytext", b"mynewtext") == [(4, 5, 4), (2, 0, 2)]
-    one, other = b"acgtagcatgcatgcatgactgactagcatgcta" * 9, b"gcatgcaacgtcatgactacgatgcat" * 11
+    one = b"acgtagcatgcatgcatgactgactagcatgcta" * 9
+    other = b"gcatgcaacgtcatgactacgatgcat" * 11
     parts = lcs_matches(one, other)
     assert all(one[i : i + size] == other[j : j + size] for i, j, size in parts)
     assert sum(size for _, _, size in parts) == lcs_length(one, other) == 242

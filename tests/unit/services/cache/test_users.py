@@ -70,7 +70,8 @@ def test_denials_are_recorded_in_acl_log(client: Client) -> None:
 
 
 def test_acl_changes_apply_immediately(client: Client) -> None:
-    other, ended = client.new_client(), list[str]()
+    other = client.new_client()
+    ended = list[str]()
     other.session.close = lambda: ended.append("subscriber")
     client("ACL", "SETUSER", "worker", "on", "nopass", "+@all", "~*", "&*")
     other("AUTH", "worker", "any")

@@ -43,7 +43,9 @@ class ImmediateReplica:
     group = SimpleNamespace()
 
     def __init__(self, machine):
-        self._machine, self._index, self._applying = machine, 0, asyncio.Lock()
+        self._machine = machine
+        self._index = 0
+        self._applying = asyncio.Lock()
 
     async def propose(self, command, *, timeout_s):
         async with self._applying:
@@ -64,7 +66,9 @@ class LocalStore:
     loop: asyncio.AbstractEventLoop
 
     def __init__(self):
-        self._tasks, self.is_upgraded, self.region = [], True, "us-east-1"
+        self._tasks = []
+        self.is_upgraded = True
+        self.region = "us-east-1"
         self.loop.run_until_complete(self._start())
 
     async def _start(self):

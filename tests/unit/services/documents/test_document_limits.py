@@ -54,7 +54,8 @@ def test_oversized_conditions_are_rejected():
 def test_the_stored_form_limits_responses(monkeypatch):
     monkeypatch.setattr(operations, "PAGE_STORED_BYTES_MAX", 2000)
     monkeypatch.setattr(operations, "BATCH_RESPONSE_BYTES_MAX", 1000)
-    store, keys = filled_store(), [{**KEY, "s": number(each)} for each in range(4)]
+    store = filled_store()
+    keys = [{**KEY, "s": number(each)} for each in range(4)]
     for key in keys:
         store.call("PutItem", TableName="things", Item={**key, "x": {"L": [number("1e125")] * 10}})
     page = store.call("Scan", TableName="things")
@@ -64,7 +65,8 @@ def test_the_stored_form_limits_responses(monkeypatch):
 
 
 def test_a_read_transaction_is_limited_to_4_mb():
-    store, keys = filled_store(), [{**KEY, "s": number(each)} for each in range(11)]
+    store = filled_store()
+    keys = [{**KEY, "s": number(each)} for each in range(11)]
     for key in keys:
         store.call("PutItem", TableName="things", Item={**key, "x": {"S": "x" * 400_000}})
     gets = [{"Get": {"TableName": "things", "Key": key}} for key in keys]
@@ -74,10 +76,12 @@ def test_a_read_transaction_is_limited_to_4_mb():
 
 
 def test_a_damaged_shard_iterator_is_rejected_or_valid():
-    generator, valid = random.Random(1), Iterator("things", "label", 2, 5, 1 << 40, 1 << 41).encode()
+    generator = random.Random(1)
+    valid = Iterator("things", "label", 2, 5, 1 << 40, 1 << 41).encode()
     rejected = 0
     for _ in range(3000):
-        data, start = bytearray(urlsafe_b64decode(valid)), generator.randrange(36)
+        data = bytearray(urlsafe_b64decode(valid))
+        start = generator.randrange(36)
         data[start : start + generator.randrange(3)] = generator.randbytes(generator.randrange(3))
         text = urlsafe_b64encode(data).decode()
         try:
@@ -118,7 +122,8 @@ def huge_numbers(length):
     ],
 )
 def test_validation_stops_early_in_an_oversized_request(monkeypatch, action, request_, numbers_max):
-    store, calls = filled_store(), count()
+    store = filled_store()
+    calls = count()
     monkeypatch.setattr(values, "normalize_number", lambda text: (next(calls), normalize_number(text))[1])
     with pytest.raises(RequestError, match="exceed") as caught:
         store.call(action, TableName="things", **request_)
@@ -148,7 +153,9 @@ def test_only_values_outside_strings_count_toward_the_limit(monkeypatch):
 
 @pytest.mark.parametrize(("action", "member"), [("GetItem", "Key"), ("PutItem", "Item")])
 def test_the_typed_decoders_agree_with_the_general_validator(action, member):
-    tables, target, generator = filled_store().tables, f"DynamoDB_20120810.{action}", random.Random(1)
+    tables = filled_store().tables
+    target = f"DynamoDB_20120810.{action}"
+    generator = random.Random(1)
     choices = [{"S": "x"}, {"S": "\0é"}, {"S": ""}, {"S": "x" * 1500}, {"S": "x" * 2049}, {"S": 1}, {}, None]
     choices += map(number, ["0", "00", "10", "1.50", "-0.5", "-0", "1e2", "x"])
     accepted = 0
@@ -167,11 +174,14 @@ def test_the_typed_decoders_agree_with_the_general_validator(action, member):
 
 
 def test_a_transaction_stops_evaluating_at_the_limit_on_values(monkeypatch):
-    store, keys, calls = filled_store(), [{**KEY, "s": number(each)} for each in range(20)], count()
+    store = filled_store()
+    keys = [{**KEY, "s": number(each)} for each in range(20)]
+    calls = count()
     for key in keys:
         store.call("PutItem", TableName="things", Item={**key, "x": {"L": [number(1)] * 100}, "t": {"S": '{"' * 900}})
     updates = [{"Update": {"TableName": "things", "Key": key, "UpdateExpression": "SET y = x"}} for key in keys]
-    before, evaluate = store.entries, writes.evaluate
+    before = store.entries
+    evaluate = writes.evaluate
     monkeypatch.setattr(writes, "TRANSACTION_VALUES_MAX", 1000)
     monkeypatch.setattr(writes, "evaluate", lambda *arguments: (next(calls), evaluate(*arguments))[1])
     with pytest.raises(RequestError, match="None, None, None, ValidationError, None") as caught:
@@ -213,7 +223,9 @@ def test_a_long_condition_traverses_a_list_once():
 
 
 def test_a_large_request_is_validated_in_a_thread_and_authorized(monkeypatch):
-    store, threads, parse = filled_store(), [], dynamodb.parse_request
+    store = filled_store()
+    threads = []
+    parse = dynamodb.parse_request
     monkeypatch.setattr(dynamodb, "INLINE_PARSE_BYTES_MAX", 0)
     monkeypatch.setattr(dynamodb, "parse_request", lambda *each: (threads.append(get_ident()), parse(*each))[1])
     store.call("PutItem", TableName="things", Item=KEY)
@@ -231,7 +243,8 @@ def test_a_large_request_is_validated_in_a_thread_and_authorized(monkeypatch):
 
 
 def test_a_transaction_is_aborted_if_its_index_entries_are_too_large(monkeypatch):
-    store, keys = filled_store(), [{**KEY, "s": number(each)} for each in range(20)]
+    store = filled_store()
+    keys = [{**KEY, "s": number(each)} for each in range(20)]
     for key in keys:
         store.call("PutItem", TableName="things", Item={**key, "t": {"S": "x" * 1000}})
     change = {"UpdateExpression": "SET a = :n, b = :n, c = :n", "ExpressionAttributeValues": {":n": number(1)}}

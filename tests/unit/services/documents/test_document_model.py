@@ -341,7 +341,8 @@ REQUESTS = {
 def test_mutated_requests_raise_only_request_errors(action):
     rng = random.Random(3)
     filled_store().call(action, **REQUESTS[action])
-    store, rejected = filled_store(), 0
+    store = filled_store()
+    rejected = 0
     for _ in range(200):
         request = parent = copy.deepcopy(REQUESTS[action])
         while True:

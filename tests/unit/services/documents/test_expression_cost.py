@@ -34,7 +34,8 @@ def matches(text, item=ITEM):
     ids=["appends", "copies", "nested appends"],
 )
 def test_a_repeated_list_is_measured_once(monkeypatch, assignments):
-    calls, value_size = [], values.value_size
+    calls = []
+    value_size = values.value_size
     monkeypatch.setattr(values, "value_size", lambda value: (calls.append(None), value_size(value))[1])
     with pytest.raises(RequestError, match=evaluation.UPDATE_TOO_LARGE):
         update(f"SET {assignments}")
@@ -56,7 +57,8 @@ def test_the_limits_of_a_concatenation_are_exact():
     def item(text_bytes):
         return {"l": {"L": [NULL]}, "t": {"L": [{"S": "x" * text_bytes}]}}
 
-    text, room = "SET a = list_append(l, list_append(t, l))", ITEM_BYTES_MAX - 8
+    text = "SET a = list_append(l, list_append(t, l))"
+    room = ITEM_BYTES_MAX - 8
     assert update(text, item(room))["a"] == {"L": [NULL, {"S": "x" * room}, NULL]}
     with pytest.raises(RequestError, match=evaluation.UPDATE_TOO_LARGE):
         update(text, item(room + 1))
@@ -66,7 +68,8 @@ def test_the_limits_of_a_concatenation_are_exact():
 
 @pytest.mark.parametrize("test", ["contains(e, l)", "contains(e, t)", "contains(ss, t)"])
 def test_the_operand_of_contains_is_encoded_once(monkeypatch, test):
-    sizes, encode = [], evaluation._encode
+    sizes = []
+    encode = evaluation._encode
     monkeypatch.setattr(evaluation, "_encode", lambda data: (sizes.append(len(encode(data))), encode(data))[1])
     assert not matches(" OR ".join([test] * 100))
     assert sum(size > LENGTH for size in sizes) == 1

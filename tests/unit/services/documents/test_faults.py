@@ -18,7 +18,8 @@ def schema(partition, sort):
 
 
 def new_store():
-    store, keys_only = LocalStore(), {"ProjectionType": "KEYS_ONLY"}
+    store = LocalStore()
+    keys_only = {"ProjectionType": "KEYS_ONLY"}
     store.call(
         "CreateTable",
         TableName="items",
@@ -65,8 +66,11 @@ def read_all(store):
 
 @pytest.mark.parametrize("seed", range(5))
 def test_stale_reads_equal_those_of_a_table_without_the_latest_writes(seed):
-    rng, store, model = random.Random(seed), new_store(), new_store()
-    current, expected = {}, {}
+    rng = random.Random(seed)
+    store = new_store()
+    model = new_store()
+    current = {}
+    expected = {}
     for step in range(60):
         if step == 40:  # Earlier writes are not recorded.
             expected = dict(current)
@@ -77,7 +81,8 @@ def test_stale_reads_equal_those_of_a_table_without_the_latest_writes(seed):
         }
         item = None if rng.random() < 0.25 else {name: {"S": value} for name, value in values.items()}
         if item != current.get(key):
-            expected[key], current[key] = current.get(key), item
+            expected[key] = current.get(key)
+            current[key] = item
         write(store, key, item)
     for key, item in expected.items():
         write(model, key, item)
@@ -114,7 +119,8 @@ def test_the_history_is_bounded(monkeypatch):
     ],
 )
 def test_idempotence(update, condition, value, expected):
-    store, key = new_store(), {"p": {"S": "p"}, "s": {"S": "s"}}
+    store = new_store()
+    key = {"p": {"S": "p"}, "s": {"S": "s"}}
     recorder = Recorder(store.pipeline)
     item = key | {"n": {"N": "1"}, "a": {"L": [{"N": "1"}]}}
     request = {"TableName": "items", "Key": key, "UpdateExpression": update, "ExpressionAttributeValues": {":v": value}}

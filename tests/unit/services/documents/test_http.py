@@ -47,7 +47,8 @@ BODIES = {
 
 @pytest.mark.parametrize("name", BODIES)
 def test_only_an_intact_compressed_request_is_executed(name):
-    store, (coding, body, status) = filled_store(), BODIES[name]
+    store = filled_store()
+    coding, body, status = BODIES[name]
     assert send(store, "PutItem", body, content_encoding=coding).status == status
     assert stored_item(store) == (LARGE_ITEM if status == 200 else ITEM)
     assert store._api._decompressed_bodies.used_bytes == 0
@@ -61,7 +62,9 @@ def test_decompressed_requests_share_a_budget():
 
 
 def test_mutated_compressed_bodies_get_a_dynamodb_error():
-    store, rng, statuses = filled_store(), random.Random(1), set()
+    store = filled_store()
+    rng = random.Random(1)
+    statuses = set()
     for _ in range(300):
         body = bytearray(gzip.compress(GET, mtime=0))
         at = rng.randrange(len(body))
@@ -105,7 +108,8 @@ def test_a_page_can_verify_the_checksum_of_a_large_response(headers):
 
 
 def test_a_page_may_send_requests_and_read_results_and_errors():
-    store, origin = filled_store(), "http://localhost:5173"
+    store = filled_store()
+    origin = "http://localhost:5173"
     wanted = {"access_control_request_method": "POST", "access_control_request_headers": "authorization,x-amz-target"}
     preflight = send(store, "", b"", "OPTIONS", origin=origin, **wanted)
     assert dict(preflight.headers)["access-control-allow-headers"] == "authorization,x-amz-target"

@@ -53,7 +53,8 @@ def test_every_operation_records_its_table_without_users(action):
 def test_outcomes_and_access():
     store = root_store()
     recorder = Recorder(store.pipeline)
-    select, insert = "SELECT * FROM things WHERE id = 'a'", "INSERT INTO things VALUE {'id': 'a'}"
+    select = "SELECT * FROM things WHERE id = 'a'"
+    insert = "INSERT INTO things VALUE {'id': 'a'}"
     store.call("ExecuteStatement", Statement=select)
     store.call("ExecuteStatement", Statement=insert)
     store.call("BatchExecuteStatement", Statements=[{"Statement": insert}])
@@ -117,8 +118,10 @@ def test_a_discarded_request_is_not_admitted():
 
 
 def test_a_request_that_is_executed_twice_is_admitted_once(monkeypatch):
-    store, attempts = root_store(), []
-    totals, read = Totals(store.pipeline), store._api.items.read
+    store = root_store()
+    attempts = []
+    totals = Totals(store.pipeline)
+    read = store._api.items.read
 
     async def read_after_stale_catalog(key, *, consistent):
         attempts.append(key)

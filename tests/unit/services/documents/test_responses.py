@@ -91,7 +91,8 @@ def test_removals_in_nested_attributes():
 
 
 def test_not_contains_needs_the_attribute():
-    store, condition = filled_store(), {"ComparisonOperator": "NOT_CONTAINS", "AttributeValueList": [number(9)]}
+    store = filled_store()
+    condition = {"ComparisonOperator": "NOT_CONTAINS", "AttributeValueList": [number(9)]}
     counts = [store.call("Scan", TableName="things", ScanFilter={name: condition})["Count"] for name in ("l", "none")]
     assert counts == [1, 0]
 
@@ -130,7 +131,8 @@ def test_scans_that_release_0_4_accepts_stay_valid(request_, count):
 
 
 def test_an_attribute_with_an_oversized_name_can_be_read_and_removed():
-    store, item = filled_store(), {"TableName": "things", "Key": KEY}
+    store = filled_store()
+    item = {"TableName": "things", "Key": KEY}
     store.call("UpdateItem", **item, AttributeUpdates={LONG_NAME: {"Value": number(1)}})
     item["ExpressionAttributeNames"] = {"#a": LONG_NAME}
     assert store.call("GetItem", **item, ProjectionExpression="#a") == {"Item": {LONG_NAME: number(1)}}

@@ -100,14 +100,16 @@ def random_condition(rng, depth):
     if depth and rng.random() < 0.7:
         text = f"({random_condition(rng, depth - 1)} {rng.choice(['AND', 'OR'])} {random_condition(rng, depth - 1)})"
         return f"NOT {text}" if rng.random() < 0.1 else text
-    value, op = rng.choice([-1, 0, 2, 2.5, 3, 5, "''", "'b'", "c"]), rng.choice(["=", "<>", "<", "<=", ">", ">="])
+    value = rng.choice([-1, 0, 2, 2.5, 3, 5, "''", "'b'", "c"])
+    op = rng.choice(["=", "<>", "<", "<=", ">", ">="])
     comparisons = [f"s {op} {value}", f"{value} {op} s", f"p {op} {value}", f"s IN [1, {rng.randrange(7)}]"]
     others = ["s BETWEEN 1 AND 4", "begins_with(p, 'a')", "begins_with(s, 'a')", "size(p) = 1", "s IS MISSING", "b = 1"]
     return rng.choice(comparisons + others)
 
 
 def test_ranges_contain_every_item_that_a_scan_finds(store):
-    rng, matched = random.Random(1), 0
+    rng = random.Random(1)
+    matched = 0
     for _ in range(100):
         where = f"p IN ['a', 'b'] AND {random_condition(rng, 3)}".replace("p = ''", "p = 'a'")
         scanned = " ".join(pages(store, f"WHERE ({where}) OR nothing = 1", 100)).split()
@@ -117,7 +119,8 @@ def test_ranges_contain_every_item_that_a_scan_finds(store):
 
 
 def test_mutated_statements_raise_only_request_errors(store):
-    rng, rejected = random.Random(2), 0
+    rng = random.Random(2)
+    rejected = 0
     statements = [
         "SELECT * FROM things WHERE p IN [ 'a' , 'b' ] AND ( s > 1 OR s BETWEEN 0 AND 1 ) ORDER BY p DESC , s ASC",
         "UPDATE things SET v = 1 REMOVE w WHERE p = 'a' AND s = 1 RETURNING MODIFIED NEW *",

@@ -158,7 +158,8 @@ def test_unsupported_table_parameters_are_rejected(action, parameter):
 
 
 def test_table_parameters_without_an_effect_are_accepted():
-    store, allow = filled_store(), {"Effect": "Allow", "Principal": "*", "Action": "dynamodb:*"}
+    store = filled_store()
+    allow = {"Effect": "Allow", "Principal": "*", "Action": "dynamodb:*"}
     for position, statement in enumerate([allow, [allow]]):
         options = {"TableName": f"table{position}", "ResourcePolicy": json.dumps({"Statement": statement})}
         store.call("CreateTable", **CREATE | options, GlobalTableSettingsReplicationMode="DISABLED")
@@ -246,7 +247,8 @@ def test_a_syntax_error_quotes_attribute_names():
 
 
 def test_a_repeated_transaction_consumes_read_capacity():
-    store, put = filled_store(), {"Put": {"TableName": "things", "Item": MISSING_KEY | {"v": {"S": "x" * 5000}}}}
+    store = filled_store()
+    put = {"Put": {"TableName": "things", "Item": MISSING_KEY | {"v": {"S": "x" * 5000}}}}
     request = {"TransactItems": [put], "ClientRequestToken": "token", "ReturnConsumedCapacity": "TOTAL"}
     assert "WriteCapacityUnits" in store.call("TransactWriteItems", **request)["ConsumedCapacity"][0]
     assert store.call("TransactWriteItems", **request)["ConsumedCapacity"] == [

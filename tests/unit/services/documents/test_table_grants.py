@@ -26,7 +26,8 @@ REQUESTS_BY_ARN = {
     "TransactGetItems": {"TransactItems": [{"Get": {"TableName": ARN, "Key": KEY}}]},
     "TransactWriteItems": {"TransactItems": [{"Put": {"TableName": ARN, "Item": KEY}}]},
 }
-SELECT, STREAM = {"Statement": "SELECT * FROM things WHERE id = 'a'"}, {"StreamArn": f"{ARN}/stream/2026"}
+SELECT = {"Statement": "SELECT * FROM things WHERE id = 'a'"}
+STREAM = {"StreamArn": f"{ARN}/stream/2026"}
 REQUESTS = REQUESTS_BY_ARN | {
     **{action: {"TableName": ARN} for action in ("DeleteTable", "DescribeTimeToLive", "DescribeContinuousBackups")},
     "DeleteItem": {"TableName": ARN, "Key": KEY},
@@ -60,7 +61,8 @@ REQUESTS = REQUESTS_BY_ARN | {
 
 
 def store_with(*grants: Grant) -> LocalStore:
-    store, users = LocalStore(), LocalUsers("documents", SystemClock())
+    store = LocalStore()
+    users = LocalUsers("documents", SystemClock())
     store.call("CreateTable", **REQUESTS["CreateTable"])
     users.set_user("ann", *grants)
     store.caller.principal = users.access.principal(users.directory.users["ann"])
@@ -69,7 +71,8 @@ def store_with(*grants: Grant) -> LocalStore:
 
 @pytest.mark.parametrize("action", REQUESTS_BY_ARN)
 def test_an_arn_is_authorized_as_its_table(action: str) -> None:
-    everything, request = Grant("documents", ("*",)), REQUESTS_BY_ARN[action]
+    everything = Grant("documents", ("*",))
+    request = REQUESTS_BY_ARN[action]
     assert isinstance(store_with(everything.for_name(b"things")).call(action, **request), dict)
     with pytest.raises(RequestError, match="not authorized"):
         store_with(everything, Grant("documents", ("*",), deny=True).for_name(b"things")).call(action, **request)
@@ -93,7 +96,8 @@ def test_changing_a_stored_setting_needs_admin(action: str) -> None:
 
 
 def test_a_write_returns_no_item_without_a_read_grant() -> None:
-    store, put = store_with(Grant("documents", ("write",))), {"TableName": "things", "Item": KEY}
+    store = store_with(Grant("documents", ("write",)))
+    put = {"TableName": "things", "Item": KEY}
     on_failure = {"ReturnValuesOnConditionCheckFailure": "ALL_OLD"}
     statement = {"Statement": "DELETE FROM things WHERE id = 'a' AND x = 1", **on_failure}
     store.call("PutItem", **put)
@@ -110,7 +114,8 @@ def test_a_write_returns_no_item_without_a_read_grant() -> None:
 
 
 def test_returning_needs_read() -> None:
-    store, delete = store_with(Grant("documents", ("write",))), "DELETE FROM things WHERE id = 'a'"
+    store = store_with(Grant("documents", ("write",)))
+    delete = "DELETE FROM things WHERE id = 'a'"
     assert store.call("ExecuteStatement", Statement=delete) == {"Items": []}
     statement = {"Statement": f"{delete} RETURNING ALL OLD *"}
     for action, request in (("ExecuteStatement", statement), ("BatchExecuteStatement", {"Statements": [statement]})):

@@ -27,7 +27,8 @@ def call_streams(store, action, **request):
 
 
 def test_a_table_and_its_stream_have_the_region_of_its_creation():
-    store, arn = LocalStore(), "arn:aws:dynamodb:eu-west-1:000000000000:table/things"
+    store = LocalStore()
+    arn = "arn:aws:dynamodb:eu-west-1:000000000000:table/things"
     store.region = "eu-west-1"
     store.call("CreateTable", **ON_DEMAND, GlobalSecondaryIndexes=[INDEX])
     store.region = "us-west-2"
@@ -58,7 +59,8 @@ def test_encryption_is_reported_until_it_is_disabled(key, resource):
 
 
 def test_throughput_settings_change_one_at_a_time():
-    store, limits = LocalStore(), {"OnDemandThroughput": {"MaxReadRequestUnits": 5, "MaxWriteRequestUnits": 6}}
+    store = LocalStore()
+    limits = {"OnDemandThroughput": {"MaxReadRequestUnits": 5, "MaxWriteRequestUnits": 6}}
     store.call("CreateTable", **ON_DEMAND, **limits, GlobalSecondaryIndexes=[INDEX | limits])
     change = {"OnDemandThroughput": {"MaxReadRequestUnits": -1}, "WarmThroughput": {"WriteUnitsPerSecond": 5000}}
     store.call(
@@ -93,7 +95,8 @@ def test_point_in_time_recovery_is_reported_and_a_restore_is_rejected():
 
 
 def test_a_resource_policy_is_returned_as_it_was_set_and_deleted_with_its_table():
-    store, other = LocalStore(), POLICY.replace(" ", "")
+    store = LocalStore()
+    other = POLICY.replace(" ", "")
     store.call("CreateTable", **ON_DEMAND, ResourcePolicy=POLICY)
     first = store.call("GetResourcePolicy", **RESOURCE)
     assert first["Policy"] == POLICY
@@ -112,8 +115,10 @@ def test_a_resource_policy_is_returned_as_it_was_set_and_deleted_with_its_table(
 
 
 def test_nothing_is_stored_that_an_older_member_would_drop():
-    store, warm = LocalStore(), {"WarmThroughput": {"ReadUnitsPerSecond": 20000}}
-    store.is_upgraded, store.region = False, "eu-west-1"
+    store = LocalStore()
+    warm = {"WarmThroughput": {"ReadUnitsPerSecond": 20000}}
+    store.is_upgraded = False
+    store.region = "eu-west-1"
     units = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1}}
     store.call(
         "CreateTable", **TABLE, **units, **warm, GlobalSecondaryIndexes=[INDEX | units | warm], ResourcePolicy=POLICY
@@ -137,14 +142,16 @@ def test_a_table_of_release_0_4_keeps_its_arn():
         "9185a46e616d65a3696478a26964c4086a6a6a6a6a6a6a6aa869735f6c6f63616cc2a9706172746974696f6e9192a161a153a4736f727490"
     )
     store = LocalStore()
-    store.tables["old"], store.region = msgspec.msgpack.decode(stored, type=Table), "eu-west-1"
+    store.tables["old"] = msgspec.msgpack.decode(stored, type=Table)
+    store.region = "eu-west-1"
     table = store.call("DescribeTable", TableName="old")["Table"]
     assert table["TableArn"] == "arn:aws:dynamodb:us-east-1:000000000000:table/old"
 
 
 def test_an_index_cannot_be_created_and_deleted_in_one_request():
     store = filled_store()
-    create, delete = {"Create": CREATE["LocalSecondaryIndexes"][0]}, {"Delete": {"IndexName": "compound"}}
+    create = {"Create": CREATE["LocalSecondaryIndexes"][0]}
+    delete = {"Delete": {"IndexName": "compound"}}
     for updates, code in (([create | delete], "ValidationException"), ([create, delete], "LimitExceededException")):
         with pytest.raises(RequestError) as caught:
             store.call("UpdateTable", TableName="things", GlobalSecondaryIndexUpdates=updates)
@@ -152,7 +159,8 @@ def test_an_index_cannot_be_created_and_deleted_in_one_request():
 
 
 def test_a_table_that_was_on_demand_keeps_its_billing_mode_summary():
-    store, units = LocalStore(), {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1}}
+    store = LocalStore()
+    units = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1}}
     summary = store.call("CreateTable", **ON_DEMAND)["TableDescription"]["BillingModeSummary"]
     store.call("UpdateTable", **NAME, BillingMode="PROVISIONED", **units)
     assert describe(store)["BillingModeSummary"] == summary | {"BillingMode": "PROVISIONED"}

@@ -65,7 +65,9 @@ def store_with_items():
     ],
 )
 def test_few_items_are_evaluated_between_yields(monkeypatch, action, request_):
-    store, turn, decoded = store_with_items(), [0], Counter()
+    store = store_with_items()
+    turn = [0]
+    decoded = Counter()
 
     async def count_turns():
         while True:
@@ -109,7 +111,8 @@ def test_a_set_lookup_equals_the_in_operator():
     values = [{"S": "1"}, number(1), number(2), {"B": "MQ=="}, {"BOOL": True}, {"L": []}, {"SS": ["1"]}]
     operands = [*map(value_step, values), path_step("a"), path_step("absent")]
     for value, steps in product(values, product(operands, repeat=3)):
-        condition, item = (*steps, Step("IN", 3)), {"a": value}
+        condition = (*steps, Step("IN", 3))
+        item = {"a": value}
         assert evaluation.matches(evaluation.optimize_filter(condition), item) == evaluation.matches(condition, item)
     condition = (path_step("a"), *(value_step(number(each)) for each in range(100)), Step("IN", 101))
     assert len(evaluation.optimize_filter(condition)) == 3
@@ -120,7 +123,9 @@ def test_a_set_lookup_equals_the_in_operator():
     [("c{0} = list_append(l, l)", [1] * 5), ("n{0} = a + a", [5]), ("l{0} = list_append(l{0}, [1])", [5])],
 )
 def test_updates_that_copy_attributes_do_not_share_a_batch(monkeypatch, assignment, batch_sizes):
-    store, sizes, apply = filled_store(), [], WriteBatch.apply
+    store = filled_store()
+    sizes = []
+    apply = WriteBatch.apply
     monkeypatch.setattr(
         WriteBatch, "apply", lambda self, state: (sizes.append(len(self.writes)), apply(self, state))[1]
     )
@@ -137,7 +142,9 @@ def test_many_expressions_are_parsed_in_a_thread():
 
 
 def test_an_index_of_all_attributes_does_not_encode_the_item_again(monkeypatch):
-    store, encoded, encode_item = filled_store(), [], tables.encode_item
+    store = filled_store()
+    encoded = []
+    encode_item = tables.encode_item
     monkeypatch.setattr(tables, "encode_item", lambda item: (encoded.append(item), encode_item(item))[1])
     item = {**KEY, **dict.fromkeys("abc", number(1)), "v": TEXT}
     store.call("PutItem", TableName="things", Item=item)
@@ -146,7 +153,8 @@ def test_an_index_of_all_attributes_does_not_encode_the_item_again(monkeypatch):
 
 
 def test_statements_that_run_in_turn_wait_only_once_for_a_lost_quorum(monkeypatch):
-    store, read = store_with_items(), AsyncMock(side_effect=ReadTimeout("no quorum"))
+    store = store_with_items()
+    read = AsyncMock(side_effect=ReadTimeout("no quorum"))
     monkeypatch.setattr(Store, "query", read)
     statement = {"Statement": "SELECT v FROM things WHERE p = 'x' AND s = 1", "ConsistentRead": True}
     responses = store.call("BatchExecuteStatement", Statements=[statement] * 25)["Responses"]

@@ -41,7 +41,8 @@ async def test_credentials_in_the_query_are_not_logged() -> None:
         await run.request(b"GET /?%b HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n" % query)
         await log.flush()
     logged = json.loads(b"".join(written))["target"]
-    version_4, version_2 = "X-Amz-Security-Token=...&X-Amz-Signature=...", "Signature=...&x-amz-security-token=..."
+    version_4 = "X-Amz-Security-Token=...&X-Amz-Signature=..."
+    version_2 = "Signature=...&x-amz-security-token=..."
     encoded = "%74oken=...&t%6Fke%6e=...&X%2DAmz-Signature=..."
     assert logged == f"/?token=...&next_token=b&{version_4}&{version_2}&{encoded}"
 

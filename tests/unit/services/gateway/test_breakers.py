@@ -6,7 +6,8 @@ FAILED = b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n"
 
 
 async def test_open_circuit_rejects_requests_until_probe() -> None:
-    clock, seen = StoppedClock(), list[bytes]()
+    clock = StoppedClock()
+    seen = list[bytes]()
     options = BreakerOptions(consecutive_failures=3, open_s=5, probes=1)
     async with running_proxy(respond_with(FAILED, seen), breaker=options, clock=clock) as run:
 

@@ -154,7 +154,9 @@ class Client:
 
 async def test_filter_and_handler_order_with_all_options(monkeypatch: pytest.MonkeyPatch) -> None:
     """Checks the order of the filters, and the order in which a request passes through the handlers."""
-    net, clock, random = EventLoopNet(), SystemClock(), SystemRandomness()
+    net = EventLoopNet()
+    clock = SystemClock()
+    random = SystemRandomness()
     file = parse_routes(EVERYTHING)
     upstreams = {
         name: Upstream(name, spec, StaticSource(spec.addresses), net, random) for name, spec in file.upstreams.items()
@@ -191,7 +193,10 @@ async def test_filter_and_handler_order_with_all_options(monkeypatch: pytest.Mon
         monkeypatch.setattr(kind, "handle", recording_handler(kind))
     head = RequestHead([(b"host", b"shop"), (b"content-type", b"application/grpc")])
     exchange = Exchange(Client(Proxy(net, clock, "127.0.0.1:0", HttpLimits())), b"GET", b"/shop/7", head)
-    exchange.chain, exchange.upstream_target, exchange.lines, exchange.has_ended = chain, b"/7", head.lines, True
+    exchange.chain = chain
+    exchange.upstream_target = b"/7"
+    exchange.lines = head.lines
+    exchange.has_ended = True
     chain.handler.handle(exchange)
     assert passed == [
         "CacheHandler",

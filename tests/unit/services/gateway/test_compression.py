@@ -40,7 +40,8 @@ def body_of(received: bytes) -> bytes:
         size, _, body = body.partition(b"\r\n")
         if not int(size, 16):
             return whole
-        whole, body = whole + body[: int(size, 16)], body[int(size, 16) + 2 :]
+        whole = whole + body[: int(size, 16)]
+        body = body[int(size, 16) + 2 :]
 
 
 def from_zstd(data: bytes) -> bytes:

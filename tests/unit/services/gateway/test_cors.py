@@ -12,7 +12,8 @@ OK = (
     b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nAccess-Control-Allow-Origin: *\r\nVary: accept-encoding\r\n"
     b"Access-Control-Allow-Credentials: true\r\n\r\nok"
 )
-APP, OTHER = b"https://app.example.org", b"https://evil.example"
+APP = b"https://app.example.org"
+OTHER = b"https://evil.example"
 
 
 def route(**options: object) -> Route:

@@ -11,7 +11,8 @@ from services.gateway.proxy.server import Proxy
 
 
 def test_cache_metrics_are_exported() -> None:
-    registry, store = CollectorRegistry(), ResponseStore(100_000)
+    registry = CollectorRegistry()
+    store = ResponseStore(100_000)
     reloader: Any = SimpleNamespace(loads=0)
     proxy = Proxy(EventLoopNet(), SystemClock(), "127.0.0.1:0", HttpLimits())
     GatewayMetrics(registry, proxy, reloader, store, lambda _: True)

@@ -66,7 +66,8 @@ async def opened(routes: ReloadingProxy) -> AsyncIterator[ReloadingProxy]:
 
 async def test_reload_is_atomic() -> None:
     async with opened(ReloadingProxy(ROUTES)) as routes:
-        proxy, reloader = routes.proxy, routes.reloader
+        proxy = routes.proxy
+        reloader = routes.reloader
         first = proxy.routing
         await reloader.reload_if_changed()
         assert proxy.routing is first
@@ -113,7 +114,8 @@ async def test_missing_certificate_affects_only_its_upstream(tmp_path: Path) -> 
     file = tmp_path / "there.pem"
     text = f'{ROUTES}[upstreams.c]\naddresses = ["127.0.0.1:4"]\ntls = {{ca_file = "{file}"}}\n'
     async with opened(ReloadingProxy(text)) as routes:
-        proxy, reloader = routes.proxy, routes.reloader
+        proxy = routes.proxy
+        reloader = routes.reloader
         assert [len(proxy.routing.upstreams[name].servers) for name in "abc"] == [1, 1, 0]
         assert "there.pem" in reloader.faults[0]
         await reloader.reload_if_changed()

@@ -51,7 +51,8 @@ async def member(
     **retired: Any,
 ) -> AsyncIterator[grpc.aio.Channel]:
     """Runs one member and yields a channel connected to it."""
-    clients, peers = free_port(), free_port()
+    clients = free_port()
+    peers = free_port()
     config = KvConfig(
         node="kv-1",
         data_dir=str(directory),
@@ -212,7 +213,8 @@ def client_bytes(text: str) -> list[float]:
 async def test_db_size_reflects_deletion_compaction_and_defragmentation(tmp_path: Path, engine: EngineName) -> None:
     admin = f"127.0.0.1:{free_port()}"
     async with member(tmp_path, admin=admin, engine=engine) as channel:
-        kv, maintenance = KVStub(channel), MaintenanceStub(channel)
+        kv = KVStub(channel)
+        maintenance = MaintenanceStub(channel)
         for number in range(100):
             await kv.Put(PutRequest(key=b"k%d" % number, value=random.randbytes(20_000)))
         full = await maintenance.Status(StatusRequest())

@@ -58,7 +58,8 @@ async def btree(disk: SimDisk, clock: Clock) -> Callable[[str], Awaitable[Durabl
 async def test_commit_and_engine_metrics_are_exported(
     engine: Callable[[SimDisk, Clock], Awaitable[Callable[[str], Awaitable[DurableEngine]]]], told: tuple[str, ...]
 ) -> None:
-    disk, clock = SimDisk(random.Random(1)), SlowFlushClock()
+    disk = SimDisk(random.Random(1))
+    clock = SlowFlushClock()
     home = await EngineDirectory.open(disk, "state", await engine(disk, clock))
     durable = await OnDiskState.open(home, clock)
     machine = KvStateMachine(backend=durable)

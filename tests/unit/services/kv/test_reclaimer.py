@@ -18,7 +18,8 @@ class ClosedEngine(MemoryEngine):
 
 
 async def test_defragmentation_continues_on_replacement_engine() -> None:
-    old, new = MvccStore(ClosedEngine(), LeaseTable()), MvccStore(MemoryEngine(), LeaseTable())
+    old = MvccStore(ClosedEngine(), LeaseTable())
+    new = MvccStore(MemoryEngine(), LeaseTable())
     looks = [old, old]
     reclaimer = HistoryReclaimer(lambda: looks.pop() if looks else new)
     waiting = asyncio.create_task(reclaimer.defragment())

@@ -18,7 +18,8 @@ from services.kv.state_machine import KvStateMachine, Result
 from tests.local_kv import LocalNode
 from tests.waiting import until
 
-RECORD, BEAT = b"/orrery/registry/v1/instances/a/b", b"/orrery/registry/v1/beats/a/b"
+RECORD = b"/orrery/registry/v1/instances/a/b"
+BEAT = b"/orrery/registry/v1/beats/a/b"
 
 
 def new_system_group(users: LocalNode) -> tuple[SystemGroup, "LocalReplica[Result]"]:
@@ -59,7 +60,8 @@ async def test_records_and_leases_are_migrated_once(node: LocalNode) -> None:
         # The cluster is not new, so only a user's command may compact its history.
         assert not await migrate_registry(node.node, system, lambda: False)
     assert await user_keys(node) == [b"theirs"]
-    moved, beat = system_record(system, RECORD), system_record(system, BEAT)
+    moved = system_record(system, RECORD)
+    beat = system_record(system, BEAT)
     assert moved is not None
     assert beat is not None
     assert (moved.value, beat.value, beat.lease) == (b"old", b"{}", 5)

@@ -96,7 +96,8 @@ def outcome(results: Iterable[object]) -> list[object]:
 def test_state_is_independent_of_batching_and_reclamation(
     log: list[bytes], batches: list[int], reclaims: list[int]
 ) -> None:
-    one, other = KvStateMachine(), KvStateMachine()
+    one = KvStateMachine()
+    other = KvStateMachine()
     one_results = [result for index, data in enumerate(log, 1) for result in one.apply([(index, data)], (index,))]
     entries = list(enumerate(log, 1))
     other_results: list[object] = []
@@ -267,7 +268,8 @@ def test_member_without_waiter_applies_but_builds_no_response() -> None:
             RequestOp(request_put=PutRequest(key=b"k", value=b"new", prev_kv=True)),
         ]
     )
-    asked, other = KvStateMachine(), KvStateMachine()
+    asked = KvStateMachine()
+    other = KvStateMachine()
     entries = list(enumerate([*puts, commands.encode(commands.TXN, request)], 1))
     results = asked.apply(entries, range(10))
     unseen = other.apply(entries)

@@ -12,7 +12,8 @@ from tests.unit.services.lock.local_service import LocalLockService
 
 
 async def test_emptied_store_notifies_holders_and_fails_waiters(two: LocalLockService) -> None:
-    first, second = await two.locks(two.endpoints[0]), await two.locks(two.endpoints[1])
+    first = await two.locks(two.endpoints[0])
+    second = await two.locks(two.endpoints[1])
     held = await first.acquire("a")
     waiting = asyncio.create_task(second.acquire("a"))
     await until_waiting(first, "a", 2)

@@ -27,7 +27,9 @@ async def kv(bare):
 
 async def list_pages(kv, grant, prefix=""):
     """Returns the names and the token of each page of a user's listing, with one queue entry per page."""
-    users, pages, token = LocalUsers("lock", SystemClock()), [], b""
+    users = LocalUsers("lock", SystemClock())
+    pages = []
+    token = b""
     users.set_user("ann", grant)
     admin = LockAdmin(kv, LockCounters(), SystemClock(), SystemRandomness())
     while token or not pages:

@@ -34,7 +34,8 @@ async def until_ready(admin: str, status: int = 200) -> bytes:
 async def test_admin_port_reports_metrics_and_info(service: LocalLockService) -> None:
     admin = service.configs[0].admin.listen
     await until_ready(admin)
-    one, two = await service.locks(), await service.locks()
+    one = await service.locks()
+    two = await service.locks()
     async with one.hold("a"):
         waiting = asyncio.create_task(two.acquire("a"))
 

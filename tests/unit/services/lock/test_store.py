@@ -54,7 +54,8 @@ async def value_of(service: LocalLockService, key: bytes) -> bytes:
 @pytest.mark.parametrize("kind", HOLDS)
 async def test_unrelated_keys_under_prefix_do_not_block_lock(service: LocalLockService, kind: str) -> None:
     """The prefix holds user keys, some resembling queue entries, and locks with longer names."""
-    owner, locks = await service.locks(), await service.locks()
+    owner = await service.locks()
+    locks = await service.locks()
     await service.kv.lease.LeaseGrant(LeaseGrantRequest(ID=0x1F, TTL=60))
     for key in (b"w/colour", b"w/1f", b"w//", b"w/\xff\x00"):
         await put(service, key)
@@ -69,9 +70,11 @@ async def test_unrelated_keys_under_prefix_do_not_block_lock(service: LocalLockS
 
 
 async def test_force_release_affects_only_named_lock(service: LocalLockService) -> None:
-    alice, bob = await service.locks(), await service.locks()
+    alice = await service.locks()
+    bob = await service.locks()
     await put(service, b"settings/colour", b"green")
-    dock, settings = await alice.acquire("settings/dock"), await bob.acquire("settings")
+    dock = await alice.acquire("settings/dock")
+    settings = await bob.acquire("settings")
     released = await alice.force_release("settings", who="operator", why="stuck")
     assert [each.token for each in released] == [settings.token]
     async with asyncio.timeout(5):
@@ -125,7 +128,8 @@ async def test_election_works_with_queue_larger_than_one_response(
     """Leader, Observe, Inspect and acquisition all work when the queue exceeds one kv response."""
     leases = range(1, count + 1)
     await add_candidates(service, leases, b"x" * size)
-    locks, elections = await service.locks(), service.elections()
+    locks = await service.locks()
+    elections = service.elections()
     call = elections.Observe(LeaderRequest(name="e"))
 
     async def observed() -> Leadership:

@@ -38,7 +38,8 @@ def session_locks(kv, removed):
 
 
 async def test_queued_requests_fail_with_the_one_ahead():
-    kv, removed = UnreachableKv(), []
+    kv = UnreachableKv()
+    removed = []
     locks = session_locks(kv, removed)
     requests = [pb.Acquire(name="a", hold_id=number, shared={}) for number in range(1, 5)]
     release = pb.Release(name="a", hold_id=9)

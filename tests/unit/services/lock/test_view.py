@@ -143,7 +143,8 @@ async def test_deleted_key_is_reported_once() -> None:
     kv = FakeKv()
     kv.pairs = [pair(3)]
     view, _ = make_view(kv)
-    listener, late = FakeListener(3), FakeListener(4)
+    listener = FakeListener(3)
+    late = FakeListener(4)
     view.add_listener(listener, is_granted=True)
     await run_pending_tasks()
     await deliver_events(view, [delete(3, 11)], 11)
@@ -170,11 +171,13 @@ async def test_watch_gap_reloads_queue() -> None:
     kv = FakeKv()
     kv.pairs = [pair(3), pair(4), pair(5)]
     view, _ = make_view(kv)
-    second, third = FakeListener(4), FakeListener(5)
+    second = FakeListener(4)
+    third = FakeListener(5)
     view.add_listener(second, is_granted=False)
     view.add_listener(third, is_granted=False)
     await run_pending_tasks()
-    kv.pairs, kv.revision = [pair(5)], 20
+    kv.pairs = [pair(5)]
+    kv.revision = 20
     view.on_gap()
     await run_pending_tasks()
     assert second.events == ["gone"]
@@ -257,7 +260,8 @@ async def test_unrelated_keys_do_not_block_queue() -> None:
         pair(4),
     ]
     view, _ = make_view(kv)
-    first, second = FakeListener(4), FakeListener(11)
+    first = FakeListener(4)
+    second = FakeListener(11)
     view.add_listener(first, is_granted=False)
     view.add_listener(second, is_granted=False)
     await run_pending_tasks()

@@ -103,7 +103,8 @@ async def test_new_version_reusing_expired_id_is_kept() -> None:
     await metadata.propose(SetVersioning(bucket="b", state=Versioning.SUSPENDED))
     for key in ("old/a", "old/b"):
         await metadata.propose(DeleteObject(bucket="b", key=key, deleted_ms=0, owner="o"))
-    change, empty = metadata.propose, replace(version(), size=0)
+    change = metadata.propose
+    empty = replace(version(), size=0)
 
     async def overtaken(command: Command[ShardState, ResultT]) -> ResultT:
         """Simulates a client write between the listing and the deletion."""
@@ -169,7 +170,8 @@ async def test_transitions_delete_nothing(metadata: ReplicatedMetadata, time: st
 async def test_rules_that_were_removed_during_a_scan_do_not_apply(
     metadata: ReplicatedMetadata, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    before, query = await keys(metadata), metadata.query
+    before = await keys(metadata)
+    query = metadata.query
 
     async def remove_then_query(request: Query[ShardState, ResultT], *, fresh: bool = True) -> ResultT:
         await metadata.propose(SetBucketSetting(bucket="ruled", name=SETTING, document=None))

@@ -13,7 +13,8 @@ __all__ = ["drives", "handler", "s3"]
 
 
 async def test_new_multipart_checksums_wait_for_older_members(handler, s3):
-    old, new = create_server(net=EventLoopNet()), create_server(net=EventLoopNet())
+    old = create_server(net=EventLoopNet())
+    new = create_server(net=EventLoopNet())
     FEATURES.register_rpc(new)
     channels = []
     for server in (old, new):

@@ -33,7 +33,8 @@ def test_the_variables_of_each_file(tmp_path):
     for name, content in files.items():
         (tmp_path / name).write_bytes(content)
     variables = {"PGPORT": "1", "PGUSER": "owner", "PGPASSWORD": "own", "PGCLIENTENCODING": "SJIS"}
-    entries, passwords = [str(tmp_path / name) for name in files], {"*": "default", "owner": "own"}
+    entries = [str(tmp_path / name) for name in files]
+    passwords = {"*": "default", "owner": "own"}
     steps = [each.environment for each in copy_init_files(entries, Path(), variables, passwords, tmp_path)]
     assert [each["PGCLIENTENCODING"] for each in steps] == ["", "UTF8", ""]
     assert [each.get("PGPASSWORD") for each in steps] == [None, None, "own"]

@@ -40,7 +40,8 @@ def write_data(directory, major):
 
 def test_order_of_the_search(install):
     install("usual/9", "9.6.1")
-    oldest, newest = install("usual/14", "14.2"), install("usual/18", "18beta1")
+    oldest = install("usual/14", "14.2")
+    newest = install("usual/18", "18beta1")
     assert find_installation()[:2] == (newest, 18)
     assert install("conda/bin", "15.1") == find_installation().bin_dir
     assert install("path", "16.1") == find_installation().bin_dir

@@ -32,7 +32,8 @@ def make_guard(keys, positions, role="replica"):
             raise FetchFailed("unreachable")
         return SimpleNamespace(body=json.dumps({"xlog": {"received_location": positions[member]}}))
 
-    kv, clock = SimpleNamespace(range=read, txn=delete), SimpleNamespace(monotonic_s=lambda: 0.0)
+    kv = SimpleNamespace(range=read, txn=delete)
+    clock = SimpleNamespace(monotonic_s=lambda: 0.0)
     links = SimpleNamespace(request=request, statuses={"b": MemberStatus("running", role)})
     return leader_guard.LeaderGuard("b", links, kv, clock)
 

@@ -21,7 +21,8 @@ class Proxy:
     """The ports of node `a`, whose own server is down. The servers of `b` and `c` run."""
 
     def __init__(self, stack: AsyncExitStack) -> None:
-        self.stack, self.routing = stack, Routing()
+        self.stack = stack
+        self.routing = Routing()
         self.ports = {name: free_port() for name in ("listen", "replica_listen", "peer_listen")}
 
     async def connect(self, port: str = "listen") -> asyncio.StreamReader:
@@ -43,7 +44,8 @@ async def serve(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamW
 @pytest.fixture
 async def proxy(tmp_path) -> AsyncIterator[Proxy]:
     async with AsyncExitStack() as stack:
-        proxy, members = Proxy(stack), []
+        proxy = Proxy(stack)
+        members = []
         for name in "bc":
             server = await stack.enter_async_context(await asyncio.start_server(partial(serve, name), "127.0.0.1"))
             members.append(f"{name}=127.0.0.1:{server.sockets[0].getsockname()[1]}")
@@ -51,7 +53,8 @@ async def proxy(tmp_path) -> AsyncIterator[Proxy]:
         process = SimpleNamespace(
             node="a", runtime=SimpleNamespace(net=EventLoopNet()), pipeline=Pipeline(SystemClock())
         )
-        process.tls, process.certificates_required = None, False
+        process.tls = None
+        process.certificates_required = False
         for port in ports.build_ports(process, section, proxy.routing, SimpleNamespace(socket_path=f"{tmp_path}/s")):
             await port.start()
             stack.push_async_callback(port.stop, 0)

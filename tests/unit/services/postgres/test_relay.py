@@ -20,7 +20,9 @@ from services.postgres.proxy.relay import SessionRelay
 from services.postgres.proxy.requests import PostgresProtocol
 from services.postgres.proxy.session import SERVER_BLOCK_BYTES, Session
 
-READY, SYNC, EXECUTE = message(b"Z", b"I"), message(b"S"), message(b"E", bytes(5))
+READY = message(b"Z", b"I")
+SYNC = message(b"S")
+EXECUTE = message(b"E", bytes(5))
 DONE = message(b"C", b"DONE\0")
 FAILURE = encode_error("ERROR", "22012", "division by zero")
 BIND = message(b"B", b"\0s\0" + bytes(6))
@@ -75,11 +77,13 @@ class Connection:
 
     def __init__(self, seed: int) -> None:
         self.generator = random.Random(seed)
-        self.pipeline, self.recorder = Pipeline(SystemClock()), Recorder()
+        self.pipeline = Pipeline(SystemClock())
+        self.recorder = Recorder()
         self.pipeline.install(metrics := RequestMetrics(self.pipeline))
         self.metrics = metrics
         self.injector = FaultInjector(self.pipeline, "node", SystemRandomness(), None)
-        self.client, self.server = RelayEnd(), RelayEnd()
+        self.client = RelayEnd()
+        self.server = RelayEnd()
         for end in (self.client, self.server):
             end.connection_made(Sink())
         protocol = PostgresProtocol(self.pipeline)
@@ -109,7 +113,8 @@ async def test_any_split_gives_the_same_bytes_log_and_counts(seed: int) -> None:
     connection = Connection(seed)
     await connection.exchange(b"", READY)
     await connection.exchange(*PREPARE)
-    logged, count = [], 1
+    logged = []
+    count = 1
     for request, response, lines in connection.generator.choices(EXCHANGES, k=20):
         is_logging, has_rules = connection.generator.choice([(False, False), (True, False), (True, True)])
         (connection.pipeline.install if is_logging else connection.pipeline.remove)(connection.recorder)
@@ -126,7 +131,8 @@ async def test_round_trips_are_counted_by_result_and_keep_the_session_current() 
     connection = Connection(0)
     await connection.exchange(b"", READY)
     await connection.exchange(*PREPARE)
-    in_transaction, query = message(b"Z", b"T"), message(b"Q", b"SELECT 1\0")
+    in_transaction = message(b"Z", b"T")
+    query = message(b"Q", b"SELECT 1\0")
     for request, response in (
         (query, message(b"D", FAILURE) + DONE + READY),
         (query, FAILURE + READY),
@@ -157,7 +163,8 @@ async def test_counted_transactions_keep_the_session_current() -> None:
     await connection.exchange(b"", READY)
     await connection.exchange(*PREPARE)
     in_transaction = message(b"Z", b"T")
-    begin, commit = (message(b"Q", b"BEGIN\0"), DONE + in_transaction), message(b"Q", b"END;\0")
+    begin = (message(b"Q", b"BEGIN\0"), DONE + in_transaction)
+    commit = message(b"Q", b"END;\0")
     update = BIND + EXECUTE + SYNC, message(b"2") + DONE + in_transaction
     failure = BIND + EXECUTE + SYNC, FAILURE + message(b"Z", b"E")
     for request, response in (
@@ -189,7 +196,8 @@ async def test_counted_round_trips_follow_the_transaction_and_the_portal(last: b
     connection.pipeline.install(connection.recorder)
     await connection.exchange(b"", READY)
     await connection.exchange(*PREPARE)
-    session, execute = connection.session, EXECUTE + SYNC
+    session = connection.session
+    execute = EXECUTE + SYNC
     requests = [message(b"Q", b"BEGIN\0"), BIND + execute, message(b"Q", b"END\0"), message(b"Q", last + b"\0"), SYNC]
     reads = [read for each in requests for read in ((True, each, 0.0), (False, DONE + READY, 0.0))]
     assert session.count_round_trips(reads, 0) == 8
@@ -211,7 +219,8 @@ async def test_the_error_of_an_idle_session_belongs_to_no_statement() -> None:
 
 
 async def test_a_response_that_fills_the_servers_buffer_is_not_counted() -> None:
-    connection, query = Connection(0), (True, message(b"Q", b"SELECT 1\0"), 0.0)
+    connection = Connection(0)
+    query = (True, message(b"Q", b"SELECT 1\0"), 0.0)
     await connection.exchange(b"", READY)
     connection.pipeline.install(connection.recorder)
     await connection.exchange(*PREPARE)
@@ -222,7 +231,8 @@ async def test_a_response_that_fills_the_servers_buffer_is_not_counted() -> None
 
 @pytest.mark.parametrize("is_pipelined", [False, True])
 async def test_a_row_that_imitates_the_end_of_a_response_is_not_counted(is_pipelined: bool) -> None:
-    connection, query = Connection(0), message(b"Q", b"SELECT 1\0")
+    connection = Connection(0)
+    query = message(b"Q", b"SELECT 1\0")
     await connection.exchange(b"", READY)
     row = message(b"D", bytes(SERVER_BLOCK_BYTES * is_pipelined) + DONE + READY)
     connection.client.data_received(query)
@@ -241,7 +251,8 @@ async def test_any_split_gives_the_same_replacement(seed: int) -> None:
     await connection.exchange(b"", READY)
     connection.injector.add("rule", NodeRule(NewRule("postgres:DELETE error"), ""))
     name = b"injected by an Orrery fault rule"
-    request, response = EXCHANGES[1][0] + EXCHANGES[0][0], DONE + encode_error("ERROR", "34000", name.decode()) + READY
+    request = EXCHANGES[1][0] + EXCHANGES[0][0]
+    response = DONE + encode_error("ERROR", "34000", name.decode()) + READY
     assert await connection.exchange(request, response + EXCHANGES[0][1]) == (
         message(b"Q", b'TABLE a; CLOSE "%s"\0' % name) + EXCHANGES[0][0],
         DONE + encode_error("ERROR", "40P01", "deadlock detected") + READY + EXCHANGES[0][1],
@@ -261,7 +272,8 @@ async def test_backslashes_end_the_scan_if_their_meaning_depends_on_a_setting(se
 
 @pytest.mark.parametrize("is_extended", [False, True])
 async def test_backslashes_end_the_scan_of_a_pipelined_query(is_extended: bool) -> None:
-    connection, query = Connection(0), b"SELECT '\\' FROM secret'\0"
+    connection = Connection(0)
+    query = b"SELECT '\\' FROM secret'\0"
     await connection.exchange(b"", READY)
     connection.pipeline.install(connection.recorder)
     extended = message(b"P", b"\0" + query + bytes(2)) + message(b"B", bytes(8)) + message(b"E", bytes(5))
@@ -305,7 +317,8 @@ async def test_requests_before_the_login_get_no_log_entry_and_no_fault() -> None
     connection = Connection(0)
     connection.pipeline.install(connection.recorder)
     connection.injector.add("rule", NodeRule(NewRule("postgres:DELETE error"), ""))
-    request, response = message(b"Q", b"DELETE FROM b\0"), encode_error("FATAL", "08P01", "expected SASL response")
+    request = message(b"Q", b"DELETE FROM b\0")
+    response = encode_error("FATAL", "08P01", "expected SASL response")
     assert await connection.exchange(request, response) == (request, response)
     connection.session.close()
     assert connection.recorder.lines == ["CONNECT failed"]

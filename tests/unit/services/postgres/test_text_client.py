@@ -98,7 +98,8 @@ async def test_a_malformed_message_is_rejected(execute, message):
 
 
 async def test_damaged_responses_raise_only_the_documented_errors(execute):
-    rng, outcomes = random.Random(58), set()
+    rng = random.Random(58)
+    outcomes = set()
     responses = (
         MD5_LOGIN + columns(2) + row(b"a", None) * 2 + encode_message(b"C", b"SELECT 2\0") + READY,
         MD5_LOGIN + encode_message(b"H", bytes(3)) + encode_message(b"d", b"1\n") + encode_message(b"c") + SUSPENDED,

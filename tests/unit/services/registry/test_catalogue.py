@@ -74,7 +74,8 @@ def key_of(kind: KeyKind, name: str, id_: str = "") -> Key:
 
 def step(kv: Kv, what: str, node: str, id_: str, service: str, health: Health) -> list[RecordUpdate]:
     """Commits one transaction and returns its updates, or none if the step does not apply."""
-    place, node_key = key_of(KeyKind.INSTANCE, node, id_), key_of(KeyKind.NODE, node)
+    place = key_of(KeyKind.INSTANCE, node, id_)
+    node_key = key_of(KeyKind.NODE, node)
     held = kv.records.get(place)
     instance = held[0] if held is not None else None
     check = key_of(KeyKind.CHECK, node, f"c-{id_}")
@@ -221,7 +222,8 @@ def test_topic_contents_change_only_with_its_index(steps: list[tuple[str, str, s
 
 
 def filled_catalog() -> tuple[Kv, MemoryCatalogue, FakeClock]:
-    kv, clock = Kv(), FakeClock()
+    kv = Kv()
+    clock = FakeClock()
     catalogue = MemoryCatalogue(clock)
     catalogue.reset(
         kv.commit(
@@ -236,7 +238,8 @@ def filled_catalog() -> tuple[Kv, MemoryCatalogue, FakeClock]:
 
 def test_endpoint_lists_are_cached_until_changed() -> None:
     kv, catalogue, _ = filled_catalog()
-    web, db = catalogue.endpoints("web"), catalogue.endpoints("db")
+    web = catalogue.endpoints("web")
+    db = catalogue.endpoints("db")
     catalogue.apply(step(kv, "check", "n1", "b", "db", Health.WARNING), kv.revision)
     assert catalogue.endpoints("web") is web
     assert catalogue.endpoints("db") is not db
@@ -245,7 +248,8 @@ def test_endpoint_lists_are_cached_until_changed() -> None:
 
 async def test_wait_ends_only_on_change_of_its_topic() -> None:
     kv, catalogue, _ = filled_catalog()
-    web, db = WatchTopic(WatchTopicKind.SERVICE, "web"), WatchTopic(WatchTopicKind.SERVICE, "db")
+    web = WatchTopic(WatchTopicKind.SERVICE, "web")
+    db = WatchTopic(WatchTopicKind.SERVICE, "db")
     waits = [
         asyncio.create_task(catalogue.wait_for_index(topic, catalogue.last_change_revision(topic), 30))
         for topic in (web, db)
@@ -324,7 +328,8 @@ def test_heartbeat_and_process_changes_notify_without_raising_index() -> None:
     index = catalogue.last_change_revision(WatchTopic(WatchTopicKind.ALL))
     heard: list[CatalogueChange] = []
     catalogue.subscribe(heard.extend)
-    beat, process = Key(KeyKind.BEAT, "n1", "c-a"), Key(KeyKind.PROCESS, "registry-1")
+    beat = Key(KeyKind.BEAT, "n1", "c-a")
+    process = Key(KeyKind.PROCESS, "registry-1")
     catalogue.apply([RecordUpdate(beat, HeartbeatRecord(10), 50, 7), RecordUpdate(process, ProcessRecord(), 51, 8)], 51)
     assert catalogue.has_live_heartbeat("n1", "c-a")
     assert catalogue.processes() == ["registry-1"]

@@ -113,7 +113,9 @@ async def test_watch_ends_at_a_denial_and_resumes_without_the_node(registry, ser
 
 async def test_skip_node_update_keeps_a_node_that_the_client_cannot_see(registry) -> None:
     registry.users.set_user("ann", Grant("registry", ("write",)))
-    users, catalogue, registrar = registry.users, registry.servicer.copy, registry.servicer.registrar
+    users = registry.users
+    catalogue = registry.servicer.copy
+    registrar = registry.servicer.registrar
     token = users.commit(lambda change: change.add_token("ann"))[1]
     pipeline = new_pipeline(authenticator=Authenticator(users.access, users.logins))
     consul = ConsulApi(pipeline, catalogue, registrar, SystemClock(), SystemRandomness(), ConsulSettings("10.0.0.9:1"))

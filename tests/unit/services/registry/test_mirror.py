@@ -121,7 +121,8 @@ async def test_watch_gap_causes_reset(setup: MirrorHarness) -> None:
 
 
 async def test_unreadable_records_are_counted_until_removed(setup: MirrorHarness) -> None:
-    bad, worse = instance(1)[0], instance(2)[0]
+    bad = instance(1)[0]
+    worse = instance(2)[0]
     await setup.put(bad, b"{")
     await setup.node.kv.Put(PutRequest(key=b"/orrery/registry/v1/what is this"))
     setup.start()

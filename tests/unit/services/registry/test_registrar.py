@@ -153,7 +153,8 @@ REQUESTS = st.lists(
 def test_requests_to_two_processes_apply_exactly_once(
     wishes: list[tuple[str, int, str, str, int]], twice: list[bool]
 ) -> None:
-    draws, sent_twice = iter(twice), 0
+    draws = iter(twice)
+    sent_twice = 0
     kv = Kv()
 
     def sends_twice() -> bool:
@@ -218,7 +219,8 @@ def test_requests_to_two_processes_apply_exactly_once(
 async def test_apparent_no_op_is_verified_against_kv() -> None:
     """The stale catalog still has an instance that another process has removed."""
     kv = Kv()
-    (_, first), (copy, second) = process(kv), process(kv)
+    _, first = process(kv)
+    copy, second = process(kv)
     await first.register(Instance("", "a", "web"), [])
     await second.register(Instance("", "b", "web"), [])
     await first.deregister("", "a")
@@ -455,7 +457,8 @@ async def test_kv_outage_raises_store_unavailable(registry: Registry) -> None:
 
 async def test_names_are_case_insensitive_across_processes() -> None:
     kv = Kv()
-    (copy, one), (_, other) = process(kv), process(kv)
+    copy, one = process(kv)
+    _, other = process(kv)
     node = RegistryNode("Host", "10.0.0.1")
     await one.register(Instance("Host", "A", "Web"), [ttl("C")], node=node)
     await other.register(Instance("HOST", "a", "web"), [ttl("c")], node=RegistryNode("HOST", "10.0.0.2"))
@@ -486,7 +489,8 @@ async def test_reregistration_restarts_ttl() -> None:
 @pytest.mark.parametrize(("renewals", "timeouts"), [(0, CONCURRENT_WRITES_MAX), (1, 1)])
 async def test_heartbeats_do_not_wait_for_a_second_timeout(registry: Registry, renewals, timeouts) -> None:
     _, registrar, store = registry
-    ids, calls = [f"c{number}" for number in range(2 * CONCURRENT_WRITES_MAX)], []
+    ids = [f"c{number}" for number in range(2 * CONCURRENT_WRITES_MAX)]
+    calls = []
     for check_id in ids:
         await registrar.add_check("", CheckDefinition(check_id, "beat", kind=CheckKind.TTL, ttl_ms=10_000))
     assert await registrar.handle_heartbeats([TtlHeartbeat("", ids[0], Health.PASSING)]) == [None]
@@ -499,7 +503,9 @@ async def test_heartbeats_do_not_wait_for_a_second_timeout(registry: Registry, r
     async def succeed(_):
         return 1
 
-    store.commit, store.grant_lease, store.renew_lease = time_out, succeed, time_out if renewals else succeed
+    store.commit = time_out
+    store.grant_lease = succeed
+    store.renew_lease = time_out if renewals else succeed
     results = await registrar.handle_heartbeats(
         [TtlHeartbeat("", each, Health.PASSING) for each in ids[1 - renewals :]]
     )

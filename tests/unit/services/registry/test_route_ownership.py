@@ -71,7 +71,8 @@ def test_instances_of_one_transaction_share_the_gateways_limit(monkeypatch: pyte
     monkeypatch.setattr("services.registry.route_ownership.ROUTES_MAX", 1)
     users = LocalUsers("registry", SystemClock())
     users.set_user("bob", WRITE.for_prefix(b"blog"))
-    principal, planned = users.access.principal(users.directory.users["bob"]), set()
+    principal = users.access.principal(users.directory.users["bob"])
+    planned = set()
     for number in "12":
         authorize_route_tags(Caller(principal), Instance("node", number, "blog", tags=("route=/a",)), dict, planned)
     with pytest.raises(PermissionDenied, match="at most 1 route tags"):

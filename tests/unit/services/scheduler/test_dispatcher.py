@@ -32,7 +32,8 @@ def test_run_waits_for_a_missing_dead_letter_queue():
 
 
 def test_a_dead_letter_keeps_placeholders_that_would_make_it_too_large():
-    placeholder, run = "<aws.scheduler.execution-id>", Run("s" * 150, 1, attempts=1, exhausted=True)
+    placeholder = "<aws.scheduler.execution-id>"
+    run = Run("s" * 150, 1, attempts=1, exhausted=True)
 
     def render(body):
         return Schedule("s", "rate(1 minute)", QueueTarget("jobs"), body, eventbridge=b"{}").render_body(run).decode()
@@ -53,8 +54,10 @@ class HeldSender:
 
 
 async def test_attempt_of_a_deleted_schedule_does_not_finish_the_run_of_a_new_one():
-    machine, sender = in_memory_state_machine(SchedulerState), HeldSender()
-    replicas, state = StateReplica(LocalReplica(machine), machine), machine.state
+    machine = in_memory_state_machine(SchedulerState)
+    sender = HeldSender()
+    replicas = StateReplica(LocalReplica(machine), machine)
+    state = machine.state
     metrics = SchedulerMetrics(CollectorRegistry())
     async with TaskScope("test") as scope:
         scope.spawn(Dispatcher(replicas, state, sender, lambda: 1000, random.Random(1), metrics).run(), name="run")

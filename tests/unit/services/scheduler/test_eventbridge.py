@@ -46,7 +46,8 @@ class Client:
 
 @pytest.mark.parametrize(("is_upgraded", "region"), [(True, "eu-west-1"), (False, "us-west-2")])
 async def test_the_region_is_stored_once_all_members_are_upgraded(is_upgraded, region):
-    client, arn = Client(is_upgraded=is_upgraded), f"arn:aws:scheduler:{region}:000000000000:schedule/g/a"
+    client = Client(is_upgraded=is_upgraded)
+    arn = f"arn:aws:scheduler:{region}:000000000000:schedule/g/a"
     await client.call("eu-west-1", "POST", "/schedule-groups/g")
     for _ in range(2):
         created = await client.call("eu-west-1", "POST", "/schedules/a", **SCHEDULE, Target=TARGET, ClientToken="t")
@@ -70,10 +71,8 @@ async def test_records_of_release_0_4_report_the_region_of_each_request():
 
 
 async def test_the_universal_target_for_sqs_names_a_queue():
-    client, message = (
-        Client(),
-        {"QueueUrl": "http://sqs/000000000000/q.fifo", "MessageBody": "a", "MessageGroupId": "b"},
-    )
+    client = Client()
+    message = {"QueueUrl": "http://sqs/000000000000/q.fifo", "MessageBody": "a", "MessageGroupId": "b"}
     await client.call("us-east-1", "POST", "/schedule-groups/g")
 
     async def create(request):

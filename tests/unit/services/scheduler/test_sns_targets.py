@@ -20,7 +20,8 @@ from services.scheduler.schedule import Schedule
 from tests.unit.services.scheduler.test_eventbridge import SCHEDULE, Client
 from tests.waiting import until
 
-ARN, PUBLISH = "arn:aws:sns:us-east-1:000000000000:news", "arn:aws:scheduler:::aws-sdk:sns:publish"
+ARN = "arn:aws:sns:us-east-1:000000000000:news"
+PUBLISH = "arn:aws:scheduler:::aws-sdk:sns:publish"
 
 
 def publish(**request):
@@ -73,8 +74,10 @@ async def test_the_command_creates_a_target_that_the_grpc_api_returns():
     parser = argparse.ArgumentParser()
     command.add_arguments(parser)
     options = vars(parser.parse_args(["add", "a", "every 1h", "--sns-topic", "news", "--body", "b"]))
-    api, request = SchedulerApi(Client().store), ParseDict(command._schedule_json(options), pb.Schedule(name="a"))
-    request.target.sns.subject, request.target.sns.message_group = "s", "g"
+    api = SchedulerApi(Client().store)
+    request = ParseDict(command._schedule_json(options), pb.Schedule(name="a"))
+    request.target.sns.subject = "s"
+    request.target.sns.message_group = "g"
     await api.put(request)
     found = await api.get(pb.ScheduleRequest(name="a"))
     assert (found.target, found.body, found.target_summary) == (request.target, "b", "SNS topic news")
@@ -85,7 +88,8 @@ async def test_the_command_creates_a_target_that_the_grpc_api_returns():
     [("news", b"", "", ["Idempotency-Key", "Orrery-Due-Time"]), ("news.fifo", b"{}", "s", [])],
 )
 async def test_the_group_and_the_attributes_of_a_message(name, eventbridge, group, attributes):
-    shard, sent = Client().store.shard, []
+    shard = Client().store.shard
+    sent = []
 
     class Sender:
         async def send(self, target, _message_id, _body, _timeout_s, headers, *_, **__):

@@ -114,7 +114,8 @@ def test_indexes_are_rebuilt_and_deletion_leaves_no_records():
     machine.apply(machine.decision())
     machine.finish_all()
     machine.apply(machine.decision())
-    state, rebuilt = machine.state, SchedulerState(machine.state.engine)
+    state = machine.state
+    rebuilt = SchedulerState(machine.state.engine)
     assert (rebuilt.cursors, rebuilt.pending, rebuilt.due.by_key) == (state.cursors, state.pending, {"job": 3000})
     machine.apply(DeleteSchedule("job"))
     assert ([*state.scan(b"a", b"z")], len(state.due), len(state.attempts)) == ([], 0, 0)

@@ -46,7 +46,8 @@ async def test_deletion_does_not_continue_in_a_recreated_group(monkeypatch):
 
 
 async def test_deletion_has_no_condition_while_an_older_member_would_ignore_it(monkeypatch):
-    store, commands = new_store(is_upgraded=False), []
+    store = new_store(is_upgraded=False)
+    commands = []
     await create_group(store, 1, DELETE_BATCH_MAX + 1)
     propose = store.replicas.propose
     monkeypatch.setattr(store.replicas, "propose", lambda command: commands.append(command) or propose(command))

@@ -8,7 +8,8 @@ import pytest
 
 from services.scheduler.timing import format_time, parse_time, parse_timing
 
-NEW_YORK, LORD_HOWE = "America/New_York", "Australia/Lord_Howe"
+NEW_YORK = "America/New_York"
+LORD_HOWE = "Australia/Lord_Howe"
 
 
 @pytest.mark.parametrize(
@@ -46,7 +47,9 @@ NEW_YORK, LORD_HOWE = "America/New_York", "Australia/Lord_Howe"
     ],
 )
 def test_due_times(expression, zone, after, expected):
-    timing, time_ms, found = parse_timing(expression, zone), parse_time(after, UTC), []
+    timing = parse_timing(expression, zone)
+    time_ms = parse_time(after, UTC)
+    found = []
     for _ in expected.split():
         time_ms = timing.next_after(time_ms, time_ms)
         found.append(format_time(time_ms).removesuffix(":00Z") or "never")
@@ -84,12 +87,14 @@ def test_an_unknown_zone_is_rejected(zone):
 
 
 def test_fuzzed_expressions_are_rejected_or_advance():
-    source, accepted = random.Random(1), 0
+    source = random.Random(1)
+    accepted = 0
     parts = [*"**********??1257LW#/-,²", "*/7", "31", "2-1", "5L", "2#2", "L-30", "FRI", "9999"]
     for _ in range(4000):
         fields = ["".join(source.choices(parts, k=source.choice((1, 1, 1, 1, 2)))) for _ in range(6)]
         expression = source.choice((" ".join(fields[:5]), f"cron({' '.join(fields)})"))
-        timing, after_ms = None, source.randrange(10**12, 2 * 10**12)
+        timing = None
+        after_ms = source.randrange(10**12, 2 * 10**12)
         with suppress(ValueError):
             timing = parse_timing(expression, NEW_YORK)
         if timing is not None:

@@ -30,7 +30,8 @@ class AggregationGenerator(Generator):
         return index | {"mappings": {"properties": index["mappings"]["properties"] | PROPERTIES}}
 
     def document(self, number: int) -> Body:
-        r, document = self.random, super().document(number)
+        r = self.random
+        document = super().document(number)
         for part in document["parts"]:
             part["screws"] = [{"length": r.randint(1, 4)} for _ in range(r.randint(0, 2))]
         values = {
@@ -70,7 +71,8 @@ class AggregationGenerator(Generator):
         return level
 
     def metric(self) -> Body:
-        r, number = self.random, self.random.choice(["count", "counts", "price", "absent"])
+        r = self.random
+        number = self.random.choice(["count", "counts", "price", "absent"])
         return r.choice([
             {"stats": {"field": number} | self.some(missing=1)},
             {"stats": {"field": "price", "format": "0.0"}},
@@ -97,7 +99,8 @@ class AggregationGenerator(Generator):
         ])  # fmt: skip
 
     def terms(self, depth: int, children: Body) -> Body:
-        r, field = self.random, self.random.choice([*VALUE_FIELDS, "address", "exact"])
+        r = self.random
+        field = self.random.choice([*VALUE_FIELDS, "address", "exact"])
         order = {r.choice(["_count", "_key", "m"]): r.choice(["asc", "desc"])}
         limits = {"size": r.randint(1, 6)} | ALL_TERMS | self.some(order=order)
         include = r.choice(["a.*", ["a", "z"], {"partition": r.randrange(3), "num_partitions": 3}])
@@ -128,7 +131,8 @@ class AggregationGenerator(Generator):
         ])  # fmt: skip
 
     def histogram(self, _: int, children: Body) -> Body:
-        r, zone = self.random, {"time_zone": self.random.choice(["UTC", "Europe/Berlin", "-05:00"])}
+        r = self.random
+        zone = {"time_zone": self.random.choice(["UTC", "Europe/Berlin", "-05:00"])}
         dates = r.choice([{"calendar_interval": r.choice(["month", "week", "quarter"])}, {"fixed_interval": "10d"}])
         dates |= r.choice([{}, {"extended_bounds": {"min": "2023-12-05", "max": "2024-08-01"}}, {"offset": "+6h"},
                            {"hard_bounds": {"min": "2024-02-05", "max": "2024-05-01"}}])  # fmt: skip
@@ -157,7 +161,8 @@ class AggregationGenerator(Generator):
         ])  # fmt: skip
 
     def listed(self, *_: Any) -> Body:
-        r, filters = self.random, {name: self.query(2) for name in "xyz"}
+        r = self.random
+        filters = {name: self.query(2) for name in "xyz"}
         ranges = {"ranges": [{"to": 3}, {"from": 2, "to": 10.5}, {"from": 10.5, "key": "rest"}]} | self.some(keyed=True)
         distances = [{"to": 5000}, {"from": 5000, "to": 9000}]
         return r.choice([

@@ -67,7 +67,8 @@ class Generator:
         return document
 
     def query_string(self, depth: int = 0) -> str:
-        r, word = self.random, self.random.choice(WORDS)
+        r = self.random
+        word = self.random.choice(WORDS)
         if depth < 2 and r.random() < 0.6:
             joint = r.choice([" AND ", " OR ", " AND NOT ", " +", " -"])
             return f"({self.query_string(depth + 1)}{joint}{self.query_string(depth + 1)})"
@@ -77,7 +78,8 @@ class Generator:
 
     def scored_query(self) -> dict[str, Any]:
         """Returns a query whose scores should equal OpenSearch's on an index without nested documents."""
-        r, field = self.random, self.random.choice(["title", "body"])
+        r = self.random
+        field = self.random.choice(["title", "body"])
         kind = r.choice(["best_fields", "most_fields", "phrase"])
         return r.choice([
             {"match": {field: {"query": self.text(3), "operator": r.choice(["and", "or"])}}},
@@ -94,7 +96,9 @@ class Generator:
             if "should" in clauses and r.random() < 0.3:
                 clauses["minimum_should_match"] = r.choice([1, 2, "50%", -1])
             return {"bool": clauses} if r.random() < 0.85 else {"dis_max": {"queries": clauses[occurs[0]]}}
-        text, field, ordered = r.choice(TEXT_FIELDS), r.choice(VALUE_FIELDS), r.choice(["tag", "counts", "price", "at"])
+        text = r.choice(TEXT_FIELDS)
+        field = r.choice(VALUE_FIELDS)
+        ordered = r.choice(["tag", "counts", "price", "at"])
         inner = {"bool": {"filter": [{"term": {"parts.name": r.choice(TAGS)}}, {"range": {"parts.size": {"gt": 3}}}]}}
         bounds = {
             r.choice(own): self.value(ordered) for own in r.sample([("gt", "gte"), ("lt", "lte")], r.randint(1, 2))
@@ -123,7 +127,8 @@ class Generator:
 
     def aggregation(self, depth: int = 0) -> dict[str, Any]:
         r = self.random
-        field, number = r.choice(VALUE_FIELDS), r.choice(["count", "counts", "price"])
+        field = r.choice(VALUE_FIELDS)
+        number = r.choice(["count", "counts", "price"])
         if r.random() < 0.3 + 0.4 * depth:
             kind = r.choice(["min", "max", "sum", "avg", "stats", "value_count", "cardinality"])
             return {kind: {"field": number} | r.choice([{}, {"missing": 2}])}

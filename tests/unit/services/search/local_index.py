@@ -21,7 +21,8 @@ def transmitted(message: Any, kind: Any) -> Any:
 
 class LocalIndex:
     def __init__(self, indexes: SearchIndexes, name: str, definition: dict[str, Any]) -> None:
-        self.indexes, self.name = indexes, name
+        self.indexes = indexes
+        self.name = name
         self.mapping = Mapping(merge_settings({}, definition.get("settings", {})), {}).merged(
             definition.get("mappings", {})
         )

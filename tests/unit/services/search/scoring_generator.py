@@ -51,7 +51,8 @@ class ScoringGenerator:
 
     def function(self) -> dict[str, Any]:
         """Returns a score function. None decays on `date_nanos`, for which OpenSearch confuses the units."""
-        r, name = self.random, self.random.choice(("count", "price", "day", "place"))
+        r = self.random
+        name = self.random.choice(("count", "price", "day", "place"))
         decay = {"origin": self.value(name), "scale": self.distance(name)}
         decay |= self.some(offset=self.distance(name), decay=0.3)
         factor = {"field": r.choice(("count", "price")), "missing": 2, "modifier": r.choice(MODIFIERS)}
@@ -62,10 +63,13 @@ class ScoringGenerator:
         ])  # fmt: skip
 
     def query(self, depth: int = 2) -> dict[str, Any]:
-        r, boost = self.random, self.some(boost=2)
+        r = self.random
+        boost = self.some(boost=2)
         if not depth:
             return r.choice([self.filter(), {"match": {"text": r.choice(WORDS)}}])
-        first, second, name = self.query(depth - 1), self.query(r.randrange(depth)), r.choice(("day", "tick", "place"))
+        first = self.query(depth - 1)
+        second = self.query(r.randrange(depth))
+        name = r.choice(("day", "tick", "place"))
         functions = [self.function() | self.some(filter=self.filter(), weight=2.5) for _ in range(r.randrange(4))]
         modes = self.some(score_mode=r.choice((*MODES, "first")), boost_mode=r.choice((*MODES, "replace")))
         options = modes | boost | self.some(query=first, max_boost=2.2) | self.some(**self.some(min_score=0.777))
@@ -89,7 +93,8 @@ class ScoringGenerator:
         return {"query": query, "size": r.choice((20, 1000)), "rescore": [step] * r.randint(1, 2)}
 
     def sort_key(self) -> dict[str, Any]:
-        r, name = self.random, self.random.choice(("tag", "count", "price", "day"))
+        r = self.random
+        name = self.random.choice(("tag", "count", "price", "day"))
         order = {"order": r.choice(("asc", "desc"))}
         modes = ("min", "max") if name == "tag" else ("min", "max", "sum", "avg", "median")
         missing = r.choice(("_first", "_last", self.value("count" if name == "day" else name)))

@@ -322,7 +322,9 @@ def test_random_aggregations_do_not_depend_on_the_shards(generated):
 
 
 def test_damaged_requests_fail_only_with_a_search_error(generated):
-    generator, r, answered = AggregationGenerator(3), random.Random(3), 0
+    generator = AggregationGenerator(3)
+    r = random.Random(3)
+    answered = 0
     for _ in range(150):
         try:
             answered += bool(generated[0]({"size": 0, "aggs": {"a": mutated(generator.level(0)["b"], r)}}))
@@ -361,6 +363,7 @@ async def test_the_lowest_long_as_the_missing_value_keeps_large_values_apart(tmp
 
 
 def test_a_pattern_for_terms_checks_the_deadline():
-    checks, options = [], {"include": None, "exclude": None, "include_pattern": "a.*"}
+    checks = []
+    options = {"include": None, "exclude": None, "include_pattern": "a.*"}
     assert run_with_deadline(lambda: checks.append(1), lambda: accepted(options, ["a" * 5000] * 10)).all()
     assert len(checks) >= 10

@@ -131,7 +131,8 @@ def test_pattern_does_not_backtrack():
 
 @pytest.mark.parametrize("text", ["a" * 20_000, ("a" + "c" * 9000) * 100], ids=["dense", "sparse"])
 def test_pattern_reads_a_bounded_multiple_of_the_text(monkeypatch, text):
-    pattern, sizes = Pattern("a.*b|a"), []
+    pattern = Pattern("a.*b|a")
+    sizes = []
     compiled = pattern._compiled
 
     def search(data, start, end=None):
@@ -166,7 +167,8 @@ def test_limits_of_definitions_and_replacements():
 
 
 def test_random_chains_produce_ordered_tokens_within_the_text():
-    rng, analysis = random.Random(1), Mapping({}, {}).analysis
+    rng = random.Random(1)
+    analysis = Mapping({}, {}).analysis
     bodies = [body for body, _, _ in CASES if "tokenizer" in body]
     pieces = [*"aB1-'s &.@/é東ｶﾞ😀\n", " the ", "quick", "https://", "1-2", "ing"]
     for _ in range(300):

@@ -39,7 +39,8 @@ def test_a_batch_ends_after_the_document_that_reaches_its_cost(definition, value
 def test_a_short_batch_abandons_a_document_when_its_time_has_passed():
     mapping = Mapping(NGRAMS, {"properties": {"a": {"type": "text", "analyzer": "ngrams"}}})
     sources = [json.dumps({"a": ["word"] * values}).encode() for values in (1, 1000, 1)]
-    changes, checks = [Change(FORMAT, str(at), 1, at + 1, None, each) for at, each in enumerate(sources)], count()
+    changes = [Change(FORMAT, str(at), 1, at + 1, None, each) for at, each in enumerate(sources)]
+    checks = count()
     batch = ShortBatch(mapping, changes, 1 << 30, lambda: next(checks) > 100)
     assert ([*dict(batch.convert())], batch.count) == (["0"], 1)
     assert next(checks) < 110

@@ -24,7 +24,8 @@ def test_a_large_change_is_decoded_in_steps_and_takes_effect_in_the_last():
 
 
 def test_a_small_change_is_applied_at_once():
-    machine, indexes = StructStateMachine(Catalog()), {"a": Index("a", 1, 0, {}, {})}
+    machine = StructStateMachine(Catalog())
+    indexes = {"a": Index("a", 1, 0, {}, {})}
     assert machine.apply([(1, encode_change(indexes)), (2, encode_change(indexes))]) == [True, False]
     assert machine.state == Catalog(1, indexes)
 

@@ -51,9 +51,11 @@ def random_source(r):
 
 def random_filter(r, depth=2):
     """Returns a query and its predicate for a source."""
-    tag, number = r.choice("abcd"), r.randrange(10)
+    tag = r.choice("abcd")
+    number = r.randrange(10)
     if depth and r.random() < 0.7:
-        (first, a), (second, b) = random_filter(r, depth - 1), random_filter(r, depth - 1)
+        first, a = random_filter(r, depth - 1)
+        second, b = random_filter(r, depth - 1)
         return r.choice([
             (q.filtered(first, second), lambda source: a(source) and b(source)),
             (q.any_of([first, second]), lambda source: a(source) or b(source)),
@@ -71,7 +73,8 @@ def random_filter(r, depth=2):
 
 def check(snapshot, model, r):
     query, predicate = random_filter(r)
-    query, expected = q.filtered(query, in_scope("")), sorted(key for key in model if predicate(model[key]))
+    query = q.filtered(query, in_scope(""))
+    expected = sorted(key for key in model if predicate(model[key]))
     rows = snapshot.matches(query, r.random() < 0.3).rows
     keys = [decode_stored(each).document.id for each in snapshot.stored(snapshot.addresses(rows))]
     assert (sorted(keys), snapshot.count(query)) == (expected, len(expected)), query
@@ -85,8 +88,14 @@ def check(snapshot, model, r):
 
 async def run_history(indexes, seed, commits, keys):
     """Searches new and old snapshots on two threads during each commit. Returns the number of rebuilds."""
-    r, mapping = random.Random(seed), LocalIndex(indexes, "a", DEFINITION).mapping
-    shard, model, documents, views, sequence, rebuilds = await indexes.open(f"a{seed}"), {}, {}, [], 0, 0
+    r = random.Random(seed)
+    mapping = LocalIndex(indexes, "a", DEFINITION).mapping
+    shard = await indexes.open(f"a{seed}")
+    model = {}
+    documents = {}
+    views = []
+    sequence = 0
+    rebuilds = 0
 
     async def write(keys):
         changes = [(key, index_entries(mapping, documents[key]) if key in model else []) for key in keys]
@@ -128,7 +137,8 @@ async def test_snapshots_equal_a_model_during_writes_and_merges(indexes, monkeyp
 
 def test_keywords_are_merged_in_steps(monkeypatch):
     monkeypatch.setattr(columns, "MERGE_STEP_TERMS", 8)
-    r, words = random.Random(1), ["", *map(str, range(60))]
+    r = random.Random(1)
+    words = ["", *map(str, range(60))]
     for _ in range(30):
         parts = [[[each] for each in r.sample(words, r.choice((0, 2, 40)))] for _ in range(r.randint(2, 5))]
         merged = Column.concatenate("k:a", [Column.of("k:a", each) for each in parts])
@@ -165,7 +175,8 @@ async def test_a_damaged_deletions_file_is_not_used(indexes, tmp_path):
 async def test_suspension_frees_the_arrays_without_a_garbage_collection(indexes):
     r = random.Random(1)
     index = await LocalIndex(indexes, "a", DEFINITION).load([random_source(r) for _ in range(20)])
-    shard, scored = index.shards[0], {"function_score": {"query": {"range": {"count": {"gte": 3}}}, "weight": 2}}
+    shard = index.shards[0]
+    scored = {"function_score": {"query": {"range": {"count": {"gte": 3}}}, "weight": 2}}
     levels = {"tags": {"terms": {"field": "tag"}, "aggs": {"counts": {"terms": {"field": "count"}}}}}
     gc.disable()
     try:

@@ -117,7 +117,8 @@ def test_a_column_with_decimal_commas_is_mapped_as_double(tmp_path):
 
 
 def test_only_the_write_index_is_mapped():
-    old, new = {"aliases": {"all": {}, "logs": {}}}, {"aliases": {"all": {}, "logs": {"is_write_index": True}}}
+    old = {"aliases": {"all": {}, "logs": {}}}
+    new = {"aliases": {"all": {}, "logs": {"is_write_index": True}}}
     assert [write_index(name, {"old": old, "new": new}) for name in ("logs", "all", "*")] == ["new", "", ""]
     assert [write_index(name, {"old": old}) for name in ("old", "all", "o*")] == ["old", "old", ""]
 
@@ -178,7 +179,9 @@ def test_the_index_accepts_every_date_that_is_read():
         "(",
         "\u0663",
     ]
-    starts, generator, dates = ["", "2024-01-05", "2024-01-05T10:00", "1/5/2024 1:00"], random.Random(1), 0
+    starts = ["", "2024-01-05", "2024-01-05T10:00", "1/5/2024 1:00"]
+    generator = random.Random(1)
+    dates = 0
     for _ in range(5000):
         cell = generator.choice(starts) + "".join(generator.choices(pieces, k=generator.randrange(5)))
         for value in (read(cell) for read in READERS.values()):

@@ -69,7 +69,9 @@ async def test_snapshots_share_segments_and_keep_their_own_documents(load):
 
 async def test_a_new_snapshot_reads_only_its_new_segment(load, monkeypatch):
     index = await load()
-    shard, sizes, read = index.shards[0], [], ColumnReader._read
+    shard = index.shards[0]
+    sizes = []
+    read = ColumnReader._read
     shard.snapshot.column("i:id")
     await shard.write(lambda: [("new", index_entries(index.mapping, Document("new", b'{"id": 777}', 500)))])
     await shard.commit(501)
@@ -81,7 +83,8 @@ async def test_a_new_snapshot_reads_only_its_new_segment(load, monkeypatch):
 
 def test_the_cache_evicts_the_least_recently_used_array_of_the_process(monkeypatch):
     monkeypatch.setattr(array_cache, "CACHE_BYTES_MAX", 100)
-    first, second = ArrayCache(), ArrayCache()
+    first = ArrayCache()
+    second = ArrayCache()
     first.put("a", 1, 40)
     first.put("b", 2, 40)
     assert first.get("a") == 1
@@ -129,12 +132,15 @@ async def test_sorts_equal_those_of_python(load, monkeypatch, counts):
     monkeypatch.setattr(field_ranking, "PROBES_MIN", 1)
     monkeypatch.setattr(ranking, "EARLY_PAGE_MATCHES", (10, 40))
     monkeypatch.setattr(column_reader, "CACHED_MATCHES_MIN", 1)
-    snapshot, r = (await load(counts)).shards[0].snapshot, ScoringGenerator(2).random
+    snapshot = (await load(counts)).shards[0].snapshot
+    r = ScoringGenerator(2).random
     matches = snapshot.matches(QUERY, True)
     score_of = dict(zip(snapshot.column(NODE, matches.rows).values.tolist(), matches.scores.tolist(), strict=True))
     for _ in range(60):
-        keys, limit = [random_key(r) for _ in range(r.randint(1, 3))], r.choice((1, 4, 200))
-        expected, page = sorted_in_python(snapshot, keys), Page(sort=keys)
+        keys = [random_key(r) for _ in range(r.randint(1, 3))]
+        limit = r.choice((1, 4, 200))
+        expected = sorted_in_python(snapshot, keys)
+        page = Page(sort=keys)
         if r.random() < 0.5:
             after = r.choice(expected)[:-1]
             page = replace(page, after=[*after])
@@ -149,14 +155,16 @@ async def test_sorts_by_single_numbers_read_neither_all_matches_nor_stored_docum
     snapshot = (await load((0, 1, 1))).shards[0].snapshot
     monkeypatch.setattr(snapshot, "matches", None)
     monkeypatch.setattr(snapshot, "stored", None)
-    day, count = SortKey("i:day", "date", True), SortKey("i:count", "long", False, missing=5)
+    day = SortKey("i:day", "date", True)
+    count = SortKey("i:count", "long", False, missing=5)
     for keys in ([ranking.BY_SCORE, day], [count, day], [day, ranking.BY_SCORE]):
         assert len(rank(snapshot, QUERY, Page(sort=keys), 10)[1]) == 10
 
 
 @pytest.mark.parametrize("limit", [1, 3, 9])
 async def test_collapsing_keeps_the_first_match_of_each_value(load, limit):
-    snapshot, keys = (await load((0, 1, 1))).shards[0].snapshot, [SortKey("k:tag", "keyword", False)]
+    snapshot = (await load((0, 1, 1))).shards[0].snapshot
+    keys = [SortKey("k:tag", "keyword", False)]
     keys.append(SortKey("f:price", "double", True))
     leaders = {}
     for row in sorted_in_python(snapshot, keys):

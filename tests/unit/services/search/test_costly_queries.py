@@ -140,7 +140,8 @@ def test_a_very_long_word_is_not_stemmed():
 
 @pytest.mark.parametrize("tokenizer", ["standard", "uax_url_email"])
 def test_a_tokenizer_reads_a_long_text_in_windows(monkeypatch, tokenizer):
-    analyzer, text = analysis.Analysis({}).build({"tokenizer": tokenizer}), "it's 3.14, été a@b.org 東京 " * 20
+    analyzer = analysis.Analysis({}).build({"tokenizer": tokenizer})
+    text = "it's 3.14, été a@b.org 東京 " * 20
     whole = analyzer.tokens(text)
     for size in range(10, 30):
         monkeypatch.setattr("services.search.engine.real.words.WINDOW_CHARACTERS", size)

@@ -92,7 +92,8 @@ def test_a_long_pattern_leaves_the_event_loop():
 
 
 def test_a_deletion_resolves_its_default_fields_once(monkeypatch):
-    patterns, matching = [], Mapping.matching
+    patterns = []
+    matching = Mapping.matching
     monkeypatch.setattr(Mapping, "matching", lambda self, pattern: patterns.append(pattern) or matching(self, pattern))
     compile_on_many_fields({"query_string": {"query": " OR ".join("a" * 100), "fields": ["*t899"]}}, is_deletion=True)
     assert 0 < patterns.count("*t899") <= 3
@@ -193,7 +194,8 @@ def test_the_steps_of_a_request_share_their_time_on_the_event_loop():
 
 
 async def test_a_cancelled_step_holds_the_lock_until_its_thread_ends():
-    lock, may_end = asyncio.Lock(), threading.Event()
+    lock = asyncio.Lock()
+    may_end = threading.Event()
     request = asyncio.create_task(WorkBudget(lock).run_in_thread(partial(may_end.wait, 60)))
     await asyncio.sleep(0)
     request.cancel()

@@ -35,7 +35,8 @@ def contents(snapshot):
 
 
 async def test_a_damaged_index_is_discarded(indexes, tmp_path):
-    rng, expected = random.Random(1), contents((await indexes.open("intact")).snapshot)
+    rng = random.Random(1)
+    expected = contents((await indexes.open("intact")).snapshot)
     assert expected[:3] == (21, 19, 6)
     assert await indexes.is_intact("intact")
     for number, file in enumerate(each for each in sorted((tmp_path / "intact").iterdir()) if each.stat().st_size):
@@ -81,7 +82,8 @@ async def test_a_commit_that_a_crash_interrupted_can_be_repeated(indexes, tmp_pa
 
 
 async def test_a_merge_that_a_crash_interrupted_keeps_the_next_deletion(indexes, tmp_path):
-    index, path = await indexes.open("merging"), tmp_path / "merging"
+    index = await indexes.open("merging")
+    path = tmp_path / "merging"
     for segment in range(7):
         keys = [f"{segment}-{n}" for n in range(20 - segment)]
         await index.write(lambda keys=keys: [(key, [Entry({"i:n": [1]}, b"")]) for key in keys])
@@ -91,7 +93,8 @@ async def test_a_merge_that_a_crash_interrupted_keeps_the_next_deletion(indexes,
     await index.commit(8)
     await index.close()
     # A copy of the smallest segment is the eighth, with which a merge is due.
-    metadata, copy_id = (path / "meta.json").read_text(), "00000000-0000-4000-8000-000000000000"
+    metadata = (path / "meta.json").read_text()
+    copy_id = "00000000-0000-4000-8000-000000000000"
     smallest = min(json.loads(metadata)["segments"], key=lambda each: each["max_doc"])
     for file in [*path.glob(smallest["segment_id"].replace("-", "") + ".*")]:
         shutil.copy(file, file.with_stem(copy_id.replace("-", "")))

@@ -147,7 +147,8 @@ async def test_search_after_returns_every_document_once(load, kind, limit):
     index = await load({"type": kind}, [limit - 1, -0.0, None, 0, -limit, None, limit - 1, -limit])
     for order in ("asc", "desc"):
         for missing in ("_first", "_last"):
-            sort, paged = [{"v": {"order": order, "missing": missing}}, "_id"], []
+            sort = [{"v": {"order": order, "missing": missing}}, "_id"]
+            paged = []
             for _ in range(9):
                 paged += await hits(index, sort=sort, size=1, search_after=paged[-1]["sort"] if paged else None)
             assert paged == await hits(index, sort=sort)

@@ -44,7 +44,8 @@ async def random_index(indexes, name, shards=1, count=60):
 
 def mutated(value, random):
     value = copy.deepcopy(value)
-    places, pending = [], [value]
+    places = []
+    pending = [value]
     while pending:
         node = pending.pop()
         for key in list(node) if isinstance(node, dict) else range(len(node)):
@@ -57,9 +58,11 @@ def mutated(value, random):
 
 @pytest.mark.slow
 async def test_three_shards_and_the_simulated_index_agree_with_one_shard(indexes, tmp_path):
-    disk, generator = RealDisk(str(tmp_path / "simulated")), Generator(2)
+    disk = RealDisk(str(tmp_path / "simulated"))
+    generator = Generator(2)
     try:
-        one, three = await random_index(indexes, "x"), await random_index(indexes, "y", 3)
+        one = await random_index(indexes, "x")
+        three = await random_index(indexes, "y", 3)
         simulated = await random_index(SimulatedIndexes(disk), "x")
     finally:
         disk.close()
@@ -74,7 +77,9 @@ async def test_three_shards_and_the_simulated_index_agree_with_one_shard(indexes
 
 @pytest.mark.slow
 async def test_malformed_requests_are_rejected_with_a_search_error(indexes):
-    index, generator, accepted = await random_index(indexes, "x", count=20), Generator(3), 0
+    index = await random_index(indexes, "x", count=20)
+    generator = Generator(3)
+    accepted = 0
     for _ in range(900):
         with suppress(SearchError):
             request = generator.request() | {"highlight": {"fields": {"title": {"fragment_size": 9}}}}
@@ -90,9 +95,11 @@ async def test_malformed_requests_are_rejected_with_a_search_error(indexes):
 
 
 def test_malformed_mappings_and_documents_are_rejected_with_a_search_error():
-    generator, accepted = Generator(4), 0
+    generator = Generator(4)
+    accepted = 0
     for number in range(300):
-        definition, document = generator.index(), generator.document(number) | {"new": {"a.b": [1]}}
+        definition = generator.index()
+        document = generator.document(number) | {"new": {"a.b": [1]}}
         if number % 2:
             definition = mutated(definition, generator.random)
         else:
@@ -207,7 +214,8 @@ async def test_scroll_reads_one_snapshot(indexes):
     await index.shards[0].write(lambda: [("0", [])])
     await index.shards[0].commit(61)
     await index.shards[0].close()
-    offsets, seen = [0, 0], []
+    offsets = [0, 0]
+    seen = []
     for _ in range(10):
         results = [search.execute(offset) for search, offset in zip(searches, offsets, strict=True)]
         seen += [decode_json(bytes(hit)) for hit in merge_results(plan, results)["hits"]["hits"]]
@@ -217,7 +225,8 @@ async def test_scroll_reads_one_snapshot(indexes):
 
 
 async def test_index_is_rebuilt_when_its_fields_run_out_or_it_is_damaged(indexes, tmp_path):
-    index, wide = await indexes.open("x"), [("a", [Entry({f"i:{n}": [n] for n in range(40)}, b"")])]
+    index = await indexes.open("x")
+    wide = [("a", [Entry({f"i:{n}": [n] for n in range(40)}, b"")])]
     await index.write(lambda: [("old", [Entry({}, b"")])])
     await index.commit(1)
     with pytest.raises(RebuildRequired):
@@ -249,7 +258,8 @@ def test_a_text_with_too_many_tokens_is_rejected(monkeypatch):
 
 async def test_an_index_with_the_most_fields_does_not_write_a_segment_for_each_document(indexes, tmp_path, monkeypatch):
     monkeypatch.setattr("services.search.engine.real.index.SPARE_SLOTS_MAX", 10_000)  # As in release 0.4.
-    index, wide = await indexes.open("x"), [("a", [Entry({f"k:{n}": ["a"] for n in range(9900)}, b"")])]
+    index = await indexes.open("x")
+    wide = [("a", [Entry({f"k:{n}": ["a"] for n in range(9900)}, b"")])]
     with pytest.raises(RebuildRequired):
         await index.write(wide.copy)
     await index.write(lambda: [(str(n), [Entry({}, b"")]) for n in range(5)])

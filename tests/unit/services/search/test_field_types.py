@@ -257,7 +257,8 @@ def test_search_as_you_type_has_its_subfields_as_a_multi_field():
 
 def test_the_date_formats_of_hibernate_search():
     pattern = "uuuu-MM-dd'T'HH:mm:ss.SSSSSSSSSZZZZZ"
-    zoned, text = f"{pattern}'['VV']'", "1970-01-01T01:00:01.000000000+01:00"
+    zoned = f"{pattern}'['VV']'"
+    text = "1970-01-01T01:00:01.000000000+01:00"
     assert (parse_date(text, pattern), parse_date(f"{text}[Europe/Paris]", zoned)) == (1000, 1000)
     assert render_date(zoned, datetime(1970, 1, 1, tzinfo=UTC), 1970, 0) == "1970-01-01T00:00:00.000000000Z[Z]"
     for unsupported in ("yyyy VV", "yyyy[XXX] VV", "yyyy ZZZZ"):

@@ -151,7 +151,8 @@ async def test_options_that_an_earlier_release_would_ignore_have_the_marker(inde
 
 
 async def test_nested_documents_are_never_hits(index):
-    root, child = {"term": {"g": "a"}}, {"term": {"n.shown": 1}}
+    root = {"term": {"g": "a"}}
+    child = {"term": {"n.shown": 1}}
     for query, expected in (
         (root, {"0", "1"}),
         (child, set()),

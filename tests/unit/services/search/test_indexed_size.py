@@ -121,7 +121,8 @@ def test_the_work_of_a_pattern_grows_with_its_repetitions(pattern, work):
 def test_a_costly_pattern_limits_the_size_of_a_document(pattern, is_costly):
     analyzer = {"tokenizer": "keyword", "char_filter": [{"type": "pattern_replace", "pattern": pattern}]}
     mapping = Mapping({"analysis": {"analyzer": {"default": analyzer}}}, {"properties": {"a": {"type": "text"}}})
-    source, costs = json.dumps({"a": "ab" * 150_000}).encode(), []
+    source = json.dumps({"a": "ab" * 150_000}).encode()
+    costs = []
     with pytest.raises(SearchError, match="their patterns") if is_costly else nullcontext():
         validate_document(mapping, source)
     index_entries(mapping, Document("1", json.dumps({"a": "ab" * 1000}).encode(), 1), costs.append)

@@ -105,7 +105,8 @@ def test_random_files_load_or_name_a_line(tmp_path: Path) -> None:
         b'{"a":1}',
         b"sep=",
     ]
-    generator, errors = random.Random(1), []
+    generator = random.Random(1)
+    errors = []
     for _ in range(500):
         try:
             read(tmp_path / "input", b"".join(generator.choices(pieces, k=generator.randrange(12))))

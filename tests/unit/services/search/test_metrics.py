@@ -12,7 +12,8 @@ from tests.unit.cluster.pipeline.standalone import new_pipeline
 
 
 async def test_requests_are_counted_by_status_and_timed_by_operation():
-    registry, times_s = CollectorRegistry(), []
+    registry = CollectorRegistry()
+    times_s = []
     rest = RestApi(new_pipeline(registry, clock=SimpleNamespace(monotonic_s=lambda: times_s.pop())), NodeMemory())
     register_request_metrics(registry, rest.protocol, rest.operation_label)
 

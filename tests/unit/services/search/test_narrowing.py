@@ -55,7 +55,8 @@ async def test_only_root_documents_need_a_value(tmp_path):
 
 @pytest.mark.parametrize("copies", [1, 300])
 async def test_the_cost_is_linear_in_the_number_of_functions(tmp_path, monkeypatch, copies):
-    searches, matches = [], TantivySnapshot.matches
+    searches = []
+    matches = TantivySnapshot.matches
     monkeypatch.setattr(TantivySnapshot, "matches", lambda *arguments: searches.append(1) or matches(*arguments))
     assert await scores(tmp_path, within([factor()] * 40) | {"size": 1}, DOCUMENTS * copies) == [4000]
     assert len(searches) < 1000

@@ -222,7 +222,8 @@ def test_random_syntax():
 
 def test_a_repeated_word_does_not_multiply_the_work():
     def cpu_s(count):
-        own, start_s = compiler().compile(rule(words("a " * count))).rule, time.thread_time()
+        own = compiler().compile(rule(words("a " * count))).rule
+        start_s = time.thread_time()
         found = intervals.IntervalFinder(minimizes=True).find(own, {"a": [*range(10_000)]})
         assert found == [(at, at + count - 1, count) for at in range(10_001 - count)]
         return time.thread_time() - start_s

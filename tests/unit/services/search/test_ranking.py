@@ -20,7 +20,8 @@ FUZZY = [{"fuzzy": {"body": {"value": value, "fuzziness": 2}}} for value in ("qu
 
 @pytest.fixture
 async def index(tmp_path):
-    indexes, generator = TantivyIndexes(lambda directory: str(tmp_path / directory)), Generator(1, nested=False)
+    indexes = TantivyIndexes(lambda directory: str(tmp_path / directory))
+    generator = Generator(1, nested=False)
     yield await LocalIndex(indexes, "x", generator.index()).load([generator.document(n) for n in range(DOCUMENTS)])
     indexes.close()
 
@@ -30,7 +31,8 @@ async def test_hits_and_totals_equal_those_of_a_scan(index, deleted):
     await index.delete([str(number) for number in range(deleted)])
     generator = Generator(5, nested=False)
     for query in [*FUZZY * 5, *(generator.query(1) for _ in range(200))]:
-        size, total_max = generator.random.choice([0, 1, 7, 60, 200]), generator.random.choice([0, 5, 50, 90, 200])
+        size = generator.random.choice([0, 1, 7, 60, 200])
+        total_max = generator.random.choice([0, 5, 50, 90, 200])
         scan = await index.search({"query": query, "size": DOCUMENTS, "sort": ["_score", "_doc"], "_source": False})
         every = scan["hits"]["hits"]
         found = (await index.search({"query": query, "size": size, "track_total_hits": total_max}))["hits"]

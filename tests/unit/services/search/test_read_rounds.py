@@ -19,7 +19,8 @@ class Replicas:
     """Records each read, and completes it when the test sets its future."""
 
     def __init__(self):
-        self.catalog_reads, self.barriers = [], []
+        self.catalog_reads = []
+        self.barriers = []
         self.rounds = ReadRounds(self.read_catalog, self.read_barrier)
 
     async def read_catalog(self):
@@ -81,7 +82,8 @@ async def test_a_group_that_the_round_does_not_include_gets_its_own_barrier(repl
 
 
 async def test_a_cancelled_search_does_not_affect_the_others(replicas):
-    cancelled, other = replicas.join(), replicas.join()
+    cancelled = replicas.join()
+    other = replicas.join()
     await until(lambda: replicas.catalog_reads)
     cancelled.cancel()
     await asyncio.wait([cancelled])

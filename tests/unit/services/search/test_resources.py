@@ -33,7 +33,9 @@ async def committed(indexes, name):
 
 
 async def test_a_running_write_delays_only_its_own_index_even_if_it_is_cancelled(indexes):
-    index, started, may_end = await indexes.open("costly"), threading.Event(), threading.Event()
+    index = await indexes.open("costly")
+    started = threading.Event()
+    may_end = threading.Event()
 
     def changes():
         started.set()
@@ -62,7 +64,8 @@ def watcher_threads():
 
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="requires Linux")
 async def test_a_suspended_index_has_no_thread_and_no_mapped_file(indexes, tmp_path):
-    before, opened = watcher_threads(), [await committed(indexes, name) for name in "abc"]
+    before = watcher_threads()
+    opened = [await committed(indexes, name) for name in "abc"]
     for _ in range(2):
         await until(lambda: len(watcher_threads() - before) == 3)
         assert [index.snapshot.count(Term("t:text", "red")) for index in opened] == [1, 1, 1]
@@ -86,7 +89,8 @@ async def test_a_resumed_index_accepts_writes_and_older_snapshots_remain_readabl
 
 
 async def test_an_index_resumes_while_all_search_threads_are_busy(indexes):
-    index, finish = await committed(indexes, "x"), threading.Event()
+    index = await committed(indexes, "x")
+    finish = threading.Event()
     index.suspend()
     searches = asyncio.gather(*(indexes.run(finish.wait) for _ in range(SEARCH_THREADS)))
     resuming = asyncio.create_task(index.resume())
@@ -110,7 +114,10 @@ async def test_the_estimate_of_a_commit_covers_its_new_files_and_its_merge(index
     def files():
         return {file.name: file.stat().st_size for file in (tmp_path / "x").iterdir()}
 
-    index, rng, written, estimates = await indexes.open("x"), random.Random(1), [], []
+    index = await indexes.open("x")
+    rng = random.Random(1)
+    written = []
+    estimates = []
     for number in range(8):
         before = files()
         await index.write([(str(number), [Entry({}, rng.randbytes(100_000))])].copy)
@@ -126,7 +133,8 @@ async def test_the_estimate_of_a_commit_covers_its_new_files_and_its_merge(index
 
 
 async def test_the_estimate_of_a_commit_includes_the_norms_of_a_wide_index(indexes, tmp_path):
-    index, wide = await indexes.open("x"), [("a", [Entry({f"k:{number}": ["v"] for number in range(500)}, b"")])]
+    index = await indexes.open("x")
+    wide = [("a", [Entry({f"k:{number}": ["v"] for number in range(500)}, b"")])]
     with pytest.raises(RebuildRequired):
         await index.write(wide.copy)
     await index.write([(str(number), [Entry({}, b"")]) for number in range(5000)].copy)
@@ -190,7 +198,8 @@ async def test_a_merge_is_detected_by_its_output(indexes, tmp_path):
 
 
 def test_only_segments_that_a_merge_can_reach_need_space():
-    large, small = (1_000_000, 1000), (5000, 1)
+    large = (1_000_000, 1000)
+    small = (5000, 1)
     assert mergeable_bytes([large] * 2 + [small] * 7, 100) == 7
     assert mergeable_bytes([large] * 7 + [small], 100) == 7001
     assert mergeable_bytes([large], 7_000_000) == 1000

@@ -61,7 +61,9 @@ async def test_small_responses_do_not_wait_for_a_large_one(monkeypatch):
 
 async def test_few_small_responses_are_decoded_at_once(monkeypatch):
     body = json.dumps({f"k{number}": 1 for number in range(5000)}, separators=(",", ":")).encode()
-    select_members, running, counts = ResponseFilter._select_members, set(), []
+    select_members = ResponseFilter._select_members
+    running = set()
+    counts = []
 
     async def counted(self, *arguments):
         running.add(self)

@@ -182,10 +182,8 @@ async def test_distances_between_long_vectors_are_exact(indexes):
 
 
 async def test_damaged_queries_raise_only_search_errors(index):
-    r, junk = (
-        random.Random(1),
-        [None, True, -1, 0, 1e300, 2**70, "", "x", "NaN", "9999999999999d", [], [[1]], {}, "tag"],
-    )
+    r = random.Random(1)
+    junk = [None, True, -1, 0, 1e300, 2**70, "", "x", "NaN", "9999999999999d", [], [[1]], {}, "tag"]
 
     def damaged(value):
         if r.random() < 0.12:

@@ -95,7 +95,8 @@ async def test_tied_hits_are_in_indexing_order_across_segments(indexes, query):
 
 
 async def test_a_count_excludes_deleted_and_replaced_documents(indexes):
-    index, red = await indexes.open("x"), [Entry({"t:text": ["red"]}, b"")]
+    index = await indexes.open("x")
+    red = [Entry({"t:text": ["red"]}, b"")]
     await index.write(lambda: [("a", red), ("b", red), ("c", red), ("c", red)])
     await index.commit(1)
     assert index.snapshot.count(q.Term("t:text", "red")) == 3

@@ -120,7 +120,8 @@ def test_a_write_selects_the_hits_of_a_search(query):
 
 
 def test_duplicate_keys_are_found_exactly():
-    rng, texts = random.Random(1), ["a", "\\u0061", ":", "\\u003a", "\\u003A", "\\\\u003a", "\\\\\\u003a", '\\":']
+    rng = random.Random(1)
+    texts = ["a", "\\u0061", ":", "\\u003a", "\\u003A", "\\\\u003a", "\\\\\\u003a", '\\":']
 
     def generate(depth):
         """Returns the text of an object, and whether it repeats a key."""

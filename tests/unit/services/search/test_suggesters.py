@@ -64,7 +64,9 @@ def test_fuzzy_prefixes_match_the_edit_distance():
     rng = random.Random(1)
     for _ in range(100):
         words = sorted({"".join(rng.choices("abc", k=rng.randint(1, 6))) + "\0" for _ in range(30)})
-        prefix, edits, swaps = "".join(rng.choices("abc", k=4)), rng.randint(0, 2), rng.random() < 0.5
+        prefix = "".join(rng.choices("abc", k=4))
+        edits = rng.randint(0, 2)
+        swaps = rng.random() < 0.5
         ranges = fuzzy_ranges(words, prefix, Fuzziness(edits, swaps, 0, 0))
         matcher = q.Fuzzy("", prefix, edits, 0, swaps)
         expected = [word for word in words if any(matcher.matches(word[:end]) for end in range(len(word)))]

@@ -147,7 +147,8 @@ async def test_nested_scores_are_exact_and_their_matches_are_limited(tmp_path, m
     clause = {"nested": {"path": "parts", "query": {"match": {"parts.name": "bolt"}}}}
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", INDEX).load([{"parts": {"name": "bolt " * n}} for n in range(1, 200)])
-        as_terms, on_arrays = await scores([clause]), await scores([clause] * 5)
+        as_terms = await scores([clause])
+        on_arrays = await scores([clause] * 5)
         assert len(set(as_terms.values())) > 150
         assert on_arrays == pytest.approx({key: 5 * score for key, score in as_terms.items()})
         monkeypatch.setattr(computed, "RESOLVED_ROWS_MAX", 2000)
@@ -170,7 +171,8 @@ async def test_a_long_phrase_with_slop_is_verified_unless_it_has_many_candidates
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", INDEX).load([{"text": " ".join(each)} for each in texts])
         for _ in range(12):
-            phrase, slop = draw.choices("abcde", k=5), draw.randrange(2, 7)
+            phrase = draw.choices("abcde", k=5)
+            slop = draw.randrange(2, 7)
             query = {
                 draw.choice(["match_phrase", "match_phrase_prefix"]): {
                     "text": {"query": " ".join(phrase), "slop": slop}
@@ -207,7 +209,8 @@ async def test_a_phrase_with_slop_does_not_take_exponential_memory(tmp_path):
     ],
 )
 async def test_tantivy_gets_no_long_phrase_with_slop_on_repeated_terms(tmp_path, monkeypatch, analyzer, repeats):
-    lengths, original = [], search_snapshot.TantivySnapshot._scored
+    lengths = []
+    original = search_snapshot.TantivySnapshot._scored
     record = lambda own, query: lengths.append(len(getattr(query, "terms", ""))) or original(own, query)  # noqa: E731
     monkeypatch.setattr(search_snapshot.TantivySnapshot, "_scored", record)
     monkeypatch.setattr("services.search.engine.verification.PHRASE_CANDIDATES_MAX", 0)
@@ -235,7 +238,8 @@ async def test_the_phrases_on_a_long_text_run_separately_with_the_same_hits(tmp_
             separate.append(node)
         return original(snapshot, node, *arguments, **options)
 
-    separate, original = [], search_snapshot.TantivySnapshot._computed
+    separate = []
+    original = search_snapshot.TantivySnapshot._computed
     monkeypatch.setattr(search_snapshot.TantivySnapshot, "_computed", count)
     phrases = [{"match_phrase": {"text": each}} for each in ("a b", "b a", "b x1")]
     query = {"bool": {"should": [*phrases, {"match_phrase_prefix": {"text": {"query": "b x", "slop": 1}}}]}}

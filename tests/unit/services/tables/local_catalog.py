@@ -61,7 +61,9 @@ class LocalCatalog:
     """Sends requests directly to the REST handler."""
 
     def __init__(self) -> None:
-        self.state, self.store, clock = local_state(CatalogState()), MemoryFileStore(), FixedClock()
+        self.state = local_state(CatalogState())
+        self.store = MemoryFileStore()
+        clock = FixedClock()
         self.catalog = Catalog(
             self.state, self.store, Warehouse(["warehouse"]), clock, SeededRandomness(random.Random(1))
         )

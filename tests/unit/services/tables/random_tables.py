@@ -28,7 +28,8 @@ from services.tables.client.data_files import new_location
 from services.tables.client.snapshots import commit_snapshot
 from tests.unit.services.tables.client_fakes import delete_rows, now_ms
 
-FILES, DEPTH_MAX = 8, 3
+FILES = 8
+DEPTH_MAX = 3
 NAMES = ("a", "b", "c", "d", "key", "value", "element", "x y", "é")
 FLOATS = [0.0, -0.0, 1.5, math.nan, math.inf, -math.inf, struct.unpack("f", struct.pack("f", 0.1))[0]]
 TIMES_US = [0, -1, 1_700_000_000_123_456, -(2**62), 2**62]
@@ -56,20 +57,24 @@ PROMOTIONS = {
     types.DecimalType(5, 2): types.DecimalType(12, 2),
     types.DecimalType(12, 2): types.DecimalType(38, 2),
 }
-ROW_ID, PARTITION_SOURCE = 1, 2
+ROW_ID = 1
+PARTITION_SOURCE = 2
 
 
 class RandomTable:
     """A table in `catalog` whose files have different schemas, and that needs a compaction."""
 
     def __init__(self, catalog, seed: int) -> None:
-        self._random, self._ids = random.Random(seed), count(3)
-        self.name, self._rows = f"db.t{seed}", []
+        self._random = random.Random(seed)
+        self._ids = count(3)
+        self.name = f"db.t{seed}"
+        self._rows = []
         source = NestedField(PARTITION_SOURCE, "part", self._random.choice(list(VALUES)))
         schema = Schema(NestedField(ROW_ID, "id", types.LongType()), source, *self._new_struct(DEPTH_MAX).fields)
         fields = [PartitionField(PARTITION_SOURCE, 1000, IdentityTransform(), "part")] * self._chance(0.5)
         self.table = catalog.create_table(self.name, schema, partition_spec=PartitionSpec(*fields))
-        self._ids, self._row_ids = count(self.table.metadata.last_column_id + 1), count()
+        self._ids = count(self.table.metadata.last_column_id + 1)
+        self._row_ids = count()
         partitions = self._random.sample([None, *VALUES[source.field_type]], 2)
         if is_imported := self._chance(0.3):
             mapping = create_mapping_from_schema(self.table.schema()).model_dump_json()
@@ -159,7 +164,8 @@ class RandomTable:
         if isinstance(kind, ListType):
             return ListType(kind.element_id, self._change_type(kind.element_type, depth - 1), kind.element_required)
         if isinstance(kind, MapType):
-            key, value = self._change_type(kind.key_type, 0, is_key=True), self._change_type(kind.value_type, depth - 1)
+            key = self._change_type(kind.key_type, 0, is_key=True)
+            value = self._change_type(kind.value_type, depth - 1)
             return MapType(kind.key_id, key, kind.value_id, value, kind.value_required)
         return PROMOTIONS.get(kind, kind) if self._chance(0.2) else kind
 
@@ -169,7 +175,8 @@ class RandomTable:
         self.table.refresh()
 
     def _append(self, partition_value, *, has_ids: bool) -> None:
-        table, schema = self.table, self.table.schema()
+        table = self.table
+        schema = self.table.schema()
         partition = Record(*[partition_value] * len(table.spec().fields))
         rows = [self._new_value(schema.as_struct(), True) for _ in range(self._random.randint(2, 6))]
         for row in rows:
@@ -211,7 +218,8 @@ def _to_arrow(kind, target: pa.DataType, values: list) -> pa.Array:
         ]
         return pa.StructArray.from_arrays(arrays, type=target, mask=mask)
     if isinstance(kind, ListType | MapType):
-        offsets, items = [0], []
+        offsets = [0]
+        items = []
         for value in values:
             items += value or []
             offsets.append(len(items))

@@ -27,10 +27,12 @@ def read(table, column, *, newest_first=False):
 
 def write_upserts(table, monkeypatch, commits):
     """Commits random appends and deletes by either column, and returns the IDs that remain."""
-    generator, live = random.Random(1), []
+    generator = random.Random(1)
+    live = []
     for _ in range(commits):
         append(table, *(added := generator.sample(range(20), 5)))
-        deleted, key = generator.sample(range(20), 3), generator.choice(["id", "name"])
+        deleted = generator.sample(range(20), 3)
+        key = generator.choice(["id", "name"])
         delete_rows(table, monkeypatch, ids=deleted if key == "id" else [f"n{each}" for each in deleted], key=key)
         live = [each for each in live + added if each not in deleted]
     return live
@@ -48,7 +50,8 @@ def write_nested_keys(catalog, monkeypatch):
 
 
 def test_a_scan_computes_each_key_once_per_set_of_key_columns(catalog, monkeypatch):
-    live, keys = write_upserts(table := catalog.create_table("db.t"), monkeypatch, 10), Counter()
+    live = write_upserts(table := catalog.create_table("db.t"), monkeypatch, 10)
+    keys = Counter()
     convert = equality_deletes._comparable_values
 
     def count_keys(column):

@@ -18,8 +18,10 @@ from services.tables.mirror.definition import Mirror, MirrorStatus
 from tests.unit.services.tables.local_catalog import SCHEMA, TABLES, LocalCatalog, append, commit, is_upgraded
 from tests.unit.services.tables.test_rest import KEY, VERSION, log_in
 
-ALL, IN_DB = Grant("*", ("*",)), Grant("tables", ("read", "write")).for_name(b"db")
-SECRET, OTHER = {"namespace": ["db"], "name": "secret"}, {"namespace": ["db"], "name": "other"}
+ALL = Grant("*", ("*",))
+IN_DB = Grant("tables", ("read", "write")).for_name(b"db")
+SECRET = {"namespace": ["db"], "name": "secret"}
+OTHER = {"namespace": ["db"], "name": "other"}
 REGISTRATION = {"name": "secret", "metadata-location": "s3://warehouse/db.db/file"}
 ENTRY_OPERATIONS = {
     "createTable": ("write", {"name": "secret", "schema": SCHEMA}),
@@ -81,7 +83,8 @@ async def test_the_administration_api_omits_a_denied_table():
 @pytest.mark.parametrize("protection", ["read denial", "write denial", "rename", "namespace denial"])
 async def test_the_files_of_a_protected_table_cannot_be_used(protection):
     rest = LocalCatalog()
-    directory, own = (await rest.create("secret"))["location"], await rest.create("own")
+    directory = (await rest.create("secret"))["location"]
+    own = await rest.create("own")
     file = (await rest.ok("GET", f"{TABLES}/secret"))["metadata-location"]
     await rest.create("wide", location="s3://warehouse/db.db")
     rest.store.files[copy := "s3://warehouse/db.db/copies/1.metadata.json"] = rest.store.files[file]
@@ -91,7 +94,8 @@ async def test_the_files_of_a_protected_table_cannot_be_used(protection):
     grants = {"rename": [IN_DB], "namespace denial": [ALL, denial("hr", "read")]}
     log_in(rest, *grants.get(protection, [IN_DB, denial("db.secret", protection.split()[0])]))
     places = (directory, f"{directory}/", f"{directory}/data", directory.replace("s3:", "s3a:"))
-    creation, moves = {"name": "new", "schema": SCHEMA}, [{"action": "set-location", "location": at} for at in places]
+    creation = {"name": "new", "schema": SCHEMA}
+    moves = [{"action": "set-location", "location": at} for at in places]
     moves += [{"action": "set-properties", "updates": {f"write.{at}.path": directory}} for at in ("data", "metadata")]
     requests = [
         *(("namespaces/db/register", {"name": "new", "metadata-location": each}) for each in (file, copy)),
@@ -113,7 +117,8 @@ async def test_the_files_of_a_protected_table_cannot_be_used(protection):
 async def test_the_files_of_a_dropped_table_cannot_be_used_despite_a_denial(name, denied):
     rest = LocalCatalog()
     metadata = await rest.create(name)
-    directory, (file,) = metadata["location"], rest.store.files
+    directory = metadata["location"]
+    (file,) = rest.store.files
     await rest.ok("DELETE", f"{TABLES}/{quote(name)}")
     objects = Grant("objects", ("write",), deny=True)
     denials = {
@@ -159,7 +164,8 @@ async def test_a_table_with_the_same_uuid_in_another_namespace_does_not_prevent_
 
 
 async def test_a_user_that_may_not_read_cannot_create_a_table_in_the_directory_of_another():
-    rest, creation = LocalCatalog(), {"name": "new", "schema": SCHEMA}
+    rest = LocalCatalog()
+    creation = {"name": "new", "schema": SCHEMA}
     directory = (await rest.create("secret"))["location"]
     log_in(rest, Grant("tables", ("write",)).for_name(b"db"))
     assert (await rest.call("POST", TABLES, creation | {"location": directory}))[0] == 403

@@ -111,7 +111,8 @@ def test_compaction_applies_deletes(table, monkeypatch):
 
 @pytest.mark.parametrize("conflict", ["position delete", "equality delete", "compaction"])
 def test_compaction_fails_if_its_input_changes(catalog, table, monkeypatch, conflict):
-    files, other = fill(table), catalog.load_table("db.t")
+    files = fill(table)
+    other = catalog.load_table("db.t")
     writers = {
         "position delete": lambda: delete_rows(other, monkeypatch, file=files[0], positions=[0]),
         "equality delete": lambda: delete_rows(other, monkeypatch, ids=[0]),
@@ -223,7 +224,8 @@ def test_another_table_cannot_change_the_entry_of_a_manifest(catalog, table):
 
     other = catalog.create_table("db.other")
     append(table, 1), append(other, 2)
-    (entry,), snapshot = entries(table), other.current_snapshot()
+    (entry,) = entries(table)
+    snapshot = other.current_snapshot()
     entry[10] = 99
     assert entry.added_rows_count == 99
     with write_manifest_list(

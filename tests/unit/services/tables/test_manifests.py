@@ -26,7 +26,8 @@ def create(catalog, version="2"):
 
 def rewrite_list(table, *blocks):
     location = table.current_snapshot().manifest_list
-    output, snapshot_id = table.io.new_output(location), table.current_snapshot().snapshot_id
+    output = table.io.new_output(location)
+    snapshot_id = table.current_snapshot().snapshot_id
     with write_manifest_list(table.format_version, output, snapshot_id, None, 2, "null") as writer:
         for block in blocks:
             writer.add_manifests(block)

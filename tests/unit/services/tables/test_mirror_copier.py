@@ -47,7 +47,8 @@ def test_a_new_copier_continues_and_includes_added_partitions(catalog, topic):
     assert read_ids(copier.table) == [0, 1, 2, 3]
     assert read_ids(copier.table, row_filter="_timestamp < '1971-01-01T00:00:00+00:00'") == [2]
     assert {task.file.partition[0] for task in copier.table.scan().plan_files()} == {None, 0, 19675}
-    sql, reports = "SELECT id FROM topics.orders WHERE _timestamp >= '2023-11-14'", []
+    sql = "SELECT id FROM topics.orders WHERE _timestamp >= '2023-11-14'"
+    reports = []
     assert (run_query(catalog, sql, str(catalog.root), reports=reports).num_rows, reports[0].files) == (2, 1)
     assert parse_offsets(copier.table.properties[OFFSETS_PROPERTY]) == {0: 3, 1: 1}
     assert (copier.status().lag, copier.status().rows) == (0, 4)
@@ -86,7 +87,8 @@ def test_the_catalog_rejects_stale_offsets_on_the_newest_snapshot(catalog):
 
 
 def test_fuzzed_offsets_are_parsed_or_rejected():
-    generator, accepted = random.Random(1), 0
+    generator = random.Random(1)
+    accepted = 0
     for _ in range(2000):
         text = list('{"0":12,"7":3}')
         text[generator.randrange(len(text))] = generator.choice('{}[]":,-.e019\ud800')
@@ -141,7 +143,8 @@ def test_initializing_the_offsets_does_not_undo_another_workers_commit(catalog, 
 def step(catalog, topic, monkeypatch):
     """A function that advances the clock, runs one step of a mirror's task, and returns its status."""
     monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
-    clock, reports = ManualClock(), []
+    clock = ManualClock()
+    reports = []
     task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 1000), topic, clock, reports.append)
 
     def run(after_s=MIRROR.interval_s):
@@ -251,7 +254,8 @@ def test_an_unrelated_table_is_not_changed(catalog, topic):
 
 def test_the_worker_reports_a_table_that_it_cannot_compact_and_continues(catalog, topic, monkeypatch):
     monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
-    clock, reports = ManualClock(), []
+    clock = ManualClock()
+    reports = []
     task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, reports.append)
     for number in range(2, 8):
         topic.produce(number)
@@ -272,7 +276,8 @@ def test_the_worker_reports_a_directory_that_orphan_removal_does_not_search(cata
     copy(catalog, topic).table.transaction().set_properties(
         {"write.data.path": "s3://warehouse/x"}
     ).commit_transaction()
-    clock, reports = ManualClock(), []
+    clock = ManualClock()
+    reports = []
     task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, reports.append)
     for _ in range(2):  # The second run does not search for orphans.
         clock.elapsed_s += 100
@@ -282,7 +287,8 @@ def test_the_worker_reports_a_directory_that_orphan_removal_does_not_search(cata
 
 def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog, topic, monkeypatch):
     monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
-    clock, reports = ManualClock(), []
+    clock = ManualClock()
+    reports = []
     task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, reports.append)
 
     def step(after_s):
@@ -315,7 +321,8 @@ def test_the_worker_retries_commits_at_intervals_and_maintains_the_table(catalog
 )
 def test_the_worker_skips_an_action_that_exceeded_the_memory_limit(catalog, topic, monkeypatch, action, state, error):
     monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
-    clock, reports = ManualClock(), []
+    clock = ManualClock()
+    reports = []
     assignment = Assignment(
         None,
         (MIRROR,),
@@ -337,7 +344,8 @@ def test_the_worker_skips_an_action_that_exceeded_the_memory_limit(catalog, topi
 
 def test_only_a_mirror_that_loads_data_sets_the_report_for_the_memory_limit(catalog, topic, monkeypatch):
     monkeypatch.setattr(worker, "CatalogClient", lambda *_, **__: catalog)
-    clock, pending = ManualClock(), []
+    clock = ManualClock()
+    pending = []
     task = worker.MirrorTask(MIRROR, Assignment(None, (MIRROR,), 100), topic, clock, lambda _: None, pending.append)
 
     def actions(after_s):

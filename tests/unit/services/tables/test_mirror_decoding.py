@@ -174,7 +174,8 @@ def test_paths_and_names():
 @pytest.mark.parametrize("prefix", [b"", b"\0\0\0\0\1", b"\xef\xbb\xbf"])
 @pytest.mark.parametrize("is_wrapped", [False, True])
 def test_change_events(prefix, is_wrapped):
-    one, two = {"id": 1, "payload": "a"}, {"id": 1, "payload": "b"}
+    one = {"id": 1, "payload": "a"}
+    two = {"id": 1, "payload": "b"}
     events = [event("c", None, one), event("u", one, two), event("d", two, None), event("t", None, None), one]
     values = [
         prefix + json.dumps({"schema": None, "payload": each} if is_wrapped else each).encode() for each in events
@@ -225,12 +226,16 @@ def mutate(generator, data):
 
 def test_the_fast_path_never_changes_a_result():
     columns = parse_columns([(name, name) for name in STRICT_TYPES])
-    fast, general, generator, accepted = ExtendedDecoder(columns), ExtendedDecoder(columns), random.Random(1), 0
+    fast = ExtendedDecoder(columns)
+    general = ExtendedDecoder(columns)
+    generator = random.Random(1)
+    accepted = 0
     general._strict = None
     for _ in range(2000):
         value = mutate(generator, json.dumps(VALID).encode())
         try:
-            expected, accepted = fast.decode(value), accepted + 1
+            expected = fast.decode(value)
+            accepted = accepted + 1
         except VALUE_ERRORS:
             continue
         if b"\xff" not in value:  # Only the general path decodes undeclared names.
@@ -240,7 +245,8 @@ def test_the_fast_path_never_changes_a_result():
 
 def test_fuzzed_envelopes_are_decoded_or_kept(tmp_path):
     schema = "a=x:decimal(9,2),b=x:string,c=x:double,d=x:json,ts_ms:timestamp,t=source.lsn:time/us,day=source.lsn:date"
-    generator, layout = random.Random(1), Layout(split_schema(schema), EXTENDED_DECODING)
+    generator = random.Random(1)
+    layout = Layout(split_schema(schema), EXTENDED_DECODING)
     values = [mutate(generator, json.dumps(with_schema(DECIMAL, unscaled(12345))).encode()) for _ in range(2000)]
     values.append(b'{"payload": {}, "schema": ' + b'{"type": "", "values": ' * 5000 + b"null" + b"}" * 5001)
     table = LocalCatalog(tmp_path).create_table("db.t", table_schema(layout))
@@ -274,10 +280,12 @@ def test_invalid_declarations(schema):
 
 
 def test_fuzzed_declarations_are_rejected_or_survive_the_table_property():
-    generator, accepted = random.Random(1), 0
+    generator = random.Random(1)
+    accepted = 0
     for _ in range(3000):
         declarations = [["n=a.b", "decimal(10,2)/text"], ["x2", "time/us"]]
-        pair, index = generator.choice(declarations), generator.randrange(2)
+        pair = generator.choice(declarations)
+        index = generator.randrange(2)
         at = generator.randrange(len(pair[index]) + 1)
         pair[index] = pair[index][:at] + generator.choice([*",:=./() 1\n\ud800", "1)"]) + pair[index][at:]
         with suppress(CatalogError):

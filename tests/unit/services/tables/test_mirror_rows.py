@@ -81,7 +81,8 @@ def test_a_timestamp_that_does_not_fit_is_kept_in_the_error(time_ms):
 
 def test_fuzzed_records_can_be_written(tmp_path):
     table = LocalCatalog(tmp_path).create_table("db.t", table_schema(LAYOUT))
-    generator, records = random.Random(1), []
+    generator = random.Random(1)
+    records = []
     for _ in range(2000):
         value = bytearray(json.dumps(VALID).encode())
         value[generator.randrange(len(value))] = generator.choice(b'0123456789{}[]":,-e\\\x00\xff')

@@ -53,7 +53,9 @@ print(json.dumps(report | {"over_limit": ACTION}))
 
 class Service:
     def __init__(self) -> None:
-        self.state, self.users, self.is_leader = CatalogState(), LocalUsers("tables", SystemClock()), True
+        self.state = CatalogState()
+        self.users = LocalUsers("tables", SystemClock())
+        self.is_leader = True
         self.catalog = Catalog(local_state(self.state), None, None, SystemClock(), SystemRandomness())
         self.api = MirrorsApi(self.catalog, self.users.access, SystemRandomness(), is_upgraded)
 
@@ -95,7 +97,8 @@ def service(monkeypatch):
 @pytest.fixture
 def workers(monkeypatch):
     """The started processes by ID. Awaiting them lets asyncio close their transports before the loop closes."""
-    processes, create = {}, asyncio.create_subprocess_exec
+    processes = {}
+    create = asyncio.create_subprocess_exec
 
     async def create_and_record(*arguments, **options):
         process = await create(*arguments, **options)

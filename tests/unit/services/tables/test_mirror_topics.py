@@ -45,8 +45,10 @@ def test_a_read_ends_before_a_damaged_batch(monkeypatch):
 
     monkeypatch.setattr(topics, "Consumer", consumer)
     connection = SimpleNamespace(token="", tls=SimpleNamespace(ca_file=""))
-    reader, state = topics.TopicReader(connection, SystemClock()), topics.TopicState("id", {0: 0}, {0: 3})
-    offsets, starts = {0: 0}, []
+    reader = topics.TopicReader(connection, SystemClock())
+    state = topics.TopicState("id", {0: 0}, {0: 3})
+    offsets = {0: 0}
+    starts = []
     assert [each.offset() for step in reader.read("t", state, offsets) for each in step] == [0]
     with pytest.raises(KafkaException):
         list(reader.read("t", state, offsets))

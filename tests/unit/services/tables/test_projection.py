@@ -102,7 +102,8 @@ def test_renamed_nested_fields_and_null_collections_survive_a_compaction(catalog
 
 def test_int96_timestamps_and_dictionaries_are_compacted(catalog):
     fields = NestedField(1, "time", types.TimestampType()), NestedField(2, "name", types.StringType())
-    table, time = catalog.create_table("db.t", Schema(*fields)), datetime.fromisoformat("9999-12-31")
+    table = catalog.create_table("db.t", Schema(*fields))
+    time = datetime.fromisoformat("9999-12-31")
     stored = pa.schema([column("time", pa.timestamp("us"), 1), column("name", pa.dictionary("int8", "string"), 2)])
     for _ in range(5):
         add_file(table, pa.table([[time], ["a"]], schema=stored), use_deprecated_int96_timestamps=True)
@@ -162,7 +163,8 @@ def test_the_command_reports_a_table_that_it_cannot_rewrite(catalog, monkeypatch
     for number in range(5):
         append(table, number)
     add_file(table, pa.table([["007"]], schema=pa.schema([stored])))
-    snapshot, files = table.current_snapshot(), set(catalog.root.rglob("*.parquet"))
+    snapshot = table.current_snapshot()
+    files = set(catalog.root.rglob("*.parquet"))
     monkeypatch.setattr(table_commands, "local_connection", str)
     monkeypatch.setattr(table_commands, "CatalogClient", lambda _: catalog)
     table_commands.run_table_command("maintain", "", as_json=True, table="db.t")

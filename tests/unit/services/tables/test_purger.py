@@ -14,7 +14,9 @@ LOCATION = "s3://warehouse/db/t"
 
 
 async def test_former_leader_deletes_no_files_of_a_reused_directory(monkeypatch):
-    catalog, keys, rounds = LocalCatalog().catalog, {"db/t/old"}, []
+    catalog = LocalCatalog().catalog
+    keys = {"db/t/old"}
+    rounds = []
     (await catalog.read()).purges[LOCATION] = 0
 
     async def send(method, _bucket, key, *_arguments, **_options):

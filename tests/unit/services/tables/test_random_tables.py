@@ -45,7 +45,8 @@ def test_queries_return_the_models_rows_before_and_after_compaction(tmp_path, se
 def check_statistics(model):
     """Checks that the new file's statistics cover its values. Scans would otherwise skip rows."""
     scan = Scan(model.table.metadata, model.table.io)
-    task, fields = scan.tasks[-1], model.table.schema().fields
+    task = scan.tasks[-1]
+    fields = model.table.schema().fields
     ids = {number for batch in scan.read(task, ["id"]) for number in batch["id"].to_pylist()}
     for field in (each for each in fields if each.field_type.is_primitive):
         values = [row[field.name] for row in model.expected_rows() if row["id"] in ids]
@@ -60,7 +61,8 @@ def check_statistics(model):
 
 def test_compacted_file_counts_its_nan_values(tmp_path):
     """Without the counts, Spark's `DELETE WHERE x < 1000` drops the whole file."""
-    nan, point = float("nan"), StructType(NestedField(4, "y", FloatType()))
+    nan = float("nan")
+    point = StructType(NestedField(4, "y", FloatType()))
     schema = Schema(NestedField(1, "x", DoubleType()), NestedField(2, "z", DoubleType()), NestedField(3, "p", point))
     table = LocalCatalog(tmp_path).create_table("shop.points", schema)
     rows = [{"x": nan, "z": 1.0, "p": None}, {"x": nan, "z": None, "p": {"y": nan}}, {"x": 1.0, "p": {"y": None}}]

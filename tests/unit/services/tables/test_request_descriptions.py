@@ -10,7 +10,9 @@ from tests.unit.services.tables.test_rest import log_in
 
 T, U = ({"namespace": ["db"], "name": name} for name in "tu")
 TRANSACTION = {"table-changes": [commit() | {"identifier": each} for each in (T, U)]}
-MISSING, INVALID, UNSUPPORTED = "NoSuchTableException", "BadRequestException", "UnsupportedOperationException"
+MISSING = "NoSuchTableException"
+INVALID = "BadRequestException"
+UNSUPPORTED = "UnsupportedOperationException"
 
 
 @pytest.mark.parametrize(

@@ -92,8 +92,10 @@ async def test_a_creation_that_loses_to_its_own_copy_does_not_get_a_4xx(rest, mo
         {"action": "add-spec", "spec": {}},
         {"action": "add-sort-order", "sort-order": {}},
     ]
-    body, peer = {"requirements": [{"type": "assert-create"}], "updates": definition + snapshot}, LocalCatalog()
-    peer.catalog._state, peer.catalog.files = rest.state, rest.store
+    body = {"requirements": [{"type": "assert-create"}], "updates": definition + snapshot}
+    peer = LocalCatalog()
+    peer.catalog._state = rest.state
+    peer.catalog.files = rest.store
 
     async def commit_copy(*_):
         monkeypatch.undo()
@@ -251,7 +253,8 @@ async def test_a_purge_never_covers_another_tables_files(rest):
 
 @pytest.mark.parametrize("way", ["moved copy", "data path", "manifest list"])
 async def test_a_purge_never_covers_a_directory_that_another_table_has_used(rest, way):
-    location, other = (await rest.create())["location"], f"{TABLES}/u"
+    location = (await rest.create())["location"]
+    other = f"{TABLES}/u"
     data_path = commit({"action": "set-properties", "updates": {"write.data.path": f"{location}/more"}})
     if way == "moved copy":
         file = (await rest.ok("GET", TABLE))["metadata-location"]
@@ -277,8 +280,10 @@ async def test_gc_enabled_prevents_a_purge_but_lost_metadata_does_not(rest):
 
 
 async def test_an_overwritten_metadata_file_is_used_only_after_it_is_registered_again(rest):
-    metadata, peer = await rest.create(), LocalCatalog()
-    peer.catalog._state, peer.catalog.files = rest.state, rest.store
+    metadata = await rest.create()
+    peer = LocalCatalog()
+    peer.catalog._state = rest.state
+    peer.catalog.files = rest.store
     file = (await rest.ok("GET", TABLE))["metadata-location"]
     rest.store.files[file] = json.dumps(metadata | {"location": "s3://warehouse/other.db/t"}).encode()
     assert (await peer.call("POST", TABLE, commit({"action": "set-properties", "updates": {}})))[0] == 400
@@ -341,7 +346,8 @@ async def test_grants_confine_a_user_to_a_namespace(rest):
     own = "namespaces/team%1Fown"
     await rest.ok("POST", f"{own}/tables", {"name": "t", "schema": SCHEMA})
     assert (await rest.ok("GET", "namespaces"))["namespaces"] == [["team"]]
-    ours, theirs = {"namespace": ["team", "own"], "name": "t"}, {"namespace": ["db"], "name": "t"}
+    ours = {"namespace": ["team", "own"], "name": "t"}
+    theirs = {"namespace": ["db"], "name": "t"}
     denied = [
         *((method, TABLE, commit()) for method in ("GET", "HEAD", "POST", "DELETE")),
         *(("GET", path) for path in (TABLES, "namespaces/db", "namespaces?parent=db")),
@@ -359,7 +365,8 @@ async def test_grants_confine_a_user_to_a_namespace(rest):
 
 def mutate(document, source):
     """Replaces or removes one random value of a JSON document."""
-    slots, pending = [], [document]
+    slots = []
+    pending = [document]
     while pending:
         parent = pending.pop()
         for key in parent if isinstance(parent, dict) else range(len(parent)):
@@ -374,7 +381,8 @@ def mutate(document, source):
 
 @pytest.mark.slow
 async def test_mutated_requests_cause_no_internal_error_and_no_unreadable_file():
-    source, statuses = random.Random(1), set()
+    source = random.Random(1)
+    statuses = set()
     tags = {"type": "list", "element-id": 3, "element": "string", "element-required": False}
     schema = SCHEMA | {"fields": [*SCHEMA["fields"], {"id": 2, "name": "tags", "type": tags, "required": False}]}
     spec = {"fields": [{"source-id": 1, "name": "p", "transform": "bucket[4]"}]}
@@ -403,7 +411,8 @@ async def test_mutated_requests_cause_no_internal_error_and_no_unreadable_file()
             mutate(body := json.loads(json.dumps(body)), source)
             if path == "file":
                 rest.store.files[location := f"s3://warehouse/{number}"] = json.dumps(body).encode()
-                path, body = "namespaces/db/register", {"name": "t", "metadata-location": location, "overwrite": True}
+                path = "namespaces/db/register"
+                body = {"name": "t", "metadata-location": location, "overwrite": True}
             status, document = await rest.call("POST", path, body)
             assert status in (200, 400, 409), (body, document)
             statuses.add(status)

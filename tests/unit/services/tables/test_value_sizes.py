@@ -14,7 +14,9 @@ from services.tables.client import file_reader, value_sizes
 from services.tables.client.scan import Scan
 from tests.unit.services.tables.client_fakes import LocalCatalog, append, delete_rows
 
-ROWS, TEXT, BYTES_MAX = 4000, "x" * 10_000, 1 << 20
+ROWS = 4000
+TEXT = "x" * 10_000
+BYTES_MAX = 1 << 20
 PREFIXES = {"use_dictionary": False, "column_encoding": "DELTA_BYTE_ARRAY"}
 COLUMNS = {
     "text": (pa.array([TEXT] * ROWS), {}),
@@ -36,7 +38,8 @@ def read(tmp_path, monkeypatch, column, options, *added_fields):
     monkeypatch.setattr(file_reader, "DECODED_BYTES_MAX", BYTES_MAX)
     monkeypatch.setattr(value_sizes, "SMALL_BYTES", BYTES_MAX // 4)
     monkeypatch.setattr(value_sizes, "UNEVEN_BYTES_MAX", BYTES_MAX)
-    catalog, rows = LocalCatalog(tmp_path), pa.table({"v": column})
+    catalog = LocalCatalog(tmp_path)
+    rows = pa.table({"v": column})
     schema = assign_fresh_schema_ids(catalog._convert_schema_if_needed(rows.schema))
     table = catalog.create_table("db.t", schema)
     table.transaction().set_properties(
@@ -74,8 +77,10 @@ def test_the_paths_of_position_deletes_are_not_held_in_memory(tmp_path, monkeypa
     monkeypatch.setattr(file_reader, "BATCH_ROWS", 30)
     monkeypatch.setattr(file_reader, "DELETE_BATCH_ROWS", 50)
     delete_rows(table, monkeypatch, file=append(table, *range(200)), positions=[*range(199, 0, -1), 7, 1 << 40])
-    scan, sizes = Scan(table.metadata, table.io), []
-    (task,), iter_batches = scan.tasks, pq.ParquetFile.iter_batches
+    scan = Scan(table.metadata, table.io)
+    sizes = []
+    (task,) = scan.tasks
+    iter_batches = pq.ParquetFile.iter_batches
 
     def measure(*arguments, **options):
         for batch in iter_batches(*arguments, **options):

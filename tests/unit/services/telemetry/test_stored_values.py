@@ -85,7 +85,8 @@ async def test_span_and_log_batches():
 async def test_manifest_series_pages_and_head():
     async with local_store() as store:
         load(store.machine, "metrics")
-        state, counter = store.state, series("requests_total")
+        state = store.state
+        counter = series("requests_total")
         assert state.manifest == tsdb.Manifest(next_id=9, epoch=0, frozen_index=0, sealed_ms=NOW_MS, pending_block=0)
         expected = {series("x", encoding=name): samples((0, 15_000, 30_007), v) for name, v in PAGE_VALUES.items()}
         assert state.series.labels == dict(enumerate([*expected, counter], 1))

@@ -44,7 +44,8 @@ def test_newer_slot_wins() -> None:
 
 def test_torn_meta_write_yields_complete_commit() -> None:
     """Each of the two copies is either old or new, and every combination yields a complete commit."""
-    old, new = region(6, 7), region(7, 8)
+    old = region(6, 7)
+    new = region(7, 8)
     for taken in range(4):
         torn = bytearray(old)
         for number, copy in enumerate(COPY_OFFSETS):

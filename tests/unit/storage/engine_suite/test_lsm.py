@@ -63,7 +63,8 @@ class LsmMachine(DurableEngineMachine):
     def begin_checkpoint(self) -> None:
         """Starts a checkpoint, which must contain the state at the time of the request."""
         self.checkpoints += 1
-        path, content = f"copies/{self.checkpoints}", self.content
+        path = f"copies/{self.checkpoints}"
+        content = self.content
 
         async def begin() -> asyncio.Task[None]:
             task = asyncio.get_running_loop().create_task(self.lsm.checkpoint(path))

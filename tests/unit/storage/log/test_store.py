@@ -433,7 +433,8 @@ async def test_startup_scans_only_data_after_saved_index() -> None:
     states = store.capture_checkpoint().states
     await store.persist()
     (segment,) = states["a"].segments
-    data, index = f"{DIRECTORY}/{segment.data_name('a')}", f"{DIRECTORY}/{segment.index_name('a')}"
+    data = f"{DIRECTORY}/{segment.data_name('a')}"
+    index = f"{DIRECTORY}/{segment.index_name('a')}"
     # Corrupt the first batch to prove that it is not scanned.
     disk.flip_bit(data, 0)
     log = (await open_store(disk, states)).logs["a"]
@@ -480,7 +481,8 @@ async def test_writes_bypass_the_page_cache_without_readers_or_after_a_writeback
 
 async def test_append_does_not_copy_a_batch_whose_header_spans_two_parts() -> None:
     store = await open_store(SimDisk(random.Random(1)), {})
-    whole, split = store.create("whole"), store.create("split")
+    whole = store.create("whole")
+    split = store.create("split")
     data = batch(0, 1, 0, bytes(1 << 20))
     whole.append([data], 0, 0)
     tracemalloc.start()

@@ -163,7 +163,8 @@ def test_common_key_prefix_is_compressed() -> None:
 
 @given(st.binary(max_size=6), st.binary(max_size=6), st.binary(max_size=6))
 def test_shared_length(prefix: bytes, one: bytes, other: bytes) -> None:
-    one, other = prefix + one, prefix + other
+    one = prefix + one
+    other = prefix + other
     length = common_prefix_length(one, other)
     assert one[:length] == other[:length]
     assert length in (len(one), len(other)) or one[length] != other[length]

@@ -95,7 +95,8 @@ def test_frequent_scans_trigger_compaction() -> None:
 
 
 def test_idle_engine_compacts_level_0_when_cheap() -> None:
-    first, second = table(1, 10, 20, size=3000), table(2, 15, 30, size=3000)
+    first = table(1, 10, 20, size=3000)
+    second = table(2, 15, 30, size=3000)
     options = LsmOptions()
     assert pick_compaction([first, second], options) is None
     assert numbers(pick_compaction([first, second], options, is_quiet=True)) == [1, 2]

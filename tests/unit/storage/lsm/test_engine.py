@@ -177,7 +177,8 @@ async def test_a_compaction_that_does_not_fit_returns_its_space_and_stops_no_wri
     monkeypatch.setattr("storage.lsm.run_builder.WRITE_BYTES", 1000)
     monkeypatch.setattr("storage.lsm.table_writer._BLOCKS_SLICE_BYTES", 10_000)
     monkeypatch.setattr("storage.lsm.background.SPACE_POLL_INTERVAL_S", 0.001)
-    disk, values = SimDisk(random.Random(1)), random.Random(2)
+    disk = SimDisk(random.Random(1))
+    values = random.Random(2)
     disk.capacity_bytes = 10_000_000
     stops = {"level0_tables_compact": 6, "level0_tables_slow": 6, "level0_tables_stop": 7}
     engine = await open_engine(

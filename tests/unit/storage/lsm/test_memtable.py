@@ -65,7 +65,8 @@ def test_deletions_hide_older_values(actions: list[tuple[str, bytes, bytes]]) ->
 def test_absorbing_newer_memtable_equals_applying_its_writes(
     first: list[tuple[str, bytes, bytes]], second: list[tuple[str, bytes, bytes]]
 ) -> None:
-    older, newer = Memtable(), Memtable()
+    older = Memtable()
+    newer = Memtable()
     apply(older, first)
     apply(newer, second)
     older.sort_new_keys()
@@ -74,7 +75,8 @@ def test_absorbing_newer_memtable_equals_applying_its_writes(
 
 
 def test_absorbed_operands_merge_with_existing_entries() -> None:
-    older, newer = Memtable(), Memtable()
+    older = Memtable()
+    newer = Memtable()
     older.entries.update({b"value": b"1", b"gone": None, b"operands": MergeOperands([b"1"])})
     for key in (b"value", b"gone", b"operands", b"new"):
         newer.entries[key] = MergeOperands([b"2", b"3"])

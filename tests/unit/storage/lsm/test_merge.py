@@ -101,7 +101,8 @@ def test_partial_compaction_preserves_reads(layers: Layers, purpose: MergePurpos
 
     async def play() -> None:
         tables = Tables()
-        upper, lower = layers[:split], layers[split:]
+        upper = layers[:split]
+        lower = layers[split:]
         chosen = upper if purpose is MergePurpose.MIDDLE else lower
         readers = await open_layers(tables, chosen)
         ranges = [reader.range_deletes for reader in readers]
@@ -185,7 +186,8 @@ def test_a_run_reads_as_one_table(
 
 async def test_overlapping_tables_cannot_form_run() -> None:
     tables = Tables()
-    one, other = await tables.make({b"a": b"1", b"c": b"2"}), await tables.make({b"b": b"3"})
+    one = await tables.make({b"a": b"1", b"c": b"2"})
+    other = await tables.make({b"b": b"3"})
     with pytest.raises(ValueError, match="overlap"):
         SortedRun([one, other])
 

@@ -188,7 +188,8 @@ async def test_swapped_blocks_are_noticed() -> None:
     (start, end), (other, other_end), *_ = await block_ranges(whole)
     assert end - start == other_end - other
     data = bytearray(whole)
-    data[start:end], data[other:other_end] = whole[other:other_end], whole[start:end]
+    data[start:end] = whole[other:other_end]
+    data[other:other_end] = whole[start:end]
     report, _found = await examine(data, 1)
     assert [damage.offset for damage in report.damages] == [start, other]
 

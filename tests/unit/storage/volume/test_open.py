@@ -43,7 +43,8 @@ async def disk_with_shadowed_needle() -> SimDisk:
 
 async def test_failed_open_closes_its_files(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = await disk_with_shadowed_needle()
-    files, open_file = [], disk.open
+    files = []
+    open_file = disk.open
 
     async def record_open(path: str, **options: bool):
         files.append(await open_file(path, **options))

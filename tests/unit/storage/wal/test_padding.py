@@ -28,7 +28,8 @@ async def write_into_padding(record: bytes, first: bytes = b"first") -> tuple[by
     append_inline(wal, first)
     start = wal.bytes_total
     append_inline(wal, record)
-    content, frame = disk.content(FIRST_SEGMENT), range(start, wal.bytes_total)
+    content = disk.content(FIRST_SEGMENT)
+    frame = range(start, wal.bytes_total)
     await wal.close()
     assert len(content) == start + PADDING_BYTES
     return content, frame
@@ -57,14 +58,16 @@ async def test_a_write_that_ends_at_a_page_boundary_is_a_torn_tail() -> None:
 @pytest.mark.parametrize("first_bytes", [5, *range(352, 400, 8)])
 async def test_any_sectors_of_the_last_frame_may_be_lost(first_bytes: int) -> None:
     """etcd issues 6515 and 11488. The sizes move a sector boundary through the frame's header."""
-    first, record = b"f" * first_bytes, b"x" * 1100
+    first = b"f" * first_bytes
+    record = b"x" * 1100
     content, frame = await write_into_padding(record, first)
     sectors = range(frame.start // SECTOR_BYTES * SECTOR_BYTES, frame.stop, SECTOR_BYTES)
     for losses in product([False, True], repeat=len(sectors)):
         torn = bytearray(content)
         for sector, is_lost in zip(sectors, losses, strict=True):
             if is_lost:
-                start, end = max(sector, frame.start), sector + SECTOR_BYTES
+                start = max(sector, frame.start)
+                end = sector + SECTOR_BYTES
                 torn[start:end] = bytes(end - start)
         assert await recover(bytes(torn)) == ([first] if any(losses) else [first, record])
 

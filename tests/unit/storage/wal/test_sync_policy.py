@@ -38,7 +38,8 @@ def test_inline_writes_start_after_consecutive_fast_syncs() -> None:
 def test_each_stall_doubles_inline_pause() -> None:
     pace = SyncPolicy()
     assert report_fast_syncs(pace, 0.0)
-    now_s, pause_s = 10.0, STALL_PAUSE_S
+    now_s = 10.0
+    pause_s = STALL_PAUSE_S
     while pause_s < PAUSE_S_MAX:
         pace.record_inline_sync(STALL_S, now_s)
         assert not report_fast_syncs(pace, now_s + pause_s - 0.01)
@@ -62,7 +63,8 @@ def slow_down(pace: SyncPolicy, now_s: float) -> float:
 def test_slow_mean_sync_time_backs_off_exponentially() -> None:
     pace = SyncPolicy()
     report_fast_syncs(pace, 0.0)
-    now_s, pauses = 0.0, []
+    now_s = 0.0
+    pauses = []
     for _ in range(10):
         pauses.append(slow_down(pace, now_s))
         now_s += pauses[-1]

@@ -294,7 +294,8 @@ async def test_checks_detect_disabled_syncs() -> None:
 
 
 async def closed_log(seed: int) -> tuple[SimDisk, Model]:
-    disk, model = SimDisk(random.Random(seed)), Model()
+    disk = SimDisk(random.Random(seed))
+    model = Model()
     await run_workload(disk, model, seed, 10)
     return disk, model
 

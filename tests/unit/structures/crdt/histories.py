@@ -126,7 +126,8 @@ def execute(specification: Specification, steps: Sequence[Step]) -> list[tuple[A
         state, history = current[replica]
         if received is not None:
             other, other_history = states[-1 - received % len(states)]
-            state, history = state.merge(other), history | other_history
+            state = state.merge(other)
+            history = history | other_history
             states.append((state, history))
         update = Update(replica, number, element, history)
         current[replica] = specification.apply(state, update), history | {update}

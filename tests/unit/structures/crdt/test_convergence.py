@@ -31,7 +31,8 @@ def test_every_state_agrees_with_the_model(steps: list[Step]) -> None:
 
 @given(steps=STEPS, data=st.data())
 def test_replicas_converge_under_any_delivery_order(steps: list[Step], data: st.DataObject) -> None:
-    indexes, orders = range(state_count(steps)), []
+    indexes = range(state_count(steps))
+    orders = []
     for _ in range(2):
         duplicates = data.draw(st.lists(st.sampled_from(indexes), max_size=5))
         orders.append(data.draw(st.permutations([*indexes, *duplicates])))

@@ -83,7 +83,8 @@ def test_fuzzed_input_is_rejected_or_is_a_valid_state(specification: Specificati
     for _ in range(3000):
         data = bytearray(draw.choice(samples))
         for _ in range(draw.randint(1, 3)):
-            start, size = draw.randrange(5, len(data) + 1), draw.choice((1, 1, 1, 4, 8))
+            start = draw.randrange(5, len(data) + 1)
+            size = draw.choice((1, 1, 1, 4, 8))
             replacement = draw.choice((draw.randbytes(size), b"\xff" * size, bytes(size), b"\x01", b""))
             data[start : start + size] = replacement
         try:

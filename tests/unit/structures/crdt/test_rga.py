@@ -70,7 +70,8 @@ def run(history: list[Step]) -> tuple[list[RGA], list[Operation]]:
     received: list[list[Operation]] = [[] for _ in NAMES]
     operations: list[Operation] = []
     for action, number, choice, text in history:
-        rga, before = replicas[number], replicas[number].text
+        rga = replicas[number]
+        before = replicas[number].text
         position = choice % (len(before) + 1)
         if action == "insert":
             operations.append(rga.insert(NAMES[number], position, text))
@@ -137,7 +138,9 @@ def test_a_restored_replica_keeps_its_buffered_operations_and_its_clock(history:
 
 @pytest.mark.slow
 def test_a_long_text_matches_a_string_and_survives_delivery_in_reverse() -> None:
-    source, rga, text = random.Random(1), RGA(), "x" * 2000
+    source = random.Random(1)
+    rga = RGA()
+    text = "x" * 2000
     operations: list[Operation] = [rga.insert("ann", position, "x") for position in range(len(text))]
     for number in range(1000):
         position = source.randrange(len(text) - 3)
@@ -154,7 +157,8 @@ def test_a_long_text_matches_a_string_and_survives_delivery_in_reverse() -> None
 
 
 def test_words_typed_concurrently_at_one_position_do_not_interleave() -> None:
-    ann, bob = RGA(), RGA()
+    ann = RGA()
+    bob = RGA()
     bob.apply(ann.insert("ann", 0, "<>"))
     for offset in range(3):
         ann.insert("ann", 1 + offset, "ann"[offset])
@@ -278,7 +282,8 @@ def test_fuzzed_input_is_rejected_or_consistent(is_state: bool, monkeypatch: pyt
         [(source.choice(actions), source.randrange(3), source.randrange(99), "a😀") for _ in range(20)]
     )
     valid = a.merge(b).merge(c).to_bytes() if is_state else encode_operations(operations)
-    accepted, rounds = 0, 3000
+    accepted = 0
+    rounds = 3000
     for _ in range(rounds):
         data = bytearray(valid)
         for _ in range(source.randint(1, 2)):

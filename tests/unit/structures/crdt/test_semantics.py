@@ -43,16 +43,20 @@ def test_a_write_replaces_exactly_the_siblings_that_its_client_read(steps: list[
         if is_write:
             value = bytes([number])
             state = state.put(replica, value, other.context)
-            observed, replaced = observed | other_observed | {value}, replaced | other_observed
+            observed = observed | other_observed | {value}
+            replaced = replaced | other_observed
         else:
-            state, observed, replaced = state.merge(other), observed | other_observed, replaced | other_replaced
+            state = state.merge(other)
+            observed = observed | other_observed
+            replaced = replaced | other_replaced
         assert sorted(state.values) == sorted(observed - replaced)
         current[replica] = state, observed, replaced
         states.append(current[replica])
 
 
 def test_two_clients_that_alternate_on_one_replica_create_two_siblings() -> None:
-    state, contexts = SiblingSet(), [VectorClock(), VectorClock()]
+    state = SiblingSet()
+    contexts = [VectorClock(), VectorClock()]
     for number in range(100):
         state = state.put("server", bytes([number]), contexts[number % 2])
         contexts[number % 2] = state.context

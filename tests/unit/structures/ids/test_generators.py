@@ -44,7 +44,8 @@ def all_ones(length: int) -> bytes:
 def test_snowflake_matches_the_model(steps: list[tuple[int, int]], worker: int, offset_ms: int) -> None:
     clock = ManualClock()
     generator = SnowflakeGenerator(worker, clock, start_ms=START_MS + offset_ms)
-    timestamp_ms, sequence = START_MS + offset_ms, -1
+    timestamp_ms = START_MS + offset_ms
+    sequence = -1
     for step_ms, count in steps:
         clock.now_ms += step_ms
         for _ in range(count):
@@ -79,7 +80,8 @@ def test_ids_increase_and_carry_the_highest_clock_reading(
 ) -> None:
     clock = ManualClock()
     generator = kind(clock, random.Random(seed).randbytes)
-    highest_ms, texts = 0, []
+    highest_ms = 0
+    texts = []
     for step_ms, count in steps:
         clock.now_ms += step_ms
         highest_ms = max(highest_ms, clock.now_ms)

@@ -54,7 +54,8 @@ class FrozenClock:
     """The clocks of a suspended virtual machine: they advance only when a test sets them."""
 
     def __init__(self, now_s: float = NOW_S) -> None:
-        self.now_s, self.uptime_s = now_s, 1.0
+        self.now_s = now_s
+        self.uptime_s = 1.0
 
     def wall_s(self) -> float:
         return self.now_s
@@ -201,7 +202,8 @@ async def test_the_reservation_is_extended_in_the_background(address: str, kv: A
 
 
 async def test_a_write_with_an_unknown_outcome_grants_nothing(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    commit, failures = AsyncKv._commit, [True, False, True]
+    commit = AsyncKv._commit
+    failures = [True, False, True]
 
     async def lose_response(*args: Any, **kwargs: Any) -> Any:
         response = await commit(*args, **kwargs)
@@ -221,7 +223,8 @@ async def test_a_write_with_an_unknown_outcome_grants_nothing(address: str, monk
 
 
 async def test_waiting_callers_share_one_failed_renewal(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    clock, requests = FrozenClock(), []
+    clock = FrozenClock()
+    requests = []
 
     async def time_out(_: AsyncKv, key: str) -> None:
         requests.append(key)
@@ -240,7 +243,9 @@ async def test_waiting_callers_share_one_failed_renewal(address: str, monkeypatc
 async def test_a_call_does_not_share_an_earlier_search_for_a_free_worker_id(
     address: str, kv: AsyncKv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    scan, has_scanned, may_respond = AsyncKv.scan, asyncio.Event(), asyncio.Event()
+    scan = AsyncKv.scan
+    has_scanned = asyncio.Event()
+    may_respond = asyncio.Event()
 
     async def delay_response(*args: Any) -> Any:
         records = await scan(*args)

@@ -128,7 +128,8 @@ async def test_watches_share_a_stream_and_end_when_cancelled(stack: AsyncExitSta
     one = await start_node(stack)
     kv = client(one.address)
     running = asyncio.create_task(kv.run())
-    first, second = Listener(), Listener()
+    first = Listener()
+    second = Listener()
     watch = kv.watch(b"a/", prefix_end(b"a/"), 1, first)
     kv.watch(b"b/", prefix_end(b"b/"), 1, second)
     for key in (b"a/1", b"b/1", b"c/1", b"a/2"):
@@ -257,7 +258,8 @@ async def test_idle_watch_receives_progress_notifications(
     kv = client(one.address)
     running = asyncio.create_task(kv.run())
     written = await one.kv.Put(PutRequest(key=b"a/1"))
-    listener, progress = Listener(), Progress()
+    listener = Listener()
+    progress = Progress()
     kv.watch(b"a/", prefix_end(b"a/"), written.header.revision + 1, listener, progress)
     async with asyncio.timeout(10):
         await progress.heard.wait()
@@ -328,7 +330,8 @@ async def test_unanswered_renewal_times_out(stack: AsyncExitStack) -> None:
 async def test_pending_renewals_are_limited(stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(renewals, "WAITING_MAX", 1)
     kv = client("127.0.0.1:1", within_s=0.2)
-    first, second = kv.renew_batched(1), kv.renew_batched(2)
+    first = kv.renew_batched(1)
+    second = kv.renew_batched(2)
     with pytest.raises(KvUnavailable) as unavailable:
         await second
     assert unavailable.value.definite

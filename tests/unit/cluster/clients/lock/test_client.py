@@ -31,7 +31,9 @@ async def until_waiting(locks: Locks, name: str, entries: int) -> None:
 async def test_closing_client_fails_pending_acquire(service: LocalLockService) -> None:
     one = await service.locks()
     async with one.hold("a"):
-        net, clock, random = EventLoopNet(), SystemClock(), SystemRandomness()
+        net = EventLoopNet()
+        clock = SystemClock()
+        random = SystemRandomness()
         async with Locks(service.endpoints, net=net, clock=clock, random=random) as two:
             waiting = asyncio.create_task(two.acquire("a"))
             await until_waiting(one, "a", 2)
@@ -41,7 +43,8 @@ async def test_closing_client_fails_pending_acquire(service: LocalLockService) -
 
 
 async def test_lock_is_held_inside_context(service: LocalLockService) -> None:
-    one, two = await service.locks(owner="one"), await service.locks()
+    one = await service.locks(owner="one")
+    two = await service.locks()
     async with one.hold("a") as grant:
         assert grant.is_held
         assert grant.token == grant.oldest_token
@@ -104,7 +107,8 @@ async def _try_lock(locks: Locks, name: str) -> None:
 
 
 async def test_shared_locks_and_semaphores(service: LocalLockService) -> None:
-    one, two = await service.locks(), await service.locks()
+    one = await service.locks()
+    two = await service.locks()
     async with one.hold("a", shared=True) as first, two.hold("a", shared=True) as second:
         assert second.token > first.token == second.oldest_token
         with pytest.raises(NotGranted):
@@ -118,7 +122,8 @@ async def test_shared_locks_and_semaphores(service: LocalLockService) -> None:
 
 
 async def test_a_lost_grant_cancels_the_block(service: LocalLockService) -> None:
-    locks, other = await service.locks(), await service.locks()
+    locks = await service.locks()
+    other = await service.locks()
     grants = []
 
     async def work() -> None:
@@ -137,7 +142,8 @@ async def test_a_lost_grant_cancels_the_block(service: LocalLockService) -> None
 
 
 async def test_lost_grant_raises_on_exit_without_cancellation(service: LocalLockService) -> None:
-    locks, other = await service.locks(), await service.locks()
+    locks = await service.locks()
+    other = await service.locks()
     reasons = []
 
     async def work() -> None:
@@ -276,7 +282,8 @@ async def test_session_migrates_when_endpoint_is_removed(
     service: LocalLockService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(failover, "DRAIN_S", 0.2)
-    one, other = service.endpoints[0], await service.start()
+    one = service.endpoints[0]
+    other = await service.start()
     source = StaticSource([one])
     async with Locks(source, clock=SystemClock(), random=SystemRandomness(), net=EventLoopNet()) as locks:
         async with locks.hold("a") as grant:

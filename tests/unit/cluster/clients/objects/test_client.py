@@ -21,7 +21,8 @@ def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_put_get_round_trip(handler: S3Handler) -> None:
     async with client_for_handler(handler) as s3:
         await s3("PUT", "photos")
-        key, data = "a b/ü&+%~(1).jpg", bytes(range(256)) * 4000
+        key = "a b/ü&+%~(1).jpg"
+        data = bytes(range(256)) * 4000
         put = await s3("PUT", "photos", key, {}, {"x-amz-meta-of": "ann"}, memoryview(data))
         got = await s3("GET", "photos", key)
         assert (bytes(got.body), got.etag, got.headers.get("x-amz-meta-of")) == (data, put.etag, "ann")

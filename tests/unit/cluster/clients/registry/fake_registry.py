@@ -27,7 +27,9 @@ from tests.unit.free_ports import free_port
 
 Asked = TypeVar("Asked")
 Answered = TypeVar("Answered")
-OK, NOT_FOUND, UNAVAILABLE = 0, 5, 14
+OK = 0
+NOT_FOUND = 5
+UNAVAILABLE = 14
 
 
 class FakeRegistry(RegistryServicer):

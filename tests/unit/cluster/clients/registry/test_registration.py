@@ -116,7 +116,8 @@ async def test_waits_until_registry_endpoint_is_known(fake: FakeRegistry) -> Non
 async def test_fails_over_without_reregistering(fake: FakeRegistry) -> None:
     # The two fakes share their state, as real registry processes do.
     other = fake_registry()
-    other.instances, other.beats = fake.instances, fake.beats
+    other.instances = fake.instances
+    other.beats = fake.beats
     async with other:
         process = Process(lambda: [fake.address, other.address])
         async with process.running() as registration:

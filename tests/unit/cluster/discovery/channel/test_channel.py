@@ -24,7 +24,9 @@ from net.rpc import Server, create_server, listen
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from tests.waiting import until
 
-NET, RANDOM, CLOCK = EventLoopNet(), SystemRandomness(), SystemClock()
+NET = EventLoopNet()
+RANDOM = SystemRandomness()
+CLOCK = SystemClock()
 
 
 class NamedServicer(Servicer):
@@ -56,7 +58,8 @@ class NamedServicer(Servicer):
 
 
 async def serve(count: int) -> tuple[list[Server], list[str]]:
-    servers, addresses = [], []
+    servers = []
+    addresses = []
     for number in range(count):
         server = create_server(net=NET)
         servicer: Any = NamedServicer(b"%d" % number)

@@ -13,7 +13,8 @@ from tests.unit.cluster.membership.core.testing.single import SingleCore, addres
 
 
 def test_equal_digests_skip_state_transfer() -> None:
-    one, other = SingleCore().add_peers("a", "b"), SingleCore().add_peers("a", "b")
+    one = SingleCore().add_peers("a", "b")
+    other = SingleCore().add_peers("a", "b")
     offer = DigestOffer("you", other.swim.digest)
     assert one.exchange(offer) == (DigestsEqual("me"), [])
     assert one.swim.counters.syncs_equal == 1
@@ -22,7 +23,8 @@ def test_equal_digests_skip_state_transfer() -> None:
 
 
 def test_different_digests_exchange_missing_state() -> None:
-    one, other = SingleCore().add_peers("a", "b"), SingleCore(name="you", instance=5).add_peers("b", "c")
+    one = SingleCore().add_peers("a", "b")
+    other = SingleCore(name="you", instance=5).add_peers("b", "c")
     answer = one.exchange(DigestOffer("you", other.swim.digest))
     assert answer is not None
     state, updates = answer

@@ -89,7 +89,8 @@ def test_full_queue_evicts_most_transmitted_broadcast() -> None:
     )
 )
 def test_against_a_model(actions: list[tuple[str, str, int]]) -> None:
-    queue, told = BroadcastQueue(5), dict[str, tuple[bytes, int]]()
+    queue = BroadcastQueue(5)
+    told = dict[str, tuple[bytes, int]]()
     for action, name, number in actions:
         if action == "put":
             encoded = name.encode() * number

@@ -30,7 +30,8 @@ from tests.waiting import until
 PROGRAM = Path(__file__).with_name("simulated.py")
 ROOT = Path(__file__).parents[5]
 WITHIN_S = 20.0
-KEY, NEW_KEY = b"k" * 16, b"n" * 32
+KEY = b"k" * 16
+NEW_KEY = b"n" * 32
 
 
 async def start(name: str, *seeds: Membership, service: str = "kv", **changes: Any) -> Membership:
@@ -240,7 +241,8 @@ def trace_hashes(hash_seed: int) -> list[str]:
 
 @pytest.mark.slow
 def test_same_seed_reproduces_run_across_processes() -> None:
-    one, other = trace_hashes(1), trace_hashes(2)
+    one = trace_hashes(1)
+    other = trace_hashes(2)
     assert one == other
     assert len(set(one)) == 3
 

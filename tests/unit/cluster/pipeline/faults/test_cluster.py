@@ -41,8 +41,10 @@ class SeatFaults(HttpFaultSupport):
 
 class Node:
     def __init__(self, name, addresses, booked):
-        self.runtime, self.pipeline = real_runtime(""), new_pipeline()
-        net, clock = self.runtime.net, self.runtime.clock
+        self.runtime = real_runtime("")
+        self.pipeline = new_pipeline()
+        net = self.runtime.net
+        clock = self.runtime.clock
         self.faults = FaultPages(
             self.pipeline,
             self.runtime,
@@ -56,7 +58,8 @@ class Node:
             self.pipeline, SpanNames(Tracer(clock, self.runtime.random)), clock, name, RequestsSection()
         )
         self.log.on_hints_wanted = self.faults.injector.record_kinds
-        pages, api = RestDispatcher(new_pipeline().protocol("admin")), RestDispatcher(self.pipeline.protocol("seats"))
+        pages = RestDispatcher(new_pipeline().protocol("admin"))
+        api = RestDispatcher(self.pipeline.protocol("seats"))
         self.handler = api
         self.faults.add_routes(pages)
         api.protocol.fault_support = SeatFaults()
@@ -159,7 +162,8 @@ async def test_a_request_gets_no_fault_while_the_counter_is_down(nodes):
 
 def slow_down_claims(node, wait):
     """Makes each of a node's calls to a counter await `wait()` first. Returns the list of these calls."""
-    call, calls = node.faults._call, []
+    call = node.faults._call
+    calls = []
 
     async def call_slowly(address, method, path, body):
         if "claim" in path:

@@ -7,7 +7,8 @@ from cluster.pipeline.faults.fault import LATE_BYTES_MAX, Delays, Fault
 
 
 async def test_a_response_is_not_delayed_while_others_hold_too_much_memory():
-    delays, withdrawn = Delays(), []
+    delays = Delays()
+    withdrawn = []
     fault = Fault(MagicMock(delay_s=3600), "", "grpc", "Publish", delays, withdrawn.append)
     first = asyncio.create_task(fault.withhold(LATE_BYTES_MAX))
     await asyncio.sleep(0)

@@ -91,7 +91,8 @@ class JoinExploration:
         for _ in range(draw.randint(1, FAULT_PERIODS_MAX)):
             everyone = draw.sample(self.ids, len(self.ids))
             running = draw.choice([[target, others[0]], [target, others[0]], others, everyone[1:], everyone])
-            loss, delay = draw.choice([0.0, 0.1, 0.5]), draw.choice([0.0, 0.3])
+            loss = draw.choice([0.0, 0.1, 0.5])
+            delay = draw.choice([0.0, 0.3])
             for _ in range(draw.choice([1, 1, 2, 8])):
                 self._tick(running, loss=loss, delay=delay)
             number = draw.choice([target, target, draw.choice(running)])

@@ -53,7 +53,8 @@ def values_by_member(case: Case, key: str) -> dict[int, str]:
 
 
 def committed(case: Case) -> str:
-    voters, outgoing = ids(case, "cfg"), ids(case, "cfgj")
+    voters = ids(case, "cfg")
+    outgoing = ids(case, "cfgj")
     indexes = {member: int(value) for member, value in values_by_member(case, "idx").items()}
     index = quorum.committed_index(voters, outgoing, indexes)
     assert quorum.committed_index(outgoing, voters, indexes) == index
@@ -65,7 +66,8 @@ def committed(case: Case) -> str:
 
 
 def vote(case: Case) -> str:
-    voters, outgoing = ids(case, "cfg"), ids(case, "cfgj")
+    voters = ids(case, "cfg")
+    outgoing = ids(case, "cfgj")
     votes = {member: value == "y" for member, value in values_by_member(case, "votes").items()}
     result = quorum.vote_result(voters, outgoing, votes)
     assert quorum.vote_result(outgoing, voters, votes) is result

@@ -53,7 +53,8 @@ def test_readys_are_persisted_in_order() -> None:
     one = raft(election_ticks=2)
     for _ in range(2):
         one.tick()
-    first, second = one.ready(), one.ready()
+    first = one.ready()
+    second = one.ready()
     with pytest.raises(ValueError, match="the next one is 1"):
         one.report_persisted(second)
     one.report_persisted(first)
@@ -95,7 +96,8 @@ def test_reads_are_batched_into_one_heartbeat_round() -> None:
 
 
 def responses_to_follower_read(network: Network, **changes: int) -> set[MessageKind]:
-    follower, leader = network.members[2].raft, network.members[1].raft
+    follower = network.members[2].raft
+    leader = network.members[1].raft
     follower.read_index(b"r")
     (request,) = follower.ready().messages
     leader.step(replace(request, **changes))

@@ -156,7 +156,8 @@ def test_two_empty_members_do_not_outvote_a_rebuilt_survivor() -> None:
 def test_a_blank_reply_starts_recovery_only_after_the_log_is_registered(voters: int) -> None:
     members = Configuration(frozenset(range(1, voters + 1)))
     for later in (JoinReplyKind.VOUCHED, JoinReplyKind.BLANK, JoinReplyKind.LOST):
-        log, standing = MemoryLog(SnapshotMeta(0, 0, members)), RecoveryState(RecoveryStage.JOINING, LOG_ID, True)
+        log = MemoryLog(SnapshotMeta(0, 0, members))
+        standing = RecoveryState(RecoveryStage.JOINING, LOG_ID, True)
         raft = Raft(RaftConfig(1), log, HardState(), members, 0, lambda low, high: low, standing)
         context = join_context(raft)
         for number in range(JoinQuorum.for_voters(voters).registrars):
@@ -214,7 +215,8 @@ def test_recovery_ends_only_after_the_log_is_registered(voters: int, statement: 
 @pytest.mark.parametrize("voters", [set(), {1, 2, 3}], ids=["added member", "initial member"])
 def test_recovering_member_also_asks_a_leader_outside_its_configuration(voters: set[int]) -> None:
     members = Configuration(frozenset(voters))
-    log, standing = MemoryLog(SnapshotMeta(0, 0, members)), RecoveryState(RecoveryStage.RECOVERING, LOG_ID)
+    log = MemoryLog(SnapshotMeta(0, 0, members))
+    standing = RecoveryState(RecoveryStage.RECOVERING, LOG_ID)
     raft = Raft(RaftConfig(1), log, HardState(), members, 0, lambda low, high: low, standing)
     raft.step(RaftMessage(MessageKind.HEARTBEAT, 4, 1, 1))
     for _ in range(RETRY_TICKS_MIN):

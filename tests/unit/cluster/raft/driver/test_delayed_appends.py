@@ -41,7 +41,8 @@ def append(target: int, index: int, count: int, *, commit: int = 0, term: int = 
 
 
 def test_only_appends_outside_quorum_are_delayed() -> None:
-    held, leader = DelayedAppends(DELAY_S), StubLeader()
+    held = DelayedAppends(DELAY_S)
+    leader = StubLeader()
     assert not held.try_delay(1, leader.core, append(3, 10, 1), 0.0)
     assert held.try_delay(1, leader.core, append(2, 10, 1), 0.0)
     leader.progress[2].match = 11
@@ -80,7 +81,8 @@ def test_leader_being_removed_delays_no_follower() -> None:
 
 
 def test_forwarding_follower_is_temporarily_not_delayed() -> None:
-    held, leader = DelayedAppends(DELAY_S), StubLeader()
+    held = DelayedAppends(DELAY_S)
+    leader = StubLeader()
     for kind in (MessageKind.PROPOSE, MessageKind.READ_INDEX):
         held.on_message(leader.core, RaftMessage(kind, 2, 1))
         assert not held.try_delay(1, leader.core, append(2, 10, 1), 0.0)
@@ -99,7 +101,8 @@ def test_removed_member_is_not_delayed() -> None:
 
 
 def test_commit_update_is_piggybacked_on_next_append() -> None:
-    held, leader = DelayedAppends(DELAY_S), StubLeader()
+    held = DelayedAppends(DELAY_S)
+    leader = StubLeader()
     assert held.try_delay(1, leader.core, append(3, 10, 0, commit=10), 1.0)
     assert held.next_due_s == 1.0 + DELAY_S
     entries = append(3, 10, 2, commit=9)
@@ -109,7 +112,8 @@ def test_commit_update_is_piggybacked_on_next_append() -> None:
 
 
 def test_only_due_messages_are_released() -> None:
-    held, leader = DelayedAppends(DELAY_S), StubLeader()
+    held = DelayedAppends(DELAY_S)
+    leader = StubLeader()
     held.try_delay(1, leader.core, append(3, 10, 0, commit=8), 1.0)
     held.try_delay(1, leader.core, append(2, 10, 1), 1.001)
     assert held.take_due(1.0) == {}
@@ -119,7 +123,8 @@ def test_only_due_messages_are_released() -> None:
 
 
 def test_unmergeable_messages_keep_their_order() -> None:
-    held, leader = DelayedAppends(DELAY_S), StubLeader()
+    held = DelayedAppends(DELAY_S)
+    leader = StubLeader()
     assert held.try_delay(1, leader.core, append(2, 10, 1), 0.0)
     again = append(2, 10, 2)
     assert not held.try_delay(1, leader.core, again, 0.0), "sent once more, as after a loss"
@@ -138,7 +143,8 @@ def test_unmergeable_messages_keep_their_order() -> None:
 
 
 def test_messages_over_byte_limit_are_not_delayed() -> None:
-    held, leader = DelayedAppends(DELAY_S), StubLeader()
+    held = DelayedAppends(DELAY_S)
+    leader = StubLeader()
     assert not held.try_delay(1, leader.core, append(2, 10, 1, size=BYTES_MAX + 1), 0.0)
     assert held.try_delay(1, leader.core, append(2, 10, 1, size=BYTES_MAX), 0.0)
     assert not held.try_delay(1, leader.core, append(2, 11, 1), 0.0)
@@ -151,9 +157,12 @@ def test_zero_delay_disables_holding() -> None:
 def test_delaying_loses_no_entries_or_commits() -> None:
     for seed in range(50):
         source = random.Random(seed)
-        held, leader = DelayedAppends(DELAY_S), StubLeader()
-        last, sent = {2: 10, 3: 10}, {2: 10, 3: 10}
-        commit, heard = 0, {2: 0, 3: 0}
+        held = DelayedAppends(DELAY_S)
+        leader = StubLeader()
+        last = {2: 10, 3: 10}
+        sent = {2: 10, 3: 10}
+        commit = 0
+        heard = {2: 0, 3: 0}
         now_s = 0.0
 
         def deliver(batch: list[GroupMessage], sent: dict[int, int] = sent, heard: dict[int, int] = heard) -> None:
@@ -167,7 +176,8 @@ def test_delaying_loses_no_entries_or_commits() -> None:
 
         for _ in range(60):
             now_s += source.choice((0.0, 0.001, 0.007))
-            target, count = source.choice((2, 3)), source.randrange(4)
+            target = source.choice((2, 3))
+            count = source.randrange(4)
             commit = max(commit, min(last.values()) - source.randrange(3))
             message = append(target, last[target], count, commit=commit)
             last[target] += count

@@ -437,7 +437,8 @@ def test_batches_grow_under_sustained_load() -> None:
         raft = cluster.hosts[await cluster.leader()].raft
         raft.options = replace(raft.options, rest_s_max=rest_s_max)
         cluster.network.delay_s = 0.02
-        before, begun_s = raft.counters.turns, asyncio.get_running_loop().time()
+        before = raft.counters.turns
+        begun_s = asyncio.get_running_loop().time()
         writers = []
         for number in range(400):
             writers.append(asyncio.create_task(cluster.replica(raft.member_id).propose(b"%d" % number, timeout_s=60)))

@@ -78,7 +78,8 @@ async def test_append_is_asynchronous_when_inline_is_disallowed() -> None:
 async def test_inline_and_asynchronous_appends_complete_in_order() -> None:
     made = await fixture(SimDisk(random.Random(1)))
     source = random.Random(2)
-    number, finished = 0, []
+    number = 0
+    finished = []
     for _ in range(300):
         for _ in range(source.randrange(3)):
             number += 1

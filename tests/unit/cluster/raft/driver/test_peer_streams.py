@@ -93,7 +93,8 @@ async def test_malformed_data_aborts_stream() -> None:
 
 async def test_unanswered_ping_aborts_stream(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(message_stream, "PING_S", 0.01)
-    stream, transport = SendingStream(b"hello", lambda: None, Http2Traffic()), RecordingTransport()
+    stream = SendingStream(b"hello", lambda: None, Http2Traffic())
+    transport = RecordingTransport()
     stream.connection_made(transport)
     stream.data_received(wire.ANSWER)
     while transport.written != b"hello" + wire.PING:  # Polling at an interval could miss this state.

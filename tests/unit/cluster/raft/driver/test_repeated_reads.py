@@ -20,7 +20,8 @@ class Connection:
     """A stream from member 1 that has completed its handshake."""
 
     def __init__(self) -> None:
-        self.members, self.traffic = {1}, Http2Traffic()
+        self.members = {1}
+        self.traffic = Http2Traffic()
         self.received: list[GroupMessage] = []
         self.stream = ReceivingStream(self.members, lambda *_: self.traffic, self.received.extend)
         self.stream._transport = self.transport = Mock(is_closing=lambda: False)
@@ -50,7 +51,8 @@ def test_messages_and_pings_arrive_however_reads_repeat(items: list[GroupMessage
 
 
 def test_repeated_heartbeats_of_a_removed_member_are_dropped() -> None:
-    connection, data = Connection(), b"".join(wire.encode([heartbeat(1)]))
+    connection = Connection()
+    data = b"".join(wire.encode([heartbeat(1)]))
     connection.read(data)
     connection.members.clear()
     connection.read(data)

@@ -19,7 +19,8 @@ async def test_power_loss_during_a_rewrite_keeps_all_entries(seed: int) -> None:
         await cluster.start()
         for command in commands:
             await cluster.drive(cluster.replica(1).propose(command, timeout_s=600))
-        log, disk = cluster.hosts[1].raft.log, cluster.disks[1]
+        log = cluster.hosts[1].raft.log
+        disk = cluster.disks[1]
         disk.power_lost_at = disk.operations + lost_at
         is_complete = False
         with suppress(OSError, SyncFailed):

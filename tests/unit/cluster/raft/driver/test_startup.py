@@ -436,7 +436,8 @@ async def test_members_with_data_form_a_new_group_after_members_were_added() -> 
     await cluster.write(1)
     for member in (1, 2, 3):
         await cluster.lose_power(member)
-    cluster.options, cluster.groups = replace(cluster.options, has_added_members=True), (1, 2)
+    cluster.options = replace(cluster.options, has_added_members=True)
+    cluster.groups = (1, 2)
     await cluster.start()
     await cluster.until(lambda: all(cluster.replica(member, 2).leadership.leader for member in (1, 2, 3)))
     await cluster.stop()

@@ -187,7 +187,9 @@ async def test_full_queue_drops_and_counts_messages(monkeypatch: pytest.MonkeyPa
 
 async def test_direct_sends_keep_their_order_and_respect_backpressure() -> None:
     first, second, third = (GroupMessage(group, RaftMessage(MessageKind.HEARTBEAT, 1, 2)) for group in (1, 2, 3))
-    batch, written, interrupts = RepeatedBatch([first, second]), [], [[third]]
+    batch = RepeatedBatch([first, second])
+    written = []
+    interrupts = [[third]]
 
     def write(buffers):
         if interrupts:
@@ -234,7 +236,8 @@ async def test_both_sides_count_the_same_bytes(net: Net) -> None:
     addresses: dict[int, str] = {}
     transports: dict[int, StreamTransport] = {}
     mailboxes = {number: ByteCountingReceiver() for number in (1, 2)}
-    runs, servers = [], []
+    runs = []
+    servers = []
     for number, mailbox in mailboxes.items():
         server = create_server(net=net)
         transports[number] = StreamTransport(
@@ -256,7 +259,8 @@ async def test_both_sides_count_the_same_bytes(net: Net) -> None:
     for _ in range(10):
         transports[1].send(2, [GroupMessage(1, RaftMessage(MessageKind.APPEND, 1, 2, term=1, entries=entries))])
     await until(lambda: mailboxes[2].entry_bytes == 10 * size)
-    sent, received = transports[1].counters[2].traffic, transports[2].counters[1].traffic
+    sent = transports[1].counters[2].traffic
+    received = transports[2].counters[1].traffic
     assert 10 * size < sent.sent_bytes < 10.1 * size
     assert received.received_bytes == sent.sent_bytes
     await until(lambda: sent.received_bytes == received.sent_bytes == len(wire.ANSWER))

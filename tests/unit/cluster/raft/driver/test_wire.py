@@ -161,10 +161,12 @@ SMALL = st.integers(0, 99).map(lambda number: number % 5 if number < 98 else (2*
 @st.composite
 def faulty_messages(draw: st.DrawFn) -> RaftMessage:
     """Generates an arbitrary message from a faulty member, with plausible numbers."""
-    kind, term = draw(st.sampled_from(MessageKind)), draw(SMALL)
+    kind = draw(st.sampled_from(MessageKind))
+    term = draw(SMALL)
     entries: tuple[LogEntry, ...] = ()
     if kind in (MessageKind.APPEND, MessageKind.PROPOSE):
-        data, kinds = st.binary(max_size=4), st.sampled_from(EntryKind)
+        data = st.binary(max_size=4)
+        kinds = st.sampled_from(EntryKind)
         entries = tuple(LogEntry(0, term, draw(kinds), draw(data)) for _ in range(draw(SMALL) % 4))
     snapshot = None
     if kind is MessageKind.SNAPSHOT:

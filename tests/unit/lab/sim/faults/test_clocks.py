@@ -7,7 +7,8 @@ from tests.host_cluster import HostCluster, ScenarioRunner
 def test_clock_step_affects_only_wall_clock_and_is_reverted(play: ScenarioRunner) -> None:
     async def scenario(cluster: HostCluster) -> None:
         clock = cluster.members[0].clock
-        wall_s, monotonic_s = clock.wall_s(), clock.monotonic_s()
+        wall_s = clock.wall_s()
+        monotonic_s = clock.monotonic_s()
         async with ClockStep("all", seconds_max=50).on(cluster):
             assert 0 < abs(clock.wall_s() - wall_s) <= 50
             assert clock.monotonic_s() == monotonic_s

@@ -67,7 +67,8 @@ def test_slow_targets_get_fewer_calls() -> None:
 
 def test_load_is_scaled_by_weight() -> None:
     balancer, (light, heavy) = make_balancer([1, 3])
-    light.in_flight, heavy.in_flight = 2, 5
+    light.in_flight = 2
+    heavy.in_flight = 5
     assert {pick(balancer) for _ in range(200)} == {heavy}
     heavy.in_flight = 7
     assert {pick(balancer) for _ in range(200)} == {light}

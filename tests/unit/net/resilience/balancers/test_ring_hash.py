@@ -34,7 +34,8 @@ def key_assignments(balancer: RingHash[BalancerTarget]) -> dict[bytes, str]:
 
 
 def test_key_assignment_is_deterministic_across_processes() -> None:
-    one, other = make_balancer(5)[0], RingHash[BalancerTarget](SeededRandomness(random.Random(2)))
+    one = make_balancer(5)[0]
+    other = RingHash[BalancerTarget](SeededRandomness(random.Random(2)))
     shuffled = [BalancerTarget(f"10.0.0.{number}:80") for number in (3, 1, 4, 0, 2)]
     set_usable(other, shuffled, shuffled)
     assert key_assignments(one) == key_assignments(one) == key_assignments(other)

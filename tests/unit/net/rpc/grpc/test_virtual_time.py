@@ -114,8 +114,10 @@ class MemoryNet:
         await asyncio.sleep(LATENCY_S)
         if port not in self.listeners or self.cut:
             raise ConnectionRefusedError(f"nobody at {host}:{port}")
-        ours, theirs = MemoryTransport(self, "client"), MemoryTransport(self, "server")
-        ours.peer, theirs.peer = theirs, ours
+        ours = MemoryTransport(self, "client")
+        theirs = MemoryTransport(self, "server")
+        ours.peer = theirs
+        theirs.peer = ours
         for end, factory in ((theirs, self.listeners[port]), (ours, protocol_factory)):
             protocol = factory()
             end.protocol = protocol
@@ -184,7 +186,8 @@ async def calls_with_outage(wire: MemoryNet, channel: Channel) -> None:
 
 
 def test_the_same_seed_gives_the_same_bytes_at_the_same_times() -> None:
-    first, second = run_scenario(calls_with_outage), run_scenario(calls_with_outage)
+    first = run_scenario(calls_with_outage)
+    second = run_scenario(calls_with_outage)
     assert first == second
     assert len(first[0]) > 10
 

@@ -110,7 +110,8 @@ def test_sent_data_replenishes_window_update_allowance() -> None:
     connection.receive(frames.settings_frame({4: 1 << 22}) + frames.window_update_frame(0, 1 << 22), 0.0)
     stream = stream_of(connection.receive(headers(1), 0.0))
     connection.send_headers(stream, RESPONSE)
-    count, size = 50_000, 45
+    count = 50_000
+    size = 45
     connection.send_data(stream, bytes(count * size))
     while connection.take_output():
         connection.produce_more_output()

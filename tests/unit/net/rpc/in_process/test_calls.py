@@ -241,7 +241,8 @@ async def test_calls_are_counted_in_metrics() -> None:
         await context.abort(grpc.StatusCode.ABORTED, "why")
         raise AssertionError
 
-    registry, series = CollectorRegistry(), GrpcSeries()
+    registry = CollectorRegistry()
+    series = GrpcSeries()
     registry.register(series)
     calls = calls_to(whole, generate(2), CallMetrics(series, SystemClock()))
     await expect_failure(calls.call_unary(S + "Whole", Every()))

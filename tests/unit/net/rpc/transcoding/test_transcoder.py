@@ -128,7 +128,8 @@ async def test_large_messages_are_converted_in_worker_thread(
     transcoder: Transcoder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     threads: list[int] = []
-    read, write = JsonDecoder.decode_into, ResponseConverter.to_document
+    read = JsonDecoder.decode_into
+    write = ResponseConverter.to_document
 
     def noted(self: JsonDecoder, message: Message, document: object) -> None:
         threads.append(get_ident())

@@ -55,7 +55,8 @@ async def test_an_incomplete_listing_is_an_error(page):
 
 
 async def test_a_damaged_listing_is_parsed_or_raises_a_store_error():
-    chance, valid = random.Random(1), listing("a", "b").body
+    chance = random.Random(1)
+    valid = listing("a", "b").body
     fragments = [b"", b"<", b"9" * 5000, b"-", b"\xff", b"&", b"<Size/>", b"99999-", b"%ff", b"e999"]
     async with scripted_bucket(None) as (store, bucket):
         for _ in range(80):

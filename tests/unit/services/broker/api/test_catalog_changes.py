@@ -12,8 +12,10 @@ from services.broker.wire.messages import cluster
 from tests.unit.services.broker.api.test_pacing import connected
 from tests.unit.services.broker.api.test_security import error_codes
 
-CREATE, EXTEND = cluster.CreateTopicsRequest, cluster.CreatePartitionsRequest
-ALTER, REASSIGN = cluster.IncrementalAlterConfigsRequest, cluster.AlterPartitionReassignmentsRequest
+CREATE = cluster.CreateTopicsRequest
+EXTEND = cluster.CreatePartitionsRequest
+ALTER = cluster.IncrementalAlterConfigsRequest
+REASSIGN = cluster.AlterPartitionReassignmentsRequest
 REQUESTS = [
     CREATE(topics=[CREATE.Topic(name=name, num_partitions=1, replication_factor=1) for name in "abc"]),
     EXTEND(topics=[EXTEND.Topic(name="t", count=50, assignments=None)] * 3),

@@ -36,7 +36,8 @@ from tests.unit.services.broker.api.test_security import (
 from tests.waiting import until
 
 EVERYTHING = Grant("broker", ("*",))
-UNKNOWN_TOPIC, TOPIC_DENIED = "UNKNOWN_TOPIC_OR_PARTITION", "TOPIC_AUTHORIZATION_FAILED"
+UNKNOWN_TOPIC = "UNKNOWN_TOPIC_OR_PARTITION"
+TOPIC_DENIED = "TOPIC_AUTHORIZATION_FAILED"
 WITHOUT_RESOURCES = {
     cluster.DescribeClusterRequest,
     groups.ListGroupsRequest,
@@ -84,7 +85,8 @@ def test_every_response_reports_its_error_codes() -> None:
 @with_broker
 async def test_every_api_reports_its_resources_and_denials(broker: Broker) -> None:
     client = await broker.log_in("ann", EVERYTHING.for_prefix(b"k"))
-    recorder, entries = Recorder(broker.pipeline), audited(broker)
+    recorder = Recorder(broker.pipeline)
+    entries = audited(broker)
     for kind in {route.request for route in broker.port.dispatcher.routes.values()} - LOGIN_APIS:
         for version in range(kind.api.versions[0], kind.api.versions[1] + 1):
             await client.call(example(kind), version)
@@ -153,7 +155,8 @@ async def test_errors_are_counted_without_the_log_and_without_searching_successe
 
 @with_broker
 async def test_fetch_resolves_topic_ids_and_sessions(broker: Broker) -> None:
-    client, topic = await broker.log_in("ann", READ_T), records.FetchRequest.Topic
+    client = await broker.log_in("ann", READ_T)
+    topic = records.FetchRequest.Topic
     recorder = Recorder(broker.pipeline)
     partitions = [topic.Partition(number) for number in range(3)]
     opened = await client.call(fetch(topics=[topic("", TOPIC_ID, partitions)], session_epoch=0), 16)
@@ -174,18 +177,18 @@ async def test_fetch_resolves_topic_ids_and_sessions(broker: Broker) -> None:
 @with_broker
 async def test_logins(broker: Broker) -> None:
     broker.users.set_user("ann")
-    recorder, entries = Recorder(broker.pipeline), audited(broker)
+    recorder = Recorder(broker.pipeline)
+    entries = audited(broker)
     for version in 0, 1:
         for password in b"secret", b"guess":
-            client, token = Client(broker), b"\0ann\0" + password
+            client = Client(broker)
+            token = b"\0ann\0" + password
             await client.call(connection.SaslHandshakeRequest("PLAIN"), version)
             await (client.call(connection.SaslAuthenticateRequest(token)) if version else client.exchange(token))
     await Client(broker).call(cluster.MetadataRequest())
     handshake = "SaslHandshake", "", OK, ""
-    success, failure = (
-        ("SaslAuthenticate", "ann", OK, ""),
-        ("SaslAuthenticate", "", DENIED, "SASL_AUTHENTICATION_FAILED"),
-    )
+    success = ("SaslAuthenticate", "ann", OK, "")
+    failure = ("SaslAuthenticate", "", DENIED, "SASL_AUTHENTICATION_FAILED")
     assert [(each.operation.name, each.user, each.outcome, each.code) for each in recorder.requests] == [
         *[handshake, success, handshake, failure] * 2,
         ("Metadata", "anonymous", DENIED, ""),
@@ -217,7 +220,8 @@ async def test_invalid_requests(broker: Broker) -> None:
 
 @with_broker
 async def test_disconnect_cancels_waiting_and_queued_requests(broker: Broker) -> None:
-    client, queued = await broker.log_in("ann", READ_T), CANCELLED_BATCH_REQUESTS + 1
+    client = await broker.log_in("ann", READ_T)
+    queued = CANCELLED_BATCH_REQUESTS + 1
     recorder = Recorder(broker.pipeline)
     send(client, fetch(min_bytes=1, max_wait_ms=60_000), *[groups.HeartbeatRequest("g")] * queued)
     await asyncio.sleep(1)
@@ -247,7 +251,8 @@ async def test_metadata_is_a_write_if_it_creates_a_topic(broker: Broker) -> None
 
 @pytest.mark.parametrize("is_internal", [False, True])
 async def test_own_client_is_marked_on_an_internal_network(is_internal: bool) -> None:
-    port, net = FakeBroker().port, EventLoopNet()
+    port = FakeBroker().port
+    net = EventLoopNet()
     recorder = Recorder(port.operations.pipeline)
     async with await net.listen(port.accept, "127.0.0.1", 0) as server:
         address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"

@@ -33,7 +33,8 @@ async def test_describe_topic_returns_all_configs_with_sources(api: ConfigsApi) 
     configs = {config.name: config for config in result.configs}
     assert list(configs) == list(DEFINITIONS)
     assert all(config.documentation for config in result.configs)
-    own, default = configs["retention.ms"], configs["segment.ms"]
+    own = configs["retention.ms"]
+    default = configs["segment.ms"]
     assert (own.value, own.config_source, own.config_type) == ("5", ConfigSource.TOPIC, ConfigType.LONG)
     assert [(each.name, each.value, each.source) for each in own.synonyms] == [
         ("retention.ms", "5", 1),

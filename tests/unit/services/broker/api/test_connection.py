@@ -30,7 +30,8 @@ from tests.unit.services.broker.local_broker import LocalBroker, run_simulated
 from tests.waiting import until
 
 FRAME_MAX = 100_000
-IDLE_S, CONNECTIONS_MAX = 600, 5
+IDLE_S = 600
+CONNECTIONS_MAX = 5
 FAILING_TIMEOUT_MS = 13
 """The `timeout_ms` value that makes a Produce request fail."""
 
@@ -68,7 +69,8 @@ class FakeTransport(asyncio.Transport):
     @property
     def responses(self) -> list[tuple[int, bytes]]:
         """The correlation ID and body of each response."""
-        found, position = [], 0
+        found = []
+        position = 0
         while position < len(self.written):
             size, correlation = struct.unpack_from(">ii", self.written, position)
             found.append((correlation, self.written[position + 8 : position + 4 + size]))
@@ -96,7 +98,8 @@ class FakeBroker:
             idle_s_max=IDLE_S,
             connections_max=CONNECTIONS_MAX,
         )
-        self.wire, self.connection = FakeTransport(), cast("KafkaConnection", self.port.accept())
+        self.wire = FakeTransport()
+        self.connection = cast("KafkaConnection", self.port.accept())
         self.connection.connection_made(self.wire)
 
     async def produce(self, request: ProduceRequest, call: RequestContext) -> HandlerResult:
@@ -289,7 +292,9 @@ async def test_memory_pressure_closes_connections_with_partial_requests(monkeypa
 
 def test_partial_requests_and_idle_connections_time_out() -> None:
     async def main() -> None:
-        half, waiting, silent = FakeBroker(), FakeBroker(), FakeBroker()
+        half = FakeBroker()
+        waiting = FakeBroker()
+        silent = FakeBroker()
         brokers = half, waiting, silent
         for broker in brokers:
             broker.port.close_stale_connections()
@@ -356,7 +361,8 @@ async def test_disconnect_frees_connection_memory() -> None:
 
 async def test_declared_frame_size_is_not_preallocated() -> None:
     size = 100 << 20
-    reader, filled = FrameReader(size), 0
+    reader = FrameReader(size)
+    filled = 0
     tracemalloc.start()
     try:
         for piece in (struct.pack(">i", size), bytes(1000), *[bytes(100_000)] * 5):

@@ -350,7 +350,8 @@ async def test_a_short_fetch_has_one_batch_and_its_session_returns_the_rest(brok
     session_id = 0
     for offset in range(2):
         response = await broker.client.call(fetch(offset, session_id=session_id, session_epoch=offset))
-        session_id, (partition,) = response.session_id, response.responses[0].partitions
+        session_id = response.session_id
+        (partition,) = response.responses[0].partitions
         assert [header.base_offset for header, _ in iter_batches(b"".join(partition.records))] == [offset]
         assert (partition.high_watermark, broker.hits) == (2, 1)
 

@@ -35,7 +35,8 @@ KINDS = {
     TxnOffsetCommitRequest: 4,
 }
 REQUESTS = st.sampled_from(list(KINDS)).flatmap(lambda kind: messages_of(kind, KINDS[kind]))
-IS_MEMBER, MAY_JOIN = st.booleans(), st.booleans()
+IS_MEMBER = st.booleans()
+MAY_JOIN = st.booleans()
 
 
 @given(st.lists(st.tuples(REQUESTS, IS_MEMBER, MAY_JOIN), max_size=6))

@@ -54,7 +54,8 @@ async def test_unreachable_broker_is_omitted_unless_leader(api: MetadataApi, nod
 async def test_a_partition_of_a_missing_shard_has_no_leader(api, node, replication_factor):
     await create_topic(node, "t", 2, {})
     topic = node.catalog.topics["t"]
-    topic.shards[1], topic.replication_factor = len(node.shards), replication_factor
+    topic.shards[1] = len(node.shards)
+    topic.replication_factor = replication_factor
     first, second = (await api.metadata(MetadataRequest(), call(12))).topics[0].partitions
     assert (first.error_code, second.error_code) == (ErrorCode.NONE, ErrorCode.LEADER_NOT_AVAILABLE)
     assert (second.partition_index, second.leader_id, list(second.replica_nodes)) == (1, -1, [])

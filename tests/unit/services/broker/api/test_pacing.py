@@ -134,11 +134,13 @@ async def connected(user: str) -> AsyncIterator[Client]:
 def send(client: Client, request: Any, version: int) -> None:
     frame = struct.pack(">hhih", request.api.key, version, 1, 0) + bytes(version >= request.api.flexible)
     frame += b"".join(encode(request, version))
-    data, client.written = memoryview(struct.pack(">i", len(frame)) + frame), b""
+    data = memoryview(struct.pack(">i", len(frame)) + frame)
+    client.written = b""
     while data:
         buffer = client.connection.get_buffer(-1)
         size = min(len(buffer), len(data))
-        buffer[:size], data = data[:size], data[size:]
+        buffer[:size] = data[:size]
+        data = data[size:]
         client.connection.buffer_updated(size)
 
 
@@ -158,7 +160,8 @@ async def measure(client: Client, request: Any, version: int) -> tuple[Any, int]
         while not client.written:
             assert not client.closed, type(request)
             await asyncio.sleep(0)
-            longest, steps = max(longest, steps), 0
+            longest = max(longest, steps)
+            steps = 0
     finally:
         sys.settrace(previous)
     return decode(

@@ -87,7 +87,8 @@ def values_of(response: FetchResponse) -> list[bytes | None]:
 def test_fetch_returns_produced_records() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            produce, fetch = ProduceApi(broker.node), FetchApi(broker.node, ResponseBudget())
+            produce = ProduceApi(broker.node)
+            fetch = FetchApi(broker.node, ResponseBudget())
             first, second = await asyncio.gather(
                 send_produce(produce, produce_request(batch(b"a", b"b"))),
                 send_produce(produce, produce_request(batch(b"c"))),
@@ -106,7 +107,8 @@ def test_fetch_returns_produced_records() -> None:
 def test_invalid_produce_requests_are_rejected() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            api, good = ProduceApi(broker.node), batch(b"a")
+            api = ProduceApi(broker.node)
+            good = batch(b"a")
             damaged = good[:-1] + b"?"
             for request, error in [
                 (produce_request(good, topic="none"), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
@@ -190,7 +192,8 @@ def test_batches_behind_a_failed_batch_get_a_retriable_error(failure) -> None:
 
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            api, replica = ProduceApi(broker.node), broker.node.shards[0].replica
+            api = ProduceApi(broker.node)
+            replica = broker.node.shards[0].replica
 
             async def send(*sequences):
                 return [result_of(await send_produce(api, idempotent_request(each))).error_code for each in sequences]
@@ -213,7 +216,8 @@ def test_batches_behind_a_failed_batch_get_a_retriable_error(failure) -> None:
 def test_a_batch_that_overtakes_another_in_a_leader_change_gets_a_retriable_error() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            api, replica = ProduceApi(broker.node), broker.node.shards[0].replica
+            api = ProduceApi(broker.node)
+            replica = broker.node.shards[0].replica
             await send_produce(api, idempotent_request(0))
             replica.block_requests()
             sending = asyncio.ensure_future(send_produce(api, idempotent_request(2)))
@@ -229,7 +233,8 @@ def test_a_batch_that_overtakes_another_in_a_leader_change_gets_a_retriable_erro
 def test_new_producer_batches_do_not_overtake_rejected_batch(comes_again: bool) -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            api, replica = ProduceApi(broker.node), broker.node.shards[0].replica
+            api = ProduceApi(broker.node)
+            replica = broker.node.shards[0].replica
             assert isinstance(replica, LocalReplica)
             requests = [idempotent_request(number) for number in range(3)]
             replica.set_leader(0)
@@ -253,7 +258,8 @@ def test_new_producer_batches_do_not_overtake_rejected_batch(comes_again: bool) 
 def test_fetch_waits_for_records_or_timeout() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            fetch, loop = FetchApi(broker.node, ResponseBudget()), asyncio.get_running_loop()
+            fetch = FetchApi(broker.node, ResponseBudget())
+            loop = asyncio.get_running_loop()
             began_s = loop.time()
             assert values_of(await fetch.fetch(fetch_request(0, max_wait_ms=700), CALL)) == []
             assert 0.7 <= loop.time() - began_s < 0.8
@@ -271,7 +277,8 @@ def test_fetch_waits_for_records_or_timeout() -> None:
 def test_incremental_fetch_returns_only_changed_partitions() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            produce, fetch = ProduceApi(broker.node), FetchApi(broker.node, ResponseBudget())
+            produce = ProduceApi(broker.node)
+            fetch = FetchApi(broker.node, ResponseBudget())
             first = await fetch.fetch(fetch_request(0, (0, 1, 2), session_epoch=0), CALL)
             assert first.session_id
             assert len(first.responses[0].partitions) == 3
@@ -325,7 +332,8 @@ def test_log_append_time_overrides_record_timestamps() -> None:
 def test_list_offsets_reflects_deleted_records() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            produce, offsets = ProduceApi(broker.node), OffsetsApi(broker.node)
+            produce = ProduceApi(broker.node)
+            offsets = OffsetsApi(broker.node)
             for value in b"abc":
                 await send_produce(produce, produce_request(batch(bytes((value,)))))
 
@@ -381,7 +389,8 @@ def test_delete_records_is_rejected_for_compact_only_topic() -> None:
 def test_offset_for_leader_epoch_returns_end_offset() -> None:
     async def main() -> None:
         async with LocalBroker.running() as broker:
-            produce, offsets = ProduceApi(broker.node), OffsetsApi(broker.node)
+            produce = ProduceApi(broker.node)
+            offsets = OffsetsApi(broker.node)
             replica = broker.node.shards[0].replica
             assert isinstance(replica, LocalReplica)
             first = replica.leadership.term

@@ -89,7 +89,8 @@ async def test_reassignment_is_validated_as_in_kafka(api: ReplicasApi, node: Bro
 
 async def test_reassignment_is_listed_and_cancellable_while_copying(node: BrokerNode) -> None:
     await create_topic(node, "t", 3, {})
-    topic, copying = node.catalog.topics["t"], dict[int, frozenset[str]]()
+    topic = node.catalog.topics["t"]
+    copying = dict[int, frozenset[str]]()
 
     async def who_copies() -> dict[int, frozenset[str]]:
         return copying

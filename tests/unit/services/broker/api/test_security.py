@@ -58,7 +58,9 @@ class Broker:
     """A Kafka port with all APIs and a user store. The topic `t` exists."""
 
     def __init__(self, node: BrokerNode) -> None:
-        self.node, self.users, config = node, LocalUsers("broker", LoopClock()), BrokerSection()
+        self.node = node
+        self.users = LocalUsers("broker", LoopClock())
+        config = BrokerSection()
         self.coordinator = coordinator = GroupCoordinator(node, GroupSettings())
         apis = (
             *(api(node, config) for api in (ConfigsApi, TopicsApi)),
@@ -115,7 +117,8 @@ class Client(FakeTransport):
 
     async def exchange(self, frame: bytes, size: int | None = None) -> bytes | None:
         """Sends a frame, and returns the response frame, or None if the broker closes the connection."""
-        data, self.written = struct.pack(">i", len(frame) if size is None else size) + frame, b""
+        data = struct.pack(">i", len(frame) if size is None else size) + frame
+        self.written = b""
         self.connection.get_buffer(-1)[: len(data)] = data
         self.connection.buffer_updated(len(data))
         while not self.written and not self.closed:
@@ -217,7 +220,8 @@ async def test_failed_logins_close_the_connection(broker: Broker) -> None:
 
 @with_broker
 async def test_random_sasl_messages_never_log_in(broker: Broker) -> None:
-    source, parts = random.Random(1), (b"n,,", b"n=ann", b",r=x", b",p=", b",", b"\xff", b"=", b"c=biws")
+    source = random.Random(1)
+    parts = (b"n,,", b"n=ann", b",r=x", b",p=", b",", b"\xff", b"=", b"c=biws")
     for _ in range(40):
         client = Client(broker)
         await client.call(connection.SaslHandshakeRequest("SCRAM-SHA-256"))
@@ -230,7 +234,8 @@ async def test_random_sasl_messages_never_log_in(broker: Broker) -> None:
 @with_broker
 async def test_handshake_version_0_exchanges_messages_without_headers(broker: Broker) -> None:
     broker.users.set_user("ann", READ_T)
-    client, wrong = Client(broker), Client(broker)
+    client = Client(broker)
+    wrong = Client(broker)
     for each in client, wrong:
         await each.call(connection.SaslHandshakeRequest("PLAIN"), 0)
     assert await client.exchange(b"\0ann\0secret") == b""
@@ -240,7 +245,9 @@ async def test_handshake_version_0_exchanges_messages_without_headers(broker: Br
 
 @with_broker
 async def test_size_and_time_are_limited_before_the_login(broker: Broker) -> None:
-    silent, large, user = Client(broker), Client(broker), await broker.log_in("ann")
+    silent = Client(broker)
+    large = Client(broker)
+    user = await broker.log_in("ann")
     for client in large, user:
         client.connection.get_buffer(-1)[:8] = struct.pack(">ii", 65 * 1024, 0)
         client.connection.buffer_updated(8)
@@ -280,7 +287,8 @@ async def test_produce_and_metadata_check_each_topic(broker: Broker) -> None:
 
 @with_broker
 async def test_waiting_fetches_and_fetch_sessions_lose_access(broker: Broker) -> None:
-    reader, writer = await broker.log_in("ann", READ_T), await broker.log_in("bob", READ_T, WRITE_T)
+    reader = await broker.log_in("ann", READ_T)
+    writer = await broker.log_in("bob", READ_T, WRITE_T)
     session = (await reader.call(fetch(session_epoch=0))).session_id
     stolen = await writer.call(fetch(topics=[], session_id=session, session_epoch=1))
     assert stolen.error_code == ErrorCode.FETCH_SESSION_ID_NOT_FOUND
@@ -297,12 +305,12 @@ async def test_waiting_fetches_and_fetch_sessions_lose_access(broker: Broker) ->
 
 @with_broker
 async def test_acls_grant_and_deny_access(broker: Broker) -> None:
-    admin, ann = await broker.log_in("admin", Grant("broker", ("admin",))), await broker.log_in("ann")
-    acl, everything = (
-        connection.CreateAclsRequest.Creation,
-        connection.DescribeAclsRequest(1, None, 1, None, None, 1, 1),
-    )
-    allow, for_host = acl(2, "t", 4, "User:ann", "*", 3, 3), acl(2, "t", 3, "User:ann", "10.0.0.1", 3, 3)
+    admin = await broker.log_in("admin", Grant("broker", ("admin",)))
+    ann = await broker.log_in("ann")
+    acl = connection.CreateAclsRequest.Creation
+    everything = connection.DescribeAclsRequest(1, None, 1, None, None, 1, 1)
+    allow = acl(2, "t", 4, "User:ann", "*", 3, 3)
+    for_host = acl(2, "t", 3, "User:ann", "10.0.0.1", 3, 3)
     created = await admin.call(connection.CreateAclsRequest([allow, allow, for_host]))
     assert [each.error_code for each in created.results] == [0, 0, ErrorCode.INVALID_REQUEST]
     assert not list(error_codes(await ann.call(fetch())))
@@ -335,19 +343,20 @@ def test_repeated_filters_cannot_multiply_a_delete_acls_response(monkeypatch: py
 
 @with_broker
 async def test_transactional_batch_requires_a_transactional_id(broker: Broker) -> None:
-    ann, request = await broker.log_in("ann", WRITE_T), example(records.ProduceRequest)
-    request.transactional_id, partition = None, request.topic_data[0].partitions[0]
-    partition.index, partition.records = (
-        0,
-        encode_batch(
-            [KafkaRecord(None, b"x", 1)], producer_id=7, producer_epoch=0, base_sequence=0, is_transactional=True
-        ),
+    ann = await broker.log_in("ann", WRITE_T)
+    request = example(records.ProduceRequest)
+    request.transactional_id = None
+    partition = request.topic_data[0].partitions[0]
+    partition.records = encode_batch(
+        [KafkaRecord(None, b"x", 1)], producer_id=7, producer_epoch=0, base_sequence=0, is_transactional=True
     )
+    partition.index = 0
     assert list(error_codes(await ann.call(request))) == [ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED]
 
 
 def test_operations_are_compiled_once_per_policy() -> None:
-    first, second = Policy([Grant("broker", ("read",))]), Policy(())
+    first = Policy([Grant("broker", ("read",))])
+    second = Policy(())
     assert compile_operations(first) is compile_operations(first)
     assert compile_operations(first).allows("describe", "orders", "topic")
     assert not compile_operations(second).allows("describe", "orders", "topic")

@@ -89,7 +89,8 @@ async def test_nothing_expires_while_broker_clocks_disagree(node: BrokerNode) ->
         def wall_s(self) -> float:
             return 0.0
 
-    shard, configs = node.shards[0], {"cleanup.policy": "compact,delete", "segment.bytes": "1", "retention.ms": "1"}
+    shard = node.shards[0]
+    configs = {"cleanup.policy": "compact,delete", "segment.bytes": "1", "retention.ms": "1"}
     await node.catalog_shard.propose(CreateTopic(ID, "t", 1, 1, configs))
     for _ in range(3):
         append_to(shard.partitions, (ID, 0), encode_batch([KafkaRecord(b"k", None, 0)]))
@@ -110,7 +111,8 @@ async def test_delayed_retention_has_kafkas_interval(node: BrokerNode, retention
             return now_s
 
     node = replace(node, clock=Clock())
-    shard, cleaner = node.shards[0], Cleaner(node, no_pending_copies, is_delayed=True)
+    shard = node.shards[0]
+    cleaner = Cleaner(node, no_pending_copies, is_delayed=True)
     await node.catalog_shard.propose(CreateTopic(ID, "t", 1, 1, {"retention.ms": str(retention_ms)}))
     found = []
     for now_s, count in ((0, 1), (299, 0), (300, 0), (599, 3), (600, 0)):  # noqa: B007 - the clock reads it

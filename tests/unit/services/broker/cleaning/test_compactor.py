@@ -265,7 +265,8 @@ async def test_lagging_replica_compacts_to_same_log() -> None:
 
 
 async def test_compaction_on_real_disk_produces_same_files(tmp_path: Path) -> None:
-    here, elsewhere = await filled_replica(), await filled_replica()
+    here = await filled_replica()
+    elsewhere = await filled_replica()
     for name in elsewhere.disk.paths():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(elsewhere.disk.content(name))
@@ -312,7 +313,8 @@ async def test_failed_compaction_leaves_no_files() -> None:
 
 def test_unexpected_error_is_reported_and_the_compaction_is_retried() -> None:
     async def main() -> None:
-        monitor, replica = install_monitor(), await filled_replica()
+        monitor = install_monitor()
+        replica = await filled_replica()
         paths = replica.disk.paths()
         compacting = asyncio.create_task(replica.compactor.run())
         with patch("services.broker.cleaning.filtering.CompactionFilter.filter", side_effect=OverflowError):

@@ -84,7 +84,8 @@ class LocalCoordinator:
         request = OffsetCommitRequest("g", topics=[ByTopic(topic, partitions)])
         request.retention_time_ms = retention_ms
         if member is not None:
-            request.generation_id_or_member_epoch, request.member_id = member.generation_id, member.member_id
+            request.generation_id_or_member_epoch = member.generation_id
+            request.member_id = member.member_id
         response = await self.send(request, version)
         return response.topics[0].partitions[0].error_code
 

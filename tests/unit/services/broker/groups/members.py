@@ -137,15 +137,19 @@ class GroupHarness:
         return " ".join([f"store {effect.generation.number}:", *parts])
 
     def _deliver_response(self, effect: SendResponseAction) -> str:
-        member, response = self.waiting.pop(effect.ticket), effect.response
+        member = self.waiting.pop(effect.ticket)
+        response = effect.response
         if response.error_code:
             if isinstance(response, JoinGroupResponse) and response.error_code == ErrorCode.MEMBER_ID_REQUIRED:
                 member.id = response.member_id
             return f"{member.name}: {self.handle_error(member, ErrorCode(response.error_code)).name}"
         if isinstance(response, SyncGroupResponse):
-            member.assignment, member.needs = bytes(response.assignment).decode(), "heartbeat"
+            member.assignment = bytes(response.assignment).decode()
+            member.needs = "heartbeat"
             return f"{member.name}: has {member.assignment or 'nothing'}"
-        member.id, member.generation, member.leader = response.member_id, response.generation_id, response.leader
+        member.id = response.member_id
+        member.generation = response.generation_id
+        member.leader = response.leader
         member.needs = "sync"
         member.members = [each.member_id for each in response.members]
         leads = f" and leads {' '.join(map(name_of, member.members))}" if member.members else ""

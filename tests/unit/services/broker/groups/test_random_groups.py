@@ -54,7 +54,8 @@ class GroupMachine(RuleBasedStateMachine):
     @rule(name=NAMES)
     def send_next_request(self, name: str) -> None:
         """Sends the request that the member's last response calls for."""
-        harness, member = self.harness, self.harness.members.get(name)
+        harness = self.harness
+        member = self.harness.members.get(name)
         if member is None or member in harness.waiting.values():
             return
         if member.needs == "join":
@@ -93,7 +94,8 @@ class GroupMachine(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         self.run_without_faults(3 * REBALANCE_MS // 1000)
-        group, alive = self.harness.group, self.harness.members
+        group = self.harness.group
+        alive = self.harness.members
         if not alive:
             assert group.is_idle
             return

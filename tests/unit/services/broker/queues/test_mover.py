@@ -34,7 +34,8 @@ def test_large_attributes_are_moved_in_commands_within_the_limit():
             await queues.send("source", [LARGE], [])
         # The many small messages hide the large ones in the mean size.
         await queues.send("source", [SMALL] * 2000, [])
-        sizes, send = [], queues.send
+        sizes = []
+        send = queues.send
 
         async def measure(name, records, options):
             sizes.append(sum(len(value) for each in records for _, value in each.headers))
@@ -172,7 +173,8 @@ def test_move_to_deleted_queue_fails_and_keeps_the_messages():
 
 def test_move_task_takes_no_messages_of_a_recreated_queue():
     async def test(broker, queues):
-        destination, receive = await queues.create("other", QueueSettings()), queues.receive
+        destination = await queues.create("other", QueueSettings())
+        receive = queues.receive
 
         async def recreate_then_receive(*arguments, **options):
             queues.receive = receive
@@ -192,7 +194,8 @@ def test_move_task_takes_no_messages_of_a_recreated_queue():
 
 
 def test_a_receive_reads_only_the_bodies_that_its_response_needs(monkeypatch):
-    read, counts = service._read_records, []
+    read = service._read_records
+    counts = []
 
     async def count_records(*arguments):
         counts.append(len(found := await read(*arguments)))

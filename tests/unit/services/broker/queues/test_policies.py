@@ -52,7 +52,9 @@ def test_fast_path_for_plain_messages_gives_the_same_state():
     general._lease_plain_messages = lambda *_: []
     source = random.Random(1)
     for step in range(300):
-        now_ms, count, lease_ms = 300 * step + 1, source.randrange(8), source.choice((0, 500, 60_000, 60_000))
+        now_ms = 300 * step + 1
+        count = source.randrange(8)
+        lease_ms = source.choice((0, 500, 60_000, 60_000))
         options = [SendOptions(priority=source.randrange(2)) for _ in range(source.randrange(1, 5))]
         for queue in (fast, general):
             queue.send(10 * step, len(options), options, now_ms)
@@ -88,8 +90,10 @@ def test_expired_messages_are_deleted():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_random_operations_keep_groups_in_order(seed):
-    rng, queue = random.Random(seed), new_queue([], deliveries_max=4, ttl_ms=900)
-    groups, held = {}, []
+    rng = random.Random(seed)
+    queue = new_queue([], deliveries_max=4, ttl_ms=900)
+    groups = {}
+    held = []
     for now_ms in range(10, 3000, 10):
         restored = Queue(msgspec.msgpack.decode(msgspec.msgpack.encode(queue.record), type=QueueRecord))
         assert restored.statistics(now_ms) == queue.statistics(now_ms)

@@ -80,13 +80,15 @@ class Model:
     def move_to_state(self, message: ModelMessage, state: str) -> None:
         if message.state in ("waiting", "leased") and message.group is not None:
             self.groups[message.group].remove(message)
-        message.state, message.until_ms = state, self.now_ms + DEAD_TTL_MS
+        message.state = state
+        message.until_ms = self.now_ms + DEAD_TTL_MS
 
     def release(self, message: ModelMessage, delay_ms: int) -> None:
         if message.deliveries >= DELIVERIES_MAX:
             self.move_to_state(message, "dead")
         else:
-            message.state, message.due_ms = "waiting", self.now_ms + delay_ms
+            message.state = "waiting"
+            message.due_ms = self.now_ms + delay_ms
 
     def ready(self) -> list[ModelMessage]:
         found = [each for each in self.in_state("waiting") if self.is_group_head(each) and each.due_ms <= self.now_ms]
@@ -140,7 +142,8 @@ class QueueMachine(RuleBasedStateMachine):
         self.model.leases += 1
         expected = self.model.ready()[:count]
         for message in expected:
-            message.state, message.lease = "leased", self.model.leases
+            message.state = "leased"
+            message.lease = self.model.leases
             message.deliveries += 1
             message.until_ms = self.model.now_ms + (lease_ms or SETTINGS.lease_ms)
             self.receipts.append((message, message.lease))
@@ -154,9 +157,11 @@ class QueueMachine(RuleBasedStateMachine):
     @rule(data=st.data(), how=st.sampled_from(["acknowledge", "acknowledge", "release", "unseen", "reject", "renew"]))
     def resolve_lease(self, data: st.DataObject, how: str) -> None:
         message, lease = data.draw(st.sampled_from(self.receipts))
-        number, now_ms = message.number, self.model.now_ms
+        number = message.number
+        now_ms = self.model.now_ms
         is_held = message.state == "leased" and message.lease == lease
-        unseen, delay_ms = how == "unseen", data.draw(st.sampled_from([0, 0, 70]))
+        unseen = how == "unseen"
+        delay_ms = data.draw(st.sampled_from([0, 0, 70]))
         if how == "acknowledge":
             # A late acknowledgement is accepted unless the message has been leased again.
             is_held = message.state not in ("done", "gone") and message.lease == lease
@@ -198,8 +203,11 @@ class QueueMachine(RuleBasedStateMachine):
     def redrive(self, data: st.DataObject) -> None:
         dead = data.draw(st.lists(st.sampled_from(self.model.in_state("dead")), min_size=1, unique=True))
         for message in dead:
-            message.state, message.deliveries, message.lease = "waiting", 0, 0
-            message.due_ms, message.expires_ms = self.model.now_ms, 0
+            message.state = "waiting"
+            message.deliveries = 0
+            message.lease = 0
+            message.due_ms = self.model.now_ms
+            message.expires_ms = 0
             if message.group is not None:
                 self.model.groups[message.group].append(message)
         for queue in self.queues:
@@ -229,7 +237,8 @@ class QueueMachine(RuleBasedStateMachine):
     @invariant()
     def queues_match_model(self) -> None:
         assert self.queue.record == self.twin.record
-        waiting, ready = self.model.in_state("waiting"), self.model.ready()
+        waiting = self.model.in_state("waiting")
+        ready = self.model.ready()
         firsts = [message for message in waiting if self.model.is_group_head(message)]
         delayed_followers = sum(each.due_ms > self.model.now_ms for each in waiting if each not in firsts)
         for queue in self.queues:

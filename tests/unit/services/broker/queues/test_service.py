@@ -311,8 +311,10 @@ def test_no_message_is_lost_on_crash_or_leader_loss(applied: bool) -> None:
     """A consumer survives a failure at any step, and an acknowledged message is never redelivered."""
 
     async def test(broker: LocalBroker, queues: QueueService) -> None:
-        chance, replica = random.Random(applied), replica_of(broker)
-        acknowledged, seen = set[int](), set[int]()
+        chance = random.Random(applied)
+        replica = replica_of(broker)
+        acknowledged = set[int]()
+        seen = set[int]()
 
         def fail_sometimes() -> None:
             if chance.random() < 0.3:

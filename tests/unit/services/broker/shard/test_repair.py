@@ -25,7 +25,9 @@ from tests.unit.services.broker.local_broker import run_simulated
 
 TOPIC = b"t" * 16
 RECORDS = 20
-OWN, PEER, OTHER = 1, 2, 3
+OWN = 1
+PEER = 2
+OTHER = 3
 
 
 async def open_disk(disk: SimDisk) -> ShardDisk:

@@ -20,7 +20,9 @@ from services.broker.shard.segment_transfer import CopyRateLimiter, SegmentFetch
 from services.broker.wire.records import KafkaRecord, encode_batch
 from storage.log import LogCorrupted, LogOptions, MissingSegment, Segment, SegmentNotLocal
 
-TOPIC, GROUP, RECORDS = b"t" * 16, 2, 20
+TOPIC = b"t" * 16
+GROUP = 2
+RECORDS = 20
 MEMBERS = {100 + number: number for number in (1, 2, 3, 4)}
 
 
@@ -93,7 +95,9 @@ async def brokers(node: BrokerNode) -> dict[int, LocalReconciler]:
 
 
 async def read(broker: LocalReconciler) -> bytes:
-    log, data, offset = broker.disk.partitions.get_or_create(TOPIC, 0).log, b"", 0
+    log = broker.disk.partitions.get_or_create(TOPIC, 0).log
+    data = b""
+    offset = 0
     while offset < RECORDS:
         data += b"".join(await log.read(offset, 1, RECORDS))
         offset += 1
@@ -105,7 +109,8 @@ async def assign(node: BrokerNode, *replicas: int) -> None:
 
 
 async def test_segments_move_to_assigned_replicas(brokers: dict[int, LocalReconciler], node: BrokerNode) -> None:
-    whole, everything = brokers[101].sealed_count, await read(brokers[101])
+    whole = brokers[101].sealed_count
+    everything = await read(brokers[101])
     assert whole > 3
     await assign(node, 1, 2, 3)
     for _ in range(2):
@@ -141,7 +146,8 @@ async def test_segments_are_kept_until_replicas_hold_them_durably(
 async def test_two_brokers_never_both_drop_same_segments(brokers: dict[int, LocalReconciler], node: BrokerNode) -> None:
     """One broker has not yet seen the partition's reassignment."""
     await assign(node, 1, 2, 3)
-    late, whole = brokers[104], brokers[104].sealed_count
+    late = brokers[104]
+    whole = brokers[104].sealed_count
     topic = node.catalog.topics["t"]
     late._assigned_replicas = lambda key: [1, 2, 3]  # type: ignore[method-assign]
     topic.assignments[0] = [4, 2, 3]

@@ -80,7 +80,8 @@ async def test_oversized_decompressed_batch_is_rejected() -> None:
 @given(st.lists(st.integers(0, 300), min_size=1, max_size=5), st.integers(-3, 3))
 def test_record_count_must_match_header(sizes: Sequence[int], more: int) -> None:
     data = batch(*[KafkaRecord(None, bytes(size), NOW_MS) for size in sizes])
-    header, payload = parse_header_at(data), data[61:]
+    header = parse_header_at(data)
+    payload = data[61:]
     count = max(1, len(sizes) + more)
     changed = build_batch(header._replace(record_count=count, last_offset_delta=count - 1), payload)
 
@@ -127,7 +128,8 @@ async def test_compacted_topic_rejects_records_without_key() -> None:
 async def test_timestamps_beyond_limits_are_rejected(
     configs: dict[str, str], least_ms: int | None, most_ms: int | None
 ) -> None:
-    rules, fine = settings(**configs), KafkaRecord(b"k", b"v", NOW_MS)
+    rules = settings(**configs)
+    fine = KafkaRecord(b"k", b"v", NOW_MS)
     for limit_ms, beyond in ((least_ms, -1), (most_ms, 1)):
         if limit_ms is not None:
             await admit(batch(fine, fine._replace(timestamp=NOW_MS + limit_ms)), rules)
@@ -162,7 +164,8 @@ async def test_every_record_has_at_most_the_headers_that_librdkafka_reads(policy
     def with_headers(count):
         return batch(KafkaRecord(b"k", b"v", NOW_MS), KafkaRecord(key, value, NOW_MS, [("", None)] * count))
 
-    rules, largest = settings(cleanup_policy=policy), with_headers(HEADERS_MAX)
+    rules = settings(cleanup_policy=policy)
+    largest = with_headers(HEADERS_MAX)
     assert await admit(largest, rules) == largest
     with pytest.raises(KafkaApiError, match="100001 headers in a record") as rejected:
         await admit(with_headers(HEADERS_MAX + 1), rules)
@@ -171,7 +174,8 @@ async def test_every_record_has_at_most_the_headers_that_librdkafka_reads(policy
 
 async def test_decoding_yields_between_records_with_many_headers() -> None:
     data = batch(*[KafkaRecord(b"k", b"v", NOW_MS, [("", None)] * 2000)] * 10)
-    validation, turns = asyncio.ensure_future(admit(data, settings(cleanup_policy="compact"))), 0
+    validation = asyncio.ensure_future(admit(data, settings(cleanup_policy="compact")))
+    turns = 0
     while not validation.done():
         turns += 1
         await asyncio.sleep(0)
@@ -184,7 +188,8 @@ async def test_decoding_yields_between_records_with_many_headers() -> None:
     ("number", "delta"), [(0, 1), (1, 0), (1, -2), (2, 50), (70, 6), (70, 134), (70, -71), (8200, 8), (8200, 16_392)]
 )
 async def test_offset_deltas_must_be_consecutive(timestamp_delta, number, delta) -> None:
-    record, deltas = KafkaRecord(None, b"v", NOW_MS), list(range(number + 2))
+    record = KafkaRecord(None, b"v", NOW_MS)
+    deltas = list(range(number + 2))
     header = parse_header_at(batch(*[record] * len(deltas)))
 
     def encode():

@@ -124,7 +124,8 @@ def test_after_a_crash_at_any_step_the_transaction_ends_as_decided(
             async with running_transaction_coordinator(broker) as coordinator:
                 producer = await init(coordinator)
                 await transact(broker, coordinator, producer)
-            broker.crash.at, broker.crash.applied = broker.crash.proposals + step, applied
+            broker.crash.at = broker.crash.proposals + step
+            broker.crash.applied = applied
             await run_until_crash(
                 broker, lambda each: each.end_transaction("x", producer, committed=committed, next_epoch=False)
             )
@@ -152,7 +153,8 @@ def test_crash_during_add_partitions_does_not_block_retry(step: int, applied: bo
         async with LocalBroker.running() as broker:
             async with running_transaction_coordinator(broker) as coordinator:
                 producer = await init(coordinator)
-            broker.crash.at, broker.crash.applied = broker.crash.proposals + step, applied
+            broker.crash.at = broker.crash.proposals + step
+            broker.crash.applied = applied
             await run_until_crash(broker, lambda each: each.add_partitions("x", producer, PARTITIONS))
             async with running_transaction_coordinator(broker) as coordinator:
                 # The client retries, and the crash has no visible effect.

@@ -22,12 +22,10 @@ from services.broker.transactions.records import (
 
 PRODUCER = ProducerEpoch(7, 3)
 NEW_PRODUCER_ID = 99
-NONE, BUSY, FENCED, BAD = (
-    ErrorCode.NONE,
-    ErrorCode.CONCURRENT_TRANSACTIONS,
-    ErrorCode.PRODUCER_FENCED,
-    ErrorCode.INVALID_TXN_STATE,
-)
+NONE = ErrorCode.NONE
+BUSY = ErrorCode.CONCURRENT_TRANSACTIONS
+FENCED = ErrorCode.PRODUCER_FENCED
+BAD = ErrorCode.INVALID_TXN_STATE
 STATUSES = list(TransactionStatus)
 EMPTY, ONGOING, COMMITTING, ABORTING, COMMITTED, ABORTED = STATUSES
 

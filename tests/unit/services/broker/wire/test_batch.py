@@ -74,7 +74,8 @@ def test_log_append_time_applies_to_all_records() -> None:
 
 
 def test_batch_iteration_stops_at_torn_batch() -> None:
-    one, two = batch_of(1), batch_of(2)
+    one = batch_of(1)
+    two = batch_of(2)
     for torn in (b"", two[:-1], two[: HEADER_BYTES - 1]):
         found = [(header.record_count, position) for header, position in iter_batches(one + two + torn)]
         assert found == [(1, 0), (2, len(one))]

@@ -142,7 +142,8 @@ def test_encode_appends_to_existing_writer() -> None:
 
 def test_mutable_defaults_are_not_shared() -> None:
     data = memoryview(encode_to_bytes(MetadataResponse(), 0))
-    one, other = decode(MetadataResponse, data, 0), decode(MetadataResponse, data, 0)
+    one = decode(MetadataResponse, data, 0)
+    other = decode(MetadataResponse, data, 0)
     one.topics.append(MetadataResponse.Topic())
     assert other.topics == []
 

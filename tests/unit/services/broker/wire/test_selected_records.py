@@ -26,7 +26,8 @@ def test_selected_records_match_the_whole_batch() -> None:
     for _ in range(200):
         values = [random.choice([None, b"", b"v" * random.randrange(9000)]) for _ in range(random.randrange(1, 12))]
         batch = encode_batch([KafkaRecord(b"k", value, 5, [("h", value)] * random.randrange(2)) for value in values])
-        header, payload = parse_batch_header(batch), batch[HEADER_BYTES:]
+        header = parse_batch_header(batch)
+        payload = batch[HEADER_BYTES:]
         share = random.choice([1.0, 0.6])  # A compacted batch has gaps between its offsets.
         kept = [
             payload[span.start : span.end] for span in iter_record_spans(payload, header) if random.random() < share

@@ -115,7 +115,8 @@ def test_extended_ttl_revives_key_expired_in_cluster(here: str, answer: object) 
 
 
 def test_changes_survive_snapshot() -> None:
-    partition, other = NetworkPartition("SET k 1"), ChangeHistory()
+    partition = NetworkPartition("SET k 1")
+    other = ChangeHistory()
     partition("SET k 3; *SADD s a")
     partition.merge()
     partition.changes.index_batches()
@@ -133,7 +134,8 @@ def test_changes_survive_snapshot() -> None:
 
 
 def test_changes_below_watermark_are_dropped() -> None:
-    changes, times = ChangeHistory(), HybridClock(ManualClock())
+    changes = ChangeHistory()
+    times = HybridClock(ManualClock())
     for number in range(3):
         changes.add(times.next(), encode_effects([(0, [b"SET", b"k%d" % number, b"v"])]))
     last = times.last
@@ -199,7 +201,8 @@ def test_local_eviction_and_expiry_are_not_merged() -> None:
 
 
 def test_write_too_large_to_merge_is_rejected() -> None:
-    partition, value = NetworkPartition(), bytes(3 << 20)
+    partition = NetworkPartition()
+    value = bytes(3 << 20)
     with pytest.raises(CommandError, match=r"^READONLY "):
         partition.node("SET", "k", 2 * value)
     assert [partition.node("MULTI"), partition.node("SET", "k", value), partition.node("SET", "l", value)] == [

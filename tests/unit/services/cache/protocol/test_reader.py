@@ -18,7 +18,8 @@ def encode_command(argv: list[bytes]) -> bytes:
 @given(st.lists(ARGV, min_size=1, max_size=5), st.lists(st.integers(1, 40), max_size=5))
 def test_commands_round_trip_for_any_chunking(commands: list[list[bytes]], cuts: list[int]) -> None:
     data = b"".join(map(encode_command, commands))
-    reader, read = CommandReader(), []
+    reader = CommandReader()
+    read = []
     for cut in cuts:
         read += reader.feed(data[:cut])
         data = data[cut:]
@@ -30,7 +31,8 @@ def test_long_bulk_string_is_read_in_chunks() -> None:
     value = bytes(range(256)) * 1000
     data = encode_command([b"SET", b"a", value]) + b"PING\r\n"
     for size in (1000, len(value), len(data) - 7, len(data) - 8, len(data) - 9):
-        reader, read = CommandReader(), []
+        reader = CommandReader()
+        read = []
         for position in range(0, len(data), size):
             read += reader.feed(data[position : position + size])
         assert read == [[b"SET", b"a", value], [b"PING"]]

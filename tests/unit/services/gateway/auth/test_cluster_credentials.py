@@ -28,7 +28,8 @@ def basic(credentials: str) -> str:
 async def test_applications_receive_only_their_own_credentials(
     monkeypatch: pytest.MonkeyPatch, service: str, forwards: bool | None, is_forwarded: bool
 ) -> None:
-    users, heads = LocalUsers("gateway", SystemClock()), list[bytes]()
+    users = LocalUsers("gateway", SystemClock())
+    heads = list[bytes]()
     users.set_user("ann")
     token = users.commit(lambda change: change.add_token("ann"))[1]
     monkeypatch.setattr(local_proxy, "AuthProviders", partial(AuthProviders, users=users))  # type: ignore[arg-type]

@@ -46,7 +46,8 @@ class Gateway:
         return int(status.split()[1]), dict(fields)
 
     async def log_in(self, **claims: object) -> CookieJar:
-        self.provider.claims, jar = claims, CookieJar()
+        jar = CookieJar()
+        self.provider.claims = claims
         _, headers = await self.send("GET /orders", jar, "sec-fetch-mode: navigate")
         status, headers = await self.send(f"GET /oidc/callback?{self.provider.authorize(headers['location'])}", jar)
         assert (status, headers["location"]) == (303, "https://shop.test/orders")
@@ -55,8 +56,10 @@ class Gateway:
 
 @pytest.fixture
 async def gateway(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Gateway]:
-    provider, heads = FakeProvider(monkeypatch), list[bytes]()
-    serve, logins = respond_with(CACHEABLE, heads), {"sso": OPTIONS}
+    provider = FakeProvider(monkeypatch)
+    heads = list[bytes]()
+    serve = respond_with(CACHEABLE, heads)
+    logins = {"sso": OPTIONS}
     async with running_proxy(serve, *ROUTES, limits=HttpLimits(), clock=provider.clock, logins=logins) as proxy:
         yield Gateway(proxy, provider, heads)
 
@@ -99,7 +102,8 @@ async def test_http2_with_split_cookies(gateway: Gateway) -> None:
 
 
 async def test_roles_origins_expiry_and_logout(gateway: Gateway) -> None:
-    user, admin = await gateway.log_in(), await gateway.log_in(groups=["operators"])
+    user = await gateway.log_in()
+    admin = await gateway.log_in(groups=["operators"])
     assert [(await gateway.send("GET /admin", jar))[0] for jar in (user, user, admin)] == [403, 403, 200]
     assert (await gateway.send("GET /keys", user))[0] == 200
     assert (await gateway.send("GET /keys", user, "x-api-key: wrong"))[0] in (401, 503)
@@ -129,9 +133,12 @@ def test_invalid_route_files(path: str, auth: str, error: str) -> None:
 
 
 async def test_session_with_400_groups(monkeypatch: pytest.MonkeyPatch) -> None:
-    provider, heads, groups = FakeProvider(monkeypatch), list[bytes](), random_groups(400)
+    provider = FakeProvider(monkeypatch)
+    heads = list[bytes]()
+    groups = random_groups(400)
     route = Route(path="/*", upstream="u", auth=AuthOptions(login="sso", headers={"x-groups": "groups"}))
-    serve, logins = respond_with(CACHEABLE, heads), {"sso": replace(OPTIONS, claims=("groups",))}
+    serve = respond_with(CACHEABLE, heads)
+    logins = {"sso": replace(OPTIONS, claims=("groups",))}
     async with running_proxy(serve, route, limits=HttpLimits(), clock=provider.clock, logins=logins) as proxy:
         gateway = Gateway(proxy, provider, heads)
         assert (await gateway.send("GET /", await gateway.log_in(groups=groups)))[0] == 200

@@ -49,7 +49,8 @@ class Gateway:
 
 @pytest.fixture
 async def gateway(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Gateway]:
-    store, heads = Store(), list[bytes]()
+    store = Store()
+    heads = list[bytes]()
     # Routes must check users even if the gateway's admin port does not require them.
     store.access = AccessControl("gateway", [KEY], SystemClock(), is_required=False)
     store.access.install(store.directory)

@@ -127,7 +127,9 @@ class CacheSharingMachine(RuleBasedStateMachine):
         head = RequestHead([(b"host", b"x"), (b"who", client.name), *fields])
         client.exchange = exchange = Exchange(client, method, target, head)
         exchange.has_ended = True
-        exchange.upstream_target, exchange.lines, exchange.timeout_s = target, head.lines, 30.0
+        exchange.upstream_target = target
+        exchange.lines = head.lines
+        exchange.timeout_s = 30.0
         exchange.chain = RouteChain(Route(path="/*", docs=True), DocsHandler())
         self.clients.append(client)
         self.cache.handle(exchange)
@@ -163,7 +165,8 @@ class CacheSharingMachine(RuleBasedStateMachine):
             self.server.open.remove(exchange)
             exchange.respond(GatewayResponse(502, "away"))
             return
-        who, lang = exchange.header(b"who") or b"", exchange.header(b"accept-language") or b""
+        who = exchange.header(b"who") or b""
+        lang = exchange.header(b"accept-language") or b""
         lines = {
             "shared": b"cache-control: max-age=%d\r\n" % FRESH_S,
             "private": b"cache-control: private, max-age=%d\r\n" % FRESH_S,
@@ -251,7 +254,9 @@ class CacheSharingMachine(RuleBasedStateMachine):
         assert head is not None
         if head.status != 200 or client.name == b"writer":
             return
-        kind, made_for, at_s = head.get(b"kind"), head.get(b"for"), int(head.get(b"at") or b"")
+        kind = head.get(b"kind")
+        made_for = head.get(b"for")
+        at_s = int(head.get(b"at") or b"")
         if client.exchange.method == b"GET":
             assert client.body == CHUNK * int(head.get(b"pieces") or b"")
         told = head.get(b"cache-status") or b""

@@ -38,7 +38,8 @@ def test_variant_limit_evicts_oldest() -> None:
 
 def test_responses_with_different_vary_coexist() -> None:
     store = ResponseStore(10_000_000)
-    german, plain = stored(b"de", b"accept-language"), stored(b"plain")
+    german = stored(b"de", b"accept-language")
+    plain = stored(b"plain")
     store.put(b"k", b"accept-language: de\r\n", german)
     store.put(b"k", b"accept-language: en\r\n", plain)
     resource = store.resources.peek(b"k")

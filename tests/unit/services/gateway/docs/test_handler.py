@@ -52,7 +52,10 @@ async def test_post_is_not_allowed() -> None:
 async def test_errors_on_json_routes_are_json() -> None:
     async def none(*_: object) -> None: ...
 
-    found, net, clock, random = parse_routes(DEFAULTS), EventLoopNet(), SystemClock(), SystemRandomness()
+    found = parse_routes(DEFAULTS)
+    net = EventLoopNet()
+    clock = SystemClock()
+    random = SystemRandomness()
     upstreams = {name: Upstream(name, spec, StaticSource(()), net, random) for name, spec in found.upstreams.items()}
     chains = build_route_chains(found, upstreams, ChainContext(clock, random, AuthProviders(net, clock)))
     async with running_proxy(none) as gateway:

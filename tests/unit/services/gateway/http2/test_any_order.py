@@ -117,7 +117,8 @@ class Gateway:
     """The gateway's downstream and upstream connections, with stubs for the rest of the gateway."""
 
     def __init__(self) -> None:
-        self.client, self.server = Peer(client=True), Peer(client=False)
+        self.client = Peer(client=True)
+        self.server = Peer(client=False)
         self.begun: list[Exchange] = []
         self.ended_: list[Exchange] = []
         proxy: Any = SimpleNamespace(
@@ -147,7 +148,8 @@ class Gateway:
     def dispatch(self, exchange: Exchange) -> None:
         self.begun.append(exchange)
         exchange.chain = RouteChain(Route(path="/*", docs=True), DocsHandler())
-        exchange.upstream_target, exchange.lines = exchange.target, exchange.head.lines
+        exchange.upstream_target = exchange.target
+        exchange.lines = exchange.head.lines
         if self.upstream.http2.can_open_stream:
             UpstreamStream(self.upstream, exchange)
         else:
@@ -165,7 +167,8 @@ class Gateway:
                     peer.http2.produce_more_output()
                     is_idle = False
                 if transport.data:
-                    data, transport.data = bytes(transport.data), bytearray()
+                    data = bytes(transport.data)
+                    transport.data = bytearray()
                     peer.receive(data)
                     is_idle = False
 
@@ -195,7 +198,8 @@ INITIAL_STEPS = (("open", True, 0, 1), ("open", True, 0, 1), ("carry", True, 0, 
 def test_each_request_ends_once_and_byte_counts_match(steps: list[tuple[str, bool, int, int]]) -> None:
     async def play() -> None:
         gateway = Gateway()
-        client, server = gateway.client, gateway.server
+        client = gateway.client
+        server = gateway.server
         await gateway.deliver_pending()
         sent: dict[Stream, int] = {}
         for what, is_client, at, size in (*INITIAL_STEPS, *steps):

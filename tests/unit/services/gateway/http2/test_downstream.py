@@ -243,7 +243,8 @@ async def test_slow_client_applies_backpressure_to_upstream() -> None:
 
 
 async def test_stream_reset_aborts_upstream_request() -> None:
-    begun, ended = asyncio.Event(), asyncio.Event()
+    begun = asyncio.Event()
+    ended = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_head(reader)
@@ -306,7 +307,8 @@ async def test_small_frames_are_coalesced_into_chunks() -> None:
         writer.write(OK)
 
     async with running_proxy(serve) as run, http2_client(run.proxy.address) as client:
-        first, second = client.start_request(POST), client.start_request(POST)
+        first = client.start_request(POST)
+        second = client.start_request(POST)
         await until(lambda: len(heads) == 2)
         for _ in range(100):
             for reply in (first, second):

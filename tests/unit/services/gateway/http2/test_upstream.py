@@ -172,7 +172,8 @@ async def test_flow_control_applies_in_both_directions() -> None:
 
 
 async def test_client_disconnect_aborts_upstream_request() -> None:
-    begun, ended = asyncio.Event(), asyncio.Event()
+    begun = asyncio.Event()
+    ended = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_head(reader)
@@ -264,7 +265,8 @@ async def test_refused_stream_is_retried_with_its_body() -> None:
 
 
 async def test_shutdown_closes_a_connection_that_waits_for_settings() -> None:
-    begun, ended = asyncio.Event(), asyncio.Event()
+    begun = asyncio.Event()
+    ended = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1)
@@ -284,7 +286,8 @@ async def test_shutdown_closes_a_connection_that_waits_for_settings() -> None:
 async def test_keepalive_timeout_replaces_dead_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upstream_connection, "SILENT_S_MAX", 0.0)
     monkeypatch.setattr(upstream_connection, "KEEPALIVE_TIMEOUT_S", 0.1)
-    begun, ended = [0], asyncio.Event()
+    begun = [0]
+    ended = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Sends SETTINGS and then stops responding."""

@@ -20,7 +20,8 @@ TLS = '[upstreams.a]\naddresses = ["10.0.0.1:443"]\ntls = {ca_file = "%s"}\n[[ro
 
 
 def test_check_reads_referenced_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    file, authorities = tmp_path / "routes.toml", tmp_path / "ca.pem"
+    file = tmp_path / "routes.toml"
+    authorities = tmp_path / "ca.pem"
     file.write_text(TLS % authorities)
     assert main(["gateway", "check", str(file)]) == 0  # The CA file may exist on the gateway's host.
     assert "upstream a: [Errno 2]" in capsys.readouterr().err
@@ -30,7 +31,8 @@ def test_check_reads_referenced_files(tmp_path: Path, capsys: pytest.CaptureFixt
 
 
 def test_check_reports_key_errors_and_warnings(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    file, keys = tmp_path / "routes.toml", tmp_path / "keys.json"
+    file = tmp_path / "routes.toml"
+    keys = tmp_path / "keys.json"
     file.write_text(
         f'[upstreams.a]\nservice = "a"\n[issuers.own]\nissuer = "own"\nkeys = "{keys}"\n'
         '[[routes]]\npath = "/users/:id"\nupstream = "a"\n'

@@ -149,7 +149,8 @@ async def test_websocket_is_reported_when_it_opens_and_closes() -> None:
 
 async def test_grpc_status_determines_the_outcome() -> None:
     async with running_grpc_gateway() as run, grpc.aio.insecure_channel(run.proxy.address) as channel:
-        recorder, stub = Recorder(run.proxy.pipeline), stubs.TestServiceStub(channel)
+        recorder = Recorder(run.proxy.pipeline)
+        stub = stubs.TestServiceStub(channel)
         await stub.UnaryCall(pb.SimpleRequest())
         with pytest.raises(grpc.aio.AioRpcError):
             await stub.UnaryCall(pb.SimpleRequest(response_status=pb.EchoStatus(code=9)))
@@ -179,7 +180,8 @@ def test_fast_path_checks_each_new_user_agent() -> None:
 
 def test_span_keeps_its_name_and_the_request_has_its_trace() -> None:
     async def scenario(deployment: SimDeployment) -> None:
-        tracer, pipeline = enable_tracing(deployment), deployment.proxy.pipeline
+        tracer = enable_tracing(deployment)
+        pipeline = deployment.proxy.pipeline
         pipeline.install(SpanNames(tracer))
         recorder = Recorder(pipeline)
         await deployment.request("/a", headers={"traceparent": SAMPLED})

@@ -39,7 +39,8 @@ def test_removed_server_finishes_requests_and_gets_no_more() -> None:
 )
 def test_request_to_a_partitioned_node_of_the_cluster_fails(service: str, is_partitioned: bool, status: int) -> None:
     async def scenario(deployment: SimDeployment) -> None:
-        publish, net = deployment.services[service].publish, deployment.world.net
+        publish = deployment.services[service].publish
+        net = deployment.world.net
         publish(EndpointSet.from_endpoints([Endpoint("a:80")]))
         deployment["a"].delay_s = 10.0
         request = asyncio.create_task(deployment.request(method="POST", body=b"x"))

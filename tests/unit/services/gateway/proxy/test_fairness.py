@@ -47,7 +47,8 @@ class Transport:
 async def test_one_full_read_per_event_loop_iteration(kind: type[Any], first: bytes, more: bytes) -> None:
     seen: list[bytes] = []
     async with running_proxy(respond_with(b"", seen)) as run:
-        connection, transport = kind(run.proxy), Transport()
+        connection = kind(run.proxy)
+        transport = Transport()
         connection.connection_made(transport)
         connection.data_received(first)
         if kind is DownstreamConnection:

@@ -28,7 +28,8 @@ VALUES = st.sampled_from([b"", b"a", b" b ", *b"keep-alive close chunked 5 05 +5
 LINES = st.lists(st.tuples(NAMES, st.sampled_from([b":", b": ", b":\t"]), VALUES), max_size=5)
 HEADS = FastHeadParser()
 """Shared by all examples, to check that cached lines from one do not affect another."""
-REQUESTS, REPLIES = request_head_cache(), response_head_cache()
+REQUESTS = request_head_cache()
+REPLIES = response_head_cache()
 
 
 @given(LINES, st.sampled_from([b"Host: a", b"host:b:80", b"Host: a b", b"X: y"]), st.integers(0, 5))
@@ -84,7 +85,9 @@ def observe(head: RequestHead) -> object:
 
 
 def test_seeded_requests_match_full_parser() -> None:
-    heads, limits, accepted = FastHeadParser(), HttpLimits(headers_max=4, body_bytes_max=1 << 64), 0
+    heads = FastHeadParser()
+    limits = HttpLimits(headers_max=4, body_bytes_max=1 << 64)
+    accepted = 0
     for block in header_blocks(seed=1, count=8000, required=[b"Host"], fields=GATEWAY_FIELDS):
         found = heads.parse_request(block, limits.headers_max)
         if found is not None:
@@ -98,7 +101,10 @@ def test_seeded_requests_match_full_parser() -> None:
 
 def test_compiled_layouts_match_full_parser(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fast_path, "USES_BEFORE_COMPILING", 1)
-    heads, limits, layout, accepted = FastHeadParser(), HttpLimits(body_bytes_max=1 << 64), None, 0
+    heads = FastHeadParser()
+    limits = HttpLimits(body_bytes_max=1 << 64)
+    layout = None
+    accepted = 0
     for block in header_blocks(seed=3, count=4000, required=[b"Host", b"X-Request-Id"], fields=GATEWAY_FIELDS):
         data = b"POST /a?b HTTP/1.1\r\n" + block
         found = layout.pattern.match(data + b"X: body\r\n\r\n") if layout and layout.pattern else None
@@ -145,7 +151,8 @@ async def test_compiled_layouts_keep_all_checks(
     monkeypatch: pytest.MonkeyPatch, target: bytes, host: bytes, value: bytes, status: int
 ) -> None:
     monkeypatch.setattr(fast_path, "USES_BEFORE_COMPILING", 1)
-    request, seen = b"GET %b HTTP/1.1\r\nHost: %b\r\nX-Request-Id: %b\r\n\r\n", []
+    request = b"GET %b HTTP/1.1\r\nHost: %b\r\nX-Request-Id: %b\r\n\r\n"
+    seen = []
     serve = respond_with(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", seen)
     async with running_proxy(serve, limits=HttpLimits(target_bytes_max=100, header_bytes_max=300)) as run:
         reader, writer = await run.connect()
@@ -162,7 +169,8 @@ async def test_compiled_layouts_keep_all_checks(
 
 
 def test_seeded_responses_match_full_parser() -> None:
-    heads, accepted = FastHeadParser(), 0
+    heads = FastHeadParser()
+    accepted = 0
     starts = [b"HTTP/1.1 200 OK", b"HTTP/1.1 404 ", b"HTTP/1.1 200 a\nb", b"HTTP/1.1 200 \x00", b"HTTP/1.1 204 X"]
     blocks = header_blocks(seed=2, count=8000, required=[b"Content-Length"], fields=GATEWAY_FIELDS)
     for start, block in zip(cycle(starts), blocks):

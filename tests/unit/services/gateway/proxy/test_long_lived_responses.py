@@ -54,7 +54,8 @@ def keys(folder: Path) -> dict[str, IssuerOptions]:
 
 @pytest.mark.parametrize(("frames", "end"), [(b"\x81\x02hi", CLOSE), (b"\x81\x02hi\x81", b""), (b"\x81\x05hi", b"")])
 async def test_websocket_closes_when_token_expires(frames: bytes, end: bytes, tmp_path: Path) -> None:
-    clock, server = WallClock(), StreamingUpstream(SWITCHED + frames)
+    clock = WallClock()
+    server = StreamingUpstream(SWITCHED + frames)
     async with running_proxy(server.serve, ROUTE, clock=clock, issuers=keys(tmp_path)) as run:
         reader, writer = await run.connect()
         writer.write(WEBSOCKET)

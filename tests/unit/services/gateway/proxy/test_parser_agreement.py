@@ -93,7 +93,8 @@ def replies_in(received: bytes) -> Responses:
         head = RESPONSE_HEAD.match(received)
         assert head is not None, received
         length = int(re.findall(rb"content-length: (\d+)", head[2].lower() + b"\r\ncontent-length: 0")[0])
-        status, body = int(head[1]), received[head.end() : head.end() + length]
+        status = int(head[1])
+        body = received[head.end() : head.end() + length]
         received = received[head.end() + length :]
         if status >= 200:
             found.append((status, body.removesuffix(b"\n") if status == 200 else b""))

@@ -138,7 +138,8 @@ async def test_unresponsive_upstream_returns_504_and_full_pool_503() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
 
-    route, pool = Route(path="/*", upstream="u", timeout_ms=600), PoolOptions(wait_s=0.1)
+    route = Route(path="/*", upstream="u", timeout_ms=600)
+    pool = PoolOptions(wait_s=0.1)
     async with running_proxy(serve, route, connections_max=1, pool=pool) as run:
         first = asyncio.create_task(run.request(CLOSING_GET))
         await until(lambda: run.upstream.servers[0].in_flight == 1)
@@ -148,7 +149,8 @@ async def test_unresponsive_upstream_returns_504_and_full_pool_503() -> None:
 
 
 async def test_client_disconnect_aborts_upstream_request() -> None:
-    begun, left = asyncio.Event(), asyncio.Event()
+    begun = asyncio.Event()
+    left = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_head(reader)

@@ -51,7 +51,8 @@ def assert_generated(ids: list[bytes], count: int) -> None:
 async def test_identical_requests_get_different_ids(protocol: str) -> None:
     seen: list[bytes] = []
     async with gateway(respond_with(RESPONSE, seen), protocol) as run, http2_client(run.proxy.address) as client:
-        log, ids = Logged(run), []
+        log = Logged(run)
+        ids = []
         reader, writer = await run.connect()
         for _ in range(5):  # Repeated requests take the cached fast paths.
             writer.write(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")

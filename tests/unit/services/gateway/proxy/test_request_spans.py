@@ -10,7 +10,8 @@ from runtime.sim.clocks import SeededRandomness
 from services.gateway.proxy.request_spans import RequestSampler
 from tests.unit.services.gateway.simulated import SimDeployment, run_scenario
 
-TRACE, CALLER = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
+TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
+CALLER = "00f067aa0ba902b7"
 SAMPLED = f"00-{TRACE}-{CALLER}-01"
 ROUTES = """
 [upstreams.app]
@@ -25,7 +26,8 @@ def enable_tracing(deployment: SimDeployment, ratio: float = 0.0) -> Tracer:
     assert deployment.proxy is not None
     tracer = Tracer(deployment.proxy.clock, SeededRandomness(random.Random(1)))
     tracer.is_enabled = True
-    deployment.proxy.sampler, deployment.proxy.starts_traces = RequestSampler(tracer, ratio), ratio > 0
+    deployment.proxy.sampler = RequestSampler(tracer, ratio)
+    deployment.proxy.starts_traces = ratio > 0
     return tracer
 
 

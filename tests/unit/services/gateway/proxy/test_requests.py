@@ -478,7 +478,8 @@ async def test_cached_and_uncached_heads_are_forwarded_identically() -> None:
                 writer.write(b"GET /e HTTP/1.1\r\nHost: a\r\nX-Mine: 1\r\n\r\n" * 2)
                 assert await reader.readexactly(2 * len(OK)) == OK * 2
             writer.close()
-    first, second = seen[:7], seen[7:]
+    first = seen[:7]
+    second = seen[7:]
     assert first == second
     assert [head.split()[1] for head in first] == [b"/a", b"/b?c=d", b"/a", b"/c", b"/d", b"/e", b"/e"]
     assert len({head.partition(b"\r\n")[2] for head in first}) == 2

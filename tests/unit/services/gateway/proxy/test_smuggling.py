@@ -89,7 +89,8 @@ async def targets_of(reader: asyncio.StreamReader, writer: asyncio.StreamWriter)
 @pytest.mark.slow
 @pytest.mark.parametrize("body", BODIES)
 async def test_no_request_is_smuggled_upstream(body: bytes) -> None:
-    asked, seen = 0, list[bytes]()
+    asked = 0
+    seen = list[bytes]()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         seen.extend(await targets_of(reader, writer))

@@ -89,7 +89,8 @@ async def test_deferred_data_is_sent_before_the_connection_ends(method: str) -> 
 
 async def test_a_lost_connection_is_skipped() -> None:
     batch = open_batch(WriteBatch())
-    (first, lost), (second, other) = create_transport(batch), create_transport(batch)
+    first, lost = create_transport(batch)
+    second, other = create_transport(batch)
     first.write(b"a")
     second.write(b"b")
     lost.is_lost = True
@@ -101,7 +102,8 @@ async def test_a_failed_write_aborts_only_its_own_connection() -> None:
     reported: list[Exception] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context["exception"]))
     batch = open_batch(WriteBatch())
-    (first, failing), (second, other) = create_transport(batch), create_transport(batch)
+    first, failing = create_transport(batch)
+    second, other = create_transport(batch)
     error = RuntimeError("Cannot call write() after write_eof()")
     failing.write = Mock(side_effect=error)
     first.write(b"a")
@@ -122,7 +124,8 @@ async def test_a_full_batch_is_sent_at_once() -> None:
 
 async def test_a_client_that_half_closes_receives_a_deferred_response() -> None:
     async with running_proxy(respond_with(b""), Route(path="/a", upstream="u")) as run:
-        connection, (_, wrapped) = DownstreamConnection(run.proxy), create_transport()
+        connection = DownstreamConnection(run.proxy)
+        _, wrapped = create_transport()
         connection.connection_made(wrapped)
         open_batch(run.proxy.writes)
         connection.data_received(b"GET /b HTTP/1.1\r\nHost: a\r\n\r\n")

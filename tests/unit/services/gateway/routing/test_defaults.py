@@ -15,7 +15,8 @@ upstream = "kv"
 
 
 def test_merging_keeps_own_and_default_upstreams() -> None:
-    own, defaults = parse_routes(OWN), parse_routes(DEFAULTS)
+    own = parse_routes(OWN)
+    defaults = parse_routes(DEFAULTS)
     both = append_default_routes(own, defaults)
     assert both.routes[0] is own.routes[0]
     assert [route.path for route in both.routes].count("/") == 1

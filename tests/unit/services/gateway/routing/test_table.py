@@ -26,7 +26,8 @@ def routes(draw: st.DrawFn) -> Route:
 def matches(route: Route, host: str, path: str, method: str, headers: dict[str, str]) -> bool:
     if route.hosts and not any(host == each or (each[0] == "*" and host.endswith(each[1:])) for each in route.hosts):
         return False
-    wanted, sent = route.path[1:].split("/"), path[1:].split("/")
+    wanted = route.path[1:].split("/")
+    sent = path[1:].split("/")
     if wanted[-1] == "*":
         wanted.pop()
         if len(sent) < len(wanted):

@@ -35,7 +35,8 @@ def chunked(body: bytes, size: int) -> bytes:
 
 
 async def test_chunked_body_is_forwarded_with_content_length() -> None:
-    application, body = Application(), bytes(range(256)) * 4
+    application = Application()
+    body = bytes(range(256)) * 4
     async with running_proxy(application.serve, held_bytes_max=len(body)) as run:
         reader, writer = await run.connect()
         for size in (1, 100, 5000):

@@ -87,7 +87,8 @@ def test_recovered_server_serves_queued_requests() -> None:
         for _ in range(10):
             await deployment.request()
         assert [server.state for server in deployment.upstreams["shop"].servers] == ["well", "ejected"]
-        deployment["b"].status, deployment["a"].delay_s = 200, 20.0
+        deployment["b"].status = 200
+        deployment["a"].delay_s = 20.0
         results = [await each for each in (await start_clients(deployment, *range(4)))[2:]]
         assert [(status, body) for status, body, _ in results] == [(200, b"b ")] * 2
 

@@ -15,7 +15,8 @@ from tests.waiting import until
 
 class Server:
     def __init__(self, name: str) -> None:
-        self.address, self.name = f"{name}:80", name
+        self.address = f"{name}:80"
+        self.name = name
         self.health = HealthCheckState(failures=2, successes=2)
 
 
@@ -85,7 +86,8 @@ async def test_grpc_servers_use_grpc_health_protocol() -> None:
     grpc = create_server(net=EventLoopNet())
     health = await add_standard_services(grpc, [])
     server = Server("a")
-    server.address, server.name = f"127.0.0.1:{await listen(grpc, '127.0.0.1:0')}", "127.0.0.1"
+    server.address = f"127.0.0.1:{await listen(grpc, '127.0.0.1:0')}"
+    server.name = "127.0.0.1"
     checker = HealthChecker(
         HealthOptions(interval_ms=100), EventLoopNet(), SystemRandomness(), None, lambda address, has_changed: None
     )

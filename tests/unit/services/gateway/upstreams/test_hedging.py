@@ -40,7 +40,8 @@ def test_non_idempotent_request_is_not_hedged() -> None:
 def test_failed_attempt_waits_for_other_attempt(status: int, seen: int) -> None:
     async def scenario(deployment: SimDeployment) -> None:
         deployment["a"].delay_s = deployment["b"].delay_s = 0.5
-        deployment["a"].status, deployment["b"].status = 500, status
+        deployment["a"].status = 500
+        deployment["b"].status = status
         assert {(await deployment.request()).status for _ in range(2)} == {seen}
         assert len(deployment["a"].heads) == len(deployment["b"].heads) == 2
 

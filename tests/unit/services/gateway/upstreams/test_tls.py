@@ -42,7 +42,9 @@ upstream = "strange"
 
 async def test_only_servers_with_the_right_certificate_get_requests(tmp_path: Path) -> None:
     listens, file = certificate(tmp_path, name="right", address=None)
-    listen, admin, stop = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}", StopSignal()
+    listen = f"127.0.0.1:{free_port()}"
+    admin = f"127.0.0.1:{free_port()}"
+    stop = StopSignal()
 
     async def status(path: str) -> int:
         try:

@@ -234,7 +234,8 @@ async def read_chunks(response: Response) -> list[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("part_bytes", [1, 40, 300, 10_000])
 async def test_a_response_in_parts_has_the_same_text(monkeypatch: pytest.MonkeyPatch, part_bytes: int) -> None:
-    keys, missing = in_base64(key=b"k", range_end=b"l"), in_base64(key=b"missing")
+    keys = in_base64(key=b"k", range_end=b"l")
+    missing = in_base64(key=b"missing")
     put = in_base64(key=b"k3", value=b"new") | {"prev_kv": True}
     reads = [{"request_range": each} for each in (keys, missing, keys | {"limit": 2}, keys | {"keys_only": True})]
     writes = [{"request_put": put}, {"request_delete_range": missing}, {"request_txn": {}}]

@@ -30,7 +30,8 @@ from tests.local_kv import LocalNode
 
 VALUE = bytes(100_000)
 KEYS = 30
-LOW, HIGH = b"large/", b"large0"
+LOW = b"large/"
+HIGH = b"large0"
 RESPONSE_BYTES_MAX = 4 * 1024 * 1024
 """Enough for one response with all keys, but not for two."""
 

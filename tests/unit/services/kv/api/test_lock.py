@@ -59,7 +59,8 @@ async def test_lock_is_granted_in_fifo_order(node: LocalNode) -> None:
     first = await start_lock(node, 1)
     assert (first.key, first.header.revision) == (b"a/1", 2)
     assert await start_lock(node, 1) == first, "the holder acquires it again"
-    second, third = await enqueue_waiter(node, 2), await enqueue_waiter(node, 3)
+    second = await enqueue_waiter(node, 2)
+    third = await enqueue_waiter(node, 3)
     await locks(node).Unlock(UnlockRequest(key=first.key))
     async with asyncio.timeout(5):
         assert (await second).key == b"a/2"
@@ -89,7 +90,8 @@ async def test_lock_without_lease_gets_60_second_lease(node: LocalNode) -> None:
 async def test_cancelled_caller_leaves_no_key_or_lease(node: LocalNode) -> None:
     await grant_leases(node, 1, 2, 3)
     held = await start_lock(node, 1)
-    second, third = await enqueue_waiter(node, 2), await enqueue_waiter(node, 3)
+    second = await enqueue_waiter(node, 2)
+    third = await enqueue_waiter(node, 3)
     nameless = start_lock(node, 0)
 
     async def stand(count: int) -> bool:
@@ -113,7 +115,8 @@ async def test_cancelled_caller_leaves_no_key_or_lease(node: LocalNode) -> None:
 async def test_retried_call_stays_queued_when_first_is_cancelled(node: LocalNode) -> None:
     await grant_leases(node, 1, 2)
     held = await start_lock(node, 1)
-    first, second = await enqueue_waiter(node, 2), start_lock(node, 2)
+    first = await enqueue_waiter(node, 2)
+    second = start_lock(node, 2)
     first.cancel()
     await locks(node).Unlock(UnlockRequest(key=held.key))
     async with asyncio.timeout(5):
@@ -123,7 +126,8 @@ async def test_retried_call_stays_queued_when_first_is_cancelled(node: LocalNode
 async def test_deleted_waiter_key_is_recreated(node: LocalNode) -> None:
     await grant_leases(node, 1, 2, 3)
     await start_lock(node, 1)
-    second, third = await enqueue_waiter(node, 2), await enqueue_waiter(node, 3)
+    second = await enqueue_waiter(node, 2)
+    third = await enqueue_waiter(node, 3)
     await node.kv.DeleteRange(DeleteRangeRequest(key=b"a/2"))
 
     async def are_in_order() -> bool:

@@ -19,7 +19,8 @@ from services.kv.mvcc.responses import run_to_completion
 from tests.local_kv import LocalNode
 from tests.unit.cluster.users.local_users import LocalUsers
 
-GROUPS, GROUP_SIZE = 63, 64
+GROUPS = 63
+GROUP_SIZE = 64
 OPERATIONS: dict[str, Callable[[bytes], pb.RequestOp]] = {
     "put": lambda key: pb.RequestOp(request_put=pb.PutRequest(key=key)),
     "delete": lambda key: pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key, range_end=key + b"/")),
@@ -63,7 +64,8 @@ async def test_large_transaction_is_atomic_and_does_not_block_the_member(node: L
     store = node.machine.store
     if kind != "put":
         await node.kv.Txn(large_txn("put"))
-    before, sizes = store.revision, {len(store.live)}
+    before = store.revision
+    sizes = {len(store.live)}
     call = partial(node.kv.Txn, large_txn(kind))
     response = await run_in_short_iterations(call, 120_000, lambda: sizes.add(len(store.live)))  # 400,000 in one step
     assert response.header.revision == store.revision == before + 1

@@ -107,7 +107,8 @@ async def test_many_writes_reach_every_watcher_in_order(node: LocalNode) -> None
 
 
 async def test_member_shutdown_ends_streams_with_unavailable(node: LocalNode) -> None:
-    watch, lease = node.watch.Watch(), node.lease.LeaseKeepAlive()
+    watch = node.watch.Watch()
+    lease = node.lease.LeaseKeepAlive()
     await watch.write(WatchRequest(create_request=WatchCreateRequest(key=b"a")))
     await lease.write(LeaseKeepAliveRequest(ID=5))
     await asyncio.gather(watch.read(), lease.read())

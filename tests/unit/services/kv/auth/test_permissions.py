@@ -36,7 +36,9 @@ def nested(**operation: Any) -> pb.TxnRequest:
 
 
 async def check_permissions(channel: grpc.aio.Channel) -> None:
-    auth, kv, leases = AuthStub(channel), KVStub(channel), LeaseStub(channel)
+    auth = AuthStub(channel)
+    kv = KVStub(channel)
+    leases = LeaseStub(channel)
     while await outcome(auth.UserList(pb.AuthUserListRequest())) != "ok":
         await asyncio.sleep(1)
     await auth.RoleAdd(pb.AuthRoleAddRequest(name="writer"))

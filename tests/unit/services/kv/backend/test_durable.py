@@ -82,7 +82,8 @@ async def in_engine(disk: SimDisk, open_engine: Callable[[str], Awaitable[Durabl
 
 
 def command(source: random.Random) -> bytes:
-    key, lease = source.choice(KEYS), source.randrange(3)
+    key = source.choice(KEYS)
+    lease = source.randrange(3)
     match source.randrange(16):
         case 0 | 1:
             return commands.encode(commands.DELETE_RANGE, DeleteRangeRequest(key=key, range_end=source.choice(KEYS)))

@@ -161,7 +161,8 @@ async def test_compaction_during_relocation_applies_to_both_engines() -> None:
     member.delete(b"a")
     member.put(b"b", b"new")
     member.compact()
-    store, content = member.machine.store, member.content()
+    store = member.machine.store
+    content = member.content()
     records = [*store.engine.scan()]
     target = move.switch_to_target()
     assert [*store.engine.scan()] == records

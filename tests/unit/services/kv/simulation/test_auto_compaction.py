@@ -35,7 +35,8 @@ def test_new_cluster_auto_compacts_and_cancels_lagging_watchers(
         assert refused.value.code() is StatusCode.OUT_OF_RANGE
         stream = access.watch.Watch()
         await stream.write(WatchRequest(create_request=WatchCreateRequest(key=b"a", start_revision=3)))
-        created, canceled = await stream.read(), await stream.read()
+        created = await stream.read()
+        canceled = await stream.read()
         assert isinstance(created, WatchResponse)
         assert isinstance(canceled, WatchResponse)
         assert (created.created, canceled.canceled, canceled.compact_revision) == (True, True, 5)

@@ -15,7 +15,8 @@ FaultFreeRunner = Callable[[Callable[[KvCluster, MemberChannels], Awaitable[None
 
 
 def test_elements_are_unique_and_long_lists_are_retired() -> None:
-    lists, source = ListAppendKeys(), random.Random(1)
+    lists = ListAppendKeys()
+    source = random.Random(1)
     steps = [step for _ in range(200) for step in lists.random_transaction(source)]
     appended = [step for step in steps if isinstance(step, list) and step[0] == "append"]
     assert len({step[2] for step in appended}) == len(appended)

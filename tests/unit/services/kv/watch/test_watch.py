@@ -87,7 +87,8 @@ class ModelWatcher:
         self.ended = False
 
     def wants(self, change: KvChange) -> bool:
-        low, end = self.request.key, self.request.range_end
+        low = self.request.key
+        end = self.request.range_end
         inside = change.key == low if not end else change.key >= low and (end == b"\0" or change.key < end)
         unwanted = WatchCreateRequest.NODELETE if change.is_delete else WatchCreateRequest.NOPUT
         return inside and change.revision >= self.start and unwanted not in self.request.filters

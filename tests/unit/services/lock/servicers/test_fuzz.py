@@ -26,7 +26,8 @@ NUMBERS = [0, 1, 2, 3, (1 << 63) - 1, (1 << 64) - 1]
 
 def any_request(number: int, draw: random.Random) -> SessionRequest:
     request = SessionRequest(id=number)
-    name, hold_id = draw.choice(NAMES), draw.choice(NUMBERS)
+    name = draw.choice(NAMES)
+    hold_id = draw.choice(NUMBERS)
     match draw.randrange(9):
         case 0:
             request.keep_alive.CopyFrom(KeepAlive())
@@ -53,7 +54,8 @@ def any_request(number: int, draw: random.Random) -> SessionRequest:
                 case 1:
                     acquire.shared.CopyFrom(Shared())
                 case 2:
-                    limit, permits = draw.choice([0, 1, 3, 1 << 31]), draw.choice([0, 1, 2, 9])
+                    limit = draw.choice([0, 1, 3, 1 << 31])
+                    permits = draw.choice([0, 1, 2, 9])
                     acquire.semaphore.CopyFrom(Semaphore(limit=limit, permits=permits))
                 case 3:
                     acquire.campaign.CopyFrom(Campaign(value=draw.choice([b"", b"v", b"orrery.lock/1 x"])))

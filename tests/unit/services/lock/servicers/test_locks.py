@@ -102,7 +102,8 @@ async def test_grants_are_fifo_with_increasing_tokens(service: LocalLockService)
 
 
 async def test_failed_try_lock_writes_nothing(service: LocalLockService) -> None:
-    (one, _), (two, _) = await open_session(service), await open_session(service)
+    one, _ = await open_session(service)
+    two, _ = await open_session(service)
     await one.request(acquire=exclusive("a"))
     before = (await service.kv.kv.Range(RangeRequest(key=b"a"))).header.revision
     for request in (
@@ -167,7 +168,8 @@ async def test_semaphore_enforces_its_limit(service: LocalLockService) -> None:
 
 
 async def test_a_lock_is_reentrant_for_its_session(service: LocalLockService) -> None:
-    (one, _), (two, _) = await open_session(service), await open_session(service)
+    one, _ = await open_session(service)
+    two, _ = await open_session(service)
     outer = await one.request(acquire=exclusive("a", 1))
     inner = await one.request(acquire=exclusive("a", 2))
     assert inner.granted.token == outer.granted.token
@@ -189,7 +191,8 @@ async def test_lock_mode_cannot_be_changed(service: LocalLockService) -> None:
 
 
 async def test_release_cancels_pending_acquire(service: LocalLockService) -> None:
-    (one, _), (two, _) = await open_session(service), await open_session(service)
+    one, _ = await open_session(service)
+    two, _ = await open_session(service)
     await one.request(acquire=exclusive("a"))
     waiting = await two.send(acquire=exclusive("a"))
     await until_waiting(service, "a", 2)
@@ -334,7 +337,8 @@ async def test_revoked_lease_ends_session(service: LocalLockService) -> None:
     one, session = await open_session(service)
     token = (await one.request(acquire=exclusive("a"))).granted.token
     await service.kv.lease.LeaseRevoke(LeaseRevokeRequest(ID=session))
-    first, second = await one.receive(), await one.receive()
+    first = await one.receive()
+    second = await one.receive()
     assert (first.lost.token, first.lost.reason) == (token, LOSS_REASON_SESSION_EXPIRED)
     assert second.HasField("session_lost")
     assert await one.call.read() is grpc.aio.EOF
@@ -387,7 +391,8 @@ async def test_lock_is_revoked_after_hold_limit(two: LocalLockService) -> None:
 
 async def test_forced_release_is_audited_and_notifies_holder(service: LocalLockService) -> None:
     stub = LocksStub(service.channel())
-    (one, session), (two, _) = await open_session(service, owner="worker 7"), await open_session(service)
+    one, session = await open_session(service, owner="worker 7")
+    two, _ = await open_session(service)
     token = (await one.request(acquire=exclusive("a"))).granted.token
     waiting = await two.send(acquire=exclusive("a"))
     await until_waiting(service, "a", 2)
@@ -412,7 +417,8 @@ async def test_forced_release_is_audited_and_notifies_holder(service: LocalLockS
 
 
 async def test_inspection_shows_the_queue(service: LocalLockService) -> None:
-    (one, session), (two, _) = await open_session(service, owner="first"), await open_session(service)
+    one, session = await open_session(service, owner="first")
+    two, _ = await open_session(service)
     await one.request(acquire=exclusive("a", 1))
     await one.request(acquire=exclusive("a", 2))
     await two.send(acquire=semaphore("a", 5, permits=2))
@@ -441,7 +447,8 @@ async def test_list_paginates(service: LocalLockService) -> None:
     await one.request(acquire=semaphore("a/z", 3, 2))
     listed = await stub.List(ListRequest(prefix="a/"))
     assert [(lock.name, lock.places) for lock in listed.locks] == [("a/x", 1), ("a/y", 1), ("a/z", 2)]
-    found, token = [], b""
+    found = []
+    token = b""
     while True:
         page = await stub.List(ListRequest(limit=2, page_token=token))
         found += [lock.name for lock in page.locks]
@@ -494,7 +501,8 @@ async def test_client_that_does_not_read_gets_backpressure(service: LocalLockSer
 
 
 async def test_elections_in_a_session(service: LocalLockService) -> None:
-    (one, _), (two, _) = await open_session(service), await open_session(service)
+    one, _ = await open_session(service)
+    two, _ = await open_session(service)
     led = await one.request(acquire=Acquire(name="e", hold_id=1, campaign=Campaign(value=b"one")))
     assert (await service.kv.kv.Range(RangeRequest(key=led.granted.key))).kvs[0].value == b"one"
     waiting = await two.send(acquire=Acquire(name="e", hold_id=1, campaign=Campaign(value=b"two")))

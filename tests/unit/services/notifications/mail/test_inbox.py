@@ -23,8 +23,10 @@ LARGE = b"\n" + random.Random(1).randbytes(2 * CHUNK_BYTES)
 
 
 def new_inbox(reject_reason=str, **limits):
-    machine, generator = in_memory_state_machine(InboxState), random.Random(1)
-    clock, randomness = SimpleNamespace(wall_s=lambda: NOON_S), SimpleNamespace(bytes=generator.randbytes)
+    machine = in_memory_state_machine(InboxState)
+    generator = random.Random(1)
+    clock = SimpleNamespace(wall_s=lambda: NOON_S)
+    randomness = SimpleNamespace(bytes=generator.randbytes)
     return Inbox(StateReplica(LocalReplica(machine), machine), MailSection(**limits), clock, randomness, reject_reason)
 
 
@@ -60,7 +62,8 @@ async def test_the_reservation_covers_a_page_that_repeats_an_image(references):
     )
     image = b"Content-Type: image/png\nContent-ID: <a>\n\n" + b"x" * 10_000
     raw = b"Content-Type: multipart/related; boundary=b\n\n--b\n%b\n--b\n%b\n--b--\n" % (html, image)
-    inbox, budget = new_inbox(), MagicMock()
+    inbox = new_inbox()
+    budget = MagicMock()
     budget.reserve.return_value = nullcontext()
     api = MailpitApi(MagicMock(), inbox, budget, bool, dict)
     page = await api._view(MagicMock(http=SimpleNamespace(query="")), f"{await inbox.add(raw, '', [])}.html")
@@ -148,7 +151,9 @@ async def test_random_queries_are_evaluated_or_rejected(filled):
 
 
 async def test_parsers_and_searches_take_turns_by_slice(monkeypatch):
-    inbox, steps, iteration = new_inbox(), [], 0
+    inbox = new_inbox()
+    steps = []
+    iteration = 0
     await inbox.add(b"\nfirst", "", [])
     monkeypatch.setattr(mime, "normalize", lambda text: steps.append((iteration, text.strip()[:5])) or text)
     work = asyncio.gather(

@@ -232,7 +232,8 @@ HOSTILE = {
 @pytest.mark.parametrize("name", HOSTILE)
 async def test_hostile_mail_does_not_hold_the_event_loop(name):
     """Measures CPU time, with a margin for slow machines. Without the limits, a step takes 0.2 s or more."""
-    task, longest_s = asyncio.ensure_future(display(HOSTILE[name]())), 0.0
+    task = asyncio.ensure_future(display(HOSTILE[name]()))
+    longest_s = 0.0
     while not task.done():
         before_s = time.thread_time()
         await asyncio.sleep(0)
@@ -252,8 +253,10 @@ async def test_a_content_id_can_be_a_file_name(reference):
 
 
 async def test_fields_that_are_encoded_whole():
-    message, part = MIMEMultipart(), MIMEApplication(b"a")
-    message["From"], part["Content-Disposition"] = "Zoë <z@b>", 'attachment; filename="März  1\u202fPM.pdf"'
+    message = MIMEMultipart()
+    part = MIMEApplication(b"a")
+    message["From"] = "Zoë <z@b>"
+    part["Content-Disposition"] = 'attachment; filename="März  1\u202fPM.pdf"'
     part["Content-ID"] = "<1>"
     message.attach(part)
     assert [each["FileName"] for each in (await display(message.as_bytes()))["Attachments"]] == ["März  1\u202fPM.pdf"]

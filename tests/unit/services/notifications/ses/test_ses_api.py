@@ -66,7 +66,8 @@ def template(data, **content):
 
 
 async def test_a_message_has_its_texts_headers_and_attachments():
-    client, subject = Client(), "Grüße \u2028 " + "long " * 300 + "end"
+    client = Client()
+    subject = "Grüße \u2028 " + "long " * 300 + "end"
     content = simple(
         subject,
         Body={"Text": {"Data": "Grüße\n"}, "Html": {"Data": "<b>Grüße</b>"}},
@@ -83,7 +84,8 @@ async def test_a_message_has_its_texts_headers_and_attachments():
         Destination=to,
         Content=content,
     )
-    (raw, *envelope), mail = client.stored[0], client.last
+    raw, *envelope = client.stored[0]
+    mail = client.last
     assert (status, envelope) == (200, ["r@example.test", ["ann@example.test", "z@example.test", "b@example.test"]])
     assert max(map(len, raw.split(b"\r\n"))) <= 998
     assert b"b@example.test" not in raw
@@ -137,7 +139,8 @@ async def test_invalid_input_stores_nothing(changes):
 
 
 async def test_line_breaks_in_encoded_words_and_file_names_stay_encoded():
-    client, word = Client(), f"=?utf-8?b?{b64encode(INJECTION.encode()).decode()}?="
+    client = Client()
+    word = f"=?utf-8?b?{b64encode(INJECTION.encode()).decode()}?="
     content = simple(word, Attachments=[attachment(FileName=INJECTION)])
     await client.send(**ENVELOPE | {"FromEmailAddress": f"{word} <a@example.test>"}, Content=content)
     assert b"\nX-Injected" not in client.stored[0][0]
@@ -191,9 +194,11 @@ async def test_a_form_may_have_an_empty_subject():
 
 
 async def test_a_large_form_is_decoded_in_steps():
-    client, text = Client(), "<é %+ a" * 100_000
+    client = Client()
+    text = "<é %+ a" * 100_000
     body = urlencode(FORM | {"Message.Body.Text.Data": text}).encode()
-    task, steps = asyncio.ensure_future(client.post("/", body)), 0
+    task = asyncio.ensure_future(client.post("/", body))
+    steps = 0
     while not task.done():
         await asyncio.sleep(0)
         steps += 1
@@ -202,7 +207,8 @@ async def test_a_large_form_is_decoded_in_steps():
 
 
 async def test_mutated_requests_never_cause_a_server_error():
-    client, draw = Client(), random.Random(5)
+    client = Client()
+    draw = random.Random(5)
     raw = {"Raw": {"Data": b64encode(b"From: a@example.test\r\nTo: (c) b@example.test\r\n\r\n").decode()}}
     contents = simple(Attachments=[attachment()]), template({"a": "b"}, Text="{{a}}"), raw
     requests = [("/v2/email/outbound-emails", json.dumps({**ENVELOPE, "Content": each})) for each in contents]
@@ -285,7 +291,8 @@ async def test_concurrent_requests_with_templates_are_limited(operation, key):
         active.append(active[-1] - 1)
         return message_id
 
-    client, active = Client(), [0]
+    client = Client()
+    active = [0]
     client.add = add
     fields = {
         "FromEmailAddress": ENVELOPE["FromEmailAddress"],
@@ -315,7 +322,8 @@ async def test_a_request_waits_for_its_turn_before_it_is_validated():
 
 
 async def test_a_request_reports_the_size_of_its_rendered_mail(monkeypatch):
-    sizes, execute = [], SesApi.execute
+    sizes = []
+    execute = SesApi.execute
 
     def record(api, request, decoded):
         sizes.append(request.decoded_bytes)
@@ -328,7 +336,8 @@ async def test_a_request_reports_the_size_of_its_rendered_mail(monkeypatch):
 
 
 async def test_long_headers_fill_their_encoded_words():
-    client, value = Client(), "aü€😀" * 500
+    client = Client()
+    value = "aü€😀" * 500
     await client.send(**ENVELOPE, Content=simple(Headers=[{"Name": "X-Long", "Value": value}]))
     assert client.last["X-Long"] == value
     assert client.stored[0][0].count(b"=?UTF-8?B?") <= len(value.encode()) / 36 + 1
@@ -336,7 +345,8 @@ async def test_long_headers_fill_their_encoded_words():
 
 
 async def test_headers_that_would_hide_the_content_from_the_inbox_are_rejected():
-    client, headers = Client(), [{"Name": f"X-{number}", "Value": "😀" * 2000} for number in range(9)]
+    client = Client()
+    headers = [{"Name": f"X-{number}", "Value": "😀" * 2000} for number in range(9)]
     status, output = await client.send(**ENVELOPE, Content=simple(Headers=headers))
     assert (status, client.stored) == (400, [])
     assert "encoded headers exceed" in output["Message"]

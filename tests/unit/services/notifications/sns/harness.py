@@ -37,12 +37,17 @@ class Sns:
     """A client, and the endpoints that it can subscribe. A queue whose name starts with `missing` does not exist."""
 
     def __init__(self, runtime, access):
-        self.queues, self.requests, self.mail = defaultdict(list), defaultdict(list), []
-        self.is_broker_down, self.full_disk, self.user = False, "", FixedUser()
+        self.queues = defaultdict(list)
+        self.requests = defaultdict(list)
+        self.mail = []
+        self.is_broker_down = False
+        self.full_disk = ""
+        self.user = FixedUser()
         self.are_users_current = True
         self.mail_delay_s = 0
         machine = in_memory_state_machine(SnsState)
-        self.state, shard = machine.state, StateReplica(LocalReplica(machine), machine)
+        self.state = machine.state
+        shard = StateReplica(LocalReplica(machine), machine)
         self.store = TopicStore(
             shard,
             runtime.clock.wall_s,
@@ -81,7 +86,8 @@ class Sns:
         await admit()
         assert {name for name, _ in target.headers} <= {"Authorization"}, "a redirect can drop these headers"
         assert "Authorization" not in dict(public)
-        headers, path = dict([*public, *target.headers]), urlsplit(target.url).path
+        headers = dict([*public, *target.headers])
+        path = urlsplit(target.url).path
         self.requests[path].append((asyncio.get_running_loop().time(), headers, body.decode()))
         if headers["x-amz-sns-message-type"] == "Notification" and path != "/200":
             await asyncio.sleep(timeout_s if path == "/hang" else 0)
@@ -136,7 +142,8 @@ def simulate(test, access=None):
 
     async def client(world, runtime):
         sns = Sns(runtime, access)
-        sns.world, sns.runtime = world, runtime
+        sns.world = world
+        sns.runtime = runtime
         sns.dispatcher = sns.start_dispatcher()
         try:
             async with asyncio.timeout(3600):

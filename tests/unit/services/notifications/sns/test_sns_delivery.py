@@ -94,7 +94,8 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
         reloaded = SnsState(sns.state.engine)
         for name in ("topics", "subscriptions", "backlogs", "by_topic", "last_sequence", "_definition_bytes"):
             assert getattr(reloaded, name) == getattr(sns.state, name)
-        backlog_bytes, sns.dispatcher = sns.state.live_bytes(), sns.start_dispatcher()
+        backlog_bytes = sns.state.live_bytes()
+        sns.dispatcher = sns.start_dispatcher()
         await sns.drain()
         assert sns.bodies("q") == sns.bodies("small") == sns.bodies("dead") == [*map(str, range(100))]
         assert len(sns.requests["/hang"]) == 16
@@ -106,7 +107,8 @@ def test_messages_outlive_their_topic_and_a_restart_and_are_then_removed():
 
 def test_a_rejected_unsubscribe_confirmation_does_not_fail_the_remaining_messages():
     async def test(sns):
-        topic, received = await sns.create_topic("t"), []
+        topic = await sns.create_topic("t")
+        received = []
         await sns.subscribe(topic, "http", "http://h/500")
         for number in range(100):
             await sns.publish(topic, str(number))
@@ -369,7 +371,9 @@ def test_a_pause_of_the_process_uses_up_no_attempt(is_deleted):
             await sender.send(target, message_id, body, timeout_s, headers, admit=admit)
             acknowledged.append(int(json.loads(body)["Message"]))
 
-        topic, pauses_s, acknowledged = await sns.create_topic("t"), [20], []
+        topic = await sns.create_topic("t")
+        pauses_s = [20]
+        acknowledged = []
         sns.world.host("hook").boot(serve)
         policy = {"healthyRetryPolicy": {"numRetries": 0}}
         arn = await sns.subscribe(topic, "http", "http://hook/200", DeliveryPolicy=policy)
@@ -379,7 +383,8 @@ def test_a_pause_of_the_process_uses_up_no_attempt(is_deleted):
             await sns.publish(topic, str(number))
         if is_deleted:
             await sns.call("Unsubscribe", SubscriptionArn=arn)
-        sns.send, sender = send, TargetSender(sns.runtime, (), (), sns.runtime.net)
+        sender = TargetSender(sns.runtime, (), (), sns.runtime.net)
+        sns.send = send
         sns.dispatcher = sns.start_dispatcher()
         await sns.drain()
         await sender.close()

@@ -102,7 +102,8 @@ def test_wildcards_equal_regular_expressions(monkeypatch, short_part_max):
     for _ in range(3000):
         first, last, *texts = ("".join(rng.choices("ab", k=rng.randrange(size))) for size in (3, 3, 8, 8))
         parts = [first, *("".join(rng.choices("ab", k=rng.randint(1, 2))) for _ in range(rng.randrange(3))), last]
-        found, wildcard = [re.fullmatch(".*".join(parts), each) for each in texts], {"wildcard": "*".join(parts)}
+        found = [re.fullmatch(".*".join(parts), each) for each in texts]
+        wildcard = {"wildcard": "*".join(parts)}
         assert matches({"k": [wildcard]}, {"k": texts}) == any(found), (parts, texts)
         assert matches({"k": [{"anything-but": wildcard}]}, {"k": texts}) != all(found), (parts, texts)
 
@@ -212,7 +213,8 @@ def test_a_large_integer_equals_itself_in_every_operator(text):
 
 @pytest.mark.parametrize("wrap", [lambda inner: {"b": inner}, lambda inner: {"b": {"c": inner}}])
 def test_a_key_may_be_absent_from_the_one_item_that_another_key_selects(wrap):
-    absent, present = wrap([{"exists": False}]), wrap(5)
+    absent = wrap([{"exists": False}])
+    present = wrap(5)
     policy = {"items": {"kind": ["book"], **absent}}
     assert matches(policy, {"items": [{"kind": "book"}, {"kind": "pen", **present}]})
     assert matches(policy, {"items": [{"kind": "book", **wrap([])}, {"kind": "pen", **wrap([5, 6])}]})

@@ -19,7 +19,8 @@ from tests.unit.services.notifications.sns.harness import Rejected, queue_arn, s
 
 READ = Grant("notifications", ("read",), kind="sns").for_name(b"t")
 SEND = Grant("broker", ("write",), kind="queue").for_name(b"q")
-ANN, BOB = User("ann", "1", grants=(READ, SEND)), User("bob", "2", grants=(READ, SEND))
+ANN = User("ann", "1", grants=(READ, SEND))
+BOB = User("bob", "2", grants=(READ, SEND))
 
 
 def install(access, *users):
@@ -42,7 +43,8 @@ def test_every_grpc_method_has_a_permission():
 
 def test_a_reader_can_change_only_its_own_subscriptions(access):
     async def test(sns):
-        topic, other = await sns.create_topic("t"), await sns.create_topic("other")
+        topic = await sns.create_topic("t")
+        other = await sns.create_topic("other")
         await sns.subscribe_queue(other, "q")
         sns.user.principal = access.principal(BOB)
         bobs = await sns.subscribe(topic, "http", "http://hook/200")
@@ -148,7 +150,8 @@ def test_a_delivery_that_waits_for_the_broker_has_the_current_grants(access, is_
         topic = await sns.create_topic("t")
         sns.user.principal = access.principal(ANN)
         await sns.subscribe_queue(topic, "q")
-        sns.user.principal, sns.is_broker_down = None, True
+        sns.user.principal = None
+        sns.is_broker_down = True
         await sns.publish(topic, "a")
         await asyncio.sleep(60)
         if is_shared:
@@ -164,7 +167,8 @@ def test_a_delivery_that_waits_for_the_broker_has_the_current_grants(access, is_
 @pytest.mark.parametrize("successor", [BOB, None])
 def test_a_revoked_owner_gets_no_dead_letters_and_cannot_end_a_shared_subscription(access, successor):
     async def test(sns):
-        topic, private = await sns.create_topic("t"), Grant("broker", ("write",), kind="queue").for_name(b"private")
+        topic = await sns.create_topic("t")
+        private = Grant("broker", ("write",), kind="queue").for_name(b"private")
         install(access, replace(ANN, grants=(READ, SEND, private)), BOB)
         sns.user.principal = access.principal(ANN)
         arn = await sns.subscribe_queue(topic, "q", RedrivePolicy={"deadLetterTargetArn": queue_arn("private")})
@@ -191,7 +195,8 @@ def test_a_dead_letter_queue_that_root_has_set_does_not_bypass_a_revocation(acce
         topic = await sns.create_topic("t")
         sns.user.principal = access.principal(ANN)
         arn = await sns.subscribe_queue(topic, "q")
-        sns.user.principal, policy = None, json.dumps({"deadLetterTargetArn": queue_arn("dead")})
+        policy = json.dumps({"deadLetterTargetArn": queue_arn("dead")})
+        sns.user.principal = None
         await sns.call(
             "SetSubscriptionAttributes", SubscriptionArn=arn, AttributeName="RedrivePolicy", AttributeValue=policy
         )
@@ -206,7 +211,8 @@ def test_a_dead_letter_queue_that_root_has_set_does_not_bypass_a_revocation(acce
 
 def test_later_subscribers_never_displace_the_owner_and_a_denied_dead_letter_has_its_reason(access):
     async def test(sns):
-        topic, users = await sns.create_topic("t"), [replace(BOB, name=f"u{n}", id=f"u{n}") for n in range(20)]
+        topic = await sns.create_topic("t")
+        users = [replace(BOB, name=f"u{n}", id=f"u{n}") for n in range(20)]
         dead = Grant("broker", ("write",), kind="queue").for_name(b"dead")
         install(access, replace(ANN, grants=(READ, SEND, dead)), *users)
         sns.user.principal = access.principal(ANN)
@@ -228,7 +234,8 @@ def test_later_subscribers_never_displace_the_owner_and_a_denied_dead_letter_has
 @pytest.mark.parametrize("keep_read", [False, True])
 def test_users_without_access_do_not_displace_the_successor_of_the_owner(access, keep_read):
     async def test(sns):
-        topic, users = await sns.create_topic("t"), [replace(BOB, name=f"u{n}", id=f"u{n}") for n in range(20)]
+        topic = await sns.create_topic("t")
+        users = [replace(BOB, name=f"u{n}", id=f"u{n}") for n in range(20)]
         readers = [replace(each, grants=(READ,)) for each in users if keep_read]
         for user in (ANN, BOB, *users):
             install(access, *{each.name: each for each in (*readers, BOB, user)}.values())
@@ -249,7 +256,8 @@ def test_the_backlog_of_a_deleted_fifo_subscription_can_use_the_grants_of_its_su
         topic = await sns.create_topic("t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
         grants = (Grant("notifications", ("read",), kind="sns"), Grant("broker", ("write",), kind="queue"))
         install(access, *(users := [replace(each, grants=grants) for each in (ANN, BOB)]))
-        sns.user.principal, sns.is_broker_down = access.principal(users[0]), True
+        sns.user.principal = access.principal(users[0])
+        sns.is_broker_down = True
         arn = await sns.subscribe_queue(topic, "q.fifo")
         sns.user.principal = None
         await sns.publish(topic, "a", MessageGroupId="g")
@@ -292,7 +300,8 @@ def test_deliveries_wait_for_the_inbox_and_then_use_the_current_grants(access, i
         sns.user.principal = access.principal(user)
         for number in range(20):
             await sns.subscribe(topic, "sms", f"+120255501{number:02}")
-        sns.user.principal, sns.mail_delay_s = None, 10
+        sns.user.principal = None
+        sns.mail_delay_s = 10
         await sns.publish(topic, "a")
         await asyncio.sleep(5)
         assert len(sns.mail) == INBOX_WRITES_MAX
@@ -309,11 +318,14 @@ def test_a_delivery_that_waits_for_other_requests_uses_the_current_grants(access
             await asyncio.sleep(4)
             await send(*arguments)
 
-        topic, other, send = await sns.create_topic("t"), await sns.create_topic("other"), sns.send_to_sqs
+        topic = await sns.create_topic("t")
+        other = await sns.create_topic("other")
+        send = sns.send_to_sqs
         await sns.subscribe_queue(other, "slow")
         sns.user.principal = access.principal(ANN)
         await sns.subscribe_queue(topic, "q")
-        sns.user.principal, sns.send_to_sqs = None, send_to_sqs
+        sns.user.principal = None
+        sns.send_to_sqs = send_to_sqs
         for each in (other, topic):
             await sns.publish(each, "a")
             await asyncio.sleep(1)

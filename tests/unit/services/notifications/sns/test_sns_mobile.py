@@ -45,7 +45,8 @@ def test_a_device_has_one_endpoint_which_is_deleted_with_its_application():
             return await propose(command)
 
         sns.store.shard.propose = propose_late
-        first, second = await create_application(sns), await create_application(sns, "app2")
+        first = await create_application(sns)
+        second = await create_application(sns, "app2")
         assert len({*await asyncio.gather(*(create_endpoint(sns, each) for each in [first, second] * 3))}) == 2
         deletion = sns.call("DeletePlatformApplication", PlatformApplicationArn=first)
         with pytest.raises(Rejected, match="NotFound"):

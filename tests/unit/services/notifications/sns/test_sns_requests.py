@@ -27,7 +27,8 @@ def test_concurrent_changes_are_all_kept():
             await asyncio.sleep(0.01)
             return await propose(command)
 
-        sns.store.shard.read, sns.store.shard.propose = read_and_yield, propose_late
+        sns.store.shard.read = read_and_yield
+        sns.store.shard.propose = propose_late
         (topic,) = {*await asyncio.gather(*(sns.create_topic("t") for _ in range(5)))}
         assert len({*await asyncio.gather(*(sns.subscribe_queue(topic, "q") for _ in range(5)))}) == 1
         tags = ({"Tags.member.1.Key": str(number), "Tags.member.1.Value": "v"} for number in range(10))
@@ -169,7 +170,8 @@ def test_a_repeated_subscription_can_format_its_policy_differently():
 @pytest.mark.parametrize(("conditions", "threads"), [(1, 0), (150, 1)])
 def test_long_filter_policies_are_evaluated_in_a_thread_even_for_a_short_message(conditions, threads):
     async def test(sns):
-        topic, loop = await sns.create_topic("t"), asyncio.get_running_loop()
+        topic = await sns.create_topic("t")
+        loop = asyncio.get_running_loop()
         for number in range(10):
             await sns.subscribe_queue(topic, f"q{number}", FilterPolicy={"a": [{"cidr": "10.0.0.0/24"}] * conditions})
         with patch.object(type(loop), "run_in_executor", wraps=loop.run_in_executor) as run_in_executor:
@@ -181,7 +183,8 @@ def test_long_filter_policies_are_evaluated_in_a_thread_even_for_a_short_message
 
 def test_wildcard_patterns_take_turns_and_reject_no_message():
     async def test(sns):
-        topic, loop = await sns.create_topic("t"), asyncio.get_running_loop()
+        topic = await sns.create_topic("t")
+        loop = asyncio.get_running_loop()
         policy = {"a": [{"wildcard": f"*{'x' * 2000}{at}*"} for at in range(4)]}
         for number in range(10):
             await sns.subscribe_queue(topic, f"q{number}", FilterPolicy=policy, FilterPolicyScope="MessageBody")
@@ -219,7 +222,8 @@ def test_concurrent_subscriptions_stay_within_the_limits_of_a_topic(monkeypatch,
     monkeypatch.setattr(commands, limit, 2)
 
     async def test(sns):
-        topic, propose = await sns.create_topic("t", MaximumMessageSize="300000"), sns.store.shard.propose
+        topic = await sns.create_topic("t", MaximumMessageSize="300000")
+        propose = sns.store.shard.propose
 
         async def propose_late(command):
             await asyncio.sleep(0.01)

@@ -24,12 +24,14 @@ def live_requests():
 def test_many_subscriptions_resume_gradually_and_share_the_rate_of_retries(monkeypatch):
     async def test(sns):
         sns.dispatcher.cancel()
-        topic, sns.is_broker_down = await sns.create_topic("t"), True
+        topic = await sns.create_topic("t")
+        sns.is_broker_down = True
         for number in range(100):
             await sns.subscribe_queue(topic, f"q{number}")
         await sns.publish(topic, "a")
         with patch.object(sns.state, "first_attempts", wraps=sns.state.first_attempts) as select:
-            sns.dispatcher, counts = sns.start_dispatcher(), [0]
+            sns.dispatcher = sns.start_dispatcher()
+            counts = [0]
             while counts[-1] < 100:
                 await asyncio.sleep(0)
                 counts.append(select.call_count)
@@ -48,7 +50,8 @@ def test_many_subscriptions_resume_gradually_and_share_the_rate_of_retries(monke
 
 def test_large_requests_wait_for_the_memory_of_other_endpoints(monkeypatch):
     async def test(sns):
-        large, small = await sns.create_topic("large"), await sns.create_topic("small")
+        large = await sns.create_topic("large")
+        small = await sns.create_topic("small")
         for number in range(5):
             await sns.subscribe(large, "http", f"http://{number}:a@hook/hang")
         await sns.subscribe_queue(large, "q")
@@ -77,7 +80,8 @@ def test_messages_take_no_memory_while_a_queue_is_full(monkeypatch, protocol, en
     class Body(str):  # noqa: SLOT000
         """A text that can be weakly referenced."""
 
-    bodies, render = WeakValueDictionary(), Rendering.body
+    bodies = WeakValueDictionary()
+    render = Rendering.body
 
     def body(*arguments):
         text = Body(render(*arguments))
@@ -85,7 +89,8 @@ def test_messages_take_no_memory_while_a_queue_is_full(monkeypatch, protocol, en
         return text
 
     async def test(sns):
-        send, is_full = sns.send_to_sqs, True
+        send = sns.send_to_sqs
+        is_full = True
 
         async def send_to_sqs(queue, messages, timeout_s):
             if is_full and (queue == "full" or messages[0].body != "invalid"):
@@ -112,7 +117,8 @@ def test_messages_take_no_memory_while_a_queue_is_full(monkeypatch, protocol, en
 
 def test_a_dead_letter_that_waits_for_its_conversion_follows_a_new_redrive_policy(monkeypatch):
     async def test(sns):
-        send, topic = sns.send_to_sqs, await sns.create_topic("t")
+        send = sns.send_to_sqs
+        topic = await sns.create_topic("t")
 
         async def send_to_sqs(queue, messages, timeout_s):
             await asyncio.sleep(0 if messages[0].body == "invalid" else 4)
@@ -137,7 +143,9 @@ def test_a_dead_letter_that_waits_for_its_conversion_follows_a_new_redrive_polic
 @pytest.mark.parametrize(("size", "requests"), [(100_000, 3), (1, 7)])
 def test_a_fan_out_limits_its_requests_and_takes_turns_with_other_topics(monkeypatch, size, requests):
     async def test(sns):
-        send, running, most = sns.send_to_sqs, set(), [0]
+        send = sns.send_to_sqs
+        running = set()
+        most = [0]
 
         async def send_to_sqs(queue, messages, timeout_s):
             running.add(queue)
@@ -146,7 +154,9 @@ def test_a_fan_out_limits_its_requests_and_takes_turns_with_other_topics(monkeyp
             running.remove(queue)
             await send(queue, messages, timeout_s)
 
-        topic, other, sns.send_to_sqs = await sns.create_topic("t"), await sns.create_topic("other"), send_to_sqs
+        topic = await sns.create_topic("t")
+        other = await sns.create_topic("other")
+        sns.send_to_sqs = send_to_sqs
         for number in range(50):
             await sns.subscribe_queue(topic, f"q{number}")
         await sns.subscribe_queue(other, "other")
@@ -182,7 +192,8 @@ def test_invalid_messages_are_not_rendered_again_for_each_of_their_predecessors(
 
 def test_retries_have_one_message_and_do_not_delay_other_queues(monkeypatch):
     async def test(sns):
-        send, sizes = sns.send_to_sqs, []
+        send = sns.send_to_sqs
+        sizes = []
 
         async def send_to_sqs(queue, messages, timeout_s):
             if queue != "healthy":
@@ -192,7 +203,9 @@ def test_retries_have_one_message_and_do_not_delay_other_queues(monkeypatch):
             await send(queue, messages, timeout_s)
 
         sns.dispatcher.cancel()
-        topic, other, sns.send_to_sqs = await sns.create_topic("t"), await sns.create_topic("other"), send_to_sqs
+        topic = await sns.create_topic("t")
+        other = await sns.create_topic("other")
+        sns.send_to_sqs = send_to_sqs
         for number in range(20):
             await sns.subscribe_queue(topic, f"q{number}")
         await sns.subscribe_queue(other, "healthy")
@@ -212,7 +225,8 @@ def test_retries_have_one_message_and_do_not_delay_other_queues(monkeypatch):
 
 def test_a_request_that_waited_for_memory_follows_the_changes_of_its_subscription(monkeypatch):
     async def test(sns):
-        slow, topic = await sns.create_topic("slow"), await sns.create_topic("t")
+        slow = await sns.create_topic("slow")
+        topic = await sns.create_topic("t")
         await sns.subscribe(slow, "http", "http://hook/hang")
         arn = await sns.subscribe(topic, "http", "http://hook/500")
         await sns.drain()
@@ -233,7 +247,8 @@ def test_a_request_that_waited_for_memory_follows_the_changes_of_its_subscriptio
 
 def test_subscriptions_share_a_signature_until_all_have_received_their_messages():
     async def test(sns):
-        topic, signer = await sns.create_topic("t"), await sns.store.signer()
+        topic = await sns.create_topic("t")
+        signer = await sns.store.signer()
         for number in range(30):
             await sns.subscribe(topic, "sqs", queue_arn(f"q{number}"))
         with patch.object(signer, "_key", wraps=signer._key) as key:

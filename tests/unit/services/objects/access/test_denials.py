@@ -105,14 +105,16 @@ def test_a_stored_denial_of_a_bucket_name_covers_the_bucket(name: bytes) -> None
 def test_a_user_policy_may_name_other_services() -> None:
     keys = statement(Principal=None, Action="kms:Decrypt", Resource="arn:aws:kms:us-east-1:000000000000:key/*")
     mixed = statement(Principal=None, Action=["s3:List*", "s3-object-lambda:Get*"], Resource="*")
-    policy, bucket = parse_new_policy(document(keys, mixed), None), Bucket(name="key", number=1, owner="", created_ms=0)
+    policy = parse_new_policy(document(keys, mixed), None)
+    bucket = Bucket(name="key", number=1, owner="", created_ms=0)
     assert policy.evaluate(AccessRequest(user=None, action="s3:ListBucket", bucket=bucket)) is PolicyVerdict.ALLOWED
     get = AccessRequest(user=None, action="s3:GetObject", bucket=bucket, key="k")
     assert policy.evaluate(get) is PolicyVerdict.SILENT
 
 
 def test_a_grant_for_a_folder_allows_locating_its_bucket() -> None:
-    user, stranger = sender(Grant("objects", ("write",)).for_prefix(b"docs/a/"))[0], sender(READ.for_prefix(b"x/"))[0]
+    user = sender(Grant("objects", ("write",)).for_prefix(b"docs/a/"))[0]
+    stranger = sender(READ.for_prefix(b"x/"))[0]
     for request in {"action": "s3:GetBucketLocation"}, {"action": "s3:ListBucket", "is_head_bucket": True}:
         assert allows(user, key=None, **request)
         assert not allows(stranger, key=None, **request)

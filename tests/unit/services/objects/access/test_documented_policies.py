@@ -12,10 +12,14 @@ from services.objects.access.policy import PolicyVerdict, parse_policy
 from services.objects.access.request import AccessRequest
 from services.objects.records import Bucket, User, Version
 
-ALLOWED, DENIED, SILENT = PolicyVerdict.ALLOWED, PolicyVerdict.DENIED, PolicyVerdict.SILENT
-JANE, CARLOS = User(id="111122223333", name="jane"), User(id="444455556666", name="carlos")
+ALLOWED = PolicyVerdict.ALLOWED
+DENIED = PolicyVerdict.DENIED
+SILENT = PolicyVerdict.SILENT
+JANE = User(id="111122223333", name="jane")
+CARLOS = User(id="444455556666", name="carlos")
 BUCKET = Bucket(name="amzn-bucket", number=1, owner="owner", created_ms=0)
-ALL, OBJECTS = ["arn:aws:s3:::amzn-bucket", "arn:aws:s3:::amzn-bucket/*"], "arn:aws:s3:::amzn-bucket/*"
+ALL = ["arn:aws:s3:::amzn-bucket", "arn:aws:s3:::amzn-bucket/*"]
+OBJECTS = "arn:aws:s3:::amzn-bucket/*"
 
 
 def deny(condition: dict[str, Any], action: str = "s3:*", resource: Any = ALL) -> dict[str, Any]:

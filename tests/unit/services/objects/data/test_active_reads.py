@@ -5,14 +5,17 @@ from tests.unit.free_ports import free_port
 
 
 async def test_blobs_being_read_are_collected_from_all_processes() -> None:
-    here, there, address = ActiveReads(), ActiveReads(), f"127.0.0.1:{free_port()}"
+    here = ActiveReads()
+    there = ActiveReads()
+    address = f"127.0.0.1:{free_port()}"
     server = create_server(net=EventLoopNet())
     there.register_rpc_handler(server)
     await listen(server, address)
     await server.start()
     addresses = (address, f"127.0.0.1:{free_port()}")
     channels = [create_channel(each, net=EventLoopNet(), random=SystemRandomness()) for each in addresses]
-    first, second = b"a" * 16, b"b" * 16
+    first = b"a" * 16
+    second = b"b" * 16
     with here.pin(first), there.pin(second), there.pin(second):
         assert await here.pinned_blob_ids(channels) == {first, second, UNKNOWN_BLOBS}, "one does not respond"
     assert await here.pinned_blob_ids(channels[:1]) == set()

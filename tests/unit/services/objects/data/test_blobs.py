@@ -68,7 +68,8 @@ class body:  # noqa: N801
 
     async def __call__(self, buffer: memoryview) -> int:
         await asyncio.sleep(0)
-        part, self._rest = self._rest[: len(buffer)], self._rest[len(buffer) :]
+        part = self._rest[: len(buffer)]
+        self._rest = self._rest[len(buffer) :]
         buffer[: len(part)] = part
         return len(part)
 
@@ -318,7 +319,8 @@ async def test_blob_can_be_moved_and_recoded() -> None:
 
 async def test_last_filled_buffer_is_not_reused_early() -> None:
     """A buffer must not be reused early, because it is hashed while the next chunk arrives."""
-    harness, first = BlobHarness(), random_bytes(STRIPE)
+    harness = BlobHarness()
+    first = random_bytes(STRIPE)
     seen: list[memoryview] = []
 
     async def fill(buffer: memoryview) -> int:
@@ -353,7 +355,8 @@ async def test_repair_is_rate_limited() -> None:
 async def test_stalled_readers_use_bounded_read_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(blobs, "STRIPE_BYTES", 16 * SMALL_RESPONSE_BYTES)
     monkeypatch.setattr(blobs, "UNCONSUMED_BYTES_MAX", 32 * SMALL_RESPONSE_BYTES)
-    harness, content = BlobHarness(budget_bytes=1 << 24), random_bytes(48 * SMALL_RESPONSE_BYTES)
+    harness = BlobHarness(budget_bytes=1 << 24)
+    content = random_bytes(48 * SMALL_RESPONSE_BYTES)
     blob = await harness.write(content)
     readers = [harness.blobs.read(blob, 0, blob.size) for _ in range(50)]
     for reader in readers:

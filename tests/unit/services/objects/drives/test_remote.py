@@ -22,7 +22,8 @@ from services.objects.drives.remote import GET, RemoteDrive, drive_handlers
 from tests.unit.services.objects.memory_drive import MemoryDrive
 
 DISK = SimDisk(random.Random(1))
-FIRST, SECOND = FragmentName(b"a" * 16, 0), FragmentName(b"b" * 16, 70_000)
+FIRST = FragmentName(b"a" * 16, 0)
+SECOND = FragmentName(b"b" * 16, 70_000)
 
 
 class Node:
@@ -36,7 +37,8 @@ class Node:
 
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
-    drives, numbered = {3: MemoryDrive()}, asyncio.Event()
+    drives = {3: MemoryDrive()}
+    numbered = asyncio.Event()
     numbered.set()
     net = EventLoopNet()
     port = create_server(net=net)

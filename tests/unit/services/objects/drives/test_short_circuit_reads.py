@@ -38,7 +38,8 @@ class ColocatedDrive:
 
 @pytest.fixture
 async def neighbour(tmp_path: Path) -> AsyncIterator[ColocatedDrive]:
-    there, here = real_runtime(str(tmp_path / "there")), real_runtime(str(tmp_path / "here"))
+    there = real_runtime(str(tmp_path / "there"))
+    here = real_runtime(str(tmp_path / "here"))
     local = LocalDrive(await VolumeStore.open(there.disk, "drives/0", clock=there.clock, random=there.random))
     port = create_server(net=EventLoopNet())
     bulk = BulkServer(port, drive_handlers({3: local}, {}))

@@ -92,7 +92,8 @@ def list_all_pages(
 ) -> list[object]:
     """Returns a complete listing, fetched page by page."""
     found: list[object] = []
-    after, version_id = "", -1
+    after = ""
+    version_id = -1
     while True:
         query = (
             ListVersions(
@@ -105,7 +106,8 @@ def list_all_pages(
         assert len(page.versions) + len(page.prefixes) <= limit
         rows = [((each.key, each.version.id), each.key) for each in page.versions]
         found += [row for row, _ in sorted([*rows, *((p, p) for p in page.prefixes)], key=lambda r: r[1].encode())]
-        after, version_id = page.next_key, page.next_version_id
+        after = page.next_key
+        version_id = page.next_version_id
         if not after:
             return found
 
@@ -113,14 +115,16 @@ def list_all_pages(
 @settings(max_examples=150, deadline=None)
 @given(CHANGES, st.lists(LIST_QUERIES, min_size=1, max_size=4))
 def test_versions_and_listings(changes: list[Change], questions: list[tuple[str, str, int]]) -> None:
-    machine, model = in_memory_state_machine(ShardState), ModelBucket()
+    machine = in_memory_state_machine(ShardState)
+    model = ModelBucket()
     machine.apply([(1, encode(CreateBucket(bucket="b", owner="ann", created_ms=1)))])
     for sequence, change in enumerate(changes, 2):
         command, expected = command_of(change, model, sequence)
         (result,) = machine.apply([(sequence, encode(command))])
         assert (result.id if isinstance(result, Version) else result) == expected, change
     for key in KEYS:
-        found, expected_version = run_query(machine, GetObject(bucket="b", key=key)).version, model.find(key, None)
+        found = run_query(machine, GetObject(bucket="b", key=key)).version
+        expected_version = model.find(key, None)
         assert (found and found.id) == (expected_version and expected_version.id)
         for version in model.versions_of(key):
             stored = run_query(machine, GetObject(bucket="b", key=key, version_id=version.id))
@@ -141,7 +145,8 @@ def test_versions_and_listings(changes: list[Change], questions: list[tuple[str,
 @given(CHANGES, st.integers(0, 1 << 32))
 def test_results_are_independent_of_batching_and_engine(changes: list[Change], seed: int) -> None:
     async def run() -> None:
-        source, model = random.Random(seed), ModelBucket()
+        source = random.Random(seed)
+        model = ModelBucket()
         commands = [(1, encode(CreateBucket(bucket="b", owner="ann", created_ms=1)))]
         for sequence, change in enumerate(changes, 2):
             commands.append((sequence, encode(command_of(change, model, sequence)[0])))
@@ -157,11 +162,9 @@ def test_results_are_independent_of_batching_and_engine(changes: list[Change], s
         async def fill(batches: object) -> LsmEngine:
             raise NotImplementedError
 
-        alone, in_turns, on_disk = (
-            in_memory_state_machine(ShardState),
-            in_memory_state_machine(ShardState),
-            RecordStateMachine(ShardState, engine, fill),
-        )
+        alone = in_memory_state_machine(ShardState)
+        in_turns = in_memory_state_machine(ShardState)
+        on_disk = RecordStateMachine(ShardState, engine, fill)
         results = [alone.apply([command])[0] for command in commands]
         at = 0
         while at < len(commands):

@@ -75,7 +75,8 @@ def test_invalid_part_or_checksum_is_rejected_early(command: Command[None]) -> N
 
 
 async def test_listing_restarts_after_snapshot_restore() -> None:
-    machine, other = in_memory_state_machine(ShardState), in_memory_state_machine(ShardState)
+    machine = in_memory_state_machine(ShardState)
+    other = in_memory_state_machine(ShardState)
     for number, each in enumerate((machine, other)):
         each.apply([(1, encode(CreateBucket(bucket="b", owner="ann", created_ms=1)))])
         puts = [(at, encode(PutObject(bucket="b", key=f"{number}/{at}", version=VERSION))) for at in range(2, 1_500)]

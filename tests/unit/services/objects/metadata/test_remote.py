@@ -19,7 +19,8 @@ from services.objects.metadata.replicated import NAME, RemoteMetadata, Replicate
 from services.objects.records import InlineData, Version
 from tests.unit.free_ports import free_port
 
-DOWN, UP = 1, 2
+DOWN = 1
+UP = 2
 
 
 @pytest.fixture
@@ -51,7 +52,9 @@ async def test_remote_results_and_errors_match_local(home: ReplicatedMetadata, c
     assert await home.query(GetBucket(bucket="b")) == bucket
     version = Version(modified_ms=1, owner="ann", size=2, etag="e", content=InlineData(b"hi"), headers={"a": "b"})
     assert (await metadata.propose(PutObject(bucket="b", key="k", version=version))).headers == {"a": "b"}
-    get, listing, buckets = GetObject(bucket="b", key="k"), ListObjects(bucket="b"), ListBuckets(owner="ann")
+    get = GetObject(bucket="b", key="k")
+    listing = ListObjects(bucket="b")
+    buckets = ListBuckets(owner="ann")
     assert await metadata.query(get) == await home.query(get)
     assert await metadata.query(listing) == await home.query(listing)
     assert await metadata.query(buckets) == await home.query(buckets)

@@ -159,12 +159,15 @@ async def test_an_upload_of_many_parts_is_completed_in_steps(metadata: Replicate
 
 async def test_uploads_are_listed_by_key_and_start_time(metadata: ReplicatedMetadata) -> None:
     begun = [(key, await begin(metadata, key, started_ms)) for key, started_ms in (("b", 3), ("a/1", 5), ("b", 2))]
-    found, after, after_upload = list[tuple[str, bytes]](), "", b""
+    found = list[tuple[str, bytes]]()
+    after = ""
+    after_upload = b""
     while True:
         query = ListUploads(bucket="b", after=after, after_upload=after_upload, limit=1)
         page = await metadata.query(query)
         found += [(upload.key, upload.id) for upload in page.uploads]
-        after, after_upload = page.next_key, page.next_upload
+        after = page.next_key
+        after_upload = page.next_upload
         if not after:
             break
     assert found == sorted(begun)

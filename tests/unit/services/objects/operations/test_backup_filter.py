@@ -20,7 +20,8 @@ ETAG = "0" * 32
 
 def commands_for(rng, bucket, key):
     content = rng.choice([InlineData(b"data"), Blob(rng.randbytes(16), 4, 4, 1, (1,))])
-    version, upload = Version(modified_ms=1, owner="o", size=4, etag=ETAG, content=content), rng.randbytes(16)
+    version = Version(modified_ms=1, owner="o", size=4, etag=ETAG, content=content)
+    upload = rng.randbytes(16)
     multipart = [
         BeginUpload(bucket=bucket, upload=Upload(id=upload, key=key, started_ms=1, template=version)),
         PutPart(bucket=bucket, upload=upload, part=Part(number=1, modified_ms=1, size=4, etag=ETAG, content=content)),
@@ -32,13 +33,16 @@ def commands_for(rng, bucket, key):
 
 @pytest.mark.parametrize("seed", range(5))
 async def test_filtered_metadata_has_no_trace_of_the_repository(seed):
-    rng, full, expected = random.Random(seed), local_metadata(), local_metadata()
+    rng = random.Random(seed)
+    full = local_metadata()
+    expected = local_metadata()
     for metadata in (full, expected):
         for bucket in ("other", "own"):
             await metadata.propose(CreateBucket(bucket=bucket, owner="o", created_ms=1))
             await metadata.propose(SetVersioning(bucket=bucket, state=Versioning.ENABLED))
     for _ in range(60):
-        bucket, key = rng.choice(["other", "own"]), rng.choice(KEYS)
+        bucket = rng.choice(["other", "own"])
+        key = rng.choice(KEYS)
         for command in commands_for(rng, bucket, key):
             await full.propose(command)
             is_excluded = bucket == "own" and key.startswith(EXCLUDED.prefixes)

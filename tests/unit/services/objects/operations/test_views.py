@@ -23,7 +23,8 @@ OBJECTS = b"""<ListBucketResult><EncodingType>url</EncodingType><IsTruncated>tru
 
 
 async def test_buckets_folders_and_objects(tmp_path: Path) -> None:
-    directory, base = ClusterDirectory(str(tmp_path)), free_block()
+    directory = ClusterDirectory(str(tmp_path))
+    base = free_block()
     directory.create()
     node = NodeState("objects", "running", os.getpid(), process_start_time(os.getpid()))
     directory.save(state := ClusterState("127.0.0.1", base, "small", "token", {"objects-1": node}))

@@ -8,7 +8,8 @@ from services.objects.records import Blob, Version
 
 
 async def test_garbage_is_deleted_after_cutoff_unless_being_read() -> None:
-    metadata, deleted = local_metadata(), list[bytes]()
+    metadata = local_metadata()
+    deleted = list[bytes]()
 
     async def delete(blob: Blob) -> None:
         deleted.append(blob.id)

@@ -50,7 +50,9 @@ class LateMover:
 
     def __init__(self, store):
         self.data = BlobStore(store.set, SystemRandomness(), ResponseBudget(1 << 24), lambda *_: None)
-        self.is_paused, self.resume, self._rebuild = False, asyncio.Event(), self.data.rebuild
+        self.is_paused = False
+        self.resume = asyncio.Event()
+        self._rebuild = self.data.rebuild
         self.data.rebuild = self._rebuild_later
         self._repairs = RepairQueue(store.metadata, self.data, store.set, DEFAULT_REDUNDANCY, store.clock, 1e12)
 
@@ -67,7 +69,8 @@ class LateMover:
 
 @pytest.mark.parametrize("is_collected", [False, True])
 async def test_a_late_mover_removes_nothing_at_any_step(store, is_collected):
-    blob, late = await store.blob("k"), LateMover(store)
+    blob = await store.blob("k")
+    late = LateMover(store)
     replace_drives(store, 1, 2, 3)
     moving = await late.start(blob)
     await store.run_repairs()
@@ -85,7 +88,8 @@ async def test_a_late_mover_removes_nothing_at_any_step(store, is_collected):
 
 
 async def test_a_late_mover_cannot_commit_after_the_blob_has_moved_away_and_back(store):
-    blob, late = await store.blob("k"), LateMover(store)
+    blob = await store.blob("k")
+    late = LateMover(store)
     (new,) = replace_drives(store, 1)
     moving = await late.start(blob)
     await store.run_repairs()
@@ -111,7 +115,8 @@ async def test_a_different_fragment_of_an_abandoned_move_is_not_committed(store)
 
 
 async def test_an_abandoned_move_is_deleted_only_after_it_can_no_longer_commit(store):
-    blob, spare = await store.blob("k"), store.add_drive()
+    blob = await store.blob("k")
+    spare = store.add_drive()
     store.set_state(spare, DriveState.DRAINING)
     moved = await store.data.rebuild(blob, {1: spare})
     store.clock.now_s += 2 * ORPHAN_AGE_MS / 1000
@@ -136,7 +141,8 @@ async def test_fragments_that_the_collector_missed_are_deleted_without_a_rewrite
 
 
 async def test_a_late_mover_of_an_older_release_cannot_delete_committed_fragments(store):
-    name, stray = FragmentName((await store.blob("k")).id, 0), FragmentName(bytes(16), 0)
+    name = FragmentName((await store.blob("k")).id, 0)
+    stray = FragmentName(bytes(16), 0)
     await store.drives[1].put(stray, 0, [b"x"])
     handlers = remote.drive_handlers(
         store.drives, {}, None, lambda *asked: find_unreferenced_fragments(store.metadata, *asked)
@@ -152,6 +158,7 @@ def test_blob_records_are_compatible_with_release_0_3():
         bucket: str = ""
         place: bytes = b""
 
-    blob, codec = Blob(bytes(16), 1, 2, 1, (1, 2)), msgspec.msgpack
+    blob = Blob(bytes(16), 1, 2, 1, (1, 2))
+    codec = msgspec.msgpack
     assert codec.decode(codec.encode(Released(blob, "b", b"p")), type=BlobIndexEntry) == BlobIndexEntry(blob, "b", b"p")
     assert codec.decode(codec.encode(BlobIndexEntry(blob, "b", b"p", (3,))), type=Released) == Released(blob, "b", b"p")

@@ -11,7 +11,8 @@ from tests.waiting import until
 
 async def test_most_degraded_blob_is_repaired_first_and_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(repairs, "WORKERS", 1)
-    store, order = SmallStore(), list[bytes]()
+    store = SmallStore()
+    order = list[bytes]()
     await store.create_bucket()
     blobs = [await store.put(str(number)) for number in range(3)]
     rebuild = store.data.rebuild
@@ -34,7 +35,8 @@ async def test_most_degraded_blob_is_repaired_first_and_once(monkeypatch: pytest
 async def test_unrepairable_blob_does_not_block_others() -> None:
     store = SmallStore()
     await store.create_bucket()
-    lost, whole = await store.put("lost"), await store.put("whole")
+    lost = await store.put("lost")
+    whole = await store.put("whole")
     for number in lost.drives[:3]:
         for name in [name for name in store.drives[number].shards if name.blob == lost.id]:
             del store.drives[number].shards[name]

@@ -21,7 +21,8 @@ def replica_of(store: SmallStore, shard: int) -> LocalReplica[object]:
 def test_scanner_runs_only_while_its_process_leads_the_shard() -> None:
     async def main() -> None:
         store = SmallStore()
-        scanner, replica = store.scanners[0], replica_of(store, 0)
+        scanner = store.scanners[0]
+        replica = replica_of(store, 0)
         task = asyncio.create_task(scanner.run())
         for _ in range(2):
             replica.set_leader(OTHER)

@@ -122,13 +122,15 @@ def test_current_versions_expire_by_age_at_midnight() -> None:
 
 
 def test_current_versions_expire_by_date() -> None:
-    past, future = "1970-04-01", "1970-05-01"
+    past = "1970-04-01"
+    future = "1970-05-01"
     for date, count in ((past, 1), (future, 0)):
         assert len(expired(rule(f"<Expiration><Date>{date}</Date></Expiration>", where=ALL), a=[version(0)])) == count
 
 
 def test_filters_match_tags_and_sizes() -> None:
-    huck, tom = {"huck": "finn", "tom": "sawyer"}, {"tom": "sawyer"}
+    huck = {"huck": "finn", "tom": "sawyer"}
+    tom = {"tom": "sawyer"}
     both = f"<Filter><And><Prefix>a</Prefix>{tag('tom', 'sawyer')}{tag('huck', 'finn')}</And></Filter>"
     assert expired(rule(where=both), a1=[version(9, tags=huck)], a2=[version(9, tags=tom)]) == [("a1", 1, True)]
     large = "<Filter><ObjectSizeGreaterThan>10</ObjectSizeGreaterThan></Filter>"
@@ -206,7 +208,8 @@ def test_a_rule_with_ignored_content_is_rejected_and_does_not_run_if_stored(mist
 
 
 def test_a_stored_rule_that_does_not_run_is_reported_as_disabled() -> None:
-    valid, where = rule(name="other"), "<Filter><prefix>logs/</prefix></Filter>"
+    valid = rule(name="other")
+    where = "<Filter><prefix>logs/</prefix></Filter>"
     assert with_effective_statuses(document(valid)) == document(valid)
     reported = with_effective_statuses(document(rule(where=where), valid)).decode()
     assert rule(where=where, status="Disabled") + valid in reported

@@ -18,7 +18,8 @@ from services.registry.domain import CheckDefinition, CheckKind, CheckState, Hea
 from services.registry.interface import CatalogueStaleness, Endpoint, HealthCheck, ResponseTooLarge
 from structures.varint import encode_varint
 
-FRESH, STALE = CatalogueStaleness(False, 0), CatalogueStaleness(True, 7000)
+FRESH = CatalogueStaleness(False, 0)
+STALE = CatalogueStaleness(True, 7000)
 
 
 def endpoint(number: int, health: Health = Health.PASSING, tags: tuple[str, ...] = ("v1",)) -> Endpoint:
@@ -51,7 +52,8 @@ def test_encoded_list_matches_protobuf() -> None:
 
 def test_only_changed_endpoints_are_reencoded() -> None:
     encoder = ResponseEncoder()
-    first, second = endpoint(1), endpoint(2)
+    first = endpoint(1)
+    second = endpoint(2)
     kept = encoder.encode_endpoint(first)
     assert encoder.encode_endpoint(first) is kept
     assert encoder.encode_endpoint(endpoint(1)) is not kept
@@ -136,7 +138,8 @@ def test_registration_round_trips() -> None:
 def test_lists_and_cached_endpoints_are_limited_in_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "RESPONSE_BYTES_MAX", 10_000)
     monkeypatch.setattr(encoding, "ENDPOINTS_BYTES_MAX", 4000)
-    encoder, selection = ResponseEncoder(), InstanceFilter.normalized("web", (), passing_only=False)
+    encoder = ResponseEncoder()
+    selection = InstanceFilter.normalized("web", (), passing_only=False)
     endpoints = [endpoint(number, tags=("x" * 1000,)) for number in range(20)]
     with pytest.raises(ResponseTooLarge):
         encoder.encode_list(selection, endpoints, 9, FRESH)

@@ -43,7 +43,8 @@ async def test_a_request_is_described(request_line, body, expected) -> None:
     recorder = Recorder(registry.pipeline)
     await registry.request(*request_line.split(), json.dumps(body).encode())
     (request,) = recorder.requests
-    operation, access = request.operation.name, "write" if request.operation.is_write else "read"
+    operation = request.operation.name
+    access = "write" if request.operation.is_write else "read"
     described = f"{operation} {access} {','.join(request.resources)} {request.outcome}"
     assert described + " long-poll" * request.is_long_poll == expected
 
@@ -70,7 +71,8 @@ async def test_a_denial_is_audited_once_and_without_the_token(users, caplog, suf
 
 @pytest.mark.parametrize(("is_open", "text"), [(True, "Permission denied"), (False, "ACL not found")])
 async def test_a_blocking_query_is_checked_again(users, is_open, text) -> None:
-    registry, users.access.is_required = users.registry, not is_open
+    registry = users.registry
+    users.access.is_required = not is_open
     target = f"/v1/catalog/services?index={registry.catalogue.revision}&token={users.token}"
     query = asyncio.create_task(registry.get(target))
     await until(lambda: registry.consul.blocking_query_count == 1)

@@ -158,7 +158,8 @@ async def test_slow_watcher_gets_new_snapshot_without_blocking_others(monkeypatc
     monkeypatch.setattr(module, "QUEUED_MAX", 3)
     setup = HubHarness()
     await setup.register("a")
-    slow, quick = setup.reader(), setup.reader()
+    slow = setup.reader()
+    quick = setup.reader()
     await slow.read_all()
     await quick.read_all()
     for number in range(20):
@@ -266,7 +267,8 @@ async def test_large_changes_and_snapshots_are_encoded_as_they_are_read(monkeypa
     await setup.flush()
     await reader.read_all()
     assert reader.known == setup.expected(reader.asked)
-    encode, encoded = ResponseEncoder.encode_endpoint, []
+    encode = ResponseEncoder.encode_endpoint
+    encoded = []
     monkeypatch.setattr(ResponseEncoder, "encode_endpoint", lambda *a, **k: (encoded.append(a), encode(*a, **k))[1])
     (group,) = setup.hub.groups.values()
     group._sent_endpoints.clear()  # All instances change, as when a check of their node does.

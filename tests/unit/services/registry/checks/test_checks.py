@@ -14,7 +14,9 @@ from services.registry.interface import HealthCheck
 from services.registry.records import HeartbeatRecord, Key, KeyKind, RecordUpdate
 from tests.unit.services.registry.checks.sim_registry import TTL_S, SimRegistry, run_scenario, tcp, ttl
 
-P, W, C = Health.PASSING, Health.WARNING, Health.CRITICAL
+P = Health.PASSING
+W = Health.WARNING
+C = Health.CRITICAL
 
 
 def test_ttl_check_fails_on_expiry_and_passes_on_heartbeat() -> None:
@@ -166,7 +168,8 @@ def test_changed_or_removed_check_stops_probing_old_target() -> None:
 
 def test_checks_have_one_owner_and_fail_over() -> None:
     async def scenario(registry: SimRegistry) -> None:
-        first, second = registry.start("a"), registry.start("b")
+        first = registry.start("a")
+        second = registry.start("b")
         for number in range(40):
             await registry.add(tcp(f"p{number}", 5_000), instance=f"i{number}")
         await asyncio.sleep(11)

@@ -22,7 +22,9 @@ pytestmark = pytest.mark.slow
 
 OPTIONS = CheckOptions(allowance=FailureBudget(count_min=3, window_s=60.0), nodes_allowance=FailureBudget(0.5, 2, 60.0))
 HEALTHS = list(Health)
-PROBED, TTL_CHECKS, NODES = range(12), range(12), range(6)
+PROBED = range(12)
+TTL_CHECKS = range(12)
+NODES = range(6)
 
 
 class RandomScenario:
@@ -40,7 +42,8 @@ class RandomScenario:
             await self.living.add(ttl(f"t{number}"), instance=f"t{number}", node=f"n{number % 6}")
 
     async def step(self) -> None:
-        registry, draw = self.living, self.draw
+        registry = self.living
+        draw = self.draw
         number = draw.randrange(12)
         kind = draw.randrange(12)
         if kind <= 2:
@@ -50,7 +53,8 @@ class RandomScenario:
         elif kind == 6:
             registry.store.expire(f"n{number % 6}", f"t{number}")
         elif kind == 7:
-            name, status = f"n{number % 6}", draw.choice(list(Status))
+            name = f"n{number % 6}"
+            status = draw.choice(list(Status))
             if draw.random() < 0.3:
                 self.members.put_silently(name, status)
             else:
@@ -93,13 +97,15 @@ class RandomScenario:
 
     def mismatches(self) -> list[str]:
         """Returns a description of each check whose state is wrong."""
-        registry, wrong = self.living, []
+        registry = self.living
+        wrong = []
         for number in PROBED:
             expected = registry.probes.health.get(f"p{number}:80", Health.PASSING)
             if registry.health(f"p{number}") is not expected:
                 wrong.append(f"p{number} is {registry.state(f'p{number}')}, not {expected}")
         for number in TTL_CHECKS:
-            node, check_id = f"n{number % 6}", f"t{number}"
+            node = f"n{number % 6}"
+            check_id = f"t{number}"
             state = registry.state(check_id, node)
             # A check that never reported, or reported critical, is critical whether or not its TTL is running.
             expected = self.reported.get(check_id, Health.CRITICAL)

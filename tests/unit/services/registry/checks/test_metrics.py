@@ -6,7 +6,8 @@ from services.registry.domain import CheckKind, Health
 
 
 def test_check_counters_are_exported() -> None:
-    registry, counters = CollectorRegistry(), CheckCounters()
+    registry = CollectorRegistry()
+    counters = CheckCounters()
     ScrapeTimeCollector(registry, "orrery_registry_", counters)
     counters.record_probe(CheckKind.HTTP, Health.CRITICAL, 0.3)
     counters.record_probe(CheckKind.HTTP, Health.PASSING, 20.0)

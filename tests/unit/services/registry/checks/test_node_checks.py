@@ -11,7 +11,8 @@ from services.registry.store import CommitOutcome
 from services.registry.write_plans import WritePlan
 from tests.unit.services.registry.checks.sim_registry import TTL_S, FakeMembers, SimRegistry, run_scenario, ttl
 
-P, C = Health.PASSING, Health.CRITICAL
+P = Health.PASSING
+C = Health.CRITICAL
 
 
 def node_health(registry: SimRegistry, node: str) -> Health | None:
@@ -130,7 +131,9 @@ def test_dead_node_is_deregistered_with_its_instances() -> None:
 
 def test_node_that_returns_during_its_deregistration_keeps_its_new_instances() -> None:
     async def scenario(registry: SimRegistry) -> None:
-        members, store, returned = FakeMembers("n1"), registry.registrar.store, asyncio.Event()
+        members = FakeMembers("n1")
+        store = registry.registrar.store
+        returned = asyncio.Event()
         registry.start(members=members, options=CheckOptions(node_deregister_after_s=60.0))
         await registry.add(node="n1")
         await registry.until(lambda: node_health(registry, "n1") is P, 2)
@@ -223,7 +226,8 @@ def test_only_owning_process_writes_node_check() -> None:
 
     async def scenario(registry: SimRegistry) -> None:
         members = FakeMembers(*names)
-        first, second = registry.start("a", members=members), registry.start("b", members=members)
+        first = registry.start("a", members=members)
+        second = registry.start("b", members=members)
         for name in names:
             await registry.registrar.register_node(RegistryNode(name, "127.0.0.1"))
         await registry.until(lambda: all(node_health(registry, name) is P for name in names), 3)

@@ -19,7 +19,9 @@ HTTP = CheckDefinition(id="c", name="c", kind=CheckKind.HTTP, instance_id="i", i
 TTL = CheckDefinition(id="c", name="c", kind=CheckKind.TTL, instance_id="i", ttl_ms=1000)
 NODE = CheckDefinition(id="serfHealth", name="n", kind=CheckKind.NODE)
 HEALTHS = st.sampled_from(list(Health))
-P, W, C = Health.PASSING, Health.WARNING, Health.CRITICAL
+P = Health.PASSING
+W = Health.WARNING
+C = Health.CRITICAL
 
 
 def test_unchanged_result_keeps_same_state() -> None:
@@ -45,7 +47,8 @@ def test_initial_critical_state_has_no_penalty() -> None:
 
 
 def flap(definition: CheckDefinition, times: int, every_ms: int) -> tuple[CheckState, int]:
-    state, now_ms = CheckState(health=P), 1_000_000
+    state = CheckState(health=P)
+    now_ms = 1_000_000
     for _ in range(times):
         now_ms += every_ms
         state = next_check_state(definition, state, C, "down", now_ms)
@@ -104,7 +107,8 @@ def test_node_and_ttl_checks_are_not_damped(definition: CheckDefinition) -> None
 @given(st.lists(st.tuples(HEALTHS, st.integers(-1_000, 100_000)), max_size=60))
 def test_invariants(results: list[tuple[Health, int]]) -> None:
     """The state invariants hold after any history of results, even if the clock goes backward."""
-    state, now_ms = initial_check_state(HTTP, 1_000_000), 1_000_000
+    state = initial_check_state(HTTP, 1_000_000)
+    now_ms = 1_000_000
     last_turn_ms = 0
     for health, step_ms in results:
         now_ms += step_ms

@@ -182,7 +182,9 @@ def test_malformed_query_does_not_close_connection() -> None:
 def test_idle_and_partial_query_connections_time_out() -> None:
     async def work(server: DnsServer, connect: Callable[[], Awaitable[Client]], book: DnsHarness) -> None:
         loop = asyncio.get_running_loop()
-        quiet, slow, busy = await connect(), await connect(), await connect()
+        quiet = await connect()
+        slow = await connect()
+        busy = await connect()
         began_s = loop.time()
         sent = False
         while not (quiet.lost.is_set() and slow.lost.is_set()):

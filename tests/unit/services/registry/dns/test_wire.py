@@ -107,7 +107,8 @@ def test_parse_text() -> None:
 def read(tail: bytes) -> tuple[str, int, str]:
     """Decodes a record without its owner name, and returns its type, TTL and data as text."""
     record_type = dns.rdatatype.RdataType(int.from_bytes(tail[:2], "big"))
-    ttl_s, size = int.from_bytes(tail[4:8], "big"), int.from_bytes(tail[8:10], "big")
+    ttl_s = int.from_bytes(tail[4:8], "big")
+    size = int.from_bytes(tail[8:10], "big")
     assert len(tail) == 10 + size
     data = dns.rdata.from_wire(dns.rdataclass.IN, record_type, tail, 10, size)
     return dns.rdatatype.to_text(record_type), ttl_s, data.to_text()

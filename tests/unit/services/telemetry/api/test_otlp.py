@@ -177,7 +177,8 @@ async def test_a_bad_request_stores_nothing(name):
 async def test_a_large_request_yields_to_the_loop_and_spans_batches():
     async with local_stores() as stores:
         body = gzip.compress(span_request("web", *(span(n, tags={"a": "x" * 200}) for n in range(1, 10_001))), 1)
-        task, turns = asyncio.create_task(stores.post(body, encoding="gzip")), 0
+        task = asyncio.create_task(stores.post(body, encoding="gzip"))
+        turns = 0
         while not stores.machines["traces"].state.totals().records and not task.done():
             turns += 1
             await asyncio.sleep(0)
@@ -215,7 +216,8 @@ async def test_grpc_statuses():
 
 @pytest.mark.slow
 async def test_fuzzed_requests_are_rejected_or_readable():
-    rng, statuses = random.Random(5), set()
+    rng = random.Random(5)
+    statuses = set()
     spans = span_request("web", span(1, tags={"a": 1.5, "b": "c"}, events=[{"name": "e"}], links=[{}]), span(1, 2, 1))
     as_json = json.dumps(message_to_json(ExportTraceServiceRequest.FromString(spans))).encode()
     seeds = [
@@ -244,7 +246,8 @@ async def test_fuzzed_requests_are_rejected_or_readable():
 
 async def test_prometheus_path_and_counts_of_dropped_spans_and_requests():
     async with local_stores() as stores:
-        headers, body = Headers([("content-type", "application/x-protobuf")]), span_request("web", span(1), span(0))
+        headers = Headers([("content-type", "application/x-protobuf")])
+        body = span_request("web", span(1), span(0))
         assert (await stores.router(Request("POST", "/api/v1/otlp/v1/traces", headers, body, "1.1"))).status == 200
         assert (await stores.get("/api/traces/1"))[0] == 200
         assert (await stores.post(b"\xff", signal="logs")).status == 400

@@ -33,7 +33,9 @@ class Client:
 
     def __init__(self, method: str = "GET", samples_max: int = 1_000_000) -> None:
         self.source = MemorySource().load("1m", 'up{job="kv"} 1 0.5 1\nup{job="cache"} _ 0\nlate{"a.b"="c"} _x60 1')
-        self._method, self._router, clock = method, new_dispatcher("prometheus"), FixedClock()
+        self._method = method
+        self._router = new_dispatcher("prometheus")
+        clock = FixedClock()
         engine = Engine(self.source, clock, QueryLimits(samples_max=samples_max))
         self.budget = ResponseBudget()
         PrometheusApi(engine, self.source, clock, self.budget).add_routes(self._router)
@@ -104,7 +106,8 @@ async def test_listings(client: Client) -> None:
 
 
 async def test_metadata(client: Client) -> None:
-    first, second = MetricMetadata("gauge", "Up.", ""), MetricMetadata("gauge", "Other.", "")
+    first = MetricMetadata("gauge", "Up.", "")
+    second = MetricMetadata("gauge", "Other.", "")
     client.source.families = {"up": [first, second], "late": [second]}
     assert await client.data("metadata", metric="up", limit_per_metric=1) == {
         "up": [{"type": "gauge", "help": "Up.", "unit": ""}]
@@ -167,7 +170,8 @@ async def test_large_results_are_complete() -> None:
 
 
 async def test_unread_responses_are_bounded() -> None:
-    client, form = Client(samples_max=15_000), "query=time()&start=0&end=10000&step=1"
+    client = Client(samples_max=15_000)
+    form = "query=time()&start=0&end=10000&step=1"
     body = (await client.send("query_range", form)).body
     assert len(await anext(body)) < 3 * prometheus.CHUNK_BYTES
     assert (await client.send("query_range", form)).status == 503
@@ -206,7 +210,8 @@ async def test_random_parameters_get_a_json_response(client: Client) -> None:
 async def test_native_histograms_have_the_format_of_prometheus(client: Client) -> None:
     client.source.load("1m", "h 5 {{count:6 sum:2.5 z_bucket:1 z_bucket_w:0.001 buckets:[2 0] n_buckets:[3]}} {{}}")
     buckets = [[1, "-1", "-0.5", "3"], [3, "-0.001", "0.001", "1"], [0, "0.5", "1", "2"]]
-    first, empty = [60, {"count": "6", "sum": "2.5", "buckets": buckets}], [120, {"count": "0", "sum": "0"}]
+    first = [60, {"count": "6", "sum": "2.5", "buckets": buckets}]
+    empty = [120, {"count": "0", "sum": "0"}]
     metric = {"metric": {"__name__": "h"}}
     result = (await client.data("query", query='h or up{job="kv"}', time=60))["result"]
     assert result == [metric | {"histogram": first}, {"metric": KV, "value": [60, "0.5"]}]
@@ -240,7 +245,8 @@ async def test_exemplars_wait_for_the_response_budget(client: Client) -> None:
 
 def wide_histogram(count: float) -> Histogram:
     """Returns a histogram with 100 buckets, which counts as 182 samples."""
-    keys, counts = np.arange(2**20, 2**20 + 100, dtype="<i4"), np.full(100, count / 100, "<f8")
+    keys = np.arange(2**20, 2**20 + 100, dtype="<i4")
+    counts = np.full(100, count / 100, "<f8")
     return Histogram(0, count, 1.0, 0.0, 0.0, keys.tobytes(), counts.tobytes())
 
 
@@ -264,7 +270,9 @@ async def test_an_instant_selector_loads_only_the_last_histogram() -> None:
 
 
 async def test_the_timeout_limits_the_encoding_but_not_a_slow_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    client, now_s, encoding_s = Client(), 0.0, 0.0
+    client = Client()
+    now_s = 0.0
+    encoding_s = 0.0
 
     def encode_value(_: object) -> Any:
         nonlocal now_s

@@ -70,7 +70,8 @@ async def test_request_that_takes_several_steps_is_stored_completely() -> None:
 
 async def test_errors() -> None:
     async with local_store() as store:
-        api, body = RemoteWriteApi(store), compressed(encode(series("x"), (NOW_MS, 1)))
+        api = RemoteWriteApi(store)
+        body = compressed(encode(series("x"), (NOW_MS, 1)))
         version_2 = ("content-type", "application/x-protobuf;proto=io.prometheus.write.v2.Request")
         assert await post(api, body, version_2) == 415
         assert await post(api, body, ("content-encoding", "zstd")) == 415
@@ -89,7 +90,8 @@ async def test_errors() -> None:
 async def test_fast_path_agrees_with_a_full_parse_of_mutated_messages() -> None:
     pick = random.Random(1)
     async with local_store() as store:
-        api, parsed = RemoteWriteApi(store), 0
+        api = RemoteWriteApi(store)
+        parsed = 0
         for _ in range(1500):
             messages = []
             for _ in range(3):
@@ -181,9 +183,11 @@ async def test_rejected_items_and_whole_requests_are_counted_with_their_reasons(
 
 
 async def test_mutated_histograms_are_rejected_or_can_be_queried() -> None:
-    pick, original = random.Random(1), attached("h", histograms=HISTOGRAMS[:2], exemplars=[EXEMPLAR])
+    pick = random.Random(1)
+    original = attached("h", histograms=HISTOGRAMS[:2], exemplars=[EXEMPLAR])
     async with local_store() as store:
-        api, invalid = RemoteWriteApi(store), WriteResult()
+        api = RemoteWriteApi(store)
+        invalid = WriteResult()
         for number in range(300):
             message = bytearray(original.replace(b"\x01h", b"\x01%c" % (ord("A") + number % 50)))
             message[pick.randrange(15, len(message))] = pick.randrange(256)

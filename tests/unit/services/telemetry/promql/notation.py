@@ -46,7 +46,8 @@ def parse_histogram(text: str) -> Histogram:
         if float(count)
     )
     numbers = [float(fields.get(name, 0)) for name in ("count", "sum", "z_bucket_w", "z_bucket")]
-    keys, counts = np.array([key for key, _ in buckets], "<i4"), np.array([count for _, count in buckets], "<f8")
+    keys = np.array([key for key, _ in buckets], "<i4")
+    counts = np.array([count for _, count in buckets], "<f8")
     return Histogram(int(fields.get("schema", 0)), *numbers, keys.tobytes(), counts.tobytes())
 
 
@@ -56,7 +57,8 @@ def parse_values(text: str) -> list[float | Histogram | None]:
     for match in _WORD.finditer(text):
         word = match[0]
         if match[1] is not None:
-            histogram, step = parse_histogram(match[1]), parse_histogram(match[3] or "")
+            histogram = parse_histogram(match[1])
+            step = parse_histogram(match[3] or "")
             for _ in range(int(match[4] or 0) + 1):
                 values.append(histogram)
                 if match[2]:
@@ -65,7 +67,8 @@ def parse_values(text: str) -> list[float | Histogram | None]:
         if word[0] == "_":
             values += [None] * int(word[2:] or 1)
         elif found := _EXPANSION.fullmatch(word):
-            value, increment = float(found[1]), float(found[2] or 0)
+            value = float(found[1])
+            increment = float(found[2] or 0)
             for _ in range(int(found[3]) + 1):
                 values.append(value)
                 value += increment

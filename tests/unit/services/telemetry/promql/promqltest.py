@@ -53,10 +53,12 @@ def read_script(text: str) -> Iterator[Evaluation]:
             commands.append((number, line, []))
         elif line and not line.startswith("#"):
             commands[-1][2].append(line)
-    source, histograms = MemorySource(block_series=3), set()
+    source = MemorySource(block_series=3)
+    histograms = set()
     for number, command, body in commands:
         if command == "clear":
-            source, histograms = MemorySource(block_series=3), set()
+            source = MemorySource(block_series=3)
+            histograms = set()
         elif found := _EVAL.fullmatch(command):
             expectations = [f"expect {found[1][1:]}"] if found[1] else []
             yield Evaluation(number, found[6], found.groups()[1:5], expectations + body, source, histograms)
@@ -94,7 +96,8 @@ async def check(evaluation: Evaluation) -> None:
     expected = {found[1]: found.groups()[1:] for line in evaluation.body if (found := _EXPECT.fullmatch(line))}
     lines = [line for line in evaluation.body if not _EXPECT.fullmatch(line)]
     time_ms, start_ms, end_ms, step_ms = map(_milliseconds, evaluation.times)
-    engine, query = Engine(evaluation.source, SystemClock()), evaluation.query
+    engine = Engine(evaluation.source, SystemClock())
+    query = evaluation.query
     try:
         result = await (engine.range(query, start_ms, end_ms, step_ms) if step_ms else engine.instant(query, time_ms))
     except QueryError as error:

@@ -81,7 +81,8 @@ async def test_computation_stops_at_the_timeout() -> None:
 
 async def test_a_large_query_yields_between_slices() -> None:
     engine = Engine(many_series(100), TickingClock(), QueryLimits(timeout_s=1e6))
-    query, turns = asyncio.create_task(engine.range("sum(a)", 0, 11_000, 1)), 0
+    query = asyncio.create_task(engine.range("sum(a)", 0, 11_000, 1))
+    turns = 0
     while not query.done():
         await asyncio.sleep(0)
         turns += 1

@@ -39,7 +39,9 @@ def random_query(rng: random.Random, depth: int) -> str:
     modifier = pick(["", "", "", " offset 1m", " offset -30s", " @ 400"])
     if depth == 0:
         return pick([selector + modifier, f"{pick(OVER_TIME)}({selector}[3m]{modifier})", f"vector({pick(SCALARS)})"])
-    inner, other, scalar = random_query(rng, depth - 1), random_query(rng, rng.randrange(depth)), pick(SCALARS)
+    inner = random_query(rng, depth - 1)
+    other = random_query(rng, rng.randrange(depth))
+    scalar = pick(SCALARS)
     grouping = pick(["", "by (job)", "without (job)", "by (__name__, le)"])
     operator = pick(["+", "-", "*", "/", "%", ">", "== bool", "<="])
     matching = pick(["", "on (job, le)", "ignoring (le)", "on (job) group_left (le)", "on (le) group_right ()"])
@@ -69,7 +71,8 @@ def random_query(rng: random.Random, depth: int) -> str:
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_sliced_range_query_equals_instant_queries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(seed)
-    engine, compared = Engine(random_source(rng), SystemClock()), 0
+    engine = Engine(random_source(rng), SystemClock())
+    compared = 0
     for _ in range(150):
         query = random_query(rng, rng.randrange(4))
         try:
@@ -97,7 +100,8 @@ async def test_a_sliced_range_query_equals_instant_queries(seed: int, monkeypatc
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_damaged_query_gives_a_result_or_a_query_error(seed: int, capfd: pytest.CaptureFixture[str]) -> None:
     rng = random.Random(seed)
-    engine, accepted = Engine(random_source(rng), SystemClock()), 0
+    engine = Engine(random_source(rng), SystemClock())
+    accepted = 0
     for _ in range(1500):
         query = random_query(rng, rng.randrange(3))
         for _ in range(rng.randint(1, 2)):

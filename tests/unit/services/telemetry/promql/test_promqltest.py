@@ -56,7 +56,9 @@ def uses_custom_buckets(evaluation: Evaluation) -> bool:
 
 
 async def test_evaluations(capsys: pytest.CaptureFixture[str]) -> None:
-    directory, counts, failures = data_directory(), Counter[str](), {}
+    directory = data_directory()
+    counts = Counter[str]()
+    failures = {}
     for name in FILES:
         for evaluation in read_script((directory / f"{name}.test").read_text()):
             if uses_custom_buckets(evaluation) or re.search(" [<>]/ ", evaluation.query):

@@ -8,7 +8,9 @@ from runtime.real.runtime import SystemClock
 from services.telemetry.promql import Engine, QueryError, QueryLimits, execution
 from tests.unit.services.telemetry.promql.memory_source import MemorySource
 
-MINUTE_MS, STEPS, SERIES = 60_000, 10_000, 200
+MINUTE_MS = 60_000
+STEPS = 10_000
+SERIES = 200
 
 
 def short_series() -> MemorySource:

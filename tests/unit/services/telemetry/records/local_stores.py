@@ -41,7 +41,9 @@ class ManualClock:
 
 class LocalStores:
     def __init__(self, retention):
-        self.clock, self.registry, self.router = ManualClock(), CollectorRegistry(), new_dispatcher("prometheus")
+        self.clock = ManualClock()
+        self.registry = CollectorRegistry()
+        self.router = new_dispatcher("prometheus")
         self.reject_reason = ""
         self.machines = {signal.name: in_memory_state_machine(BatchStoreState) for signal in (TRACES, LOGS)}
         self.replicas = {name: LocalReplica(machine) for name, machine in self.machines.items()}

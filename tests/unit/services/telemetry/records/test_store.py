@@ -106,13 +106,16 @@ async def test_databases_and_queues_are_listed_only_on_request():
 
 @pytest.mark.parametrize("limit", [1, 7, 40])
 async def test_each_trace_is_on_exactly_one_page(limit):
-    rng, last_matches = random.Random(limit), {}
+    rng = random.Random(limit)
+    last_matches = {}
     async with local_stores() as stores:
         for number in range(1, 31):
-            service, traces = rng.choice(["web", "web", "db"]), rng.sample(range(1, 41), 4)
+            service = rng.choice(["web", "web", "db"])
+            traces = rng.sample(range(1, 41), 4)
             await stores.add_spans(service, *(span(trace, number) for trace in traces))
             last_matches |= dict.fromkeys(traces if service == "web" else (), number)
-        pages, before = [], ""
+        pages = []
+        before = ""
         while before or not pages:
             response = await stores.api.search_traces(pb.SearchTracesRequest(service="web", limit=limit, before=before))
             pages.append([int(each.trace_id, 16) for each in response.traces])
@@ -194,7 +197,8 @@ async def test_log_cursors_return_each_record_once():
 
 async def test_following_traces_skips_none():
     async with local_stores() as stores:
-        cursor, seen = (await stores.api.search_traces(pb.SearchTracesRequest())).cursor, []
+        cursor = (await stores.api.search_traces(pb.SearchTracesRequest())).cursor
+        seen = []
         await stores.add_spans("web", *(span(trace, number) for trace in range(1, 8) for number in (1, 2)))
         while (page := await stores.api.search_traces(pb.SearchTracesRequest(after=cursor, limit=3))).traces:
             seen += [int(each.trace_id, 16) for each in page.traces]

@@ -42,7 +42,8 @@ async def only_chunk(kind, payload):
 
 @pytest.mark.parametrize("character", "aé€😀")
 async def test_only_the_longest_values_are_cut_after_a_whole_character(character):
-    long, tags = character * 300_000, {"small": "x" * 1000}
+    long = character * 300_000
+    tags = {"small": "x" * 1000}
     holders = [{"attributes": attributes({"long": long})}]
     original = span(1, tags=tags | {"long": long}, events=holders, links=holders)
     stored = Span.FromString((await only_chunk(SpanDecoder, span_request("web", original))).data)
@@ -86,7 +87,9 @@ async def test_mutated_oversized_spans_fit_or_are_invalid(monkeypatch):
     monkeypatch.setattr(decoding, "RECORD_BYTES_MAX", 1000)
     monkeypatch.setattr(decoding, "_ELEMENT_COUNT_THRESHOLD_BYTES", 0)
     events = [{"name": "e", "attributes": attributes({"a": 1, "b": "é" * 9})}] * 40
-    sample, pick, stored = span_request("web", span(1, tags={"a": "x" * 400}, events=events)), random.Random(1), 0
+    sample = span_request("web", span(1, tags={"a": "x" * 400}, events=events))
+    pick = random.Random(1)
+    stored = 0
     for _ in range(200):
         payload = bytearray(sample)
         payload[pick.randrange(len(payload))] = pick.randrange(256)

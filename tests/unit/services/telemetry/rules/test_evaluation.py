@@ -88,7 +88,8 @@ async def test_default_rules_pass_promtool_tests(case):
 
 async def test_for_and_keep_firing_for_survive_leader_changes():
     harness = await Harness("x 1 0 1 1 1 0 1 0 0 0").load("{alert: A, expr: x > 0, for: 2m, keep_firing_for: 2m}")
-    states, series = [], []
+    states = []
+    series = []
     for minute in range(10):
         harness.change_leader()
         states.append("".join(await harness.evaluate(minute)))

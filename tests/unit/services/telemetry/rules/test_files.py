@@ -113,7 +113,8 @@ async def test_configured_files(tmp_path):
 
 async def test_a_prometheus_rule_resource_has_the_groups_of_its_spec():
     head = "apiVersion: monitoring.coreos.com/v1\nkind: PrometheusRule\nmetadata: {name: a}\nspec:\n"
-    resource, extended = head + textwrap.indent(ALERT, "  "), ALERT + "    labels: {a: '{{ if 1 }}b{{ end }}'}\n"
+    resource = head + textwrap.indent(ALERT, "  ")
+    extended = ALERT + "    labels: {a: '{{ if 1 }}b{{ end }}'}\n"
     for text in (ALERT, resource, extended):
         groups = await parse_rule_file("f", text, 1000)
         assert [len(group.rules) for group in groups] == [1]

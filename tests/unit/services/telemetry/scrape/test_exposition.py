@@ -57,7 +57,9 @@ async def test_invalid_line_is_reported_by_number_only(line: bytes) -> None:
 
 
 async def test_mutated_responses_parse_identically_with_and_without_the_cache() -> None:
-    pick, warm, valid = random.Random(1), ExpositionParser((), 100), 0
+    pick = random.Random(1)
+    warm = ExpositionParser((), 100)
+    valid = 0
     for _ in range(1000):
         body = bytearray(TEXT)
         body[pick.randrange(len(body))] = pick.choice(b'{}",= \t\n\\#1x\xff')
@@ -100,7 +102,9 @@ async def test_bounds_of_histograms_and_summaries_are_normalized(sent: str, stor
 
 
 async def test_a_damaged_exemplar_never_costs_its_sample() -> None:
-    pick, parser, invalid = random.Random(1), ExpositionParser((), 100), 0
+    pick = random.Random(1)
+    parser = ExpositionParser((), 100)
+    invalid = 0
     for _ in range(500):
         exemplar = bytearray(b' {trace_id="a"} 2 3e1')
         exemplar[pick.randrange(len(exemplar))] = pick.choice(b' {}"=,e9x\xff')

@@ -45,10 +45,12 @@ class Site:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
         self.requested.append(target)
-        status, body = 200, self.pages.get(target[1:])
+        status = 200
+        body = self.pages.get(target[1:])
         if target.startswith("/v1/sd/prometheus") and self.instances is not None:
             query = parse_qs(target.partition("?")[2])
-            port, selected = query.get("port", [""])[0], query.get("label")
+            port = query.get("port", [""])[0]
+            selected = query.get("label")
             found = [(name, meta) for name, meta in self.instances.items() if not port or port in meta]
             body = json.dumps([self._group(name, meta, selected) for name, meta in found]).encode()
             status = 400 if selected and not self.selects_labels else 200
@@ -88,10 +90,8 @@ class Site:
     async def history(self, name: str) -> list[Any]:
         """Returns the values of the only series with a metric name, with None for a stale marker."""
         matcher = Matcher("__name__", "=", name)
-        (samples,), (values,) = (
-            (await self.store.read_bits([matcher])).values(),
-            (await self.store.read(matcher)).values(),
-        )
+        (samples,) = (await self.store.read_bits([matcher])).values()
+        (values,) = (await self.store.read(matcher)).values()
         return [None if bits == STALE_BITS else value for (_, bits), value in zip(samples, values, strict=True)]
 
     async def targets(self) -> dict[str, tuple[str, str]]:
@@ -161,7 +161,8 @@ async def test_failed_scrapes_store_nothing_but_their_report(site: Site) -> None
 
 
 async def test_target_in_a_denied_network_is_not_contacted(site: Site) -> None:
-    site.instances, site.pages = {"app": {}}, {"app": b"x 1\n"}
+    site.instances = {"app": {}}
+    site.pages = {"app": b"x 1\n"}
     await site.run_round(site.scraper("127.0.0.0/8"))
     assert await site.targets() == {"app": ("down", "connection failed: 127.0.0.1 is in a denied network")}
     assert "/app" not in site.requested
@@ -169,7 +170,8 @@ async def test_target_in_a_denied_network_is_not_contacted(site: Site) -> None:
 
 async def test_oversized_target_is_omitted_and_reported(site: Site) -> None:
     monitor = site.monitor_jobs()
-    site.instances, site.pages = {"app": {}, "long": {"metrics_path": "x" * 5000}}, {"app": b"x 1\n"}
+    site.instances = {"app": {}, "long": {"metrics_path": "x" * 5000}}
+    site.pages = {"app": b"x 1\n"}
     await site.run_round(site.scraper())
     assert await site.targets() == {"app": ("up", "")}
     assert monitor.notices()
@@ -190,8 +192,10 @@ async def test_oversized_list_of_instances_is_used_in_part_and_reported(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(discovery, "RESPONSE_BYTES_MAX", 2000)
-    monitor, scraper = site.monitor_jobs(), site.scraper()
-    site.instances, site.selects_labels = {"known": {}}, False
+    monitor = site.monitor_jobs()
+    scraper = site.scraper()
+    site.instances = {"known": {}}
+    site.selects_labels = False
     await site.run_round(scraper)
     assert not monitor.notices()
     large = {"text": '{"targets":' * 500}
@@ -202,8 +206,10 @@ async def test_oversized_list_of_instances_is_used_in_part_and_reported(
 
 
 async def test_lasting_failure_of_discovery_is_reported(site: Site) -> None:
-    monitor, scraper = site.monitor_jobs(), site.scraper()
-    site.pages, reported = {"app": b"x 1\n"}, []
+    monitor = site.monitor_jobs()
+    scraper = site.scraper()
+    site.pages = {"app": b"x 1\n"}
+    reported = []
     for site.instances in (None, None, {"app": {}}, None, None, None):
         await site.run_round(scraper)
         reported.append(bool(monitor.notices()))
@@ -212,7 +218,8 @@ async def test_lasting_failure_of_discovery_is_reported(site: Site) -> None:
 
 
 async def test_static_targets_are_scraped_with_and_without_a_registry(site: Site) -> None:
-    site.instances, site.pages = {"cart": {}}, dict.fromkeys(("cart", "metrics", "own?a=b"), b"x 1\n")
+    site.pages = dict.fromkeys(("cart", "metrics", "own?a=b"), b"x 1\n")
+    site.instances = {"cart": {}}
     targets = (site.address, f"shop=http://{site.address}/own?a=b")
     await site.run_round(site.scraper(targets=targets))
     assert await site.targets() == dict.fromkeys(("cart", "static", "shop"), ("up", ""))
@@ -229,11 +236,14 @@ def test_invalid_static_targets_are_rejected(targets: tuple[str, ...]) -> None:
 
 
 async def test_without_a_registry_the_members_are_scraped_and_a_dead_one_is_down(site: Site) -> None:
-    site.has_registry, site.processes, site.pages = False, [("kv", "n", site.address)], {"metrics": b"x 1\n"}
+    site.processes = [("kv", "n", site.address)]
+    site.has_registry = False
+    site.pages = {"metrics": b"x 1\n"}
     scraper = site.scraper()
     await site.run_round(scraper)
     assert series("x", job="orrery", instance=site.address, service="kv", node="n") in await site.store.read()
-    site.processes, site.pages = [], {}
+    site.processes = []
+    site.pages = {}
     for _ in range(16):
         await site.run_round(scraper)
     assert await site.history("up") == [1, *[0] * 15, None]
@@ -263,7 +273,9 @@ async def test_redirects_are_followed_only_on_the_same_host(site: Site) -> None:
 
 
 async def test_an_exemplar_without_a_timestamp_is_stored_when_it_changes(site: Site) -> None:
-    site.instances, scraper, times_ms = {"app": {}}, site.scraper(), []
+    scraper = site.scraper()
+    site.instances = {"app": {}}
+    times_ms = []
     for trace in (b"a", b"a", None, b"a", b"b", b"a"):
         site.pages = {"app": b'x 1 # {trace_id="%b"} NaN\n' % trace} if trace else {}
         await site.run_round(scraper)

@@ -4,7 +4,8 @@ from lab.sim.scenario_config import GuaranteeViolation
 from services.telemetry.simulation.client import Record
 from services.telemetry.simulation.ledger import Ledger
 
-ACKNOWLEDGED, UNCERTAIN = Record("log", "a", 1, 10), Record("log", "a", 2, 20)
+ACKNOWLEDGED = Record("log", "a", 1, 10)
+UNCERTAIN = Record("log", "a", 2, 20)
 
 
 @pytest.fixture

@@ -45,7 +45,8 @@ def test_columns_round_trip(columns: list[list[int]]) -> None:
 
 def test_decimal_counters_take_about_a_byte_per_sample() -> None:
     values = np.cumsum(np.random.default_rng(1).integers(0, 100, (128, 120)), axis=1) / 100
-    ids, times_ms = np.repeat(np.arange(1, 129), 120), np.tile(np.arange(120) * 15_000 + 10**12, 128)
+    ids = np.repeat(np.arange(1, 129), 120)
+    times_ms = np.tile(np.arange(120) * 15_000 + 10**12, 128)
     assert len(encode_page(sort_samples(ids, times_ms, values.ravel().view(np.int64)))) < values.size
 
 

@@ -14,7 +14,8 @@ from services.telemetry.tsdb import otlp
 from services.telemetry.tsdb.otlp_names import translate_metric_name
 from tests.unit.services.telemetry.tsdb.fakes import NOW_MS, local_store, series
 
-DELTA, CUMULATIVE = 1, 2
+DELTA = 1
+CUMULATIVE = 2
 
 
 def attributes(values: dict[str, str]) -> list[Any]:
@@ -162,7 +163,8 @@ async def test_invalid_points_are_rejected_and_the_rest_are_kept() -> None:
 
 
 async def test_mutated_requests_raise_only_decode_errors() -> None:
-    pick, accepted = random.Random(1), 0
+    pick = random.Random(1)
+    accepted = 0
     async with local_store() as store:
         for _ in range(400):
             payload = bytearray(ALL_TYPES)

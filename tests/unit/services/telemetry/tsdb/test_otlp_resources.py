@@ -34,7 +34,8 @@ async def test_points_at_any_time_of_a_request() -> None:
     metrics = [{"name": "g", "gauge": points(offset_s * 1000, as_int=7)} for offset_s in offsets_s]
     async with local_store() as store:
         assert (await store.ingest_otlp(export(*metrics, resource=SHOP)))[0] == 2
-        span, engine = (NOW_MS - 3_600_000, NOW_MS + 600_000, 1000), Engine(store, store)
+        span = (NOW_MS - 3_600_000, NOW_MS + 600_000, 1000)
+        engine = Engine(store, store)
         (alone,), (joined,) = [(await engine.range(query, *span)).value.series for query in ("g", JOIN)]
         assert joined.times_ms.tolist() == alone.times_ms.tolist()
 

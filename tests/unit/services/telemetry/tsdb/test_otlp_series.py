@@ -22,7 +22,8 @@ def random_request(rng: random.Random) -> bytes:
 
     value = pick({"string_value": "1"}, {"int_value": 1}, {"string_value": ""}, {"string_value": "x" * 5000})
     point = {"attributes": [{"key": pick("a.b", "a_b", "job", "le"), "value": value}], "flags": pick(0, 1)}
-    bounds, kind = pick([1.0], [0.0], [-0.0], [1.0, 2.0], []), pick("histogram", "sum", "gauge", "summary")
+    bounds = pick([1.0], [0.0], [-0.0], [1.0, 2.0], [])
+    kind = pick("histogram", "sum", "gauge", "summary")
     if kind == "histogram":
         point |= {"count": 3, "sum": pick(2.0, None), "explicit_bounds": bounds}
         point["bucket_counts"] = pick([1] * (len(bounds) + 1), [])
@@ -47,7 +48,8 @@ async def convert(translator: PointTranslator, request: bytes) -> object:
 
 @pytest.mark.slow
 async def test_cached_series_equal_computed_ones() -> None:
-    rng, shared = random.Random(1), PointTranslator()
+    rng = random.Random(1)
+    shared = PointTranslator()
     for _ in range(2000):
         request = random_request(rng)
         assert await convert(shared, request) == await convert(PointTranslator(), request)
@@ -55,7 +57,8 @@ async def test_cached_series_equal_computed_ones() -> None:
 
 async def test_cache_is_limited(monkeypatch) -> None:
     monkeypatch.setattr(otlp_series, "CACHE_BYTES_MAX", 20_000)
-    rng, translator = random.Random(1), PointTranslator()
+    rng = random.Random(1)
+    translator = PointTranslator()
     for _ in range(200):
         await convert(translator, random_request(rng))
     assert 0 < len(translator._cache) < 20
@@ -63,7 +66,8 @@ async def test_cache_is_limited(monkeypatch) -> None:
 
 def memory_bytes(cache: dict[Any, Any]) -> int:
     """Returns the size of a dictionary of nested tuples. A shared object counts once."""
-    sizes, pending = {id(cache): sys.getsizeof(cache)}, [*cache, *cache.values()]
+    sizes = {id(cache): sys.getsizeof(cache)}
+    pending = [*cache, *cache.values()]
     while pending:
         each = pending.pop()
         sizes[id(each)] = sys.getsizeof(each)
@@ -90,7 +94,8 @@ async def test_the_buckets_of_a_point_share_their_name() -> None:
 
 
 async def test_the_labels_of_a_point_are_not_sorted_for_each_bucket(monkeypatch) -> None:
-    sizes, make_labels = list[int](), otlp_series.make_labels
+    sizes = list[int]()
+    make_labels = otlp_series.make_labels
 
     def counting_make_labels(pairs: Any) -> Any:
         sizes.append(len(pairs))

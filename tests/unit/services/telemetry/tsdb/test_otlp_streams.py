@@ -49,7 +49,8 @@ def set_upgraded(store: LocalStore, is_upgraded: bool) -> None:
 async def test_two_libraries_keep_their_points(delivery: str, gap_ms: int) -> None:
     async with local_store() as store:
         for step, action in enumerate((store.install_snapshot, store.maintenance.seal_head, store.install_snapshot)):
-            a, b = cumulative(100 + step, step * 100, -5), cumulative(1 + step, step * 100 + gap_ms, 1)
+            a = cumulative(100 + step, step * 100, -5)
+            b = cumulative(1 + step, step * 100 + gap_ms, 1)
             payloads = [from_libraries(a=a), from_libraries(b=b)][:: -1 if step else 1]
             if delivery == "concurrent":
                 results = await asyncio.gather(*map(store.ingest_otlp, payloads))
@@ -226,7 +227,8 @@ async def test_labels_that_fit_exactly_are_not_truncated() -> None:
 
 
 async def test_deltas_that_are_retried_in_parts_are_added_once() -> None:
-    a, b = delta(0, 5), delta(0, 7)
+    a = delta(0, 5)
+    b = delta(0, 7)
     async with local_store() as store:
         for metrics in ({"a": a, "b": b}, {"b": b}, {"a": a}):
             assert await store.ingest_otlp(from_libraries(**metrics)) == STORED

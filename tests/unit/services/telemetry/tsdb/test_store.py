@@ -56,7 +56,8 @@ class Model:
     """Writes random samples, and compares queries with a dict in which the first sample wins."""
 
     def __init__(self, store: LocalStore, seed: int) -> None:
-        self.store, self.random = store, random.Random(seed)
+        self.store = store
+        self.random = random.Random(seed)
         self.samples: dict[Labels, dict[int, int]] = {}
 
     async def write(self, count: int) -> None:
@@ -91,7 +92,8 @@ class Model:
 
 async def seal_with_fault(model: Model, step: int, fault: str) -> bool:
     """Seals, and injects a fault after proposal number `step`. Returns whether the seal had that many proposals."""
-    store, steps = model.store, 0
+    store = model.store
+    steps = 0
     propose = store.local.propose
 
     async def propose_with_fault(command: bytes, *, timeout_s: float) -> object:
@@ -219,7 +221,8 @@ async def test_installing_a_snapshot_yields_and_never_exposes_a_partial_index(mo
     monkeypatch.setattr("runtime.pacing.SLICE_US", 10)
     async with local_store() as store:
         await store.append((labels, NOW_MS, 1.0) for labels in SERIES)
-        old, turns = store.state, 0
+        old = store.state
+        turns = 0
         installation = asyncio.create_task(store.install_snapshot())
         while not installation.done():
             assert derived(store.state) == derived(old)
@@ -237,7 +240,8 @@ async def test_queries_run_between_the_steps_of_a_deletion() -> None:
         await store.maintenance.seal_head()
         kept = SERIES[::5]
         await store.append((labels, NOW_MS + 1, 2.0) for labels in kept)
-        state, counts = store.state, [len(SERIES)]
+        state = store.state
+        counts = [len(SERIES)]
         steps = DeleteBlocks([state.blocks[0].id]).apply(state)
         for _ in steps:
             counts.append(len(state.series.ids))
@@ -263,7 +267,8 @@ async def test_old_blocks_are_downsampled_and_then_deleted() -> None:
     async with local_store() as store:
         times_ms = range(NOW_MS - 600_000, NOW_MS, 15_000)
         gauge = [5.0] * 40
-        gauge[3], gauge[7] = 9, 1
+        gauge[3] = 9
+        gauge[7] = 1
         counter = [*range(10, 25), *range(12, 37)]
         for name, values in ("gauge", gauge), ("requests_total", counter):
             await store.append(zip([series(name)] * 40, times_ms, values, strict=True))

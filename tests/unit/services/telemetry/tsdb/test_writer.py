@@ -9,7 +9,8 @@ from tests.unit.services.telemetry.tsdb.fakes import NOW_MS, local_store, series
 
 
 async def test_a_write_in_many_parts_looks_up_each_series_only_a_few_times(monkeypatch) -> None:
-    lookups, look_up = list[int](), writer.look_up_series_ids
+    lookups = list[int]()
+    look_up = writer.look_up_series_ids
 
     def counting_look_up(state: TsdbState, labels: list[Labels]) -> Any:
         lookups.append(len(labels))

@@ -25,7 +25,8 @@ class Model:
         """Appends `operand` to the value, keeping the expiry time of an unexpired value."""
         value, expires_ms = self._values.get(key, (b"", None))
         if expires_ms is not None and expires_ms <= now_ms:
-            value, expires_ms = b"", None
+            value = b""
+            expires_ms = None
         self._values[key] = (value + operand, expires_ms)
 
     def visible(self, now_ms: int) -> dict[bytes, bytes]:

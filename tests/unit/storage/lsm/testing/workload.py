@@ -140,9 +140,11 @@ class Workload:
         """Runs one action with random arguments."""
         engine = self.engine
         assert engine is not None
-        model, now_ms = self.model, self._now_ms
+        model = self.model
+        now_ms = self._now_ms
         if action == "put":
-            key, value = self._random_key(), self._random_value()
+            key = self._random_key()
+            value = self._random_value()
             model.put(key, value)
             self._record_state()
             engine.put(key, value)
@@ -152,12 +154,14 @@ class Workload:
             self._record_state()
             engine.delete(key)
         elif action == "merge":
-            key, value = self._random_key(), self._random_value()
+            key = self._random_key()
+            value = self._random_value()
             model.merge(key, value, now_ms)
             self._record_state()
             engine.write(merge_batch(key, value))
         elif action == "expiring":
-            key, value = self._random_key(), self._random_value()
+            key = self._random_key()
+            value = self._random_value()
             expires_ms = now_ms + self._random.integer(1, 20_000)
             model.put(key, value, expires_ms)
             self._record_state()
@@ -175,7 +179,8 @@ class Workload:
             await self._run_non_write_action(engine, action)
 
     async def _run_non_write_action(self, engine: LsmEngine, action: str) -> None:
-        model, now_ms = self.model, self._now_ms
+        model = self.model
+        now_ms = self._now_ms
         if action == "get":
             key = self._random_key()
             _assert_same(model.get(key, now_ms), engine.get(key), f"get {key!r}")
@@ -236,7 +241,8 @@ class Workload:
         plain = self._random.random() < 0.5
         for _ in range(self._random.integer(0, 20)):
             kind = self._random.integer(0, 2 if plain else 4)
-            key, value = self._random_key(), self._random_value()
+            key = self._random_key()
+            value = self._random_value()
             if kind == 0:
                 self.model.put(key, value)
                 batch.put(key, value)
@@ -283,7 +289,8 @@ class Workload:
 def _assert_same(expected: object, found: object, where: str) -> None:
     if expected != found:
         if isinstance(expected, list) and isinstance(found, list):
-            expected, found = dict(expected), dict(found)
+            expected = dict(expected)
+            found = dict(found)
         if isinstance(expected, dict) and isinstance(found, dict):
             raise ModelMismatchError(f"{where}: {_describe_difference(expected, found)}")
         raise ModelMismatchError(f"{where}: {expected!r} is expected, {found!r} found")

@@ -172,7 +172,8 @@ async def test_load_applies_the_updates_of_an_element_in_order(graph):
 
 @pytest.mark.slow
 async def test_the_longest_names_can_be_indexed_and_removed(kv):
-    graph, names = kv.graph(long := "/" * 1024), [f"{n:/>1024}" for n in range(60)]
+    graph = kv.graph(long := "/" * 1024)
+    names = [f"{n:/>1024}" for n in range(60)]
     await graph.load([Node(each, long, {long: long}) for each in [long, *names]])
     await graph.load(Edge(long, long, each) for each in names)
     await graph.create_index(long)
@@ -187,7 +188,8 @@ async def test_a_lost_response_is_resolved_or_reported(kv, graph, monkeypatch):
         await meanwhile()
         raise Unavailable("lost", definite=False)
 
-    lossy, meanwhile = intercept(kv, monkeypatch, lose), graph.indexes
+    lossy = intercept(kv, monkeypatch, lose)
+    meanwhile = graph.indexes
     await lossy.add_node("a", "", n=1)
     meanwhile = lambda: graph.add_node("a", "", n=3)  # noqa: E731
     with pytest.raises(Unavailable) as raised:
@@ -220,7 +222,8 @@ async def test_every_revision_of_concurrent_changes_is_consistent(kv, monkeypatc
             with suppress(NodeNotFound):
                 await draw.choices(changes, [4, 3, 1, 1, 1, 1])[0]()
 
-    draw, graph = random.Random(seed), intercept(kv, monkeypatch, delay_and_check)
+    draw = random.Random(seed)
+    graph = intercept(kv, monkeypatch, delay_and_check)
     await asyncio.gather(*(change() for _ in range(4)))
     assert await check(kv) == 0
 

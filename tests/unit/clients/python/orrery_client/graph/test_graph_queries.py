@@ -17,7 +17,8 @@ DIRECTIONS = ("out", "in", "both")
 
 @pytest.fixture(params=range(4))
 async def case(request, graph, monkeypatch):
-    draw, expected = random.Random(request.param), nx.MultiDiGraph()
+    draw = random.Random(request.param)
+    expected = nx.MultiDiGraph()
     if request.param % 2:  # Small graphs then need pages and several batches.
         monkeypatch.setattr(reader, "FIRST_RECORDS", 1)
         monkeypatch.setattr(traversal, "BATCH_PATHS", 7)
@@ -55,7 +56,8 @@ async def test_traversals(graph, case):
     draw, expected = case
     for _ in range(20):
         ids = draw.sample(IDS, draw.randrange(3))
-        query, paths = graph.nodes(*ids), [(each,) for each in ids or IDS if each in expected]
+        query = graph.nodes(*ids)
+        paths = [(each,) for each in ids or IDS if each in expected]
         for _ in range(draw.randrange(1, 5)):
             match draw.choice([*DIRECTIONS, "has", "has", "label", "simple", "heavy"]):
                 case "has":
@@ -65,16 +67,15 @@ async def test_traversals(graph, case):
                     query = query.has_label("p", "absent")
                     paths = [each for each in paths if expected.nodes[each[-1]]["@label"] == "p"]
                 case "simple":
-                    query, paths = query.simple_path(), [each for each in paths if len(set(each)) == len(each)]
+                    query = query.simple_path()
+                    paths = [each for each in paths if len(set(each)) == len(each)]
                 case "heavy":
                     query = query.out(w=lambda w: w > 3)
                     paths = [(*each, v) for each in paths for _, v, w in expected.edges(each[-1], "w") if w > 3]
                 case direction:
                     types = draw.sample(TYPES, draw.randrange(3))
-                    query, steps = (
-                        getattr(query, direction.replace("in", "in_"))(*types),
-                        view(expected, direction, types),
-                    )
+                    query = getattr(query, direction.replace("in", "in_"))(*types)
+                    steps = view(expected, direction, types)
                     paths = [(*each, v) for each in paths for _, v in steps.edges(each[-1])]
         assert await paths_of(query) == Counter(paths)
         assert Counter(await query.dedup().ids().to_list()) == Counter({each[-1] for each in paths})
@@ -84,7 +85,8 @@ async def test_traversals(graph, case):
 async def test_repeat(graph, case):
     draw, expected = case
     source, target = draw.sample(list(expected), 2)
-    start, steps = graph.nodes(source), view(expected, "out", ())
+    start = graph.nodes(source)
+    steps = view(expected, "out", ())
     simple = start.repeat(lambda t: t.out().simple_path(), until=lambda node: node.id == target)
     assert await paths_of(simple) == Counter(map(tuple, nx.all_simple_paths(steps, source, target)))
     twice = await paths_of(start.out().out())
@@ -119,7 +121,8 @@ async def test_patterns(graph, case):
 async def test_searches(graph, case, direction):
     draw, expected = case
     options = {"direction": direction, "types": draw.sample(TYPES, draw.choice([0, 2]))}
-    steps, source = view(expected, **options), draw.choice(list(expected))
+    steps = view(expected, **options)
+    source = draw.choice(list(expected))
     depths = await graph.breadth_first(source, **options)
     assert depths == nx.single_source_shortest_path_length(steps, source)
     assert list(depths.values()) == sorted(depths.values())
@@ -172,7 +175,9 @@ async def test_a_level_is_read_in_batches_at_one_revision(kv, graph, monkeypatch
         return responses
 
     await load_star(graph, 70)
-    snapshot, original, sizes = await graph.snapshot(), kv._client.ranges, []
+    snapshot = await graph.snapshot()
+    original = kv._client.ranges
+    sizes = []
     monkeypatch.setattr(kv._client, "ranges", ranges)
     assert await graph.nodes("hub").out().in_().ids().to_list() == ["hub"] * 70
     assert sizes == [1, 1, 1, reader.FIRST_RECORDS, 70 - reader.FIRST_RECORDS]

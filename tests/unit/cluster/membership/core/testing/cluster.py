@@ -175,7 +175,8 @@ class Cluster:
 
     def run(self, ticks: float, until: Callable[[], bool] | None = None) -> bool:
         """Advances time by `ticks`, or until `until` is true, which is checked once per tick. Returns `until()`."""
-        end, look = self.now + ticks, self.now + 1
+        end = self.now + ticks
+        look = self.now + 1
         agenda = self._agenda
         while agenda and agenda[0][0] <= end:
             at, _, action = heapq.heappop(agenda)
@@ -250,7 +251,9 @@ class Cluster:
         return self.conditions.latency_ticks * (0.5 + self.random.random())
 
     def _send(self, source: Node, target: MemberAddress, data: bytes) -> None:
-        there, weather, random = self._by_address.get(target), self.conditions, self.random
+        there = self._by_address.get(target)
+        weather = self.conditions
+        random = self.random
         if there is None or (weather.loss and random.random() < weather.loss):
             return
         copies = 2 if weather.double and random.random() < weather.double else 1

@@ -31,7 +31,8 @@ def test_idle_member_sends_two_datagrams_per_interval() -> None:
 
 def test_failure_detection_and_dissemination_times_match_paper() -> None:
     # SWIM, section 3.1: the first probe takes 1 / (1 - 1/e) = 1.58 intervals on average, plus one to time out.
-    delays, spreads = [], []
+    delays = []
+    spreads = []
     for seed in range(20):
         cluster = make_cluster(20, seed=seed)
         cluster.run(30 + seed)
@@ -64,7 +65,8 @@ def test_indirect_probes_bypass_one_way_partition() -> None:
 def test_slow_member_delays_messages_but_keeps_ticking() -> None:
     cluster = make_cluster(5)
     cluster.set_slow("m1", slow=True)
-    sent, now = cluster.nodes["m2"].received, cluster.nodes["m1"].swim.now
+    sent = cluster.nodes["m2"].received
+    now = cluster.nodes["m1"].swim.now
     cluster.run(5)
     assert cluster.nodes["m1"].swim.now == now + 5
     assert cluster.nodes["m1"].received == 0

@@ -90,7 +90,8 @@ class Checker:
             high -= 1
         if high < low:
             return
-        left, right = one.entries(low, high + 1, 1 << 40), other.entries(low, high + 1, 1 << 40)
+        left = one.entries(low, high + 1, 1 << 40)
+        right = other.entries(low, high + 1, 1 << 40)
         for first, second in zip(left, right, strict=False):
             if first != second:
                 raise Violation(f"log matching: {first} against {second}, though the logs agree at {high}")

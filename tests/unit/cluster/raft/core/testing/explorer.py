@@ -99,7 +99,8 @@ class Explorer:
         """Injects faults for `steps` steps, then heals them. Raises Violation, or RaftInvariantViolation from a
         member.
         """
-        schedule, draw = self._schedule, self.draw
+        schedule = self._schedule
+        draw = self.draw
         for step in range(steps):
             schedule[draw(0, len(schedule))]()
             if step % LOG_CHECK_STEPS == 0:

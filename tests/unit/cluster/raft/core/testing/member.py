@@ -207,7 +207,8 @@ def _write_ready_to_log(log: MemoryLog, ready: Ready) -> None:
 def _copy(log: MemoryLog) -> MemoryLog:
     """Returns a copy of `log`."""
     copy = MemoryLog()
-    first, last = log.first_index(), log.last_index()
+    first = log.first_index()
+    last = log.last_index()
     before = SnapshotMeta(first - 1, log.term(first - 1), log.snapshot().configuration)
     copy.apply_snapshot(before)
     if last >= first:

@@ -23,7 +23,8 @@ def test_log_matching() -> None:
 def test_durability() -> None:
     checker = Checker()
     checker.applied[1] = entry(1, 1)
-    held, empty = MemoryLog(entries=[entry(1, 1)]), MemoryLog()
+    held = MemoryLog(entries=[entry(1, 1)])
+    empty = MemoryLog()
     checker.check_durable([held, held, empty], 3)
     with pytest.raises(Violation, match="durability"):
         checker.check_durable([held, empty, empty], 3)

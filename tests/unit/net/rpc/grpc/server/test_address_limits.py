@@ -17,7 +17,8 @@ def test_ipv6_clients_are_grouped_by_network() -> None:
 
 def test_least_recently_seen_address_is_evicted() -> None:
     addresses = AddressLimiters()
-    kept, forgotten = addresses.reset_limiter_for("kept"), addresses.reset_limiter_for("forgotten")
+    kept = addresses.reset_limiter_for("kept")
+    forgotten = addresses.reset_limiter_for("forgotten")
     for number in range(ADDRESSES_MAX - 1):
         addresses.reset_limiter_for("kept")
         addresses.reset_limiter_for(str(number))

@@ -97,7 +97,8 @@ async def test_deadline_cancels_handler_and_sends_status(server: Server) -> None
 
 
 async def test_a_cancelled_call_cancels_the_servicer_and_calls_back(server: Server) -> None:
-    started, cancelled = asyncio.Event(), asyncio.Event()
+    started = asyncio.Event()
+    cancelled = asyncio.Event()
     over: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
     async def wait(request: bytes, context: Context) -> bytes:

@@ -122,7 +122,8 @@ async def test_the_write_timeout_applies_to_a_complete_response(site: Site) -> N
 
 
 async def test_streams_are_refused_while_too_many_responses_are_unread(site: Site) -> None:
-    client, count = await open_without_window(site.port), UNSENT_BYTES_MAX // 30_000 + 1
+    client = await open_without_window(site.port)
+    count = UNSENT_BYTES_MAX // 30_000 + 1
     for number in range(count):
         send_get(client, 2 * number + 1, b"/bytes?30000")
     await until(lambda: site.budget.held > UNSENT_BYTES_MAX)
@@ -132,7 +133,8 @@ async def test_streams_are_refused_while_too_many_responses_are_unread(site: Sit
 
 
 async def test_one_connection_cannot_take_all_slots_of_the_http_server(site: Site) -> None:
-    client, slots = await open_without_window(site.port), connection_limit(site.limits.connections_max)
+    client = await open_without_window(site.port)
+    slots = connection_limit(site.limits.connections_max)
     for number in range(slots + 1):
         send_get(client, 2 * number + 1, b"/parts?9")
     await read_reset(client, 2 * slots + 1, Http2ErrorCode.REFUSED_STREAM)

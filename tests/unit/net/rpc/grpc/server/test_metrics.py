@@ -26,7 +26,8 @@ async def bidi(requests: AsyncIterator[bytes], context: Any) -> AsyncIterator[by
 
 
 async def test_calls_are_counted() -> None:
-    registry, series = CollectorRegistry(), GrpcSeries()
+    registry = CollectorRegistry()
+    series = GrpcSeries()
     registry.register(series)
     net = EventLoopNet()
     server = create_server(net=net, metrics=CallMetrics(series, SystemClock()))

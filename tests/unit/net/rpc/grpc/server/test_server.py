@@ -33,7 +33,8 @@ from tests.waiting import until
 
 
 async def test_graceful_stop_finishes_calls_and_rejects_new_ones(server: Server) -> None:
-    started, gate = asyncio.Event(), asyncio.Event()
+    started = asyncio.Event()
+    gate = asyncio.Event()
 
     async def wait(request: bytes, context: Context) -> bytes:
         started.set()
@@ -88,7 +89,8 @@ async def test_redirected_clients_get_definite_unavailable_until_resumed(server:
 
 async def test_only_idle_connections_are_evicted_at_limit() -> None:
     server = Server(EventLoopNet(), ServerOptions(connections_max=1, linger_s_max=0.1))
-    started, gate = asyncio.Event(), asyncio.Event()
+    started = asyncio.Event()
+    gate = asyncio.Event()
 
     async def wait(request: bytes, context: Context) -> bytes:
         started.set()
@@ -209,7 +211,8 @@ async def test_small_compressed_request_overtakes_compression_bombs(server: Serv
         return b""
 
     raw = await RawClient.open(await serve(server, Wait=unary(record)))
-    head, data = REQUEST + encode_headers([(b"grpc-encoding", b"gzip")]), b""
+    head = REQUEST + encode_headers([(b"grpc-encoding", b"gzip")])
+    data = b""
     for stream, size in zip((1, 3, 5, 7), (4 << 20, 5 << 20, 3 << 20, 10), strict=True):
         payload = gzip.compress(bytes(size))
         data += frames.headers_frames(stream, head, 0, 16_384) + frames.frame_header(len(payload) + 5, 0, 1, stream)
@@ -226,7 +229,8 @@ async def test_largest_partial_message_holder_is_evicted(server: Server, monkeyp
     monkeypatch.setattr(partial_requests, "CHECK_INTERVAL_S", 0.01)
     monkeypatch.setattr(partial_requests, "BYTES_MAX", 10_000)
     port = await serve(server, Wait=unary(echo))
-    greedy, honest = await RawClient.open(port), await RawClient.open(port)
+    greedy = await RawClient.open(port)
+    honest = await RawClient.open(port)
 
     def half(size: int) -> bytes:
         begun = b"\0" + (size + 1).to_bytes(4, "big") + bytes(size)
@@ -284,7 +288,8 @@ async def test_mutual_tls_identifies_peer_and_requires_certificate(certificates:
     server.add_generic_rpc_handlers([Handlers(Who=unary(who))])
     port = await server.listen(HOST, 0, tls=certificates.server_context(mutual=True))
     target = f"{HOST}:{port}"
-    net, random = EventLoopNet(), SystemRandomness()
+    net = EventLoopNet()
+    random = SystemRandomness()
     known = certificates.client_context(mutual=True)
     async with Channel(target, net, random, tls=known, server_hostname="localhost") as channel:
         assert await channel.unary_unary("/t.T/Who")(b"") == b"localhost,client"

@@ -187,7 +187,8 @@ def test_large_stream_messages_wait_for_process_budget() -> None:
 def test_stalled_reader_is_dropped_under_memory_pressure() -> None:
     async def scenario() -> None:
         served = RunningServer(8 * MIB)
-        stuck, slow = Client(served), Client(served)
+        stuck = Client(served)
+        slow = Client(served)
         stuck.send_requests("/t/answer", 3 * MIB)
         slow_stream = slow.send_requests("/t/answer", 3 * MIB)
         await asyncio.sleep(3600)

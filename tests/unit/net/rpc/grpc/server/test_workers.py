@@ -157,7 +157,8 @@ async def test_a_cancelled_call_is_freed_without_a_garbage_collection() -> None:
         asyncio.current_task().cancel()
         await asyncio.sleep(0)
 
-    workers, call = WorkerPool(), Call(cancel)
+    workers = WorkerPool()
+    call = Call(cancel)
     reference = weakref.ref(call)
     workers.submit(call)
     del call

@@ -22,7 +22,8 @@ from tests.unit.cluster.users.local_users import LocalUsers
 from tests.unit.services.broker.local_broker import LocalBroker
 from tests.unit.services.broker.queues.test_service import with_queues
 
-READ, ADMIN = Grant("broker", ("read",)), Grant("broker", ("admin",))
+READ = Grant("broker", ("read",))
+ADMIN = Grant("broker", ("admin",))
 SECRET = "secret"
 REQUESTS = {
     "Topics/Create": pb.CreateTopicRequest(topic=SECRET),

@@ -33,7 +33,8 @@ async def append(broker, partition, records, compression=Compression.NONE):
 
 
 async def search_all(broker, **fields):
-    records, positions = [], {}
+    records = []
+    positions = {}
     while True:
         request = pb.SearchRecordsRequest(topic="t", positions=positions, **fields)
         response = await record_search.search_records(broker.node, request, BatchDecompressor())
@@ -48,7 +49,9 @@ async def search_all(broker, **fields):
 async def test_pages_have_each_match_once_and_in_order(broker, monkeypatch, newest_first, search_s):
     monkeypatch.setattr(record_search, "SEARCH_S", search_s)
     monkeypatch.setattr(record_search, "READ_BYTES", 500)
-    chance, times, start_ms = random.Random(1), [], broker.node.now_ms()
+    chance = random.Random(1)
+    times = []
+    start_ms = broker.node.now_ms()
     for _ in range(40):
         batch = range(start_ms + len(times), start_ms + len(times) + chance.choice([1, 2, 30]))
         records = [KafkaRecord(b"k%d" % (at % 7), b"v%d" % (at % 50), at, [("h", b"%d" % (at % 9))]) for at in batch]
@@ -135,7 +138,8 @@ async def test_messages_are_listed_in_every_state_without_a_change(monkeypatch):
     monkeypatch.setattr(message_search, "SCANNED_MESSAGES_MAX", 3)
 
     async def list_all(**fields):
-        messages, request = [], pb.ListMessagesRequest(queue="jobs", limit=2, **fields)
+        messages = []
+        request = pb.ListMessagesRequest(queue="jobs", limit=2, **fields)
         while True:
             response = await served.queues.stub.ListMessages(request)
             messages += [(each.body.data, each.state, each.group, each.deliveries) for each in response.messages]
@@ -189,7 +193,8 @@ def test_murmur2_agrees_with_kafka_python():
 @pytest.mark.parametrize("has_future_record", [False, True])
 async def test_backward_seek_finds_records_whose_times_are_out_of_order(broker, monkeypatch, has_future_record):
     monkeypatch.setattr(record_search, "LATE_OFFSETS_MAX", 30)
-    chance, now_ms = random.Random(1), broker.node.now_ms()
+    chance = random.Random(1)
+    now_ms = broker.node.now_ms()
     times = [now_ms + number + chance.randrange(20) for number in range(200)]
     times[3] += 1000 * has_future_record
     for start in range(0, 200, 5):

@@ -46,7 +46,8 @@ async def broker() -> AsyncIterator[LocalBroker]:
 
 @pytest.fixture
 async def channel(broker: LocalBroker) -> AsyncIterator[grpc.aio.Channel]:
-    address, net = f"127.0.0.1:{free_port()}", EventLoopNet()
+    address = f"127.0.0.1:{free_port()}"
+    net = EventLoopNet()
     server = create_server(net=net)
     add_TopicsServicer_to_server(TopicServicer(broker.node, default_partitions=2), server)
     coordinator = GroupCoordinator(broker.node, GroupSettings())
@@ -137,7 +138,8 @@ async def test_consumer_streams_new_records(topics: "TopicsAsyncStub") -> None:
 
 
 async def test_aborted_transactions_are_not_seen(broker: LocalBroker, topics: "TopicsAsyncStub") -> None:
-    keys, now_ms = [(b"t" * 16, 0)], broker.node.now_ms()
+    keys = [(b"t" * 16, 0)]
+    now_ms = broker.node.now_ms()
     await broker.node.shards[0].propose(OpenTransaction(7, 0, 1, keys, now_ms))
     await broker.write(0, ProducerEpoch(7, 0), 0)
     await produce(topics, pb.ProduceRequest(topic="t", partition=0, value=b"x"))
@@ -164,7 +166,8 @@ async def test_corrupt_records_are_never_returned(
 ) -> None:
     for _ in range(3):
         await produce(topics, pb.ProduceRequest(topic="t", partition=0, value=b"good"))
-    log, looked_at = broker.partition(0).log, []
+    log = broker.partition(0).log
+    looked_at = []
 
     async def read(self: Log, offset: int, bytes_max: int, before: int) -> list[bytes]:
         """Simulates a bit flip in memory, where the log does not verify batches."""
@@ -215,7 +218,8 @@ async def test_lag_includes_assigned_partitions_without_a_committed_offset() -> 
         for number in (0, 0, 0, 1, 1, 2):
             await served.broker.write(number, ProducerEpoch(-1, -1), -1, attributes=0)
         assert await served.commit(2, member) == 0
-        servicer, request = GroupServicer(served.node, served.coordinator), pb.GroupRequest(group="g")
+        servicer = GroupServicer(served.node, served.coordinator)
+        request = pb.GroupRequest(group="g")
         group = await servicer.Describe(request, context_of(READ))
         assert [(each.partition, each.offset, each.lag) for each in group.offsets] == [(0, 2, 1), (1, -1, 2)]
         assert not (await servicer.Describe(request, context_of(READ.for_name(b"g")))).offsets

@@ -24,7 +24,8 @@ async def attributes(client, name):
 def test_a_queue_has_the_region_of_its_creation_wherever_it_is_named():
     async def main():
         async with connected() as client:
-            source, dead = arn("eu-west-1", "source"), arn("eu-west-2", "dead")
+            source = arn("eu-west-1", "source")
+            dead = arn("eu-west-2", "dead")
             await client.call("CreateQueue", "eu-west-2", QueueName="dead")
             await client.call("CreateQueue", "eu-west-1", QueueName="source", Attributes=redrive(dead))
             assert (await client.call("CreateQueue", "us-west-2", QueueName="source"))[0] == 200
@@ -53,7 +54,8 @@ def test_a_queue_has_the_region_of_its_creation_wherever_it_is_named():
 def test_an_application_declares_its_queues_of_release_0_4_again():
     async def main():
         async with connected() as client:
-            old, new = arn("us-east-1", "jobs"), arn("eu-west-1", "jobs")
+            old = arn("us-east-1", "jobs")
+            new = arn("eu-west-1", "jobs")
             await client.call("CreateQueue", QueueName="q", Attributes=redrive(old))
             assert (await client.queues.get_queue("q")).record.attributes == {}  # The form that release 0.4 stores.
             for count, status in (1, 200), (2, 400):

@@ -22,7 +22,8 @@ def start_polls(client, count):
 def test_a_poll_that_precedes_the_rule_gets_the_fault_and_another_poll_gets_the_message():
     async def main():
         async with connected() as client:
-            began_s, polls = asyncio.get_running_loop().time(), start_polls(client, 3)
+            began_s = asyncio.get_running_loop().time()
+            polls = start_polls(client, 3)
             await asyncio.sleep(5)
             injector = add_rule(client, "sqs:ReceiveMessage#1 error")
             await client.call("SendMessage", QueueUrl="/0/jobs", MessageBody="a")
@@ -56,7 +57,8 @@ def test_receives_from_a_backlog_share_a_commit_while_rules_exist():
             injector = add_rule(client, "sqs:ReceiveMessage#100 error")
             for _ in range(20):
                 await client.call("SendMessage", QueueUrl="/0/jobs", MessageBody="a")
-            commands, propose = [], client.queues.propose
+            commands = []
+            propose = client.queues.propose
 
             async def propose_slowly(command):
                 commands.append(command)

@@ -81,7 +81,8 @@ async def test_a_message_equals_one_from_send_message(deliveries, suffix, settin
             for name, (kind, value) in ATTRIBUTES.items()
         },
     )
-    (forwarded,), (direct,) = await deliveries.receive("a" + suffix), await deliveries.receive("b" + suffix)
+    (forwarded,) = await deliveries.receive("a" + suffix)
+    (direct,) = await deliveries.receive("b" + suffix)
     assert comparable(forwarded) == comparable(direct)
 
 

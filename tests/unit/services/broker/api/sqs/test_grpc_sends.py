@@ -20,7 +20,8 @@ from tests.unit.services.broker.queues.test_service import serving
 def test_groups_and_deduplication_depend_on_the_queue_type(name, attributes, count):
     async def main():
         async with LocalBroker.running() as broker, serving(broker) as queues:
-            client, servicer = Client(broker.node, queues), QueueServicer(queues, broker.node)
+            client = Client(broker.node, queues)
+            servicer = QueueServicer(queues, broker.node)
             await client.call("CreateQueue", QueueName=name, Attributes=attributes)
             messages = [pb.OutgoingMessage(body=b"same", group="g", deduplication_id=each) for each in "abcc"]
             await servicer.Send(pb.SendRequest(queue=name, messages=messages, sqs_rules=True), None)

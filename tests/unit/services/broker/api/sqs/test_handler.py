@@ -26,10 +26,12 @@ from tests.unit.services.broker.queues.test_service import serving
 class FakePrincipal:
     """A user with all grants, or with the (action, queue) pairs in `grants`."""
 
-    name, grants = "ann", None
+    name = "ann"
+    grants = None
 
     def __init__(self, access):
-        self.access, self.policy = access, object()
+        self.access = access
+        self.policy = object()
 
     def allows(self, action, resource, kind):
         return kind == "queue" and (self.grants is None or (action, resource) in self.grants)
@@ -38,7 +40,8 @@ class FakePrincipal:
 class Client:
     def __init__(self, node, queues, *, has_users=True):
         users = LocalUsers("broker", node.clock)
-        self.queues, self.caller = queues, FakePrincipal(users.access)
+        self.queues = queues
+        self.caller = FakePrincipal(users.access)
         self.pipeline = new_pipeline(authenticator=Authenticator(users.access, users.logins) if has_users else None)
         self.handler = SqsHandler(self.pipeline, FixedUser(self.caller), node, queues, "http://")
         self.actions = {operation.name: action for operation, action in self.handler._actions.items()}
@@ -246,7 +249,8 @@ def test_malformed_input_gets_client_errors():
             for action, operation in [*client.actions.items()] * 20:
                 await client.call("CreateQueue", QueueName="jobs")
                 fields = operation.input_type.__struct_encode_fields__
-                text, base = rng.choice(values), {"QueueUrl": "jobs"} if "QueueUrl" in fields else {}
+                text = rng.choice(values)
+                base = {"QueueUrl": "jobs"} if "QueueUrl" in fields else {}
                 value = rng.choice([text, text, 1, -1, 1 << 70, [text], {rng.choice(names): text}, [{"Id": text}]])
                 assert (await client.call(action, **base | {rng.choice(fields): value}))[0] < 500
                 form = {".".join(rng.choices(parts + list(fields), k=rng.randint(1, 4))): text for _ in range(2)}
@@ -296,7 +300,8 @@ def test_a_repeated_receive_attempt_neither_loses_nor_reorders_messages():
 def test_grpc_sends_use_the_delay_and_deduplication_of_the_queue():
     async def main():
         async with LocalBroker.running() as broker, serving(broker) as queues:
-            client, servicer = Client(broker.node, queues), QueueServicer(queues, broker.node)
+            client = Client(broker.node, queues)
+            servicer = QueueServicer(queues, broker.node)
             attributes = {"FifoQueue": "true", "ContentBasedDeduplication": "true", "DelaySeconds": "60"}
             await client.call(
                 "CreateQueue", QueueName="q.fifo", Attributes=attributes | {"DeduplicationScope": "messageGroup"}

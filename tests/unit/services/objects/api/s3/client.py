@@ -16,7 +16,8 @@ from services.objects.xml_documents import Element, parse
 
 KEY = AccessKey(id="AKIDEXAMPLE", secret="secret", user="root", created_ms=0)
 USER = User(id="root", name="Root", is_root=True)
-ANN, BOB = User(id="a1", name="ann", email="ann@example.com"), User(id="b2", name="bob")
+ANN = User(id="a1", name="ann", email="ann@example.com")
+BOB = User(id="b2", name="bob")
 ANN_KEY, BOB_KEY = (AccessKey(id=f"AK{user.name}", secret=user.name, user=user.id, created_ms=0) for user in (ANN, BOB))
 
 

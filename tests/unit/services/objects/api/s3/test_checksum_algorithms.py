@@ -41,7 +41,8 @@ async def test_a_multipart_upload_has_a_composite_checksum(s3, algorithm, monkey
     full = await s3("POST", "/bkt/k?uploads", x_amz_checksum_algorithm=algorithm, x_amz_checksum_type="FULL_OBJECT")
     assert full.code == "InvalidRequest"
     begun = await s3("POST", "/bkt/k?uploads", x_amz_checksum_algorithm=algorithm)
-    target, parts = f"/bkt/k?uploadId={begun.xml('InitiateMultipartUploadResult').child_text('UploadId')}", ""
+    target = f"/bkt/k?uploadId={begun.xml('InitiateMultipartUploadResult').child_text('UploadId')}"
+    parts = ""
     for number, data in enumerate((b"one", b"two"), 1):
         part = await s3("PUT", f"{target}&partNumber={number}", data, **header(algorithm, data))
         parts += f"<Part><PartNumber>{number}</PartNumber><ETag>{part.headers['etag']}</ETag></Part>"

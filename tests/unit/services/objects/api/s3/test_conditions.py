@@ -9,8 +9,11 @@ from services.objects.records import Version
 from tests.unit.mutations import mutations_of
 
 VERSION = Version(modified_ms=1_000_000_500, owner="", etag="abc")
-BEFORE, AT = "Mon, 12 Jan 1970 13:46:39 GMT", "Mon, 12 Jan 1970 13:46:40 GMT"
-GO_ON, NOT_MODIFIED, FAILED = ConditionVerdict.GO_ON, ConditionVerdict.NOT_MODIFIED, ConditionVerdict.FAILED
+BEFORE = "Mon, 12 Jan 1970 13:46:39 GMT"
+AT = "Mon, 12 Jan 1970 13:46:40 GMT"
+GO_ON = ConditionVerdict.GO_ON
+NOT_MODIFIED = ConditionVerdict.NOT_MODIFIED
+FAILED = ConditionVerdict.FAILED
 
 
 @pytest.mark.parametrize(

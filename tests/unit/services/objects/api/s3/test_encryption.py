@@ -19,7 +19,8 @@ def customer(key: bytes, start: str = "x-amz-") -> dict[str, str]:
     return {f"{start}algorithm": "AES256", f"{start}key": b64encode(key).decode(), f"{start}key-md5": digest}
 
 
-CUSTOMER_KEY_HEADERS, OTHER_KEY_HEADERS = customer(b"o" * 32), customer(b"t" * 32)
+CUSTOMER_KEY_HEADERS = customer(b"o" * 32)
+OTHER_KEY_HEADERS = customer(b"t" * 32)
 MANAGED = {PREFIX: "AES256"}
 LARGE = bytes(range(256)) * 12_000
 
@@ -74,7 +75,8 @@ async def test_copy_is_reencrypted(s3: S3Client) -> None:
 async def test_multipart_upload_uses_one_key(s3: S3Client) -> None:
     begun = await s3("POST", "/bkt/a?uploads", **CUSTOMER_KEY_HEADERS)
     upload = begun.xml("InitiateMultipartUploadResult").child_text("UploadId")
-    sizes, listed = (5 << 20, 1000), ""
+    sizes = (5 << 20, 1000)
+    listed = ""
     data = (LARGE * 2)[: sum(sizes)]
     for number, (start, end) in enumerate(((0, sizes[0]), (sizes[0], sum(sizes))), start=1):
         target = f"/bkt/a?partNumber={number}&uploadId={upload}"

@@ -15,7 +15,8 @@ class ChunkedBody:
         self.size = size
 
     async def read(self, size_max: int) -> bytes:
-        piece, self.body = self.body[: self.size], self.body[self.size :]
+        piece = self.body[: self.size]
+        self.body = self.body[self.size :]
         return piece
 
 

@@ -43,7 +43,8 @@ class FakeSender:
     """Accepts messages, except for the queues in `dead`."""
 
     def __init__(self):
-        self.dead, self.received = set(), []
+        self.dead = set()
+        self.received = []
 
     async def send(self, target, _message_id, body, _timeout_s):
         if target.name in self.dead:
@@ -114,7 +115,8 @@ async def test_configuration_needs_permission_and_upgraded_members(s3, sender, h
 
 
 def test_damaged_documents_raise_only_s3_errors():
-    source, valid = random.Random(1), document(rule(prefix="a"), rule("http://hook/x", prefix="b"))
+    source = random.Random(1)
+    valid = document(rule(prefix="a"), rule("http://hook/x", prefix="b"))
     for _ in range(1000):
         damaged = bytearray(valid)
         damaged[source.randrange(len(valid))] = source.choice(b"<>/:%[*a0 \xff")
@@ -172,7 +174,8 @@ async def test_stored_formats_and_commands_without_origin(s3, sender, metadata):
     version = Version(modified_ms=5, owner="root", size=1, etag="e", content=InlineData(b"x"))
     sequence = (await metadata.propose(PutObject(bucket="bkt", key="k", version=version))).sequence
     (backlog,) = await metadata.query(ListBacklogs())
-    state, number = metadata.shards[0].machine.state, bytes([sequence])
+    state = metadata.shards[0].machine.state
+    number = bytes([sequence])
     assert state.get(keys.event(backlog.id, sequence)) == (
         b"\x01\x99" + number + b"\xb1ObjectCreated:Put\xa1i\x95\x05\xa0\xa0\xa0\xa0\xa4root\xa1k\xc0\x01\xa1e"
     )
@@ -243,7 +246,8 @@ async def test_rejected_events_block_no_others_and_are_retried(s3, sender, metad
     monkeypatch.setattr(notifier, "BATCH_EVENTS", 2)
     monkeypatch.setattr(notifier, "BACKOFF", notifier.Backoff(0.01, 0.01))
     await s3("PUT", TARGET, document(rule()))
-    rejected, received = {"a", "b", "d"}, []
+    rejected = {"a", "b", "d"}
+    received = []
 
     async def send(_target, _message_id, body, _timeout_s):
         if (key := json.loads(body)["Records"][0]["s3"]["object"]["key"]) in rejected:
@@ -253,7 +257,8 @@ async def test_rejected_events_block_no_others_and_are_retried(s3, sender, metad
     sender.send = send
     for key in "abcdefg":
         await s3("PUT", f"/bkt/{key}", b"x")
-    runtime, machine = SimpleNamespace(clock=SystemClock(), random=SystemRandomness()), metadata.shards[0].machine
+    runtime = SimpleNamespace(clock=SystemClock(), random=SystemRandomness())
+    machine = metadata.shards[0].machine
     delivery = notifier.Notifier(metadata, sender, runtime, "us-east-1")
     task = asyncio.create_task(delivery.run(metadata.shards[0]))
     try:

@@ -13,7 +13,8 @@ from tests.unit.services.objects.api.s3.client import S3Client
 from tests.unit.services.objects.memory_drive import MemoryDrive
 from tests.waiting import until
 
-SMALL, LARGE = b"hello", bytes(range(256)) * 12_000
+SMALL = b"hello"
+LARGE = bytes(range(256)) * 12_000
 
 
 def etag(data: bytes) -> str:
@@ -198,7 +199,8 @@ async def test_keys_are_listed_in_pages(s3: S3Client) -> None:
         await s3("PUT", f"/bkt/{key.replace(' ', '%20')}", SMALL)
     listed = (await s3("GET", "/bkt")).xml("ListBucketResult")
     assert [entry.child_text("Key") for entry in listed.find_all("Contents")] == keys
-    found, token = [], ""
+    found = []
+    token = ""
     while True:
         page = (await s3("GET", f"/bkt?list-type=2&delimiter=/&max-keys=1&encoding-type=url{token}")).xml(
             "ListBucketResult"

@@ -110,7 +110,8 @@ async def test_version_id_comes_from_a_batch_entry_or_a_copy_source(ann: S3Clien
 
 async def test_entries_of_a_batch_are_authorized_in_groups(ann: S3Client, monkeypatch: pytest.MonkeyPatch) -> None:
     await deny(ann, "s3:DeleteObject")
-    turn, checks = 0, Counter[int]()
+    turn = 0
+    checks = Counter[int]()
     monkeypatch.setattr(S3Request, "deny", lambda *_: checks.update([turn]))
     body = "".join(f"<Object><Key>{number}</Key></Object>" for number in range(200))
     request = asyncio.ensure_future(ann("POST", "/anns?delete", f"<Delete>{body}</Delete>".encode()))
@@ -135,7 +136,8 @@ async def test_if_match_of_a_batch_comes_from_each_entry(ann: S3Client) -> None:
 
 
 async def test_comparing_an_etag_reads_the_object(ann: S3Client) -> None:
-    etag, upload = (await ann("HEAD", "/anns/a")).headers["etag"], await begin_upload(ann)
+    etag = (await ann("HEAD", "/anns/a")).headers["etag"]
+    upload = await begin_upload(ann)
     await ann("PUT", "/anns/b", b"x")
     await deny(ann, "s3:GetObject", "StringEquals", "s3:ExistingObjectTag/class", "secret")
     assert (await ann("PUT", "/anns/a", b"x", if_match=etag)).status == DENIED

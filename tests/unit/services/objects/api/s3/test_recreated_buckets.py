@@ -80,7 +80,8 @@ async def test_events_of_the_new_bucket_do_not_go_to_the_old_owner(handler, ann,
 async def test_lagging_replica_does_not_list_the_new_bucket(handler, ann, bob, monkeypatch, query):
     metadata = handler._store.metadata
     await ann("PUT", "/shared")
-    old, current = await metadata.query(GetBucket(bucket="shared")), metadata.query
+    old = await metadata.query(GetBucket(bucket="shared"))
+    current = metadata.query
     await ann("DELETE", "/shared")
     await bob("PUT", "/shared")
 

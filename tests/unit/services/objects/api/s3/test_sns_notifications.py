@@ -10,7 +10,8 @@ from services.objects.features import SNS_TARGETS
 from services.objects.metadata.events import ListBacklogs
 from tests.unit.services.objects.api.s3.test_notifications import TARGET, document
 
-SNS, KAFKA = SnsTarget("news", "Amazon S3 Notification"), TopicTarget("news")
+SNS = SnsTarget("news", "Amazon S3 Notification")
+KAFKA = TopicTarget("news")
 
 
 def configuration(name="news"):
@@ -22,7 +23,8 @@ class FakeSender:
     """Records the targets of test events. `topics` are the SNS topics, or None during an outage."""
 
     def __init__(self):
-        self.topics, self.tested = set(), []
+        self.topics = set()
+        self.tested = []
 
     async def has_sns_topic(self, name, _timeout_s):
         if self.topics is None:
@@ -69,7 +71,8 @@ async def test_a_new_name_is_rejected_during_an_outage(s3, sender, skip):
 
 
 async def test_an_sns_topic_must_be_standard_permitted_and_supported(s3, sender, handler):
-    store, sender.topics = handler._store, {"news", "news.fifo"}
+    store = handler._store
+    sender.topics = {"news", "news.fifo"}
     assert (await s3("PUT", TARGET, configuration("news.fifo"))).code == "InvalidArgument"
     handler._store = store._replace(may_send=lambda _user, target: target != SNS)
     assert (await s3("PUT", TARGET, configuration())).code == "AccessDenied"

@@ -34,7 +34,8 @@ def metrics(name: str) -> bytes:
     ],
 )
 async def test_a_valid_document_is_returned(s3, ann, subresource, root, valid, invalid):
-    target, document = f"/bkt?{subresource}", f"<{root}>{valid}</{root}>".encode()
+    target = f"/bkt?{subresource}"
+    document = f"<{root}>{valid}</{root}>".encode()
     assert (await s3("PUT", target, document)).status in (200, 204)
     assert (await s3("PUT", target, f"<{root}>{invalid}</{root}>".encode())).code == "MalformedXML"
     assert (await s3("PUT", target, document + b" " * 40_000)).code == "EntityTooLarge"

@@ -84,7 +84,8 @@ async def test_complete_verifies_declared_object_size(s3: S3Client) -> None:
 
 
 async def test_abort_checks_initiated_time_condition(s3: S3Client) -> None:
-    target, other = f"/bkt/k?uploadId={await begin(s3)}", "Mon, 12 Jan 1970 13:46:40 GMT"
+    target = f"/bkt/k?uploadId={await begin(s3)}"
+    other = "Mon, 12 Jan 1970 13:46:40 GMT"
     assert (await s3("DELETE", target, x_amz_if_match_initiated_time=other)).code == "PreconditionFailed"
     assert (await s3("DELETE", target)).status == 204
 

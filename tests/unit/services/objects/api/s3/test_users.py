@@ -20,7 +20,8 @@ async def call_iam(s3: S3Client, action: str, **form: str) -> Element:
 async def test_access_key_works_until_deleted(handler: S3Handler, s3: S3Client) -> None:
     await call_iam(s3, "CreateUser", UserName="eve", **{"Tags.member.1.Key": "email", "Tags.member.1.Value": "e@x.org"})
     made = (await call_iam(s3, "CreateAccessKey", UserName="eve")).children[0]
-    key_id, secret = made.child_text("AccessKeyId"), made.child_text("SecretAccessKey")
+    key_id = made.child_text("AccessKeyId")
+    secret = made.child_text("SecretAccessKey")
     assert key_id is not None
     assert secret is not None
     eve = S3Client(handler, AccessKey(id=key_id, secret=secret, user="eve", created_ms=0))

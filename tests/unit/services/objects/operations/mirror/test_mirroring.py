@@ -18,7 +18,8 @@ from tests.unit.services.objects.operations.conftest import bucket, run
 pytestmark = pytest.mark.slow
 
 LARGE = random.Random(1).randbytes(40 << 20)
-SOURCE, TARGET = "s3://source", "s3://target/copy"
+SOURCE = "s3://source"
+TARGET = "s3://target/copy"
 
 
 @pytest.fixture(autouse=True)
@@ -86,7 +87,8 @@ async def test_interrupted_copy_resumes(
         await upload("large", LARGE, 16 << 20)
     else:
         await s3("PUT", "source", "large", body=LARGE)
-    put, sent = BucketClient.upload_part, list[int]()
+    put = BucketClient.upload_part
+    sent = list[int]()
 
     async def fails(self: BucketClient, key: str, upload: str, number: int, data: bytes) -> object:
         if number == 3 and len(sent) < 3:
@@ -181,7 +183,8 @@ async def test_invalid_arguments_and_store_errors_are_reported(
 @pytest.mark.parametrize(("source", "target"), [("source/in", "source"), ("source", "source/empty")])
 async def test_nested_locations_are_rejected_through_another_url_of_the_store(s3, capsys, source, target):
     await s3("PUT", "source", "in/key", body=b"x")
-    alias, key = f"http://localhost:{s3.endpoint.port}/{target}", f"{KEY.id}:{KEY.secret}"
+    alias = f"http://localhost:{s3.endpoint.port}/{target}"
+    key = f"{KEY.id}:{KEY.secret}"
     assert await run("mirror", f"s3://{source}", alias, "--target-key", key, "--delete") == 2
     assert "overlap" in capsys.readouterr().err
     assert list(await contents("source")) == ["in/key"]
@@ -236,7 +239,8 @@ async def test_an_object_that_disappears_from_the_source_does_not_prevent_deleti
 
 
 async def test_a_multipart_object_is_copied_without_part_sizes_or_a_list_of_uploads(s3, capsys, monkeypatch):
-    data, head = LARGE[: 17 << 20], BucketClient.head
+    data = LARGE[: 17 << 20]
+    head = BucketClient.head
     await upload("large", data, 16 << 20)
 
     async def head_without_parts(self, key, *, part=None):

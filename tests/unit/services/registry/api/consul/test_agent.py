@@ -114,7 +114,8 @@ async def test_each_check_kind_is_registered(registry: Registry) -> None:
     assert page.deregister_critical_after_ms == 60_000, "Consul's minimum"
     assert found["service:web:1"].ttl_ms == 90_000
     assert found["service:web:1"].initial is Health.PASSING
-    tcp, grpc = found["service:web:3"], found["service:web:4"]
+    tcp = found["service:web:3"]
+    grpc = found["service:web:4"]
     assert (tcp.kind, tcp.interval_ms) == (CheckKind.TCP, 1_000), "Consul's minimum"
     assert (grpc.kind, grpc.target, grpc.use_tls, grpc.interval_ms) == (
         CheckKind.GRPC,

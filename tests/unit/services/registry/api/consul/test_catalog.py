@@ -85,7 +85,8 @@ async def test_filters_on_many_instances_yield(registry: Registry, monkeypatch: 
     node = (await registry.get("/v1/catalog/nodes")).json[0]["Node"]
 
     async def get_in_steps(target: str):
-        task, turns = asyncio.create_task(registry.get(target)), 0
+        task = asyncio.create_task(registry.get(target))
+        turns = 0
         while not task.done():
             await asyncio.sleep(0)
             turns += 1

@@ -115,7 +115,8 @@ async def test_kv_endpoint_returns_501_not_404(registry: Registry) -> None:
 async def test_pretty(registry: Registry) -> None:
     await registry.register("web")
     for path in ("/v1/agent/services", "/v1/health/service/web", "/v1/agent/self", "/v1/catalog/datacenters"):
-        plain, pretty = await registry.get(path), await registry.get(f"{path}?pretty")
+        plain = await registry.get(path)
+        pretty = await registry.get(f"{path}?pretty")
         assert plain.json == pretty.json
         assert b"\n    " in pretty.body
         assert b"\n" not in plain.body

@@ -199,7 +199,8 @@ async def test_a_listing_stops_at_its_size_limit(monkeypatch: pytest.MonkeyPatch
     registry = Registry()
     for number in range(20):
         await registry.register("web", ID=f"web-{number}", Tags=["x" * 1000], Checks=[{"TTL": "9s"}] * 8)
-    encode, encoded = reads.encode, []
+    encode = reads.encode
+    encoded = []
     monkeypatch.setattr(reads, "encode", lambda item: (encoded.append(item), encode(item))[1])
     rejected = await registry.get("/v1/health/service/web")
     assert (rejected.status, b"exceeds 100000 bytes" in rejected.body) == (500, True)
@@ -235,7 +236,8 @@ async def test_agent_health_waits_for_the_memory_budget() -> None:
 
 async def test_agent_health_has_the_status_of_its_body_after_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "ITEMS_AT_ONCE", 1)
-    registry, target = Registry(), "/v1/agent/health/service/name/web"
+    registry = Registry()
+    target = "/v1/agent/health/service/name/web"
     for name in "ab":
         await registry.register("web", ID=name, Checks=[{"TTL": "900s", "CheckID": name, "Status": "passing"}])
     async with registry.consul.reading._long:

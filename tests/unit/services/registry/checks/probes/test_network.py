@@ -117,7 +117,8 @@ async def test_missing_name_fails_every_time() -> None:
 
 async def test_a_slow_name_uses_its_last_addresses_and_leaves_the_slots_to_other_names(monkeypatch) -> None:
     monkeypatch.setattr(resolution, "SLOW_S", 0.0)
-    hanging, released = set(), asyncio.Event()
+    hanging = set()
+    released = asyncio.Event()
 
     async def lookup(host: str) -> list[str]:
         if host in hanging:
@@ -262,10 +263,13 @@ def test_a_moved_name_is_refreshed_while_many_names_of_another_zone_hang(pattern
             await asyncio.sleep(0 if host == moved else delay_s)
             return [address]
 
-        resolver, hosts = BoundedResolver(lookup), [pattern.format(number) for number in range(100)]
-        delay_s, address = 0, "10.0.0.1"
+        resolver = BoundedResolver(lookup)
+        hosts = [pattern.format(number) for number in range(100)]
+        delay_s = 0
+        address = "10.0.0.1"
         await asyncio.gather(*map(resolver.prepare, [*hosts, moved]))
-        delay_s, address = 30, "10.0.0.2"
+        delay_s = 30
+        address = "10.0.0.2"
         await asyncio.gather(*map(resolver.resolve, hosts))
         assert await resolver.resolve(moved) == ("10.0.0.2",)
 
