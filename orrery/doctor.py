@@ -146,14 +146,15 @@ def _check_disks(directory: ClusterDirectory, state: ClusterState | None) -> Ite
         return
     yield Finding("data directory", "ok", f"{directory.root} is writable")
     systems = {root.stat().st_dev: (root, list[str]())}
-    for node in state.nodes if state is not None else ():
-        path = directory.data_path(node)
-        if not path.exists():
-            continue
-        if (problem := _unwritable_reason(path)) is not None:
-            yield Finding("data directory", "failure", f"{path} {problem}", (node,))
-        else:
-            systems.setdefault(path.stat().st_dev, (path, []))[1].append(node)
+    if state is not None:
+        for node in state.nodes:
+            path = directory.data_path(node)
+            if not path.exists():
+                continue
+            if (problem := _unwritable_reason(path)) is not None:
+                yield Finding("data directory", "failure", f"{path} {problem}", (node,))
+            else:
+                systems.setdefault(path.stat().st_dev, (path, []))[1].append(node)
     for path, nodes in systems.values():
         yield from (replace(finding, nodes=tuple(nodes)) for finding in _check_file_system(path))
 

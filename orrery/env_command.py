@@ -24,12 +24,14 @@ def env(directory: ClusterDirectory, *, as_json: bool = False) -> int:
     found = client_variables_with_secrets(directory, state)
     if state.ports is not None and not any(is_alive(node.pid, node.start) for node in state.nodes.values()):
         print_error(f"warning: the cluster in {directory.root} is stopped, and another one may be using its ports")
-    for name in AWS_OVERRIDES if "AWS_ENDPOINT_URL" in found else ():
-        if os.environ.get(name, "").lower() not in ("", "false", found["AWS_ENDPOINT_URL"]):
-            print_error(f"{name} is set, so S3 clients will not use this cluster; run `unset {name}`")
-    for name in LIBPQ_OVERRIDES if "PGHOST" in found else ():
-        if os.environ.get(name, "") not in ("", "allow", "prefer", "disable") and name not in found:
-            print_error(f"{name} is set, so PostgreSQL clients may not use this cluster; run `unset {name}`")
+    if "AWS_ENDPOINT_URL" in found:
+        for name in AWS_OVERRIDES:
+            if os.environ.get(name, "").lower() not in ("", "false", found["AWS_ENDPOINT_URL"]):
+                print_error(f"{name} is set, so S3 clients will not use this cluster; run `unset {name}`")
+    if "PGHOST" in found:
+        for name in LIBPQ_OVERRIDES:
+            if os.environ.get(name, "") not in ("", "allow", "prefer", "disable") and name not in found:
+                print_error(f"{name} is set, so PostgreSQL clients may not use this cluster; run `unset {name}`")
     project = project_of_cluster(directory)
     console_url = found.get(CONSOLE_VARIABLE)
     found = application_variables(directory, state, project, found)

@@ -51,8 +51,9 @@ def services_with_dependencies(services: Sequence[str], profile: str = "standard
     found: dict[str, None] = {}
     for service in services:
         is_alone = profile == "small" and SERVICES[service].runs_external_server
-        for needed, _ in () if is_alone else SERVICES[service].needs.values():
-            found |= dict.fromkeys(services_with_dependencies([needed], profile))
+        if not is_alone:
+            for needed, _ in SERVICES[service].needs.values():
+                found |= dict.fromkeys(services_with_dependencies([needed], profile))
         found[service] = None
     return list(found)
 

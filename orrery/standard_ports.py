@@ -72,12 +72,13 @@ def _parse_numbers(name: str, value: object) -> list[int]:
     if name not in DEFAULT_PORTS:
         raise ValueError(f"there is no port {name!r}; there are: {', '.join(sorted(DEFAULT_PORTS))}")
     numbers: list[int] = []
-    for number in [] if value is False else value if isinstance(value, list | tuple) else [value]:
-        if type(number) is not int or not 0 < number <= PORT_MAX:
-            raise ValueError(
-                f"{name} must be a port from 1 to {PORT_MAX}, or `off` (`false` in a file), not {number!r}"
-            )
-        numbers.append(number)
+    if value is not False:
+        for number in value if isinstance(value, list | tuple) else [value]:
+            if type(number) is not int or not 0 < number <= PORT_MAX:
+                raise ValueError(
+                    f"{name} must be a port from 1 to {PORT_MAX}, or `off` (`false` in a file), not {number!r}"
+                )
+            numbers.append(number)
     if len(numbers) > PORTS_PER_NAME_MAX:
         raise ValueError(f"{name} has more than {PORTS_PER_NAME_MAX} ports")
     return list(dict.fromkeys(numbers))

@@ -404,10 +404,13 @@ class Supervisor:
                     report(name, "ready", "green")
                 else:
                     waiting[name] = why
-                    for step, digits in _STEP_POSITION.findall(why) if give_up else ():
-                        if (position := int(digits.replace(",", ""))) > positions.setdefault((name, step), position):
-                            deadline_s = time.monotonic() + seconds
-                            positions[name, step] = position
+                    if give_up:
+                        for step, digits in _STEP_POSITION.findall(why):
+                            if (position := int(digits.replace(",", ""))) > positions.setdefault(
+                                (name, step), position
+                            ):
+                                deadline_s = time.monotonic() + seconds
+                                positions[name, step] = position
                     report(name, why if why.startswith(WAITING_DETAIL_PREFIX) else f"waiting: {why}", "")
                     if len(state.colocated_nodes(name)) > 1:
                         break  # Every request takes CPU time from the one process that is starting.

@@ -172,12 +172,13 @@ class ServiceApiClient:
     async def ready_node_first(self) -> list[Node]:
         """Returns the live nodes by rank, except that a ready one comes first."""
         nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
-        for node in nodes if len(nodes) > 1 else ():
-            url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
-            with suppress(OSError, HttpError):
-                async with asyncio.timeout(READINESS_S_MAX):
-                    if (await _read_response(self.http, url))[0] == 200:
-                        return sorted(nodes, key=lambda each: each is not node)
+        if len(nodes) > 1:
+            for node in nodes:
+                url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
+                with suppress(OSError, HttpError):
+                    async with asyncio.timeout(READINESS_S_MAX):
+                        if (await _read_response(self.http, url))[0] == 200:
+                            return sorted(nodes, key=lambda each: each is not node)
         return nodes
 
     async def query_all_admin_ports(self, target: str) -> dict[str, Any]:

@@ -49,9 +49,10 @@ def generate(target: Path, *, typed: bool = True) -> int:
     google_api = Path(http_pb2.__file__).parent.parent.parent
     folders = [f"-I{folder}" for folder in (SOURCE, well_known, google_api)]
     outputs = [f"--python_out={target}", f"--grpc_python_out={target}"]
-    for plugin in ("mypy", "mypy_grpc") if typed else ():
-        program = Path(sys.executable).with_name(f"protoc-gen-{plugin}")
-        outputs += [f"--plugin=protoc-gen-{plugin}={program}", f"--{plugin}_out=quiet:{target}"]
+    if typed:
+        for plugin in ("mypy", "mypy_grpc"):
+            program = Path(sys.executable).with_name(f"protoc-gen-{plugin}")
+            outputs += [f"--plugin=protoc-gen-{plugin}={program}", f"--{plugin}_out=quiet:{target}"]
     code = protoc.main(["protoc", *folders, *outputs, *files])
     if code != 0:
         return int(code)

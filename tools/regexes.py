@@ -230,11 +230,12 @@ def _find_ambiguous_text(graph: Automaton, one: int, other: int, closed: set[int
         for a in graph.next[at[0]]:
             for b in graph.next[at[1]] - closed:
                 both = graph.sets[a] & graph.sets[b] & ~_END
-                for c in graph.next[at[2]] if both else ():
-                    common = both & graph.sets[c]
-                    if common and (a, b, c) not in came:
-                        came[a, b, c] = at, common
-                        left.append((a, b, c))
+                if both:
+                    for c in graph.next[at[2]]:
+                        common = both & graph.sets[c]
+                        if common and (a, b, c) not in came:
+                            came[a, b, c] = at, common
+                            left.append((a, b, c))
     text = ""
     node = end
     while node in came and (node != begin or not text):

@@ -83,7 +83,8 @@ def measure_idle(folder: Path, seconds: float, scrapes: int) -> tuple[list[IdleC
                 IdleCost(meter.elapsed_s() / elapsed_s * 100, _resident_mb(system))
                 for meter, system in zip(meters, systems, strict=True)
             ]
-            for url in (orrery.urls[0], prometheus.url) if seconds >= 2 * INTERVAL_S else ():
-                if (scraped := sum(query(url, "up").values())) < len(targets):
-                    raise SystemExit(f"{url} scraped {scraped:.0f} targets instead of {len(targets)}")
+            if seconds >= 2 * INTERVAL_S:
+                for url in (orrery.urls[0], prometheus.url):
+                    if (scraped := sum(query(url, "up").values())) < len(targets):
+                        raise SystemExit(f"{url} scraped {scraped:.0f} targets instead of {len(targets)}")
     return costs, _to_dataset(recordings)

@@ -169,8 +169,9 @@ def measure_metrics(folder: Path, dataset: Dataset, query_repeats: int = 0) -> M
     ):
 
         def run_queries(location: str) -> None:
-            for name, (parameters, repeats) in kinds.items() if query_repeats else ():
-                queries[f"{name}, {location}"] = _compare_query((orrery, prometheus), parameters, repeats)
+            if query_repeats:
+                for name, (parameters, repeats) in kinds.items():
+                    queries[f"{name}, {location}"] = _compare_query((orrery, prometheus), parameters, repeats)
 
         meter = CpuMeter(prometheus)
         _write(prometheus, senders)

@@ -165,8 +165,9 @@ def build_node_config(node: Node, nodes: Sequence[Node], *, cluster: str, data_d
     set_option("membership.seeds", [other.address("membership") for other in nodes if not other.has_left][:SEEDS])
     set_option("membership.cluster", cluster)
     set_option("membership.keys_file", keys_file)
-    for secret in (*spec.secrets, *spec.secret_files) if keys_file else ():
-        set_option(spec.secret_file_setting(secret), f"{keys_file.rpartition('/')[0]}/{secret}")
+    if keys_file:
+        for secret in (*spec.secrets, *spec.secret_files):
+            set_option(spec.secret_file_setting(secret), f"{keys_file.rpartition('/')[0]}/{secret}")
     if node.users_keys_file:
         set_option("users.kv_peers", [other.address("peer") for other in _active_nodes_of_service(nodes, "kv")])
     if node.certificates:

@@ -121,10 +121,11 @@ class RequestLog(Interceptor):
         first = self._end if start is None else min(max(start, oldest), self._end)
         entries = []
         size = 0
-        for encoded in islice(self._entries, first - oldest, None) if first < self._end else ():
-            entries.append(msgspec.Raw(encoded))
-            if (size := size + len(encoded)) >= PAGE_BYTES_MAX:
-                break
+        if first < self._end:
+            for encoded in islice(self._entries, first - oldest, None):
+                entries.append(msgspec.Raw(encoded))
+                if (size := size + len(encoded)) >= PAGE_BYTES_MAX:
+                    break
         protocols = {
             name: sorted({each.name for each in protocol.operations}) if start is None else []
             for name, protocol in self._pipeline.protocols.items()

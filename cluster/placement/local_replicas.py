@@ -69,10 +69,11 @@ class LocalReplicas:
         ]
 
     def _placements(self) -> Iterator[tuple[ShardSet[Any], int, Placement]]:
-        for state in self.states if self._view.table.shards else ():
-            for group in state.known_groups():
-                if (placement := self._view.table.shards.get(group)) is not None:
-                    yield state, group, placement
+        if self._view.table.shards:
+            for state in self.states:
+                for group in state.known_groups():
+                    if (placement := self._view.table.shards.get(group)) is not None:
+                        yield state, group, placement
 
     # Following the table
 
@@ -95,9 +96,10 @@ class LocalReplicas:
         for state, group, placement in self._placements():
             if own in placement.voters and group not in state.by_group and group not in self._changing:
                 self._start(scope, group, state.open_moved_replica(group))
-        for state, group in self._obsolete_replicas() if is_current else ():
-            _log.info("deleting a replica that has moved to other nodes", extra={"group": group})
-            self._start(scope, group, state.delete_replica(group))
+        if is_current:
+            for state, group in self._obsolete_replicas():
+                _log.info("deleting a replica that has moved to other nodes", extra={"group": group})
+                self._start(scope, group, state.delete_replica(group))
 
     async def _try_refresh(self) -> bool:
         with suppress(ReplicaError):

@@ -108,9 +108,10 @@ class ReadIndexRounds:
         for index, context in states:
             found = self._in_flight.pop(context, None)
             if found is not None:
-                for waiter in found.waiters if self._confirm_only else ():
-                    if waiter in self._confirm_only and not waiter.done():
-                        waiter.set_result(None)
+                if self._confirm_only:
+                    for waiter in found.waiters:
+                        if waiter in self._confirm_only and not waiter.done():
+                            waiter.set_result(None)
                 self._confirmed.append((index, found.waiters))
         self.on_applied(applied_index)
 

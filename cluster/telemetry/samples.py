@@ -62,12 +62,13 @@ class ScrapeTimeCollector(Collector):
         """Exports `samples` and the fields of the dataclass `counters` declared with `counter` or `histogram`."""
         self._prefix = prefix
         self._samples = [*samples]
-        for each in fields(counters) if counters is not None else ():
-            if "sample" in each.metadata:
-                kind, name, text, labels = each.metadata["sample"]
-                self._samples.append(
-                    Sample(kind, name or each.name, text, partial(getattr, counters, each.name), labels)
-                )
+        if counters is not None:
+            for each in fields(counters):
+                if "sample" in each.metadata:
+                    kind, name, text, labels = each.metadata["sample"]
+                    self._samples.append(
+                        Sample(kind, name or each.name, text, partial(getattr, counters, each.name), labels)
+                    )
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:

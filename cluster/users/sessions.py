@@ -20,8 +20,9 @@ def derive_session(key: bytes, payload: str) -> Credentials:
 
 def verify_session(keys: Iterable[bytes], key_id: str, session_token: str) -> tuple[bytes, str] | None:
     """Returns the key that issued a session and the session's secret, or None. The caller checks the expiry."""
-    for key in keys if len(session_token) <= TOKEN_CHARACTERS_MAX else ():
-        session = derive_session(key, session_token)
-        if hmac.compare_digest(session.id.encode(), key_id.encode(errors="replace")):
-            return key, session.secret
+    if len(session_token) <= TOKEN_CHARACTERS_MAX:
+        for key in keys:
+            session = derive_session(key, session_token)
+            if hmac.compare_digest(session.id.encode(), key_id.encode(errors="replace")):
+                return key, session.secret
     return None

@@ -142,13 +142,14 @@ class Store:
     def _request(self, worker: str, name: str, state: SiblingSet, change: Change | None) -> SiblingSet | None:
         body = msgspec.json.encode({"name": name, "state": state.to_bytes(), "change": change})
         with suppress(ClientError):
-            for peer in [] if self._is_isolated else self._services.find(worker):
-                connection = HTTPConnection(peer.address, timeout=TIMEOUT_S)
-                with suppress(OSError, HTTPException), closing(connection):
-                    connection.request("POST", f"/replicas/{worker}", body)
-                    response = connection.getresponse()
-                    if response.status == 200:
-                        return SiblingSet.from_bytes(bytes.fromhex(json.load(response)))
-                    if change is not None and response.status != 503:  # After 503, try the worker's next address.
-                        raise RequestError(response.status, json.load(response)["error"])
+            if not self._is_isolated:
+                for peer in self._services.find(worker):
+                    connection = HTTPConnection(peer.address, timeout=TIMEOUT_S)
+                    with suppress(OSError, HTTPException), closing(connection):
+                        connection.request("POST", f"/replicas/{worker}", body)
+                        response = connection.getresponse()
+                        if response.status == 200:
+                            return SiblingSet.from_bytes(bytes.fromhex(json.load(response)))
+                        if change is not None and response.status != 503:  # After 503, try the worker's next address.
+                            raise RequestError(response.status, json.load(response)["error"])
         return None

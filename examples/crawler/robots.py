@@ -25,8 +25,9 @@ class Robots:
                 groups.setdefault(value.lower(), [])
             elif name in ("allow", "disallow", "crawl-delay"):
                 has_rules = True
-                for agent in agents if value else ():
-                    groups[agent].append((name, value))
+                if value:
+                    for agent in agents:
+                        groups[agent].append((name, value))
         lines = groups.get(AGENT, groups.get("*", []))
         delays = [value for name, value in lines if name == "crawl-delay" and re.fullmatch(r"\d+(\.\d+)?", value)]
         self.delay_s = min(max(map(float, delays), default=0.0), DELAY_S_MAX)

@@ -73,10 +73,11 @@ def _attribute_revisions(lost: list[_IndeterminateWrite], seen: Mapping[int, set
 def _watch_events(output: Json) -> Iterable[tuple[int, str, str]]:
     """Yields a watch's events. Skips malformed ones, which the watch checker reports."""
     events = output.get("events") if isinstance(output, dict) else None
-    for event in events if isinstance(events, list) else ():
-        if isinstance(event, dict) and type(revision := event.get("revision")) is int:
-            value = event.get("value") if event.get("type") == "put" else None
-            yield revision, canonical_json(event.get("key")), canonical_json(value)
+    if isinstance(events, list):
+        for event in events:
+            if isinstance(event, dict) and type(revision := event.get("revision")) is int:
+                value = event.get("value") if event.get("type") == "put" else None
+                yield revision, canonical_json(event.get("key")), canonical_json(value)
 
 
 def is_linearizable_by_revision(problem: SubHistory, seen: Mapping[int, int]) -> bool:

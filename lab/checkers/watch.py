@@ -100,8 +100,9 @@ def _collect_changes(operations: list[Operation]) -> _HistoryWrites:
         if call is None:
             if operation.outcome == "fail":
                 asked, _ = parse_call_with_keys(replace(operation, output=None, outcome="info", completed=NEVER))
-                for change, _ in _changes_of_call(asked, keys) if asked is not None else ():
-                    changes.failed[change].append(operation)
+                if asked is not None:
+                    for change, _ in _changes_of_call(asked, keys):
+                        changes.failed[change].append(operation)
             continue
         for change, sure in _changes_of_call(call, keys):
             if call.revision is not None and sure:

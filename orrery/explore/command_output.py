@@ -68,11 +68,12 @@ def _lines_of(output: str) -> list[str]:
 def failure_of_hang(limit_s: float, output: str, root_dir: str = "") -> Failure:
     """Returns a hang's description. With `root_dir`, `output` is faulthandler's, in which the main thread is last."""
     location = ""
-    for thread in reversed(output.split("\n\n")) if root_dir else ():
-        paths = ((PurePath(path), line) for path, line in _FRAME.findall(thread))
-        own = (f"{path.relative_to(root_dir)}:{line}" for path, line in paths if _is_in_project(path, root_dir))
-        if location := next(own, ""):
-            break
+    if root_dir:
+        for thread in reversed(output.split("\n\n")):
+            paths = ((PurePath(path), line) for path, line in _FRAME.findall(thread))
+            own = (f"{path.relative_to(root_dir)}:{line}" for path, line in paths if _is_in_project(path, root_dir))
+            if location := next(own, ""):
+                break
     lines = output.splitlines(keepends=True) if root_dir else [output]
     shown = "".join(line for line in lines if not root_dir or not _RUNNER_FRAME.search(line))
     return Failure(message=f"no result after {limit_s:.0f} s", location=location, output=shown[-OUTPUT_CHARACTERS_MAX:])

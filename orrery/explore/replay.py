@@ -106,5 +106,6 @@ class Replay:
     def _remove_rules(self) -> None:
         texts, self._texts = self._texts, {}
         with suppress(OperatorError):  # The command has deleted the cluster.
-            for status in FaultClient(local_nodes(self._data_dir)).clear().rules if texts else ():
-                self._hits[texts.get(status.id, "")] += status.hits
+            if texts:
+                for status in FaultClient(local_nodes(self._data_dir)).clear().rules:
+                    self._hits[texts.get(status.id, "")] += status.hits

@@ -96,7 +96,8 @@ def _local_address(part: Replacement, published: Collection[int], address: re.Ma
 
 def _local_host(part: Replacement, host: str) -> str:
     """Returns `localhost`, preceded by the bucket if the host is a subdomain of MINIO_DOMAIN."""
-    for domain in () if host in part.domains else part.domains:
-        if host.endswith(f".{domain}"):
-            return f"{host.removesuffix(domain)}{LOCAL_HOST}"
+    if host not in part.domains:
+        for domain in part.domains:
+            if host.endswith(f".{domain}"):
+                return f"{host.removesuffix(domain)}{LOCAL_HOST}"
     return LOCAL_HOST

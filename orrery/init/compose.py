@@ -207,8 +207,9 @@ class _ComposeFile:
         for key in ("container_name", "hostname"):
             container.host_names += self._names(fields.get(key), f"`{key}`")
         networks = fields["networks"].value if "networks" in fields else None
-        for network in networks.values() if isinstance(networks, dict) else ():
-            container.host_names += self._names(self._mapping(network, "a network").get("aliases"), "`aliases`")
+        if isinstance(networks, dict):
+            for network in networks.values():
+                container.host_names += self._names(self._mapping(network, "a network").get("aliases"), "`aliases`")
         for key in ("depends_on", "links"):
             container.depends_on += [name.partition(":")[0] for name in self._names(fields.get(key), f"`{key}`")]
         links = (each.partition(":") for each in self._names(fields.get("links"), "`links`"))

@@ -245,16 +245,17 @@ def _replace_load_balancers(plan: Plan, project: ComposeProject) -> None:
 def _replace_database_tools(plan: Plan, project: ComposeProject) -> None:
     """Gives the server the addresses of its PgBouncer, and reports the consoles that can no longer reach it."""
     servers = [project.containers[name] for name, part in plan.replaced.items() if postgres.SERVICE in part.services]
-    for tool in [project.containers[name] for name in plan.kept] if servers else ():
-        if image_name(tool) in _DATABASE_CONSOLES:
-            plan.kept[tool.name] = "it cannot reach PostgreSQL from its container; `orrery env` prints the login"
-        elif "pgbouncer" in image_name(tool) and (part := replace_pooler(tool, servers)):
-            try:
-                _require_active_profile(project, tool)
-                _add(plan, project, tool, part)
-                del plan.kept[tool.name]
-            except NotReplaceable as reason:
-                plan.kept[tool.name] = str(reason)
+    if servers:
+        for tool in [project.containers[name] for name in plan.kept]:
+            if image_name(tool) in _DATABASE_CONSOLES:
+                plan.kept[tool.name] = "it cannot reach PostgreSQL from its container; `orrery env` prints the login"
+            elif "pgbouncer" in image_name(tool) and (part := replace_pooler(tool, servers)):
+                try:
+                    _require_active_profile(project, tool)
+                    _add(plan, project, tool, part)
+                    del plan.kept[tool.name]
+                except NotReplaceable as reason:
+                    plan.kept[tool.name] = str(reason)
 
 
 def _keep_minio_rules(plan: Plan, project: ComposeProject) -> None:

@@ -42,12 +42,13 @@ def convert_variables(client: Container, server: Container, part: Replacement) -
         name for name, value in client.environment.items() if name in found or has_address(name, value, server)
     ]
     prefixes = tuple(prefix for name in addresses if (prefix := name.rpartition("_")[0]))
-    for name, value in client.environment.items() if addresses else ():
-        word = _LOGIN_WORD.search(name)
-        is_servers = _ABOUT_DATABASE.search(name) and value in ("postgres", *server.environment.values())
-        is_related = is_servers or name.startswith(prefixes) or name in ("PGDATABASE", "PGUSER", "PGPASSWORD")
-        if word and name not in addresses and is_related:
-            found[name] = (word["password"] and part.client_password) or value
+    if addresses:
+        for name, value in client.environment.items():
+            word = _LOGIN_WORD.search(name)
+            is_servers = _ABOUT_DATABASE.search(name) and value in ("postgres", *server.environment.values())
+            is_related = is_servers or name.startswith(prefixes) or name in ("PGDATABASE", "PGUSER", "PGPASSWORD")
+            if word and name not in addresses and is_related:
+                found[name] = (word["password"] and part.client_password) or value
     return found
 
 

@@ -174,9 +174,10 @@ def _parse_ports(project: Project, value: object) -> PortChoice:
         raise project.error(("ports",), 'ports must be "standard", "auto", or a table such as { redis = 6380 }')
     at: KeyPath = ("ports",)
     try:
-        for name, numbers in value.items() if isinstance(value, dict) else ():
-            at = ("ports", name)
-            parse_ports({name: numbers})
+        if isinstance(value, dict):
+            for name, numbers in value.items():
+                at = ("ports", name)
+                parse_ports({name: numbers})
         at = ("ports",)
         return parse_ports(value)
     except ValueError as error:

@@ -151,10 +151,11 @@ def list_rows(options: Namespace, directory: Directory) -> list[Row]:
 
 
 def _warn_of_invalid_grants(role: Role) -> None:
-    for grant in () if role.scope else role.grants:
-        if problem := find_problem(grant):
-            resources = f"{grant.service} {grant.describe_resources()!r}"
-            print_error(f"warning: the role {role.name} has an invalid grant on {resources}: {problem}")
+    if not role.scope:
+        for grant in role.grants:
+            if problem := find_problem(grant):
+                resources = f"{grant.service} {grant.describe_resources()!r}"
+                print_error(f"warning: the role {role.name} has an invalid grant on {resources}: {problem}")
 
 
 def _grant_row(grant: Grant) -> Row:

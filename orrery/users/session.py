@@ -130,9 +130,12 @@ async def _audit_rows(
             rows.append(_audit_row(time, "change", {"user": entry.actor, "detail": entry.summary}))
     except KvError as error:
         print_error(f"warning: changes are omitted, because kv is unavailable: {error.message}")
-    for node in [*state.nodes, "console"] if state is not None else ():
-        records = map(parse_log_record, last_lines(directory.log_path(node), count, lambda line: '"audit"' in line))
-        rows += (_audit_row(each.get("time", ""), each["audit"], each) for each in records if each and "audit" in each)
+    if state is not None:
+        for node in [*state.nodes, "console"]:
+            records = map(parse_log_record, last_lines(directory.log_path(node), count, lambda line: '"audit"' in line))
+            rows += (
+                _audit_row(each.get("time", ""), each["audit"], each) for each in records if each and "audit" in each
+            )
     return sorted(rows, key=lambda row: str(row["time"]))[-count:]
 
 

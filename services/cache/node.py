@@ -172,8 +172,9 @@ class Node(NodeBase):
         listener = self.keyspace.listener
         if missed and listener is not None:
             self.keyspace.missed_keys = []
-            for database, key in missed if "readonly" in command.flags else ():
-                listener(database, key, "m", "keymiss")
+            if "readonly" in command.flags:
+                for database, key in missed:
+                    listener(database, key, "m", "keymiss")
         return reply
 
     def _execute_timed(

@@ -153,11 +153,12 @@ def _check_duplicate_writes(
         nested_puts = success_puts | failure_puts
         if not puts.isdisjoint(nested_puts):
             raise errors.RequestRejected(errors.DUPLICATE_KEY)
-        for key in nested_puts if deletions else ():
-            if deletions.intersects(key, key + b"\0"):
-                raise errors.RequestRejected(errors.DUPLICATE_KEY)
-            if effort.should_yield(_INTERVAL_UNITS):
-                yield
+        if deletions:
+            for key in nested_puts:
+                if deletions.intersects(key, key + b"\0"):
+                    raise errors.RequestRejected(errors.DUPLICATE_KEY)
+                if effort.should_yield(_INTERVAL_UNITS):
+                    yield
         puts |= nested_puts
         for low, high, _ in chain(success_deletions, failure_deletions):
             if high is not None:

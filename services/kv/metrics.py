@@ -88,9 +88,10 @@ def backend_samples(backend: Backend | None) -> Iterator[Metric]:
         buckets=commits.buckets(),
         sum_value=commits.sum_s,
     )
-    for measure in () if backend is None else backend.metrics():
-        family = CounterMetricFamily if measure.is_counter else GaugeMetricFamily
-        yield family(f"orrery_{measure.name}", measure.text, value=measure.value)
+    if backend is not None:
+        for measure in backend.metrics():
+            family = CounterMetricFamily if measure.is_counter else GaugeMetricFamily
+            yield family(f"orrery_{measure.name}", measure.text, value=measure.value)
 
 
 def register_traffic_metrics(

@@ -79,8 +79,9 @@ class PostgresApi(PostgresServicer):
             yield GaugeMetricFamily("orrery_postgres_replicas", text, len(self._routing.roles.replicas))
         for kind, name, column, text in _DATABASE_METRICS:
             family = kind(f"orrery_postgres_{name}", text, labels=["database"])
-            for row in self._databases if role else ():
-                family.add_metric([row["name"]], row[column] or 0)
+            if role:
+                for row in self._databases:
+                    family.add_metric([row["name"]], row[column] or 0)
             yield family
 
     def _role_of(self, member: str) -> str:

@@ -92,13 +92,14 @@ class PostgresSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for name in self.parameter_values:
             if name in MANAGED_PARAMETERS:
                 raise ValueError(f"postgres.parameters cannot set {name}, which Orrery manages")
-        for name, value in self.parameter_values.items() if len(self.members) > 1 else ():
-            if (least := PATRONI_MINIMUMS.get(name)) and not (value.isdecimal() and int(value) >= least):
-                raise ValueError(f"postgres.parameters: with several members, {name} must be at least {least}")
-            if (valid := PATRONI_VALUES.get(name)) and not re.fullmatch(valid[0], value.lower()):
-                raise ValueError(f"postgres.parameters: with several members, {name} must be {valid[1]}")
-            if PATRONI_MANAGED.fullmatch(name):
-                raise ValueError(f"postgres.parameters: with several members, Patroni manages {name}; remove it")
+        if len(self.members) > 1:
+            for name, value in self.parameter_values.items():
+                if (least := PATRONI_MINIMUMS.get(name)) and not (value.isdecimal() and int(value) >= least):
+                    raise ValueError(f"postgres.parameters: with several members, {name} must be at least {least}")
+                if (valid := PATRONI_VALUES.get(name)) and not re.fullmatch(valid[0], value.lower()):
+                    raise ValueError(f"postgres.parameters: with several members, {name} must be {valid[1]}")
+                if PATRONI_MANAGED.fullmatch(name):
+                    raise ValueError(f"postgres.parameters: with several members, Patroni manages {name}; remove it")
         if max(len(self.user.encode()), len(self.database.encode())) > 63:
             raise ValueError("postgres.user and postgres.database can have at most 63 bytes")
         if len(self.members) > 1 and any(each.startswith(("-c", "--set")) for each in self.initdb_options):

@@ -83,17 +83,19 @@ class Cron:
         for day in self._dates_from(start.date()):
             earliest = (start.hour, start.minute) if day == start.date() else (0, 0)
             for hour in self.hours:
-                for minute in self.minutes if hour >= earliest[0] else ():
-                    if (hour, minute) >= earliest:
-                        yield datetime(day.year, day.month, day.day, hour, minute)  # noqa: DTZ001 - a local time
+                if hour >= earliest[0]:
+                    for minute in self.minutes:
+                        if (hour, minute) >= earliest:
+                            yield datetime(day.year, day.month, day.day, hour, minute)  # noqa: DTZ001 - a local time
 
     def _dates_from(self, start: date) -> Iterator[date]:
         for year in self.years:
-            for month in self.months if year >= start.year else ():
-                if (year, month) >= (start.year, start.month):
-                    for day in self._days_of_month(year, month):
-                        if (found := date(year, month, day)) >= start:
-                            yield found
+            if year >= start.year:
+                for month in self.months:
+                    if (year, month) >= (start.year, start.month):
+                        for day in self._days_of_month(year, month):
+                            if (found := date(year, month, day)) >= start:
+                                yield found
 
     def _days_of_month(self, year: int, month: int) -> list[int]:
         first_weekday, length = monthrange(year, month)

@@ -99,9 +99,10 @@ def require_compatible_change(old: Catalog, indexes: dict[str, Any], templates: 
         before = old.indexes.get(name)
         if _is_redefined(before, index):
             require_compatible(index.settings, index.mappings)
-        for alias, definition in index.aliases.items() if index else ():
-            if not before or before.aliases.get(alias) != definition:
-                _check_query(definition.get("filter"))
+        if index:
+            for alias, definition in index.aliases.items():
+                if not before or before.aliases.get(alias) != definition:
+                    _check_query(definition.get("filter"))
     for key, template in templates.items():
         if not key.startswith(("_template/", "_index_template/")):
             raise _upgrade_required(f"the API [{key.partition('/')[0]}]")
@@ -133,11 +134,13 @@ def _is_redefined(before: Index | None, index: Index | None) -> bool:
 
 def _check_query(query: Any) -> None:
     """Checks the types of the clauses in an alias filter, but not their options."""
-    for kind, body in query.items() if isinstance(query, dict) else ():
-        _require("query", [kind], _QUERIES)
-        for key in _COMPOUND_QUERIES.get(kind, ()) if isinstance(body, dict) else ():
-            for clause in as_list(body.get(key)):
-                _check_query(clause)
+    if isinstance(query, dict):
+        for kind, body in query.items():
+            _require("query", [kind], _QUERIES)
+            if isinstance(body, dict):
+                for key in _COMPOUND_QUERIES.get(kind, ()):
+                    for clause in as_list(body.get(key)):
+                        _check_query(clause)
 
 
 def require_compatible(settings: Any, mappings: dict[str, Any]) -> None:

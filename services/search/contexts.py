@@ -91,8 +91,9 @@ class _Contexts(Generic[ValueT]):
         now_s = self._now_s()
         keys = [*self._leases] if request.id == ALL else self._leases.keys() & {request.id}
         own = {key: each for key in keys if (each := self._leases[key]).user == request.user and each.expires_s > now_s}
-        for key in own if request.clear else ():
-            self._remove(key)
+        if request.clear:
+            for key in own:
+                self._remove(key)
         return own
 
     def _use(self, request: ScrollRequest | PointRequest) -> ValueT:

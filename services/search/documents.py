@@ -346,9 +346,10 @@ class DocumentStore:
         """Writes operations in parts, so that few updated documents are in memory at a time."""
         start = 0
         reader = self.reader()
-        for each in operations if reader.fetches_ahead else ():
-            if each.update and each.error is None:
-                reader.expect(each.key, each.write.id)
+        if reader.fetches_ahead:
+            for each in operations:
+                if each.update and each.error is None:
+                    reader.expect(each.key, each.write.id)
         for end, each in enumerate(operations, 1):
             if each.update and each.error is None:
                 try:

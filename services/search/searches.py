@@ -419,15 +419,16 @@ class Searches:
 
         They can run release 0.4, which keeps no snapshots for other nodes, and would ignore `terminate_after`.
         """
-        for member in [] if is_scroll or cursor.terminate_after else list(self._identity.others):
-            try:
-                async with outgoing_request(cursor, timeout_s) as request:
-                    response = await self._peers.call(member.id, request, timeout_s)
-            except SearchError:
-                return False  # The local index can still answer a search that cannot be sent.
-            if response is not None and response.error is None:
-                accept_response(cursor, response)
-                return True
+        if not (is_scroll or cursor.terminate_after):
+            for member in list(self._identity.others):
+                try:
+                    async with outgoing_request(cursor, timeout_s) as request:
+                        response = await self._peers.call(member.id, request, timeout_s)
+                except SearchError:
+                    return False  # The local index can still answer a search that cannot be sent.
+                if response is not None and response.error is None:
+                    accept_response(cursor, response)
+                    return True
         return False
 
     async def _search_point(self, cursor: Cursor, point: PointRequest, timeout_s: float) -> None:

@@ -19,10 +19,11 @@ def require_namespace(caller: Caller, action: str, namespace: Levels | None, pur
 
 def require_entry(caller: Caller, identifier: Identifier, *actions: str) -> None:
     """Raises AccessDenied unless the actions are granted on a table's namespace, and not denied on the table."""
-    for action in actions if caller.principal is not None else ():
-        require_namespace(caller, action, identifier.namespace)
-        if caller.denies(action, name := str(identifier)):
-            raise forbid(caller, f"{action} resource {name!r}", f"User {caller.user} is denied {action} on {name}")
+    if caller.principal is not None:
+        for action in actions:
+            require_namespace(caller, action, identifier.namespace)
+            if caller.denies(action, name := str(identifier)):
+                raise forbid(caller, f"{action} resource {name!r}", f"User {caller.user} is denied {action} on {name}")
 
 
 def forbid(caller: Caller, detail: str, message: str) -> AccessDenied:

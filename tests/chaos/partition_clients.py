@@ -96,8 +96,9 @@ def http_stream(path, body):
 
         def request():
             with suppress(requests.exceptions.ChunkedEncodingError):
-                for _ in streams.pop() if streams else ():
-                    pass
+                if streams:
+                    for _ in streams.pop():
+                        pass
             response = requests.post(f"http://{address}{path}", json=body, stream=True, timeout=2 * TIMEOUT_S)
             streams.append(response.iter_lines(chunk_size=None))
             assert json.loads(next(streams[0]))["result"]
@@ -160,8 +161,9 @@ def rpc_stream(method, message, interval_s):
 
         def request():
             try:
-                for _ in streams.pop() if streams else ():
-                    pass
+                if streams:
+                    for _ in streams.pop():
+                        pass
                 streams.append(call(messages()))
                 next(streams[0])
             except grpc.RpcError as error:

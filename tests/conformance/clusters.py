@@ -259,9 +259,10 @@ class OrreryCluster:
     def _running_pids(self) -> Iterator[tuple[str, int]]:
         """Yields each running node and its process ID from the state file, which is faster than `orrery status`."""
         state = ClusterDirectory(str(self._folder)).load()
-        for name, node in state.nodes.items() if state else ():
-            if node.pid is not None and is_alive(node.pid, node.start):
-                yield name, node.pid
+        if state:
+            for name, node in state.nodes.items():
+                if node.pid is not None and is_alive(node.pid, node.start):
+                    yield name, node.pid
 
     @property
     def client_addresses(self) -> list[str]:

@@ -78,11 +78,12 @@ def traffic(bootstrap, name):
         )
         consumer.assign([TopicPartition(read_back, partition, 0) for partition in range(PARTITIONS)])
         while messages := consumer.consume(1000, 0.5) or not orders.is_over.is_set():
-            for message in messages if isinstance(messages, list) else ():
-                assert message.error() is None, message.error()
-                found = json.loads(message.value())
-                totals[int(message.key())].append((found["order"], found["total"]))
-                orders.mark_done(found["order"])
+            if isinstance(messages, list):
+                for message in messages:
+                    assert message.error() is None, message.error()
+                    found = json.loads(message.value())
+                    totals[int(message.key())].append((found["order"], found["total"]))
+                    orders.mark_done(found["order"])
 
     def find_anomalies():
         wrong = {}

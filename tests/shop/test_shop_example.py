@@ -59,16 +59,17 @@ def test_all_eight_bugs_are_found(shop, run):
         (each["test"].split("::")[1], each["outcome"], each["rule"].split()[-1].split("=")[0]) for each in findings
     }
     assert found >= BUGS
-    for finding in () if run else findings:
-        process = start(shop, finding["replay"])
-        if finding["outcome"] == "hang":
-            with pytest.raises(subprocess.TimeoutExpired):
-                process.communicate(timeout=HANG_S)
-            process.send_signal(signal.SIGINT)
-            process.communicate()
-        else:
-            assert "AssertionError" in process.communicate()[0], finding
-            assert process.returncode == 1
+    if not run:
+        for finding in findings:
+            process = start(shop, finding["replay"])
+            if finding["outcome"] == "hang":
+                with pytest.raises(subprocess.TimeoutExpired):
+                    process.communicate(timeout=HANG_S)
+                process.send_signal(signal.SIGINT)
+                process.communicate()
+            else:
+                assert "AssertionError" in process.communicate()[0], finding
+                assert process.returncode == 1
 
 
 def test_the_fixed_shop_has_no_finding(shop):

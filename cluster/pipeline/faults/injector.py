@@ -171,16 +171,17 @@ class FaultInjector(Interceptor):
             if (support := protocol.fault_support) is None:
                 continue
             operations[name] = []
-            for operation in protocol.operations if rule.pattern.matches_protocol(name) else ():
-                if operation.name == UNKNOWN or not (own_kinds := support.kinds(operation)):
-                    continue
-                operations[name].append(operation.name)
-                if rule.pattern._replace(resource="*").matches(name, operation.name, ()):
-                    kinds |= own_kinds
-                    if rule.kind in own_kinds and resource != "*":
-                        resource_errors.append(support.resource_error(operation, rule.kind, resource))
-                    if rule.kind in ERROR_KINDS & own_kinds:
-                        codes |= dict.fromkeys(support.error_codes(operation, rule.kind))
+            if rule.pattern.matches_protocol(name):
+                for operation in protocol.operations:
+                    if operation.name == UNKNOWN or not (own_kinds := support.kinds(operation)):
+                        continue
+                    operations[name].append(operation.name)
+                    if rule.pattern._replace(resource="*").matches(name, operation.name, ()):
+                        kinds |= own_kinds
+                        if rule.kind in own_kinds and resource != "*":
+                            resource_errors.append(support.resource_error(operation, rule.kind, resource))
+                        if rule.kind in ERROR_KINDS & own_kinds:
+                            codes |= dict.fromkeys(support.error_codes(operation, rule.kind))
         return Coverage(
             operations,
             [kind for kind in KINDS if kind in kinds],

@@ -93,8 +93,9 @@ class SnapshotStore:
     async def remove_all(self, group: int) -> None:
         """Removes the complete and partial snapshots of a removed group."""
         folder = f"{self._directory}/{group}"
-        for name in await self._disk.list(folder) if await self._disk.exists(folder) else ():
-            await self._remove(f"{folder}/{name}")
+        if await self._disk.exists(folder):
+            for name in await self._disk.list(folder):
+                await self._remove(f"{folder}/{name}")
 
     async def remove(self, group: int, meta: SnapshotMeta) -> None:
         await self._remove(self.path(group, meta))

@@ -170,9 +170,10 @@ class SlowNetwork(Nemesis):
         member = cluster.world.random.choice(cluster.members)
         net = cluster.world.net
         for other in cluster.members:
-            for source, target in permutations((member.name, other.name)) if other is not member else ():
-                net.set_latency_factor(source, target, self._factor)
-                self._undo_callbacks.append(partial(net.set_latency_factor, source, target, 1.0))
+            if other is not member:
+                for source, target in permutations((member.name, other.name)):
+                    net.set_latency_factor(source, target, self._factor)
+                    self._undo_callbacks.append(partial(net.set_latency_factor, source, target, 1.0))
 
 
 class BreakConnections(Nemesis):

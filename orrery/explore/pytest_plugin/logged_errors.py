@@ -58,8 +58,9 @@ def record_logged_errors() -> Iterator[LoggedErrors]:
 
     def record_contents(record: logging.LogRecord, _: object) -> None:
         for values in (record.exc_info, record.args, (record.msg,)):
-            for value in values if type(values) is tuple else ():
-                errors.add(record.name, record.levelno, value)
+            if type(values) is tuple:
+                for value in values:
+                    errors.add(record.name, record.levelno, value)
 
     def record_library_call(logger: object, frame: FrameType) -> None:
         level, values = _read_library_call(logger, frame)

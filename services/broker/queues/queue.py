@@ -173,8 +173,9 @@ class Queue:
     def receive(self, count: int, lease_ms: int, now_ms: int) -> list[Delivery]:
         """Leases messages like `lease_messages`, except that a `lease_ms` of 0 ends the leases immediately."""
         taken = self.lease_messages(count, lease_ms, now_ms)
-        for each in () if lease_ms else taken:
-            self._requeue_or_dead_letter(each.number, self.record.messages[each.number], 0, now_ms)
+        if not lease_ms:
+            for each in taken:
+                self._requeue_or_dead_letter(each.number, self.record.messages[each.number], 0, now_ms)
         return taken
 
     def _lease(self, number: int, message: MessageRecord, deadline_ms: int, now_ms: int) -> Delivery:
@@ -363,9 +364,10 @@ class Queue:
         Timers stay unchanged: `tick` reschedules a message whose timer is due before the message expires.
         """
         current_ms = self.record.settings.ttl_ms
-        for message in self.record.messages.values() if 0 < current_ms < ttl_ms else ():
-            if message.expires_ms >= message.sent_ms + current_ms:  # Otherwise the sender set a shorter limit.
-                message.expires_ms = max(message.expires_ms, message.sent_ms + SEND_TIME_RESOLUTION_MS + ttl_ms)
+        if 0 < current_ms < ttl_ms:
+            for message in self.record.messages.values():
+                if message.expires_ms >= message.sent_ms + current_ms:  # Otherwise the sender set a shorter limit.
+                    message.expires_ms = max(message.expires_ms, message.sent_ms + SEND_TIME_RESOLUTION_MS + ttl_ms)
 
     def _next_untracked_expiry_ms(self) -> int | None:
         """Returns the expiry time of the oldest message that has no `MessageRecord`, or None."""

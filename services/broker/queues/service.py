@@ -412,9 +412,10 @@ class QueueService:
 
     def _on_leadership(self, shard: DataShard, leadership: Leadership) -> None:
         """Wakes the waiters of a shard that has lost its leader. Their read barrier fails if there is no quorum."""
-        for name, waiting in self._waiting.items() if not leadership.leader else ():
-            while waiting and self._node.shard_for_key(name) is shard:
-                waiting.popleft().set()
+        if not leadership.leader:
+            for name, waiting in self._waiting.items():
+                while waiting and self._node.shard_for_key(name) is shard:
+                    waiting.popleft().set()
 
     def _wake_waiters(self, name: str) -> None:
         """Wakes one waiter per ready message, to avoid a thundering herd."""
@@ -505,13 +506,14 @@ class _QueueMaintainer:
 
         Returns False if no log is sparse.
         """
-        for name, queue in self._state.queues.items() if self._shard.is_active_leader else ():
-            log = self._state.body_log(queue)
-            if log is None:
-                continue
-            if log.size_bytes >= SPARSE_BYTES_MIN and log.end - log.start > SPARSE_RATIO * len(queue.live):
-                await self._relocate_oldest_bodies(name, queue)
-                return True
+        if self._shard.is_active_leader:
+            for name, queue in self._state.queues.items():
+                log = self._state.body_log(queue)
+                if log is None:
+                    continue
+                if log.size_bytes >= SPARSE_BYTES_MIN and log.end - log.start > SPARSE_RATIO * len(queue.live):
+                    await self._relocate_oldest_bodies(name, queue)
+                    return True
         return False
 
     async def _relocate_oldest_bodies(self, name: str, queue: Queue) -> None:

@@ -135,21 +135,22 @@ def _rdb_chunks(header: Sequence[bytes], keys: KeyspaceSnapshot | None, now_ms: 
     """Yields an RDB file in chunks, without its checksum. Each value is encoded before a command can change it."""
     chunk = bytearray().join(header)
     selected = None
-    for database, key, deadline_ms, value in () if keys is None else keys.items():
-        if deadline_ms is not None and deadline_ms <= now_ms:
-            continue
-        if database != selected:
-            selected = database
-            chunk += encode_select_db(database)
-        kind, *parts = encode_value_parts(value)
-        chunk += encode_key_prefix(key, deadline_ms, kind[0])
-        chunk += b"".join(parts[:-1])
-        if len(parts[-1]) >= CHUNK_BYTES:
-            yield from (bytes(chunk), bytes(parts[-1]))  # This copies only a mutable string, and before yielding.
-            chunk = bytearray()
-            continue
-        chunk += parts[-1]
-        if len(chunk) >= CHUNK_BYTES:
-            yield bytes(chunk)
-            chunk = bytearray()
+    if keys is not None:
+        for database, key, deadline_ms, value in keys.items():
+            if deadline_ms is not None and deadline_ms <= now_ms:
+                continue
+            if database != selected:
+                selected = database
+                chunk += encode_select_db(database)
+            kind, *parts = encode_value_parts(value)
+            chunk += encode_key_prefix(key, deadline_ms, kind[0])
+            chunk += b"".join(parts[:-1])
+            if len(parts[-1]) >= CHUNK_BYTES:
+                yield from (bytes(chunk), bytes(parts[-1]))  # This copies only a mutable string, and before yielding.
+                chunk = bytearray()
+                continue
+            chunk += parts[-1]
+            if len(chunk) >= CHUNK_BYTES:
+                yield bytes(chunk)
+                chunk = bytearray()
     yield bytes(chunk + END_OF_FILE)

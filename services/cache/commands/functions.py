@@ -133,8 +133,9 @@ def restore_libraries(session: Session, argv: Argv) -> Reply:
     if not is_valid_dump(argv[2]):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     restored = Libraries(VERSION)
-    for code in [] if policy == b"FLUSH" else library_sources(session.node):
-        restored.load(code, replaces=False, is_stored=True)
+    if policy != b"FLUSH":
+        for code in library_sources(session.node):
+            restored.load(code, replaces=False, is_stored=True)
     try:
         codes = decode_function_dump(argv[2])
     except MalformedRdb as fault:

@@ -495,12 +495,13 @@ class Keyspace:
         """Deletes up to `limit` expired keys per database. Returns whether more may be due."""
         is_more = False
         served = self.served_shards
-        for database in self.databases if self.frozen is None and self.now_ms >= self.expiry_held_until_ms else ():
-            if database.deadlines and (served is None or served[SHARDS] or not database.number):
-                due = database.deadlines.pop_expired(self.now_ms, limit, None if database.number else served)
-                for key in due:
-                    self.expire(database, key)
-                is_more |= len(due) == limit
-            if database.field_deadlines and (served is None or served[SHARDS] or not database.number):
-                is_more |= self._expire_due_fields(database, limit, None if database.number else served)
+        if self.frozen is None and self.now_ms >= self.expiry_held_until_ms:
+            for database in self.databases:
+                if database.deadlines and (served is None or served[SHARDS] or not database.number):
+                    due = database.deadlines.pop_expired(self.now_ms, limit, None if database.number else served)
+                    for key in due:
+                        self.expire(database, key)
+                    is_more |= len(due) == limit
+                if database.field_deadlines and (served is None or served[SHARDS] or not database.number):
+                    is_more |= self._expire_due_fields(database, limit, None if database.number else served)
         return is_more

@@ -212,17 +212,18 @@ async def _check_convergence(
     async def audit(runtime: Runtime) -> None:
         while True:
             try:
-                for node in tuple(cluster.addresses) if cluster.is_merge_complete else ():
-                    client = await Client.connect(runtime, node)
-                    auditor.record_event(await workload.audit(client))
-                    others = len(cluster.members) - 1
-                    copies = [
-                        await client.execute(("WAIT", others, 0)),
-                        await client.execute(("WAITAOF", 1, others, 0)),
-                    ]
-                    if copies != [others, [1, others]]:
-                        raise InvariantViolation("copies", f"WAIT and WAITAOF returned {copies}")
-                    client.close()
+                if cluster.is_merge_complete:
+                    for node in tuple(cluster.addresses):
+                        client = await Client.connect(runtime, node)
+                        auditor.record_event(await workload.audit(client))
+                        others = len(cluster.members) - 1
+                        copies = [
+                            await client.execute(("WAIT", others, 0)),
+                            await client.execute(("WAITAOF", 1, others, 0)),
+                        ]
+                        if copies != [others, [1, others]]:
+                            raise InvariantViolation("copies", f"WAIT and WAITAOF returned {copies}")
+                        client.close()
                 if cluster.is_merge_complete:
                     return
             except (OSError, NoReply):

@@ -198,9 +198,10 @@ class WriteItems(Struct, frozen=True):
             pairs = zip(self.writes, images or [(None, None)] * len(self.writes), strict=True)
             usages = [each.usage(*pair) for each, pair in pairs]
             response["ConsumedCapacity"] = consumed_capacity(self.capacity, usages, "Write" if self.atomic else "")
-        for each in self.writes if self.collection_metrics else ():
-            if metrics := each.metrics():
-                response.setdefault("ItemCollectionMetrics", {}).setdefault(each.requested_name, []).append(metrics)
+        if self.collection_metrics:
+            for each in self.writes:
+                if metrics := each.metrics():
+                    response.setdefault("ItemCollectionMetrics", {}).setdefault(each.requested_name, []).append(metrics)
         return response
 
 

@@ -281,8 +281,9 @@ def parse_statement(text: str, parameters: list[Any], normalizer: Normalizer) ->
         reader.expect("{")
         item = normalizer.item(reader.collection("}", 1)["M"])
     clauses: dict[str, list[str]] = {}
-    for clause, action in reader.actions() if kind == "update" else ():
-        clauses.setdefault(clause, []).append(action)
+    if kind == "update":
+        for clause, action in reader.actions():
+            clauses.setdefault(clause, []).append(action)
     where = reader.expression() if kind != "insert" and reader.accept("WHERE") else None
     order = reader.ordering() if kind == "select" and not is_exists and reader.accept("ORDER") else {}
     return_values = reader.returning(kind) if kind in ("update", "delete") and reader.accept("RETURNING") else "NONE"

@@ -54,7 +54,7 @@ def _is_key_value(schema: Table | Index, name: str, value: Value) -> bool:
 def _comparison(schema: Table | Index, op: str, operands: list[Step]) -> list[_Alternative]:
     if op in MIRRORED_OPERATORS and operands[0].value:
         op = MIRRORED_OPERATORS[op]
-        operands = operands[::-1]
+        operands = [operands[1], operands[0]]
     path = operands[0].path
     values = [step.value for step in operands[1:] if step.value]
     if len(values) != len(operands) - 1 or all(path != (key.name,) for key in schema.partition + schema.sort):

@@ -70,9 +70,10 @@ class AuthOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
     def check_login(self, login: LoginOptions) -> None:
         """Raises ValueError if the route uses a role or claim that the sessions of `login` never have."""
-        for role in () if self.users else self.roles:
-            if role not in login.roles:
-                raise ValueError(f"the role {role!r} is not defined in `roles` of [logins.{self.login}]")
+        if not self.users:
+            for role in self.roles:
+                if role not in login.roles:
+                    raise ValueError(f"the role {role!r} is not defined in `roles` of [logins.{self.login}]")
         for claim in (*self.claims, *self.headers.values()):
             if claim not in ("iss", "sub", "roles", *login.claims):
                 raise ValueError(f"add the claim {claim!r} to `claims` of [logins.{self.login}]")

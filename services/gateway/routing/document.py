@@ -55,9 +55,10 @@ def parse_routes(text: str, file: str = "routes") -> RouteFile:
         for key, name in route.upstreams():
             if name not in upstreams:
                 raise where.error("[[routes]]", number, key, _unknown_name_message(name, upstreams))
-        for name in route.auth.issuers if route.auth is not None else ():
-            if name not in issuers:
-                raise where.error("[[routes]]", number, "auth", _unknown_name_message(name, issuers))
+        if route.auth is not None:
+            for name in route.auth.issuers:
+                if name not in issuers:
+                    raise where.error("[[routes]]", number, "auth", _unknown_name_message(name, issuers))
         if route.auth is not None and not route.auth.has_distinct_issuers(issuers):
             raise where.error("[[routes]]", number, "auth", "two of its issuers have the same `issuer`")
         if route.auth is not None and route.auth.login:

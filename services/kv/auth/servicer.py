@@ -211,9 +211,10 @@ class UserStoreAuthServicer:
         def edit(change: Change) -> None:
             self._protect_root(change, request.role)
             change.remove_role(_existing_role(change.directory, request.role))
-            for user in list(change.users.values()) if request.role == ROOT else ():
-                if user.scope == SERVICE and ROOT in user.roles:
-                    change.update_user(user.name, roles=tuple(role for role in user.roles if role != ROOT))
+            if request.role == ROOT:
+                for user in list(change.users.values()):
+                    if user.scope == SERVICE and ROOT in user.roles:
+                        change.update_user(user.name, roles=tuple(role for role in user.roles if role != ROOT))
 
         await self._commit(edit, context)
         return pb.AuthRoleDeleteResponse()

@@ -44,6 +44,7 @@ def stripe_ranges(blob: Blob, start: int, end: int) -> Iterator[tuple[int, int, 
     """Yields each stripe that overlaps a byte range, with the start and end offsets within that stripe."""
     size = blob.stripe_bytes
     end = min(end, blob.size)
-    for stripe in range(start // size, -(-end // size)) if start < end else ():
-        at = stripe * size
-        yield stripe, max(start - at, 0), min(end - at, size)
+    if start < end:
+        for stripe in range(start // size, -(-end // size)):
+            at = stripe * size
+            yield stripe, max(start - at, 0), min(end - at, size)

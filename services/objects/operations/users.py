@@ -24,8 +24,9 @@ async def _call_iam(s3: S3Client, action: str, **parameters: str) -> Element:
 
 
 def _iam_list_to_rows(found: Element | None, columns: Mapping[str, str]) -> Iterator[dict[str, str]]:
-    for member in found.find_all("member") if found is not None else ():
-        yield {column: member.child_text(field) or "" for column, field in columns.items()}
+    if found is not None:
+        for member in found.find_all("member"):
+            yield {column: member.child_text(field) or "" for column, field in columns.items()}
 
 
 _KEY = {"user": "UserName", "id": "AccessKeyId", "created": "CreateDate"}

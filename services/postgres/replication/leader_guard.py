@@ -91,9 +91,10 @@ class LeaderGuard:
             return self._node == sync.get("leader")
         with suppress(TimeoutError):
             async with asyncio.timeout(COMPARISON_S_MAX):
-                for other in sorted(set(voters) - {self._node}) if sync.get("quorum") else ():
-                    while not await self._has_wal_of(other):  # noqa: ASYNC110
-                        await asyncio.sleep(REPLAY_POLL_S)
+                if sync.get("quorum"):
+                    for other in sorted(set(voters) - {self._node}):
+                        while not await self._has_wal_of(other):  # noqa: ASYNC110
+                            await asyncio.sleep(REPLAY_POLL_S)
                 return True
         return False
 

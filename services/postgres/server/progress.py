@@ -38,9 +38,10 @@ class Progress:
         """Samples the position of the replay while the node is not ready. It finds none without /proc."""
         while True:
             await asyncio.sleep(SAMPLE_INTERVAL_S)
-            for pid in () if is_ready() else descendants(os.getpid()):
-                if match := _REPLAY_TITLE.match(read_server_file(Path(f"/proc/{pid}/cmdline"))):
-                    self._update(f"replaying the WAL: segment {int(match[1], 16) * 256 + int(match[2], 16):,}")
+            if not is_ready():
+                for pid in descendants(os.getpid()):
+                    if match := _REPLAY_TITLE.match(read_server_file(Path(f"/proc/{pid}/cmdline"))):
+                        self._update(f"replaying the WAL: segment {int(match[1], 16) * 256 + int(match[2], 16):,}")
 
     def _update(self, text: str) -> None:
         if text != self._text:

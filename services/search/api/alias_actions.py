@@ -162,9 +162,10 @@ def _remove_aliases(aliases: dict[str, Any], index: Index, names: list[str], *, 
     """Removes from `aliases` those of `index` that `names` select. Returns whether they select any."""
     selected = select_aliases(names, index.aliases)
     present = {key for key in selected if key in aliases}
-    for name in names if must_exist else ():
-        if not select_aliases([name], present):
-            raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
+    if must_exist:
+        for name in names:
+            if not select_aliases([name], present):
+                raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
     for key in present:
         del aliases[key]
     return bool(selected)

@@ -75,8 +75,9 @@ def _describe(kind: str, by_index: dict[str, _Capability], lists_indexes: bool) 
             description[f"non_{key}_indices"] = lacking
     meta: dict[str, set[str]] = {}
     for each in by_index.values():
-        for key, value in each.meta.items() if isinstance(each.meta, dict) else ():
-            meta.setdefault(key, set()).add(as_text(value) if isinstance(value, str | int | float) else "")
+        if isinstance(each.meta, dict):
+            for key, value in each.meta.items():
+                meta.setdefault(key, set()).add(as_text(value) if isinstance(value, str | int | float) else "")
     return description | ({"meta": {key: sorted(values) for key, values in meta.items()}} if meta else {})
 
 

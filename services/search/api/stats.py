@@ -202,9 +202,10 @@ class StatsApi:
         live = {node.id: node for node in await self._nodes.live()}
         listing = await self._cluster.nodes(call, name, "_none")
         nodes = {node_id: shared | {key: each[key] for key in _NODE_KEYS} for node_id, each in listing["nodes"].items()}
-        for node_id, node in nodes.items() if "indices" in selected else ():
-            own = (each for key, each in headers.items() if node_id in live and live[node_id].holds(key))
-            node["indices"] = _sections(call, own, sections)
+        if "indices" in selected:
+            for node_id, node in nodes.items():
+                own = (each for key, each in headers.items() if node_id in live and live[node_id].holds(key))
+                node["indices"] = _sections(call, own, sections)
         if "fs" in selected:
             disks = await asyncio.gather(*(self._nodes.disk_space(int(node_id, 16)) for node_id in nodes))
             for node, disk in zip(nodes.values(), disks, strict=True):

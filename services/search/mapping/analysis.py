@@ -272,9 +272,10 @@ class Analysis:
     def _options(self, section: str, definition: Any) -> Options:
         """Returns the options of a definition, in which a list of words can be one string with commas."""
         options = Options(section, definition, ILLEGAL_ARGUMENT)
-        for key in () if self._is_first_format else _WORD_LISTS:
-            if isinstance(text := options.unread.get(key), str) and ("," in text or text != trim(text)):
-                options.unread[key] = [*filter(None, map(trim, text.split(",")))]
+        if not self._is_first_format:
+            for key in _WORD_LISTS:
+                if isinstance(text := options.unread.get(key), str) and ("," in text or text != trim(text)):
+                    options.unread[key] = [*filter(None, map(trim, text.split(",")))]
         return options
 
     def _component(self, section: str, reference: Any) -> tuple[str, Options]:

@@ -22,8 +22,9 @@ def analysis_bytes(section: Any) -> int:
     total = 0
     for analyzer in (*_object(section, "analyzer").values(), *_object(section, "normalizer").values()):
         total += _size(analyzer)
-        for kind in components if isinstance(analyzer, dict) else ():
-            total += sum(sizes.get((kind, str(name)), _COMPONENT_BYTES) for name in as_list(analyzer.get(kind)))
+        if isinstance(analyzer, dict):
+            for kind in components:
+                total += sum(sizes.get((kind, str(name)), _COMPONENT_BYTES) for name in as_list(analyzer.get(kind)))
     return total
 
 

@@ -263,8 +263,9 @@ def field_values(mapping: Mapping, source: Any, scope: str, *, copies: bool) -> 
 
     `source` is a root document, or a nested document at the path `scope`. `copies` adds the values of `copy_to`.
     """
-    for key in reversed(scope.split(".")) if scope else ():
-        source = {key: source}
+    if scope:
+        for key in reversed(scope.split(".")):
+            source = {key: source}
     found: dict[str, list[Any]] = {}
     for node in Parser(mapping, True, REBUILD_FACTOR * INDEXED_SIZE_MAX, ANALYZED_SIZE_MAX, copies).parse(source).nodes:
         for name, values in node.values.items():

@@ -86,11 +86,12 @@ class DynamicRules:
         if not isinstance(value, str):
             return {bool: "boolean", int: "long", float: "double", dict: "object"}[type(value)], {}
         if self._detects_dates and self._date_formats is not None:
-            for formats in () if value.lstrip("-").replace(".", "", 1).isdigit() else self._date_formats:
-                charge_inline(len(formats))
-                with suppress(ValueError):
-                    self._parse_date(value, formats)
-                    return "date", {"format": formats}
+            if not value.lstrip("-").replace(".", "", 1).isdigit():
+                for formats in self._date_formats:
+                    charge_inline(len(formats))
+                    with suppress(ValueError):
+                        self._parse_date(value, formats)
+                        return "date", {"format": formats}
         elif self._detects_dates and value[4:5] in ("-", "/"):
             with suppress(ValueError):
                 self._parse_date(value, "strict_date_optional_time" if value[4] == "-" else _SLASHED_DATE)

@@ -109,10 +109,13 @@ class Mapping:
         self._check_size()
         if sum(each.bound is not None for each in self.fields.values()) > RANGE_FIELDS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"a mapping can have at most {RANGE_FIELDS_MAX} range fields")
-        for name, path in () if is_layer else self.aliases.items():
-            if path not in self.fields or self.fields[path].scope != self.objects[name.rpartition(".")[0]].scope:
-                reason = "an alias must refer to an existing field in the same nested scope"
-                raise SearchError(MAPPER_PARSING, f"Invalid [path] value [{path}] for field alias [{name}]: {reason}")
+        if not is_layer:
+            for name, path in self.aliases.items():
+                if path not in self.fields or self.fields[path].scope != self.objects[name.rpartition(".")[0]].scope:
+                    reason = "an alias must refer to an existing field in the same nested scope"
+                    raise SearchError(
+                        MAPPER_PARSING, f"Invalid [path] value [{path}] for field alias [{name}]: {reason}"
+                    )
         self.constants = [each for each in self.fields.values() if each.constant is not None]
         self.root_fields = {name: each for name, each in self.fields.items() if "." not in name}
         """The fields of the root object, without multi-fields."""
@@ -171,12 +174,16 @@ class Mapping:
         """Returns this mapping with `update` added. Raises SearchError if the update conflicts with it."""
         merged = Mapping(self.settings, _merge("", self.definition, update, 0), self.analysis, is_layer=is_layer)
         fixed = merged._fixed_parameters()
-        for name, value in self._fixed_parameters().items() if self.definition else ():
-            if value != fixed[name]:
-                raise SearchError(ILLEGAL_ARGUMENT, f"Cannot update parameter [{name}]; create a new index instead")
-        for each in merged.constants if self.definition else ():
-            if each.name not in self.fields:  # The indexed documents lack the value, so a negation would match them.
-                raise unsupported(f"adding the [constant_keyword] field [{each.name}] to an existing mapping")
+        if self.definition:
+            for name, value in self._fixed_parameters().items():
+                if value != fixed[name]:
+                    raise SearchError(ILLEGAL_ARGUMENT, f"Cannot update parameter [{name}]; create a new index instead")
+        if self.definition:
+            for each in merged.constants:
+                if (
+                    each.name not in self.fields
+                ):  # The indexed documents lack the value, so a negation would match them.
+                    raise unsupported(f"adding the [constant_keyword] field [{each.name}] to an existing mapping")
         merged.check_limits()
         return merged
 
@@ -249,8 +256,9 @@ class Mapping:
         dynamic = options.choice("dynamic", ("true", "false", "strict"), parent.dynamic)
         own = ObjectField(path if is_nested else parent.scope, is_nested, dynamic, options.flag("enabled", True))
         self.objects[path] = own
-        for key in ("include_in_parent", "include_in_root") if is_nested else ():
-            options.choice(key, ("false",), "false")
+        if is_nested:
+            for key in ("include_in_parent", "include_in_root"):
+                options.choice(key, ("false",), "false")
         for key, definition in options.object("properties").items():
             name = f"{path}.{key}" if path else key
             self._check_size(name, len(definition.get("fields", ())))

@@ -261,10 +261,11 @@ class QueryCompiler:
             # Positions are comparable only among the fields that share an analyzer.
             groups: dict[tuple[int, int], dict[int, list[q.Query]]] = {}
             for field, boost in fields:
-                for path, positions in enumerate(leaves.paths(field, text, match)) if field.type == "text" else ():
-                    for at, terms in positions.items():
-                        group = groups.setdefault((id(match.analyzer or field.search_analyzer), path), {})
-                        group.setdefault(at, []).extend(build.boosted(leaves.term(field, t), boost) for t in terms)
+                if field.type == "text":
+                    for path, positions in enumerate(leaves.paths(field, text, match)):
+                        for at, terms in positions.items():
+                            group = groups.setdefault((id(match.analyzer or field.search_analyzer), path), {})
+                            group.setdefault(at, []).extend(build.boosted(leaves.term(field, t), boost) for t in terms)
             for group in groups.values():
                 clauses: list[q.Query] = [q.DisMax(tuple(own), tie_breaker, blends=True) for own in group.values()]
                 queries.append(build.combine(clauses, match))

@@ -59,14 +59,15 @@ def with_collapse(page: Page, compiler: QueryCompiler, body: Any, query: Query, 
         reason = "cannot use `collapse` in conjunction with `search_after` unless only the collapse field is sorted"
         raise SearchError(ILLEGAL_ARGUMENT, reason)
     requests = []
-    for each in [] if is_inner else as_list(options.get("inner_hits"))[: INNER_HITS_MAX + 1]:
-        own = Options("inner_hits", each)
-        inner = replace(compile_page(compiler, own, query, 3, compiler.mapping.window), named=page.named)
-        if (second := own.get("collapse")) is not None:
-            inner = with_collapse(inner, compiler, second, query, is_inner=True)
-        requests.append(InnerHits(own.text("name"), inner))
-        own.flag("ignore_unmapped")
-        own.finish()
+    if not is_inner:
+        for each in as_list(options.get("inner_hits"))[: INNER_HITS_MAX + 1]:
+            own = Options("inner_hits", each)
+            inner = replace(compile_page(compiler, own, query, 3, compiler.mapping.window), named=page.named)
+            if (second := own.get("collapse")) is not None:
+                inner = with_collapse(inner, compiler, second, query, is_inner=True)
+            requests.append(InnerHits(own.text("name"), inner))
+            own.flag("ignore_unmapped")
+            own.finish()
     options.finish("max_concurrent_group_searches")
     if name not in page.fields:
         page = replace(page, fields=[*page.fields, name], docvalue_fields=[*page.docvalue_fields, name])

@@ -50,9 +50,10 @@ class _Examples:
             options.finish("_index", "routing")
             values = field_values(self._leaves.mapping, source, "", copies=True)
             for field in self._fields:
-                for value in values.get(field.name, ()) if field.name in names or not names else ():
-                    terms = self._terms(field.analyzer if field.type == "text" else None, value)
-                    found.setdefault(field.key, Counter()).update(terms)
+                if field.name in names or not names:
+                    for value in values.get(field.name, ()):
+                        terms = self._terms(field.analyzer if field.type == "text" else None, value)
+                        found.setdefault(field.key, Counter()).update(terms)
         return found, ids
 
 

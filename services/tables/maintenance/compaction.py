@@ -62,21 +62,22 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
     rewritten, written = _rewrite(table, scan, groups)
     replaced = {task.file for task in rewritten}
     inputs = scan.inputs(rewritten)
-    for attempt in range(1, MAINTENANCE_ATTEMPTS_MAX + 1) if replaced else ():
-        try:
-            if attempt > 1:
-                _reject_misplaced_deletes(table, scan, [task for task in scan.tasks if task.file in replaced])
-            commit_snapshot(table, now_ms, written, replaced)
-            break
-        except UnsupportedTableError:
-            for file in written:
-                discard_file(table, file.file_path)
-            raise
-        except CommitFailedException:
-            scan = Scan(table.refresh().metadata, table.io)
-            current = scan.inputs([task for task in scan.tasks if task.file in replaced])
-            if current != inputs or attempt == MAINTENANCE_ATTEMPTS_MAX:
+    if replaced:
+        for attempt in range(1, MAINTENANCE_ATTEMPTS_MAX + 1):
+            try:
+                if attempt > 1:
+                    _reject_misplaced_deletes(table, scan, [task for task in scan.tasks if task.file in replaced])
+                commit_snapshot(table, now_ms, written, replaced)
+                break
+            except UnsupportedTableError:
+                for file in written:
+                    discard_file(table, file.file_path)
                 raise
+            except CommitFailedException:
+                scan = Scan(table.refresh().metadata, table.io)
+                current = scan.inputs([task for task in scan.tasks if task.file in replaced])
+                if current != inputs or attempt == MAINTENANCE_ATTEMPTS_MAX:
+                    raise
     return len(replaced), len(written)
 
 

@@ -59,13 +59,14 @@ class Column(Struct, frozen=True):
 def split_schema(text: str) -> tuple[Declaration, ...]:
     """Splits the text of `--schema`. A declaration without a colon has an empty first part."""
     declarations: list[Declaration] = []
-    for part in text.split(",") if text else ():
-        if declarations and _DECIMAL_START.fullmatch(declarations[-1][1]):
-            field, start = declarations.pop()
-            declarations.append((field, f"{start},{part.rstrip()}"))
-        else:
-            field, _, column_type = part.rpartition(":")
-            declarations.append((field.strip(), column_type.strip()))
+    if text:
+        for part in text.split(","):
+            if declarations and _DECIMAL_START.fullmatch(declarations[-1][1]):
+                field, start = declarations.pop()
+                declarations.append((field, f"{start},{part.rstrip()}"))
+            else:
+                field, _, column_type = part.rpartition(":")
+                declarations.append((field.strip(), column_type.strip()))
     return tuple(declarations)
 
 

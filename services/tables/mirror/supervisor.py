@@ -82,13 +82,14 @@ class MirrorSupervisor:
         state = self._leader_state()
         access = self._access
         active = []
-        for mirror, status in state.mirrors.values() if state is not None else ():
-            if status.state == "failed" or (mirror.owner and access is not None and access.directory is None):
-                continue
-            if access is not None and (reason := check_owner(access, mirror)):
-                self._override_status(mirror, state="failed", error=f"{reason}; start the mirror again")
-            else:
-                active.append(mirror)
+        if state is not None:
+            for mirror, status in state.mirrors.values():
+                if status.state == "failed" or (mirror.owner and access is not None and access.directory is None):
+                    continue
+                if access is not None and (reason := check_owner(access, mirror)):
+                    self._override_status(mirror, state="failed", error=f"{reason}; start the mirror again")
+                else:
+                    active.append(mirror)
         return tuple(active)
 
     async def _run_worker(self) -> str:

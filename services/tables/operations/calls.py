@@ -104,10 +104,11 @@ async def _list_entries(context: CallContext, asked: _ListEntries) -> ListPage[_
     entries = [("namespace", levels[-1]) for levels in found["namespaces"]]
     note = ""
     try:
-        for kind in ("table", "view") if parent else ():
-            entries += [
-                (kind, each["name"]) for each in (await _get(context, _path(parent, f"{kind}s")))["identifiers"]
-            ]
+        if parent:
+            for kind in ("table", "view"):
+                entries += [
+                    (kind, each["name"]) for each in (await _get(context, _path(parent, f"{kind}s")))["identifiers"]
+                ]
     except HttpError as error:
         if error.status != 403:
             raise

@@ -134,9 +134,10 @@ def _start_mirror(data_dir: str, topic: str, table: str | None, schema: str | No
 def _find_mirrors(data_dir: str, name: str) -> list[dict[str, Any]]:
     """Returns the mirror to the table `name`, else the mirrors of the topic `name`. An empty name selects all."""
     mirrors = [parse_mirror(each) for each in _request(data_dir, MIRRORS_PATH)["mirrors"]]
-    for field in ("table", "topic") if name else ():
-        if found := [each for each in mirrors if each[field] == name]:
-            return found
+    if name:
+        for field in ("table", "topic"):
+            if found := [each for each in mirrors if each[field] == name]:
+                return found
     if name:
         raise OperatorError(f"{name} has no mirror; `orrery tables mirror list` shows all")
     return mirrors

@@ -39,27 +39,28 @@ class TargetsApi:
         window_ms = LOOKBACK_MS + interval_s * 1000
         latest = await latest_samples(self._store, _REPORT, now_ms - window_ms, now_ms + window_ms)
         active = []
-        for pairs, url, error in self._store.state.targets if parameters.get("state") != "dropped" else ():
-            labels = dict(pairs)
-            if parameters.get("scrapePool", labels.get("job")) != labels.get("job"):
-                continue
-            time_ms, up = latest.get(make_labels([*pairs, (NAME_LABEL, "up")]), (0, None))
-            _, duration_s = latest.get(make_labels([*pairs, (NAME_LABEL, "scrape_duration_seconds")]), (0, 0.0))
-            active.append(
-                {
-                    "discoveredLabels": {"__address__": labels.get("instance"), "job": labels.get("job")},
-                    "labels": labels,
-                    "scrapePool": labels.get("job"),
-                    "scrapeUrl": url,
-                    "globalUrl": url,
-                    "lastError": error,
-                    "lastScrape": datetime.fromtimestamp(time_ms / 1000, UTC),
-                    "lastScrapeDuration": duration_s,
-                    "health": "unknown" if up is None else "up" if up else "down",
-                    "scrapeInterval": f"{interval_s}s",
-                    "scrapeTimeout": f"{round(interval_s * TIMEOUT_SHARE * 1000)}ms",
-                }
-            )
+        if parameters.get("state") != "dropped":
+            for pairs, url, error in self._store.state.targets:
+                labels = dict(pairs)
+                if parameters.get("scrapePool", labels.get("job")) != labels.get("job"):
+                    continue
+                time_ms, up = latest.get(make_labels([*pairs, (NAME_LABEL, "up")]), (0, None))
+                _, duration_s = latest.get(make_labels([*pairs, (NAME_LABEL, "scrape_duration_seconds")]), (0, 0.0))
+                active.append(
+                    {
+                        "discoveredLabels": {"__address__": labels.get("instance"), "job": labels.get("job")},
+                        "labels": labels,
+                        "scrapePool": labels.get("job"),
+                        "scrapeUrl": url,
+                        "globalUrl": url,
+                        "lastError": error,
+                        "lastScrape": datetime.fromtimestamp(time_ms / 1000, UTC),
+                        "lastScrapeDuration": duration_s,
+                        "health": "unknown" if up is None else "up" if up else "down",
+                        "scrapeInterval": f"{interval_s}s",
+                        "scrapeTimeout": f"{round(interval_s * TIMEOUT_SHARE * 1000)}ms",
+                    }
+                )
         body = {"status": "success", "data": {"activeTargets": active, "droppedTargets": []}}
         return Response(
             200, msgspec.json.encode(body | ({"warnings": warnings} if warnings else {})), "application/json"

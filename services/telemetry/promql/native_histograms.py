@@ -98,26 +98,28 @@ async def map_histograms(
 ) -> Table:
     """Returns a new table with only the value `function(histogram, *parameters)` for each histogram sample."""
     result = execution.allocate_table([*table.labels], table.values.shape[1])
-    for rows in row_slices(*table.values.shape) if execution.histograms else ():
-        await execution.yield_if_due()
-        mask = result.present[rows] = table.present[rows] & is_reference(table.values[rows])
-        arguments = [each[mask.nonzero()[1]].tolist() for each in parameters]
-        values = []
-        for histogram, *scalars in zip(execution.histograms_at(table.values[rows][mask]), *arguments, strict=True):
+    if execution.histograms:
+        for rows in row_slices(*table.values.shape):
             await execution.yield_if_due()
-            values.append(function(histogram, *scalars))
-        result.values[rows][mask] = values
+            mask = result.present[rows] = table.present[rows] & is_reference(table.values[rows])
+            arguments = [each[mask.nonzero()[1]].tolist() for each in parameters]
+            values = []
+            for histogram, *scalars in zip(execution.histograms_at(table.values[rows][mask]), *arguments, strict=True):
+                await execution.yield_if_due()
+                values.append(function(histogram, *scalars))
+            result.values[rows][mask] = values
     return result
 
 
 async def remove_histograms(execution: QueryExecution, table: Table, aggregation: str = "") -> None:
     """Removes the histogram samples from the operand of a function, or of an aggregation, that takes only floats."""
-    for rows in row_slices(*table.values.shape) if execution.histograms else ():
-        await execution.yield_if_due()
-        if (mask := table.present[rows] & is_reference(table.values[rows])).any():
-            table.present[rows] &= ~mask
-            if aggregation:
-                execution.add_info_annotation(f"ignored histogram in {aggregation} aggregation")
+    if execution.histograms:
+        for rows in row_slices(*table.values.shape):
+            await execution.yield_if_due()
+            if (mask := table.present[rows] & is_reference(table.values[rows])).any():
+                table.present[rows] &= ~mask
+                if aggregation:
+                    execution.add_info_annotation(f"ignored histogram in {aggregation} aggregation")
 
 
 async def add_histograms(execution: QueryExecution, histograms: Sequence[Histogram], *, is_mean: bool) -> Histogram:

@@ -110,18 +110,19 @@ class BatchScanner:
         step = -1 if after is None else 1
         runs = await self._candidate_batch_ranges(where, low >> ROW_BITS, (high >> ROW_BITS) + 1)
         for run, max_time_ns in runs[::step]:
-            for sequence in run[::step] if max_time_ns >= self.oldest_ns else ():
-                header = self._machine.state.header(sequence)
-                await self.pacer.record_work(30 + _header_scan_time_us(header))
-                if not header or header.max_time_ns < self.oldest_ns or not where.may_match(header):
-                    continue
-                if batch := self._machine.state.batch(sequence, header):
-                    rows = where.match_columns(batch)
-                    base = sequence << ROW_BITS
-                    rows = rows[(rows >= low - base) & (rows <= high - base)]
-                    await self.pacer.record_work(200 + header.data_bytes // 100)
-                    if len(rows):
-                        yield batch, rows[::step]
+            if max_time_ns >= self.oldest_ns:
+                for sequence in run[::step]:
+                    header = self._machine.state.header(sequence)
+                    await self.pacer.record_work(30 + _header_scan_time_us(header))
+                    if not header or header.max_time_ns < self.oldest_ns or not where.may_match(header):
+                        continue
+                    if batch := self._machine.state.batch(sequence, header):
+                        rows = where.match_columns(batch)
+                        base = sequence << ROW_BITS
+                        rows = rows[(rows >= low - base) & (rows <= high - base)]
+                        await self.pacer.record_work(200 + header.data_bytes // 100)
+                        if len(rows):
+                            yield batch, rows[::step]
 
     async def _candidate_batch_ranges(self, where: Filter, first: int, end: int) -> list[tuple[range, int]]:
         """Returns the ranges of batch numbers in [first, end) that may contain matching records, oldest first, each

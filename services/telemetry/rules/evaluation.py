@@ -209,8 +209,9 @@ class GroupEvaluator:
             reason = (await self._store.append(samples)).message if samples else ""
         except (ReplicaError, CommandRefused) as error:
             reason = str(error) or type(error).__name__
-        for key in writers if reason else ():
-            statuses[key] = replace(statuses[key], error=f"cannot store samples: {reason}"[:ERROR_CHARACTERS_MAX])
+        if reason:
+            for key in writers:
+                statuses[key] = replace(statuses[key], error=f"cannot store samples: {reason}"[:ERROR_CHARACTERS_MAX])
 
 
 async def _compute_active_alerts(

@@ -179,8 +179,9 @@ class TemplateParser:
             are_valid = all(re.fullmatch(r"\$\w*+", name) for name in variables)
             if not are_valid or len(names) % 2 == 0 or names[1:2] not in ([], [","]):
                 raise ValueError(f"expected a variable before {quote(operator)}")
-            for name in () if declares else variables:
-                self._require_variable(name)
+            if not declares:
+                for name in variables:
+                    self._require_variable(name)
             tokens = deque([*tokens][len(names) + 1 :])
         value = self._parse_commands(tokens)
         if tokens:

@@ -37,8 +37,9 @@ async def count_conflicts(state: TsdbState, reader: SeriesReader, batch: SampleB
                 stored = run.bits[found].view(np.float64)
                 differs &= is_reference(stored)
                 pairs = zip(to_numbers(stored[differs]).tolist(), part[own][differs].tolist(), strict=True)
-                for number, position in sorted(pairs) if batch.histograms else ():
-                    await pacer.record_work(_HISTOGRAM_COST_US)
-                    # The texts are compared, because a sum can be NaN.
-                    count -= repr(reader.read_histogram(number)) == repr(batch.histograms.get(position, ()))
+                if batch.histograms:
+                    for number, position in sorted(pairs):
+                        await pacer.record_work(_HISTOGRAM_COST_US)
+                        # The texts are compared, because a sum can be NaN.
+                        count -= repr(reader.read_histogram(number)) == repr(batch.histograms.get(position, ()))
     return count

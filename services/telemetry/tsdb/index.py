@@ -126,16 +126,17 @@ class LabelIndex:
         cost = 0
         is_bound = name in BOUND_LABELS.values()
         number_pattern = compile_pattern(escape_decimal_points(text)) if is_bound else pattern
-        for value in [] if text == ".*" else [*self.postings.get(name, ())]:
-            is_match = fullmatch(value) is not None
-            cost += MATCH_COST_MIN + instructions * len(value)
-            if is_bound and not is_match:
-                for spelling in other_spellings(value):
-                    is_match |= number_pattern.fullmatch(spelling) is not None
-                    cost += MATCH_COST_MIN + instructions * len(spelling)
-            if is_match != matches_empty:
-                values.append(value)
-            if cost >= STEP_COST:
-                cost = 0
-                yield
+        if text != ".*":
+            for value in [*self.postings.get(name, ())]:
+                is_match = fullmatch(value) is not None
+                cost += MATCH_COST_MIN + instructions * len(value)
+                if is_bound and not is_match:
+                    for spelling in other_spellings(value):
+                        is_match |= number_pattern.fullmatch(spelling) is not None
+                        cost += MATCH_COST_MIN + instructions * len(spelling)
+                if is_match != matches_empty:
+                    values.append(value)
+                if cost >= STEP_COST:
+                    cost = 0
+                    yield
         return matches_empty, values

@@ -138,10 +138,11 @@ class OtlpConverter:
             self.omitted_attributes.reject(
                 "no_service", "a resource has no service.name or service.instance.id", omitted
             )
-        for time_ms in target_info_times(self._times_ms[first:], self._valid_times_ms) if target_info else ():
-            yield MESSAGE_WORK
-            self._add_samples((target_info,), time_ms, (1.0,))
-            self._descriptions[TARGET_INFO] = ("gauge", "Target metadata", "")
+        if target_info:
+            for time_ms in target_info_times(self._times_ms[first:], self._valid_times_ms):
+                yield MESSAGE_WORK
+                self._add_samples((target_info,), time_ms, (1.0,))
+                self._descriptions[TARGET_INFO] = ("gauge", "Target metadata", "")
 
     def _split_metric(self, data: bytes) -> Generator[int, None, Iterator[bytes]]:
         """Splits a metric into several encoded metrics, each with a subset of its data points."""

@@ -103,9 +103,10 @@ class StreamAssigner:
         else:
             raise Overloaded("other requests are claiming the same series")
         for group in groups:
-            for position in group.positions if group.label_value else ():
-                labels[position] = _add_label(labels[position], group.label_value)
-                await pacer.record_work(_LOOKUP_COST_US * len(labels[position]))
+            if group.label_value:
+                for position in group.positions:
+                    labels[position] = _add_label(labels[position], group.label_value)
+                    await pacer.record_work(_LOOKUP_COST_US * len(labels[position]))
 
     async def _propose(self, claims: list[Claim]) -> bool:
         """Returns whether all claims were granted. If not, the local replica has the owners that prevented it."""
@@ -168,9 +169,10 @@ class StreamAssigner:
         contested: dict[int, Labels] = {}
         for group in groups:
             state = self._machine.state
-            for value in group.stream.label_values() if any(each in state.owners for each in group.series) else ():
-                for series, _ in _other_owners(state.owners, group.series_with(value), group.stream):
-                    contested[state.series.ids.get(series, 0)] = series
+            if any(each in state.owners for each in group.series):
+                for value in group.stream.label_values():
+                    for series, _ in _other_owners(state.owners, group.series_with(value), group.stream):
+                        contested[state.series.ids.get(series, 0)] = series
             await pacer.record_work(_CLAIM_COST_US)
         last_ms = {}
         start_ms = min(max(min(group.first_ms for group in groups), self._writer.oldest_ms()), TIME_MS_MAX) - IDLE_MS

@@ -235,13 +235,15 @@ class SampleWriter:
                 rejected = await self._shard.propose(command)
             except CommandRefused:
                 continue  # The epoch was stale. This replica has now applied the deletion.
-            for part, column in zip(parts, references, strict=True) if rejected else ():
-                for position in (~column[column < 0]).tolist():
-                    if position in rejected:
-                        part.result.reject("series_limit", rejected[position])
-            for position, owner in enumerate(owners) if rejected else ():
-                if ~position in rejected:
-                    parts[owner].result.reject("out_of_order", rejected[~position])
+            if rejected:
+                for part, column in zip(parts, references, strict=True):
+                    for position in (~column[column < 0]).tolist():
+                        if position in rejected:
+                            part.result.reject("series_limit", rejected[position])
+            if rejected:
+                for position, owner in enumerate(owners):
+                    if ~position in rejected:
+                        parts[owner].result.reject("out_of_order", rejected[~position])
             return [None] * len(parts)
         raise Overloaded("series are being deleted")
 

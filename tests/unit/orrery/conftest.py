@@ -42,9 +42,10 @@ class Cluster:
 
     def end(self) -> None:
         state = self.directory.load()
-        for node in state.nodes.values() if state is not None else ():
-            if processes.send_signal(node.pid, node.start, signal.SIGKILL):
-                processes.wait_for_exit(node.pid, node.start, 5.0)
+        if state is not None:
+            for node in state.nodes.values():
+                if processes.send_signal(node.pid, node.start, signal.SIGKILL):
+                    processes.wait_for_exit(node.pid, node.start, 5.0)
         if state is not None and processes.send_signal(state.console_pid, state.console_start, signal.SIGKILL):
             processes.wait_for_exit(state.console_pid, state.console_start, 5.0)
         processes.reap_children()

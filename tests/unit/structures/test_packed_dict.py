@@ -41,8 +41,9 @@ def test_scan_returns_every_stable_key(seed: int, keys: int, count: int) -> None
     cursor = 0
     met = set[bytes]()
     growing = lots.random() < 0.5
-    for key in goes if not growing else ():
-        packed.put(key, b"")
+    if not growing:
+        for key in goes:
+            packed.put(key, b"")
     while True:
         cursor, found, _ = packed.scan(cursor, count)
         met.update(found)

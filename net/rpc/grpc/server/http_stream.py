@@ -89,19 +89,22 @@ class HttpStream(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         http2 = self._connection.http2
         stream = self._stream
-        for event in self._reader.receive(bytes(data)) if not self._is_closing else ():
-            if stream.closed or stream.local_ended:
-                break
-            if isinstance(event, IncomingResponse):
-                fields = [(":status", str(event.status)), *event.fields.view]
-                kept = [
-                    (name.encode(), text.encode("latin-1")) for name, text in fields if name not in _CONNECTION_FIELDS
-                ]
-                http2.send_headers(stream, encode_headers(kept))
-            elif isinstance(event, bytes):
-                http2.send_data(stream, event)
-            elif isinstance(event, HttpError):
-                self.abort()
+        if not self._is_closing:
+            for event in self._reader.receive(bytes(data)):
+                if stream.closed or stream.local_ended:
+                    break
+                if isinstance(event, IncomingResponse):
+                    fields = [(":status", str(event.status)), *event.fields.view]
+                    kept = [
+                        (name.encode(), text.encode("latin-1"))
+                        for name, text in fields
+                        if name not in _CONNECTION_FIELDS
+                    ]
+                    http2.send_headers(stream, encode_headers(kept))
+                elif isinstance(event, bytes):
+                    http2.send_data(stream, event)
+                elif isinstance(event, HttpError):
+                    self.abort()
         if stream.remote_ended:  # curl loses a response that ends before its request does.
             self._end_response()
         self._connection.schedule_flush(len(data))

@@ -165,8 +165,9 @@ async def _import_users(call: S3Request, users: "ProcessUsers", own: list[record
         except ChangeRejected as error:
             result = str(error)
         # A key that stayed in the metadata would still work after it is revoked in the user store.
-        for key in () if result else keys:
-            await call.store.metadata.propose(DeleteAccessKey(id=key.id))
+        if not result:
+            for key in keys:
+                await call.store.metadata.propose(DeleteAccessKey(id=key.id))
         members.append(("member", [("UserName", user.id), ("Result", result or "imported")]))
     return [("Users", members)]
 

@@ -42,9 +42,10 @@ def file_of(body, header=b"REDIS0012"):
 
 
 def without_delivery_times(value):
-    for group in value.groups.values() if isinstance(value, Stream) else ():
-        for _, pending in group.pending.items():  # noqa: PERF102
-            pending.delivered_ms = 0
+    if isinstance(value, Stream):
+        for group in value.groups.values():
+            for _, pending in group.pending.items():  # noqa: PERF102
+                pending.delivered_ms = 0
     return value
 
 

@@ -168,8 +168,9 @@ def error_codes(value: Any) -> Iterator[int]:
         if code := getattr(value, "error_code", 0):
             yield code
         value = list(structs.astuple(value))
-    for each in value if isinstance(value, list) else ():
-        yield from error_codes(each)
+    if isinstance(value, list):
+        for each in value:
+            yield from error_codes(each)
 
 
 def fetch(offset: int = 0, **fields: Any) -> records.FetchRequest:

@@ -135,8 +135,9 @@ def test_redrive_allow_policy_applies_to_a_new_dead_letter_queue(method: str) ->
         policy = '{"redrivePermission":"byQueue","sourceQueueArns":["arn:aws:sqs:us-east-1:000000000000:listed"]}'
         await queues.define("dead", QueueDefinition(QueueSettings(), attributes={"RedriveAllowPolicy": policy}))
         await queues.define("earlier", QueueDefinition(QueueSettings(), QueuePolicy(dead_letter_queue="dead")))
-        for name in ("listed", "other") if method == "Configure" else ():
-            await queues.create(name, QueueSettings())
+        if method == "Configure":
+            for name in ("listed", "other"):
+                await queues.create(name, QueueSettings())
         for name in ("listed", "earlier"):
             assert (await set_target(name)).settings.dead_letter_queue == "dead"
         with pytest.raises(CallAborted, match="RedriveAllowPolicy"):
