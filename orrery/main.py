@@ -11,8 +11,8 @@ from importlib import import_module
 from typing import cast
 
 from cluster.deployment.catalog import SERVICES
-from orrery.cluster_arguments import add_cluster_arguments
-from orrery.command_parser import COMPLETE, CONTROLLER, LazyCommandParser, keep_abbreviations
+from orrery.cli.cluster_arguments import add_cluster_arguments
+from orrery.cli.command_parser import COMPLETE, CONTROLLER, LazyCommandParser, keep_abbreviations
 from plugin.arguments import add_data_dir
 from plugin.local.discovery import ParentCluster
 
@@ -24,17 +24,17 @@ COMMANDS = {
     "requests": ("orrery.requests.command", "print the requests that clients send, and why they fail"),
     "fault": ("orrery.faults.command", "make single requests fail: add, list and remove fault rules"),
     "backup": ("orrery.backup.command", "back up a running cluster; list and verify backups"),
-    "recover": ("orrery.recover", "rebuild a service from one member after most of its disks are lost"),
+    "recover": ("orrery.maintenance.recover", "rebuild a service from one member after most of its disks are lost"),
     "restore": ("orrery.backup.restore_command", "create a new cluster from a backup"),
     "console": ("orrery.console.command", "serve the web console for a cluster that `orrery up` did not start"),
     "container": ("orrery.container.command", "run a development cluster as the main process of a container"),
-    "forward": ("orrery.forward", "serve one address for several nodes in containers"),
+    "forward": ("orrery.addresses.forward", "serve one address for several nodes in containers"),
     "btree": ("orrery.btree.command", "inspect the files of a B+tree engine that is not in use"),
     "check": ("lab.checkers.command", "check a history; exits 0 if valid, 1 if not, 2 if unknown"),
     "chaos": ("orrery.chaos.command", "inject faults under traffic and check the recorded history"),
     "sim": ("lab.sim.command", "run clusters in the deterministic simulator"),
     "lsm": ("orrery.lsm.command", "inspect the directory of an LSM engine"),
-    "completion": ("orrery.completion", "print the completion script for bash, zsh or fish"),
+    "completion": ("orrery.cli.completion", "print the completion script for bash, zsh or fish"),
 }
 """Commands whose own module declares their arguments and runs them, with their summaries."""
 OPERATOR_COMMANDS = ("users", "requests", "fault", "backup", "restore", "recover", "chaos", "add", "remove")
@@ -55,16 +55,16 @@ GROUPS = {
 }
 """The sections of `orrery --help`. Commands that are not listed belong to a service."""
 MODULES = {
-    "up": "up",
-    "status": "status_command",
-    "env": "env_command",
-    "logs": "logs",
-    "doctor": "doctor",
-    "add": "members",
-    "remove": "members",
+    "up": "orrery.cli.up",
+    "status": "orrery.cli.status_command",
+    "env": "orrery.cli.env_command",
+    "logs": "orrery.cli.logs",
+    "doctor": "orrery.cli.doctor",
+    "add": "orrery.maintenance.members",
+    "remove": "orrery.maintenance.members",
 }
-"""The module of each cluster command that is not in the default module, `commands`. Each command is a function that
-takes the cluster directory, and its options as keyword arguments.
+"""The module of each cluster command that is not in `orrery.cli.commands`. Each command is a function that takes
+the cluster directory, and its options as keyword arguments.
 """
 
 
@@ -75,7 +75,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _run_controller()
     parser = command_parser()
     if argv[:1] == [COMPLETE]:
-        from orrery.completion import completion_candidates
+        from orrery.cli.completion import completion_candidates
 
         print(*completion_candidates(parser, argv[1:]), sep="\n")
         return 0
@@ -112,15 +112,15 @@ def _run_command(command: str, options: dict[str, object]) -> int:
         print(f"orrery {VERSION} (Python {sys.version.split()[0]})")
         return 0
     if command == "health":
-        from orrery.health import default_admin_address, health
+        from orrery.node.health import default_admin_address, health
 
         return health(str(options["admin"] or default_admin_address()))
     if command == "serve":
-        from orrery.serve import serve
+        from orrery.node.serve import serve
 
         return serve(**options)  # type: ignore[arg-type]  # names and types are those of command_parser
     if command == "make-key":
-        from orrery.keys import make_key_command
+        from orrery.supervision.keys import make_key_command
 
         return make_key_command(cast("list[str]", options["files"]))
     from plugin.errors import OperatorError
@@ -132,7 +132,7 @@ def _run_command(command: str, options: dict[str, object]) -> int:
         warn_if_user_token_is_ignored()
     try:
         if command == "config":
-            from orrery.reference import config
+            from orrery.configuration.reference import config
 
             return config(**options)  # type: ignore[arg-type]  # names and types are those of command_parser
         run = cast("Callable[..., int] | None", options.pop("run", None))
@@ -164,10 +164,10 @@ def _load_cluster_command(command: str, data_dir: str, options: dict[str, object
             f"there is no cluster in this directory; to wipe the one in {data_dir}, name it with --data-dir", 2
         )
     if isinstance(data_dir, ParentCluster) and command == "up":
-        from orrery.parent_cluster import up_in_subdirectory
+        from orrery.supervision.parent_cluster import up_in_subdirectory
 
         return partial(up_in_subdirectory, directory)
-    function = getattr(import_module(f"orrery.{MODULES.get(command, 'commands')}"), command)
+    function = getattr(import_module(MODULES.get(command, "orrery.cli.commands")), command)
     if command not in READING_COMMANDS and directory.other_owner():
         import_module("runtime.real.keeper_process")  # The only module that SIGNALING_COMMANDS import later.
         directory.become_owner(imports_modules=command not in SIGNALING_COMMANDS)

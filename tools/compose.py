@@ -8,7 +8,7 @@ from pathlib import Path
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import Node, build_node_config
 from cluster.spec import ServiceSpec
-from orrery.layout import PORT_BASE, node_names, services_with_dependencies
+from orrery.supervision.layout import PORT_BASE, node_names, services_with_dependencies
 from plugin.local.nodes import CONSOLE_PORT
 from runtime.toml_writer import Document
 

@@ -10,7 +10,7 @@ import yaml
 from cluster.deployment.catalog import SERVICES, all_services, default_services
 from cluster.deployment.topology import Node
 from cluster.spec import ServiceSpec
-from orrery.layout import node_names
+from orrery.supervision.layout import node_names
 from tools.kubernetes_workloads import (
     PART_OF,
     SPREAD_LABELS,

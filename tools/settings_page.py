@@ -8,7 +8,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from cluster.service.config import ReplicationSection
-from orrery.reference import COMMON_SETTINGS_HEADING, all_settings, format_default_value
+from orrery.configuration.reference import COMMON_SETTINGS_HEADING, all_settings, format_default_value
 from runtime.config import Setting
 
 FILE = Path(__file__).resolve().parent.parent / "docs/settings.md"

@@ -14,8 +14,8 @@ from net.bearer import as_internal, with_token
 from orrery.backup.identity import cluster_identity
 from orrery.backup.manifest import BackedUpCluster
 from orrery.backup.settings import ReportedSettings, read_settings
-from orrery.layout import services_with_dependencies
-from orrery.registry_discovery import RegistryDiscovery, parse_addresses
+from orrery.monitoring.registry_discovery import RegistryDiscovery, parse_addresses
+from orrery.supervision.layout import services_with_dependencies
 from plugin.backup.source import PeerClient
 from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
 from plugin.local.nodes import cluster_nodes, require_running_cluster

@@ -20,7 +20,7 @@ from orrery.backup.secret_files import read_secrets
 from orrery.backup.service import USER_STORE, report_backup_time, service_backup
 from orrery.backup.storage import BucketStorage, Storage
 from orrery.backup.transaction import begin_backup
-from orrery.layout import services_with_dependencies
+from orrery.supervision.layout import services_with_dependencies
 from plugin.backup.files import DamagedBackup, InClusterRepository
 from plugin.backup.source import PeerClient
 from plugin.errors import OperatorError

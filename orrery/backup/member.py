@@ -25,7 +25,7 @@ from orrery.backup.manifest import Manifest
 from orrery.backup.repository import Repository
 from orrery.backup.service import service_backup
 from orrery.backup.staging import conflicting_file_names, staged_directory
-from orrery.serve import load_service
+from orrery.node.serve import load_service
 from plugin.backup.files import DamagedBackup
 from plugin.backup.service import RestoredMember, ServiceBackup
 from plugin.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost

@@ -14,10 +14,10 @@ from orrery.backup.secret_files import restore_secrets
 from orrery.backup.service import USER_STORE, service_backup
 from orrery.backup.settings import secret_file_settings
 from orrery.backup.staging import conflicting_file_names, staged_directory
-from orrery.layout import services_with_dependencies
-from orrery.owned_files import hide_from_git
-from orrery.shared_settings import AWS
-from orrery.supervisor import Supervisor
+from orrery.configuration.shared_settings import AWS
+from orrery.supervision.layout import services_with_dependencies
+from orrery.supervision.owned_files import hide_from_git
+from orrery.supervision.supervisor import Supervisor
 from plugin.backup.files import DamagedBackup
 from plugin.backup.service import RestoredMember
 from plugin.errors import OperatorError

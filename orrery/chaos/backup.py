@@ -10,9 +10,9 @@ from typing import Any
 
 from cluster.deployment.catalog import SERVICES, import_service_module, services_with_module
 from lab.sim.scenario_config import InvariantViolation
+from orrery.addresses.port_ranges import reserve_ports
 from orrery.chaos.runner import FAULT_INTERVAL_S, POLL_INTERVAL_S, STEADY_S_MAX, RecoveryFailed, RestoreResult
-from orrery.layout import PORT_SPAN
-from orrery.port_ranges import reserve_ports
+from orrery.supervision.layout import PORT_SPAN
 from plugin.chaos.restore_check import RestoreCheck
 from plugin.chaos.traffic import ClusterAccess
 from plugin.errors import OperatorError

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from orrery import processes
+from orrery.supervision import processes
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_process_suspended
 from plugin.local.nodes import cluster_nodes, resolve_node

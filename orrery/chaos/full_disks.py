@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 
 from cluster.service.free_space import POLL_INTERVAL_S_MAX
-from orrery.status import fetch_process_info
+from orrery.monitoring.status import fetch_process_info
 from plugin.local.nodes import resolve_node
 from plugin.local.state import ClusterDirectory, write_atomically
 from runtime.real.quota import POLL_INTERVAL_S

@@ -12,9 +12,9 @@ from typing import Literal, NamedTuple
 from cluster.deployment.catalog import SERVICES
 from orrery.chaos import faults
 from orrery.chaos.full_disks import fill_disks
-from orrery.layout import services_with_dependencies
-from orrery.members import unused_node_names
-from orrery.supervisor import Supervisor
+from orrery.maintenance.members import unused_node_names
+from orrery.supervision.layout import services_with_dependencies
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 

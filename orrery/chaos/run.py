@@ -23,14 +23,14 @@ from cluster.users.tokens import read_root_token
 from lab.checkers.verdict import EXIT_CODES
 from net.bearer import with_token
 from net.security.tls import TlsFiles, TlsNet, TlsSection
+from orrery.addresses.port_ranges import reserve_ports
 from orrery.chaos.backup import BackupCheck
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS, PARTITIONS
 from orrery.chaos.resize import resized_services
 from orrery.chaos.runner import POLL_INTERVAL_S, ChaosOutcome, ChaosRun, nodes_with_fault_rules, unready_reasons
-from orrery.layout import PORT_SPAN
-from orrery.owned_files import hide_from_git
-from orrery.port_ranges import reserve_ports
-from orrery.supervisor import Supervisor
+from orrery.supervision.layout import PORT_SPAN
+from orrery.supervision.owned_files import hide_from_git
+from orrery.supervision.supervisor import Supervisor
 from plugin.chaos.traffic import ClusterAccess, client_addresses
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets

@@ -20,10 +20,10 @@ from lab.checkers.verdict import CheckLimits, Validity
 from lab.sim.scenario_config import InvariantViolation
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS, KILLS, Fault, choose_targets, fault_rounds, heal_and_restart
 from orrery.chaos.resize import additions, during_change, removals
-from orrery.layout import services_with_dependencies
-from orrery.placement_status import missing_message, unavailable_message
-from orrery.status import fetch_placement, fetch_process_info
-from orrery.supervisor import unready_reason
+from orrery.monitoring.placement_status import missing_message, unavailable_message
+from orrery.monitoring.status import fetch_placement, fetch_process_info
+from orrery.supervision.layout import services_with_dependencies
+from orrery.supervision.supervisor import unready_reason
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile, Traffic, client_addresses
 from plugin.errors import OperatorError
 from plugin.local.nodes import cluster_nodes

@@ -8,7 +8,7 @@ import msgspec
 
 from net.http import HttpError
 from orrery.chaos import faults
-from orrery.supervisor import Supervisor
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 from runtime.decode_errors import DECODE_ERRORS

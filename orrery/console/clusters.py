@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from cluster.deployment.topology import Address, Node
 from net.http import HttpClient
-from orrery.registry_discovery import RegistryDiscovery, sort_nodes
-from orrery.registry_health import fetch_registry_health
-from orrery.status import (
+from orrery.monitoring.registry_discovery import RegistryDiscovery, sort_nodes
+from orrery.monitoring.registry_health import fetch_registry_health
+from orrery.monitoring.status import (
     InjectedFaults,
     ProcessInfo,
     StatusReport,
@@ -18,7 +18,7 @@ from orrery.status import (
     with_health_and_quorum,
     with_placement,
 )
-from orrery.supervisor import unready_reason
+from orrery.supervision.supervisor import unready_reason
 from plugin.errors import OperatorError
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterDirectory

@@ -36,7 +36,7 @@ def run(registry: str, listen: str, *, insecure: bool, login: str = "") -> int:
     from orrery.console.idle import open_listening_socket as listen_at
     from orrery.console.login import LoginFile, read_login_options
     from orrery.console.process import STOP_S_MAX, serve
-    from orrery.registry_discovery import parse_addresses
+    from orrery.monitoring.registry_discovery import parse_addresses
     from plugin.connection import load_membership_keys
     from plugin.credentials import KEYS_FILE, USERS_KV_PEERS
     from plugin.errors import OperatorError

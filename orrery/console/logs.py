@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator
 import msgspec
 
 from net.http import HttpError
-from orrery.logs import LogFollower, format_log_line, last_lines, node_of_line, parse_log_record
+from orrery.cli.logs import LogFollower, format_log_line, last_lines, node_of_line, parse_log_record
 from plugin.local.state import ClusterDirectory
 from runtime.terminal import MULTILINE_WHITESPACE, escape_unprintable
 

@@ -18,7 +18,7 @@ from orrery.console.registered_applications import registered_applications
 from orrery.console.samples import MetricsSample, ProcessRates, compute_rates, scrape_metrics
 from orrery.console.snapshot import ApplicationStatus, ClusterSnapshot, HistoryEntry, PlotPoint, build_snapshot
 from orrery.console.waiting import EVERY_S
-from orrery.status import StatusReport
+from orrery.monitoring.status import StatusReport
 from plugin.errors import OperatorError
 from runtime.decode_errors import DECODE_ERRORS
 from runtime.tasks import wait_for_event

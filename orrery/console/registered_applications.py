@@ -7,7 +7,7 @@ import msgspec
 from cluster.deployment.catalog import RESERVED_NAMES
 from cluster.deployment.topology import Node
 from orrery.console.snapshot import ApplicationStatus
-from orrery.registry_health import TIMEOUT_S
+from orrery.monitoring.registry_health import TIMEOUT_S
 from plugin.admin_client import Unreachable, admin_request
 from runtime.decode_errors import DECODE_ERRORS
 

@@ -8,8 +8,14 @@ import msgspec
 
 from cluster.deployment.topology import Node
 from orrery.console.samples import MetricsSample, ProcessRates, aggregate_by_service
-from orrery.placement_status import PlacementStatus, missing_message, move_messages, placement_rows, unavailable_message
-from orrery.status import StatusReport, StatusRow, has_quorum, missing_replicas_message
+from orrery.monitoring.placement_status import (
+    PlacementStatus,
+    missing_message,
+    move_messages,
+    placement_rows,
+    unavailable_message,
+)
+from orrery.monitoring.status import StatusReport, StatusRow, has_quorum, missing_replicas_message
 
 
 class ProcessStatus(msgspec.Struct, frozen=True):

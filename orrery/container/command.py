@@ -16,18 +16,18 @@ from pathlib import Path
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import join_address
 from net.http.address import check_address
-from orrery import layout
+from orrery.addresses.port_ranges import reserve_ports
+from orrery.addresses.standard_ports import chosen_numbers
+from orrery.cli.logs import LogFollower, format_log_line
 from orrery.container.configuration import container_project
-from orrery.installations import check_installation
-from orrery.logs import LogFollower, format_log_line
-from orrery.owned_files import KAFKA_ADDRESS_FILE, find_conflicts
-from orrery.port_ranges import reserve_ports
 from orrery.project.binding import record_new_cluster
 from orrery.project.file import Project
 from orrery.project.options import ClusterOptions, combine_options
 from orrery.project.seed import apply_create
-from orrery.standard_ports import chosen_numbers
-from orrery.supervisor import Supervisor
+from orrery.supervision import layout
+from orrery.supervision.installations import check_installation
+from orrery.supervision.owned_files import KAFKA_ADDRESS_FILE, find_conflicts
+from orrery.supervision.supervisor import Supervisor
 from plugin.arguments import add_data_dir
 from plugin.errors import OperatorError
 from plugin.local.nodes import cluster_nodes, standard_ports

@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, implied_settings, service_name
-from orrery import layout
 from orrery.project.file import Project, load_project
+from orrery.supervision import layout
 from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_FILE
 from runtime.terminal import print_error

@@ -9,7 +9,7 @@ from types import FrameType
 from typing import Any
 
 from cluster.pipeline.faults.rule import KINDS
-from orrery.cluster_arguments import add_cluster_arguments
+from orrery.cli.cluster_arguments import add_cluster_arguments
 from orrery.explore.explorer import Explorer
 from orrery.explore.report.reporter import Reporter, add_report_arguments
 from orrery.explore.settings import Settings

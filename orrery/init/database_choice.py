@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
+from orrery.addresses.standard_ports import DEFAULT_PORTS
 from orrery.init.draft import Replacement, to_template
 from orrery.init.postgres import SERVICE
 from orrery.project.file import Project
 from orrery.project.overridden_tests import DATABASE_VARIABLES, describe_overrides, find_overridden_assignments
-from orrery.standard_ports import DEFAULT_PORTS
 from plugin.local.discovery import PROJECT_FILE
 
 

@@ -4,6 +4,7 @@ import re
 from dataclasses import dataclass, field
 
 from cluster.deployment.catalog import SERVICES, service_name
+from orrery.addresses.standard_ports import DEFAULT_PORTS
 from orrery.init import postgres
 from orrery.init.applications import (
     ForeignPortError,
@@ -21,11 +22,10 @@ from orrery.init.job_targets import find_other_target
 from orrery.init.omissions import describe_omissions
 from orrery.init.postgres_clients import convert_variables, replace_pooler
 from orrery.init.setup_commands import simple_commands
-from orrery.layout import services_with_dependencies
 from orrery.project.file import CREATE_KEYS, KEYS, parse_project, validate_resources
 from orrery.project.inherited import without_redirections
 from orrery.project.templates import is_variable_name
-from orrery.standard_ports import DEFAULT_PORTS
+from orrery.supervision.layout import services_with_dependencies
 from plugin.errors import OperatorError
 from plugin.local.nodes import AWS_PORT_NAME
 from runtime.toml_writer import to_toml_line

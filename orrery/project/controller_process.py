@@ -9,7 +9,7 @@ from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from typing import IO, Any
 
-from orrery.command_parser import CONTROLLER
+from orrery.cli.command_parser import CONTROLLER
 from plugin.errors import OperatorError
 
 
@@ -65,7 +65,7 @@ class ControllerProcess:
         with suppress(BrokenPipeError):
             self._process.communicate()
         if self.data_dir and Path(self.data_dir).exists():  # The controller was killed.
-            from orrery.commands import down
+            from orrery.cli.commands import down
             from plugin.local.state import ClusterDirectory
 
             with redirect_stdout(sys.stderr):

@@ -16,12 +16,12 @@ import msgspec
 from cluster.deployment.catalog import SERVICES, default_services
 from cluster.deployment.topology import join_address
 from cluster.spec import CERTIFICATE_VARIABLES, FAULT_VARIABLES, TOKEN_VARIABLE
-from orrery.layout import services_with_dependencies
 from orrery.project.aws_cli import write_wrappers
 from orrery.project.aws_files import aws_isolation
 from orrery.project.file import Project
 from orrery.project.inherited import without_redirections
 from orrery.project.templates import expand, find_references, refers_to
+from orrery.supervision.layout import services_with_dependencies
 from plugin.local.environment import CONSOLE_VARIABLE, client_variables_with_secrets
 from plugin.local.nodes import cluster_nodes, node_with_stable_addresses, standard_ports
 from plugin.local.state import ClusterDirectory, ClusterState

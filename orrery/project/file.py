@@ -18,10 +18,10 @@ from cluster.deployment.catalog import (
     import_service_module,
     service_name,
 )
-from orrery import layout
+from orrery.addresses.standard_ports import PortChoice, parse_ports
+from orrery.configuration.settings import parse_settings
 from orrery.project.templates import find_references, is_variable_name
-from orrery.settings import parse_settings
-from orrery.standard_ports import PortChoice, parse_ports
+from orrery.supervision import layout
 from plugin.errors import OperatorError
 from plugin.local.discovery import PROJECT_BYTES_MAX, PROJECT_FILE
 from plugin.resources import KINDS, Database, Queue, QueueSubscription, Resource, SnsTopic

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from orrery import processes
+from orrery.supervision import processes
 from plugin.errors import OperatorError
 from plugin.local.liveness import process_start_time
 

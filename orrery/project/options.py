@@ -6,12 +6,12 @@ from dataclasses import dataclass
 
 from cluster.deployment.catalog import SERVICES, default_services, implied_settings, service_name
 from net.http.address import is_wildcard_address
-from orrery import layout
+from orrery.addresses.standard_ports import PortChoice, parse_ports
+from orrery.configuration.settings import Settings, parse_settings
 from orrery.project.environment import require_defined_variables
 from orrery.project.file import Project, setting_with_service_name, validate_resources
 from orrery.project.init_scripts import find_init_entries
-from orrery.settings import Settings, parse_settings
-from orrery.standard_ports import PortChoice, parse_ports
+from orrery.supervision import layout
 from plugin.errors import OperatorError
 from runtime.loopback import is_loopback
 from runtime.terminal import print_error

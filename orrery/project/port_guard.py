@@ -6,10 +6,10 @@ A project has `ports` because its commands have fixed addresses, which they also
 import time
 
 from cluster.deployment.catalog import default_services
-from orrery.layout import services_with_dependencies
-from orrery.ports import has_ipv6, port_unavailable_reason
+from orrery.addresses.ports import has_ipv6, port_unavailable_reason
 from orrery.project.environment import local_ports
 from orrery.project.file import Project
+from orrery.supervision.layout import services_with_dependencies
 from orrery.testing.command import run_data_dir
 from plugin.errors import OperatorError
 from plugin.local.discovery import DATA_DIR, PROJECT_FILE

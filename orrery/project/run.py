@@ -17,8 +17,8 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-from orrery.cluster_arguments import add_cluster_arguments
-from orrery.command_parser import keep_abbreviations
+from orrery.cli.cluster_arguments import add_cluster_arguments
+from orrery.cli.command_parser import keep_abbreviations
 from orrery.project.controller_process import ControllerProcess
 from orrery.project.terraform import terraform_variables
 from plugin.errors import OperatorError

@@ -20,12 +20,12 @@ from pathlib import Path
 
 from cluster.deployment.catalog import ALIASES, SERVICES, default_services, service_name
 from cluster.deployment.topology import Node
-from orrery import layout, processes, status
+from orrery.addresses.port_ranges import reserve_ports
+from orrery.addresses.standard_ports import chosen_numbers
 from orrery.chaos import faults
-from orrery.node_selection import find_leader
-from orrery.owned_files import hide_from_git
-from orrery.port_ranges import reserve_ports
-from orrery.preload import preload_services
+from orrery.cli.node_selection import find_leader
+from orrery.cli.up import REGISTERED_S_MAX, wait_until_registered
+from orrery.monitoring import status
 from orrery.project.aws_files import aws_isolation
 from orrery.project.binding import find_project, project_of_cluster, record_new_cluster
 from orrery.project.environment import application_variables, command_environment, omitted_variables
@@ -35,14 +35,15 @@ from orrery.project.leftovers import end_leftovers
 from orrery.project.options import combine_options, parse_ports_option, require_safe_host
 from orrery.project.port_guard import reject_other_servers
 from orrery.project.seed import create_resources, run_seed_steps
-from orrery.standard_ports import chosen_numbers
-from orrery.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Supervisor
+from orrery.supervision import layout, processes
+from orrery.supervision.owned_files import hide_from_git
+from orrery.supervision.preload import preload_services
+from orrery.supervision.supervisor import KILL_S_MAX, POLL_S, READY_S_MAX, Supervisor
 from orrery.testing.command import RUN_MARKER
 from orrery.testing.owned_rules import OwnedRules
 from orrery.testing.session_data import SessionData, with_stored_dependencies
 from orrery.testing.standby import Standbys
 from orrery.testing.template import restore_templates, save_templates
-from orrery.up import REGISTERED_S_MAX, wait_until_registered
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.liveness import process_start_time

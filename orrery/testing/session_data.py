@@ -13,10 +13,10 @@ from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, import_service_module, services_with_module
 from cluster.pipeline.log_entry import RECORD_S_MAX
-from orrery import layout, processes
-from orrery.owned_files import SESSION_DATA
 from orrery.requests.cluster_log import cluster_logs
 from orrery.requests.node_log import Lease, NodeLog
+from orrery.supervision import layout, processes
+from orrery.supervision.owned_files import SESSION_DATA
 from plugin.admin_client import Unreachable
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.liveness import is_alive, is_process_suspended

@@ -14,10 +14,10 @@ from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES
 from cluster.presence.presence import REGISTRY
-from orrery import layout
-from orrery.owned_files import STANDBY
-from orrery.standard_ports import require_standard_ports_held
-from orrery.supervisor import POLL_S, Supervisor
+from orrery.addresses.standard_ports import require_standard_ports_held
+from orrery.supervision import layout
+from orrery.supervision.owned_files import STANDBY
+from orrery.supervision.supervisor import POLL_S, Supervisor
 from orrery.testing.standby_process import (
     LOG,
     SERVING,

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from cluster.deployment.topology import Node
 from cluster.service.colocation import POLL_S, WAIT_S_MAX, StartupCoordinator
-from orrery.log_file import LogFile
-from orrery.serve import STOP_S_MAX, exit_if_replaced, load_service, run_colocated, service_needs
+from orrery.node.log_file import LogFile
+from orrery.node.serve import STOP_S_MAX, exit_if_replaced, load_service, run_colocated, service_needs
 from plugin.local.state import ClusterDirectory
 from runtime.logs import configure_logs
 from runtime.process import StopSignal, run_process

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from cluster.deployment.catalog import import_service_module, services_with_module
-from orrery.owned_files import TEMPLATE
+from orrery.supervision.owned_files import TEMPLATE
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.mirror import mirror
 from plugin.local.state import ClusterDirectory, ClusterState

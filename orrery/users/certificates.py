@@ -40,7 +40,9 @@ def issue_certificate(
             "only a cluster of `orrery up --secure` has a certificate authority; with another authority, "
             "assign its certificate with `orrery users certificates add`"
         )
-    from orrery.certificates import CertificateAuthority  # A large library that the other subcommands do not need.
+    from orrery.supervision.certificates import (
+        CertificateAuthority,  # A large library that the other subcommands do not need.
+    )
 
     label = "".join(each if each.isascii() and each.isalnum() else "_" for each in user[:USER_CHARACTERS_MAX])
     common_name = f"{label}.{random.bytes(12).hex()}"

@@ -17,7 +17,7 @@ from cluster.spec import CERTIFICATE_VARIABLES
 from cluster.users.changes import Change, ChangeRejected
 from cluster.users.store import APPLIED_PREFIX, UserStore
 from cluster.users.tokens import ROOT
-from orrery.logs import last_lines, parse_log_record
+from orrery.cli.logs import last_lines, parse_log_record
 from orrery.users.certificates import assign_certificate, check_common_name, issue_certificate
 from orrery.users.edits import Row, edit, list_rows, prepare_password
 from orrery.users.importing import import_all

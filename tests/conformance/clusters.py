@@ -21,7 +21,7 @@ from typing import Any, Protocol
 
 from cluster.deployment.catalog import SERVICES, service_name
 from cluster.deployment.topology import PORTS_PER_NODE, Node
-from orrery.layout import node_names
+from orrery.supervision.layout import node_names
 from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory
 from tests.unit.free_ports import free_block

@@ -3,7 +3,7 @@
 import pytest
 
 from cluster.deployment.catalog import SERVICES
-from orrery.layout import PORT_SPAN
+from orrery.supervision.layout import PORT_SPAN
 from tests.conformance.clusters import port_offsets
 from tests.unit import free_ports
 

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 from cluster.deployment.catalog import RESERVED_NAMES, SHARED_NAMES
-from orrery.serve import RESERVED
+from orrery.node.serve import RESERVED
 from services.gateway.routing.defaults import default_routes
 from services.gateway.routing.document import parse_routes
 

@@ -7,7 +7,7 @@ import urllib3
 
 from cluster.deployment.catalog import SERVICES
 from orrery.console.pages import pages_by_service
-from orrery.layout import node_names
+from orrery.supervision.layout import node_names
 from plugin.local.environment import CONSOLE_VARIABLE
 
 WIDTH = 1280

@@ -18,8 +18,8 @@ import pytest
 from cluster.pipeline.faults.messages import RULES_NOTICE
 from orrery.chaos import runner
 from orrery.chaos.run import local_cluster_access
-from orrery.keys import create_key_file
 from orrery.main import main
+from orrery.supervision.keys import create_key_file
 from orrery.testing import Cluster, ClusterError
 from orrery.testing.command import RUN_MARKER
 from plugin.credentials import KEYS_FILE

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import pytest
 from urllib3 import make_headers
 
-from orrery.certificates import CertificateAuthority
+from orrery.supervision.certificates import CertificateAuthority
 from orrery.testing import Cluster
 from tests.conformance.clients import (
     BUILD_DIR,

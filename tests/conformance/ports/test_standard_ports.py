@@ -10,7 +10,7 @@ from contextlib import closing
 
 import pytest
 
-from orrery.ports import has_ipv6
+from orrery.addresses.ports import has_ipv6
 from tests.conformance.clusters import ORRERY, OrreryCluster, wait_for
 from tests.unit.free_ports import free_port
 

@@ -13,7 +13,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from orrery.env_command import env
+from orrery.cli.env_command import env
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
 from plugin.local.state import ClusterDirectory
 from runtime.real.keeper_process import descendants

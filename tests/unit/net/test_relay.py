@@ -6,7 +6,7 @@ from typing import Any
 
 from net.relay import RelayEnd
 from net.security.tls import TlsFiles, TlsSection
-from orrery.certificates import CertificateAuthority
+from orrery.supervision.certificates import CertificateAuthority
 
 
 class Wire:

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from orrery import processes
-from orrery import supervisor as supervisor_module
-from orrery import up as up_module
+from orrery.cli import up as up_module
 from orrery.main import main
+from orrery.supervision import processes
+from orrery.supervision import supervisor as supervisor_module
 from plugin.local.state import ClusterDirectory
 from tests.conformance.clusters import port_offsets
 from tests.unit.free_ports import free_block

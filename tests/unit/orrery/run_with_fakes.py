@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cluster.deployment.topology import Node
-from orrery import supervisor, up
+from orrery.cli import up
 from orrery.main import main
+from orrery.supervision import supervisor
 from plugin.local.state import ClusterDirectory
 
 FAKE = Path(__file__).with_name("fake_service.py")

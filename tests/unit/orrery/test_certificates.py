@@ -11,8 +11,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from orrery import certificates
-from orrery.certificates import Certificate, CertificateAuthority
+from orrery.supervision import certificates
+from orrery.supervision.certificates import Certificate, CertificateAuthority
 from plugin.admin_client import admin_request
 
 

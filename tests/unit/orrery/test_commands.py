@@ -15,9 +15,9 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.users.tokens import FAULTS, read_cluster_token
-from orrery import processes
 from orrery.main import main
-from orrery.supervisor import Supervisor
+from orrery.supervision import processes
+from orrery.supervision.supervisor import Supervisor
 from plugin.local.liveness import is_alive
 from plugin.local.nodes import CONSOLE_PORT, SHARED_ADMIN_PORT
 from plugin.local.state import ClusterDirectory
@@ -232,7 +232,7 @@ def test_reused_pid_is_never_signalled(cluster: Cluster, capsys: Capture) -> Non
 
 
 def test_process_ignoring_sigterm_is_killed(cluster: Cluster, capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orrery.supervisor.STOP_S_MAX", 0.3)
+    monkeypatch.setattr("orrery.supervision.supervisor.STOP_S_MAX", 0.3)
     cluster.mood("kv-1", "stubborn")
     assert cluster.up() == 0
     assert cluster.run("down") == 0
@@ -409,7 +409,7 @@ def test_doctor_checks_disk_of_each_node(cluster: Cluster, capsys: Capture, monk
         cluster.directory.data_path("kv-3").write_text("")
         usage = shutil.disk_usage
         monkeypatch.setattr(
-            "orrery.doctor.shutil.disk_usage",
+            "orrery.cli.doctor.shutil.disk_usage",
             lambda place: usage(place)._replace(free=1000) if place == data else usage(place),
         )
         capsys.readouterr()

@@ -16,7 +16,7 @@ import yaml
 from cluster.deployment.catalog import SERVICES, all_services, config_class
 from cluster.deployment.topology import Node
 from cluster.spec import ServiceSpec
-from orrery.layout import PORT_BASE
+from orrery.supervision.layout import PORT_BASE
 from plugin.local.nodes import cluster_nodes
 from plugin.local.state import ClusterState, NodeState
 from runtime.config import iter_values, load

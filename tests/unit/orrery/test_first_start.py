@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from orrery.supervisor import Supervisor
+from orrery.supervision.supervisor import Supervisor
 from plugin.local.state import ClusterDirectory
 
 

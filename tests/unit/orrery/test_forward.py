@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, closing, suppress
 
 import pytest
 
-from orrery.forward import Forwarder, Route, run
+from orrery.addresses.forward import Forwarder, Route, run
 from plugin.errors import OperatorError
 from runtime.real.socket_handoff import wait_readable
 from tests.unit.free_ports import free_port
@@ -86,7 +86,7 @@ async def test_a_name_that_does_not_resolve_does_not_delay_the_other_nodes(monke
         return await resolve(HOSTS[0], *arguments, **options)
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", slow_resolver)
-    monkeypatch.setattr("orrery.forward.CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr("orrery.addresses.forward.CHECK_INTERVAL_S", 0.01)
     forwarder = Forwarder([Route.parse(f"{public}=stopped:{private},running:{private}")], free_port())
     with closing(await asyncio.start_server(echo, HOSTS[0], private)):
         serving = asyncio.create_task(forwarder.run(HOSTS[0]))

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from orrery.keys import KEY_BYTES, create_key_file
 from orrery.main import main
+from orrery.supervision.keys import KEY_BYTES, create_key_file
 from plugin.errors import OperatorError
 
 

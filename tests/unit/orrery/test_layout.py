@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from cluster.deployment.catalog import SERVICES
-from orrery.keys import create_key_file
-from orrery.layout import PORT_SPAN, render_config, services_with_dependencies
-from orrery.members import unused_node_names
+from orrery.maintenance.members import unused_node_names
+from orrery.supervision.keys import create_key_file
+from orrery.supervision.layout import PORT_SPAN, render_config, services_with_dependencies
 from plugin.errors import OperatorError
 from plugin.local.environment import client_environment, client_variables_with_secrets, secret_env_variables
 from plugin.local.liveness import process_start_time

@@ -6,7 +6,7 @@ from pathlib import Path
 
 PROGRAM = """
 import os, sys
-from orrery.log_file import LogFile
+from orrery.node.log_file import LogFile
 log = LogFile(sys.argv[1], bytes_max=1000)
 for number in range(100):
     print(f"line {number:03}", file=sys.stderr, flush=True)

@@ -1,7 +1,7 @@
 """Tests the registry calls of membership changes."""
 
 from net.bearer import is_internal
-from orrery import member_changes
+from orrery.maintenance import member_changes
 from runtime.real import EventLoopNet
 
 

@@ -4,7 +4,7 @@ import tomllib
 
 import pytest
 
-from orrery.member_changes import MembershipAdmin
+from orrery.maintenance.member_changes import MembershipAdmin
 from tests.unit.orrery.conftest import Cluster
 
 Capture = pytest.CaptureFixture[str]

@@ -29,9 +29,9 @@ from lab.checkers.check import check_history
 from lab.checkers.history import read_history
 from lab.sim.cluster import SimCluster
 from net.http import HttpClient, parse_url
-from orrery.layout import render_config
 from orrery.main import main
-from orrery.status import collect_status
+from orrery.monitoring.status import collect_status
+from orrery.supervision.layout import render_config
 from plugin.chaos.traffic import ClusterAccess, OperationHistoryFile
 from plugin.local.liveness import process_start_time
 from plugin.local.nodes import resolve_node

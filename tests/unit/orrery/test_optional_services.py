@@ -62,7 +62,7 @@ def test_optional_service_starts_only_on_request(echo, cluster, monkeypatch):
     catalog = {"kv": SERVICES["kv"], "echo": replace(echo, first_port=50)}
     monkeypatch.setitem(SERVICES, "echo", catalog["echo"])
     monkeypatch.setattr("cluster.deployment.catalog.SERVICES", catalog)
-    monkeypatch.setattr("orrery.layout.SERVICES", catalog)
+    monkeypatch.setattr("orrery.supervision.layout.SERVICES", catalog)
     assert cluster.run("up", "--detach", "--port-base", str(cluster.base)) == 0
     assert cluster.directory.require_state().services == ["kv"]
     before = cluster.pid("kv-1")

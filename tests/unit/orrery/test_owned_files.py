@@ -3,9 +3,9 @@ import subprocess
 import pytest
 
 from cluster.service import data_directory
-from orrery import members
-from orrery.owned_files import find_conflicts, hide_from_git, remove_owned_files
-from orrery.supervisor import Supervisor
+from orrery.maintenance import members
+from orrery.supervision.owned_files import find_conflicts, hide_from_git, remove_owned_files
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 

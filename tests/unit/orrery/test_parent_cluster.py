@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from orrery import parent_cluster
-from orrery.layout import PORT_BASE
 from orrery.main import main
-from orrery.supervisor import Supervisor
+from orrery.supervision import parent_cluster
+from orrery.supervision.layout import PORT_BASE
+from orrery.supervision.supervisor import Supervisor
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 
 

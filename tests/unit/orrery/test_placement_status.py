@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from cluster.placement.summary import PlacementSummary, ShardSummary
-from orrery import rolling
 from orrery.console.snapshot import build_snapshot
-from orrery.placement_status import ShardStatus
-from orrery.registry_health import RegistryHealth
-from orrery.status import ProcessInfo, StatusReport, format_status, with_health_and_quorum, with_placement
+from orrery.maintenance import rolling
+from orrery.monitoring.placement_status import ShardStatus
+from orrery.monitoring.registry_health import RegistryHealth
+from orrery.monitoring.status import ProcessInfo, StatusReport, format_status, with_health_and_quorum, with_placement
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterState, NodeState
 from tests.unit.orrery.console.test_snapshot import NODES, row

@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-from orrery.serve import read_config
+from orrery.node.serve import read_config
 
 _PROGRAM = """
 import json, sys, types
-import orrery.up
-from orrery.preload import preload_services
+import orrery.cli.up
+from orrery.supervision.preload import preload_services
 from cluster.deployment.catalog import SERVICES, default_services
 
 loaded = {}
@@ -59,7 +59,7 @@ def test_modules_that_nodes_import_on_first_use_are_preloaded(loaded: dict[str, 
 
 
 def test_nothing_is_preloaded_if_no_node_starts(loaded: dict[str, set[str]]) -> None:
-    assert "orrery.serve" not in loaded["none"]
+    assert "orrery.node.serve" not in loaded["none"]
 
 
 def test_a_configuration_is_parsed_again_if_its_file_or_variables_change(tmp_path) -> None:

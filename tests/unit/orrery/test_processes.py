@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from orrery import processes
+from orrery.supervision import processes
 from plugin.local.liveness import process_start_time
 from tests.conformance.clusters import wait_for
 

@@ -10,7 +10,7 @@ from cluster.raft.core.types import Configuration, SnapshotMeta
 from cluster.replica.bootstrap import BootstrapState, write_bootstrap_log
 from cluster.service.members import member_id
 from orrery.backup.service import service_backup
-from orrery.recover_shards import _recover
+from orrery.maintenance.recover_shards import _recover
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
 from runtime.real import real_runtime
 

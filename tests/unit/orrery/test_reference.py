@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from cluster.deployment.catalog import SERVICES, config_class
+from orrery.configuration.reference import format_default_value
 from orrery.main import main
-from orrery.reference import format_default_value
 from runtime.config import describe_settings, parse
 from tools.settings_page import FILE, settings_page
 

@@ -6,7 +6,7 @@ from typing import Protocol
 
 import pytest
 
-from orrery.status import collect_status
+from orrery.monitoring.status import collect_status
 from plugin.local.state import ClusterDirectory
 
 
@@ -101,8 +101,8 @@ def test_up_waits_until_all_nodes_are_registered(cluster: Cluster, monkeypatch: 
         set_check_statuses(cluster, "registry", registry_1=["passing"])
         return found
 
-    monkeypatch.setattr("orrery.up.REGISTERED_S_MAX", 60.0)
-    monkeypatch.setattr("orrery.up.collect_status", report_then_register)
+    monkeypatch.setattr("orrery.cli.up.REGISTERED_S_MAX", 60.0)
+    monkeypatch.setattr("orrery.cli.up.collect_status", report_then_register)
     assert cluster.up("--services", "registry", "--profile", "small") == 0
     assert (polls[0], polls[-1]) == (["", ""], ["passing", "passing"])
 

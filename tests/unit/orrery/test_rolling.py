@@ -5,7 +5,7 @@ import tomllib
 
 import pytest
 
-from orrery.settings import parse_settings
+from orrery.configuration.settings import parse_settings
 from tests.unit.orrery.run_with_fakes import serve_fake
 
 NODES = ("kv-1", "kv-2", "kv-3")
@@ -85,7 +85,7 @@ def test_settings_that_could_not_be_applied_are_pending(cluster, capsys, monkeyp
 
     assert cluster.up() == 0
     with monkeypatch.context() as patch:
-        patch.setattr("orrery.up.rolling_restart", interrupted)
+        patch.setattr("orrery.cli.up.rolling_restart", interrupted)
         assert cluster.up("--set", "kv.engine=lsm") == 130
     assert cluster.run("restart", "kv-1") == 0
     pending = [row["pending_settings"] for row in status(cluster, capsys).values()]
@@ -99,7 +99,7 @@ def test_settings_with_which_a_node_fails_are_rolled_back(cluster, capsys, monke
         fails = nodes[0].name == "kv-2" and "lsm" in directory.config_path("kv-2").read_text()
         return 3 if fails else serve_fake(directory, nodes, log)
 
-    monkeypatch.setattr("orrery.supervisor.serve_nodes", serve)
+    monkeypatch.setattr("orrery.supervision.supervisor.serve_nodes", serve)
     assert cluster.up("--set", "kv.engine=btree") == 0
     untouched = cluster.pid("kv-3")
     assert cluster.up("--set", "kv.engine=lsm") == 1
@@ -130,7 +130,7 @@ def test_a_setting_with_which_a_stopped_node_fails_is_not_kept(cluster, capsys, 
     def serve(directory, nodes, log, insecure):
         return 3 if "lsm" in directory.config_path(nodes[0].name).read_text() else serve_fake(directory, nodes, log)
 
-    monkeypatch.setattr("orrery.supervisor.serve_nodes", serve)
+    monkeypatch.setattr("orrery.supervision.supervisor.serve_nodes", serve)
     assert cluster.up("--set", "kv.engine=btree") == 0
     assert cluster.run("kill", "kv-2") == 0
     assert cluster.up("--set", "kv.engine=lsm") == 1
@@ -142,7 +142,7 @@ def test_a_setting_with_which_a_stopped_node_fails_is_not_kept(cluster, capsys, 
 def test_a_failed_start_does_not_blame_unchanged_settings(cluster, capsys, monkeypatch):
     assert cluster.up("--set", "kv.engine=btree") == 0
     assert cluster.run("kill", "kv-2") == 0
-    monkeypatch.setattr("orrery.supervisor.serve_nodes", lambda *_, **__: 3)
+    monkeypatch.setattr("orrery.supervision.supervisor.serve_nodes", lambda *_, **__: 3)
     assert cluster.up("--set", "kv.engine=btree") == 1
     assert "were not changed" not in capsys.readouterr().err
 

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.deployment.catalog import SERVICES, config_class
 from orrery.main import main
-from orrery.serve import RESERVED
+from orrery.node.serve import RESERVED
 from plugin.admin_client import admin_request
 from plugin.local.environment import CONSOLE_VARIABLE
 from runtime.config import load
@@ -68,8 +68,8 @@ def test_serve_imports_no_other_commands() -> None:
     loaded = set(eval(done.stdout))
     assert loaded == {
         "orrery",
-        "orrery.serve",
-        "orrery.log_file",
+        "orrery.node.serve",
+        "orrery.node.log_file",
         "plugin",
         "plugin.value_files",
     }

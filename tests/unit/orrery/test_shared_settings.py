@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from orrery.dev_mode import require_insecure_for_dev_mode
-from orrery.layout import pending_settings, render_config
-from orrery.settings import Settings, parse_settings
-from orrery.supervisor import Supervisor
+from orrery.configuration.dev_mode import require_insecure_for_dev_mode
+from orrery.configuration.settings import Settings, parse_settings
+from orrery.supervision.layout import pending_settings, render_config
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.nodes import cluster_nodes

@@ -9,10 +9,9 @@ from contextlib import suppress
 import pytest
 
 from cluster.deployment.catalog import SERVICES
-from orrery.layout import node_names, render_config
-from orrery.port_ranges import reserve_ports
-from orrery.ports import has_ipv6
-from orrery.standard_ports import (
+from orrery.addresses.port_ranges import reserve_ports
+from orrery.addresses.ports import has_ipv6
+from orrery.addresses.standard_ports import (
     DEFAULT_PORTS,
     chosen_numbers,
     find_standard_port_conflicts,
@@ -20,6 +19,7 @@ from orrery.standard_ports import (
     parse_ports,
     reject_duplicate_ports,
 )
+from orrery.supervision.layout import node_names, render_config
 from plugin.errors import OperatorError
 from plugin.local.environment import client_environment
 from plugin.local.liveness import process_start_time

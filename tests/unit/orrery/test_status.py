@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from orrery.registry_health import RegistryHealth
-from orrery.status import StatusReport, StatusRow, format_status, with_health_and_quorum
+from orrery.monitoring.registry_health import RegistryHealth
+from orrery.monitoring.status import StatusReport, StatusRow, format_status, with_health_and_quorum
 from tests.unit.orrery.console.test_snapshot import NODES, row
 
 

@@ -1,9 +1,9 @@
 import shlex
 import sys
 
-from orrery.status import collect_status
-from orrery.summary import format_summary
-from orrery.supervisor import Supervisor
+from orrery.cli.summary import format_summary
+from orrery.monitoring.status import collect_status
+from orrery.supervision.supervisor import Supervisor
 from plugin.local.environment import client_environment
 from plugin.local.state import ClusterDirectory
 

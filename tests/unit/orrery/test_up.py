@@ -16,7 +16,7 @@ from typing import Protocol
 
 import pytest
 
-from orrery.supervisor import Supervisor
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive
 from plugin.local.state import ClusterDirectory
@@ -300,6 +300,6 @@ def test_the_host_name_that_release_0_4_stored_becomes_an_address(tmp_path) -> N
 
 def test_an_address_that_the_machine_lacks_is_not_reported_as_a_taken_port(cluster, monkeypatch, capsys) -> None:
     reason = f"the port cannot be used: {os.strerror(errno.EADDRNOTAVAIL)}"
-    monkeypatch.setattr("orrery.supervisor.port_unavailable_reason", lambda *_, **__: reason)
+    monkeypatch.setattr("orrery.supervision.supervisor.port_unavailable_reason", lambda *_, **__: reason)
     assert cluster.up() == 1
     assert "No interface of this machine has the address 127.0.0.1" in capsys.readouterr().err

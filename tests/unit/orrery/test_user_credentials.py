@@ -19,7 +19,7 @@ from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import Node
 from cluster.pb.orrery.registry.v1 import registry_pb2 as pb
 from cluster.pb.orrery.registry.v1.registry_pb2_grpc import RegistryStub
-from orrery.summary import _example_commands
+from orrery.cli.summary import _example_commands
 from plugin.local.environment import client_environment
 from plugin.local.state import ClusterDirectory, ClusterState
 from tests.unit.free_ports import AUTO_PORT_RANGE

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.service.data_directory import LOCK
-from orrery import serve
 from orrery.main import main
-from orrery.supervisor import Supervisor
+from orrery.node import serve
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.given_address import check_given_address

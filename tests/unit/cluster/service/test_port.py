@@ -13,7 +13,7 @@ from cluster.service import Process
 from cluster.telemetry.config import AdminSection
 from net.security import tls as tls_module
 from net.security.tls import TlsSection
-from orrery.certificates import Certificate, CertificateAuthority
+from orrery.supervision.certificates import Certificate, CertificateAuthority
 from runtime.real import real_runtime
 from tests.unit.cluster.service.test_framework import RecordingConfig
 from tests.unit.free_ports import free_port

@@ -10,7 +10,7 @@ import pytest
 
 from net.security import tls as tls_module
 from net.security.tls import TlsFiles, TlsNet, TlsSection
-from orrery.certificates import CertificateAuthority
+from orrery.supervision.certificates import CertificateAuthority
 from runtime.real import EventLoopNet
 from tests.waiting import until
 

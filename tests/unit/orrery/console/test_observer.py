@@ -9,8 +9,8 @@ from orrery.console import observer as module
 from orrery.console.clusters import LocalCluster
 from orrery.console.observer import ClusterObserver
 from orrery.console.samples import MetricsSample
-from orrery.registry_health import RegistryHealth
-from orrery.status import StatusReport
+from orrery.monitoring.registry_health import RegistryHealth
+from orrery.monitoring.status import StatusReport
 from plugin.local.state import ClusterDirectory
 
 

@@ -8,8 +8,8 @@ import msgspec
 from cluster.deployment.topology import Node
 from orrery.console.samples import MetricsSample, ProcessRates
 from orrery.console.snapshot import build_snapshot
-from orrery.registry_health import RegistryHealth
-from orrery.status import InjectedFaults, StatusReport, StatusRow
+from orrery.monitoring.registry_health import RegistryHealth
+from orrery.monitoring.status import InjectedFaults, StatusReport, StatusRow
 
 NODES = [Node.on_shared_host(f"kv-{number}", "kv", "127.0.0.1", 20_000) for number in (1, 2, 3)]
 

@@ -2,8 +2,8 @@
 
 import signal
 
-from orrery import processes
 from orrery.project.leftovers import end_leftovers
+from orrery.supervision import processes
 
 
 def test_another_users_process_does_not_protect_the_others(monkeypatch):

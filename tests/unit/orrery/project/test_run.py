@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from orrery import processes
+from orrery.supervision import processes
 from plugin.local.liveness import is_alive, process_start_time
 from plugin.local.state import ClusterDirectory
 from tests.unit.free_ports import AUTO_PORT_RANGE, free_port

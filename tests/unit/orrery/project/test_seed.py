@@ -13,7 +13,7 @@ import pytest
 from orrery.main import main
 from orrery.project.init_scripts import InitScript, correct_scripts
 from orrery.project.seed import apply_create
-from orrery.supervisor import Supervisor
+from orrery.supervision.supervisor import Supervisor
 from plugin.local.liveness import process_start_time
 from plugin.local.state import ClusterDirectory
 from tests.unit.free_ports import free_port
@@ -140,7 +140,7 @@ def test_the_old_health_check_is_replaced(cluster, shop):
 def test_a_long_step_is_reported(cluster, shop, monkeypatch, capfd):
     monkeypatch.setattr("orrery.project.seed.PROGRESS_S", 0.0)
     write(shop / "orrery.toml", 'profile = "small"\n[create]\ncommands = ["until test -e go; do sleep 0.01; done"]')
-    monkeypatch.setattr("orrery.up.apply_create", partial(apply_create, on_wait=(shop / "go").touch))
+    monkeypatch.setattr("orrery.cli.up.apply_create", partial(apply_create, on_wait=(shop / "go").touch))
     assert cluster.up() == 0
     assert "Still running until test" in capfd.readouterr().err
 
@@ -227,7 +227,7 @@ def test_a_json_number_is_not_taken_for_localstacks_port(cluster, shop):
 
 def test_a_start_fails_if_the_nodes_did_not_get_a_standard_port(cluster, monkeypatch, capsys):
     """The fake nodes become ready without binding it, like real ones whose port was taken after the check."""
-    monkeypatch.setattr("orrery.standard_ports.BIND_S_MAX", 0.0)
+    monkeypatch.setattr("orrery.addresses.standard_ports.BIND_S_MAX", 0.0)
     assert cluster.up("--profile", "small", "--ports", f"etcd={(port := free_port())}") == 1
     assert f"took the etcd port {port}" in capsys.readouterr().err
     assert not Supervisor(cluster.directory).running_nodes(cluster.directory.require_state())
@@ -289,7 +289,7 @@ def test_an_interrupted_step_leaves_no_children(cluster, shop, monkeypatch):
 
     write(shop / "child.sh", "echo $$ > new; mv new pid; exec sleep 600")
     write(shop / "orrery.toml", 'profile = "small"\n[create]\ncommands = ["BOTO_CONFIG= sh child.sh & wait"]')
-    monkeypatch.setattr("orrery.up.apply_create", partial(apply_create, on_wait=interrupt))
+    monkeypatch.setattr("orrery.cli.up.apply_create", partial(apply_create, on_wait=interrupt))
     assert cluster.up() == 130
     assert process_start_time(int((shop / "pid").read_text())) is None
 

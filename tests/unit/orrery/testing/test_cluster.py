@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from orrery.port_ranges import reserve_ports
+from orrery.addresses.port_ranges import reserve_ports
 from orrery.testing import Cluster, ClusterError
 from orrery.testing.command import RUN_MARKER
 from orrery.testing.controller import Controller

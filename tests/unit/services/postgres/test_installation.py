@@ -3,9 +3,11 @@
 import pytest
 
 from cluster.deployment import catalog
-from orrery import doctor, layout, members
+from orrery.cli import doctor
+from orrery.maintenance import members
 from orrery.project.file import parse_project
-from orrery.supervisor import Supervisor
+from orrery.supervision import layout
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.state import ClusterDirectory
 from services.postgres.server import installation

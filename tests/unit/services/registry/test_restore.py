@@ -1,6 +1,6 @@
 """A restored registry keeps the applications' instances and drops the old cluster's processes."""
 
-from orrery.registry_discovery import MEMBERSHIP_NOTES
+from orrery.monitoring.registry_discovery import MEMBERSHIP_NOTES
 from services.registry.checks.nodes import membership_check_definition
 from services.registry.domain import CheckDefinition, CheckKind, CheckState, Health, Instance, RegistryNode
 from services.registry.operations.restore import obsolete_keys

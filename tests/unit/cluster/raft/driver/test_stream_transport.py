@@ -23,7 +23,7 @@ from net.rpc.factories import create_server, listen
 from net.rpc.http2.traffic import Http2Traffic
 from net.security.authenticated_net import AuthenticatedNet
 from net.security.tls import TlsFiles, TlsNet, TlsSection
-from orrery.certificates import CertificateAuthority
+from orrery.supervision.certificates import CertificateAuthority
 from runtime import Net, Runtime
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from runtime.sim import SeededRandomness, SimDisk

@@ -11,7 +11,7 @@ from net.rpc.bulk import PAYLOAD_BYTES_MAX, BulkChannel, BulkError, BulkResponse
 from net.rpc.factories import create_server, listen
 from net.security.authenticated_net import AuthenticatedNet
 from net.security.tls import TlsFiles, TlsNet, TlsSection
-from orrery.certificates import CertificateAuthority
+from orrery.supervision.certificates import CertificateAuthority
 from runtime import Net, Runtime
 from runtime.real import EventLoopNet, SystemRandomness
 from runtime.sim import World, run

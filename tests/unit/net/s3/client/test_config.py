@@ -11,7 +11,7 @@ from net.s3.client.bucket import open_bucket
 from net.s3.client.config import StoreConfig, config_from_shell
 from net.s3.client.errors import StoreConfigError, StoreError
 from net.security.tls import TlsFiles, TlsNet, TlsSection
-from orrery.certificates import CertificateAuthority
+from orrery.supervision.certificates import CertificateAuthority
 from runtime.real import EventLoopNet
 from tests.unit.net.s3.client.stores import KEY, isolated_aws, scripted_store
 

@@ -17,7 +17,7 @@ from net.rpc.http2 import Connection, Http2ErrorCode, Http2Limits, encode_header
 from net.rpc.http2.events import DataReceived
 from net.rpc.http2.frames import settings_frame
 from net.security.tls import TlsFiles, TlsSection
-from orrery.certificates import CertificateAuthority
+from orrery.supervision.certificates import CertificateAuthority
 from runtime.real import EventLoopNet, SystemClock, SystemRandomness
 from services.gateway.auth.providers import AuthProviders
 from services.gateway.caching.store import ResponseStore

@@ -13,7 +13,7 @@ from typing import Self
 
 from cluster.deployment.catalog import default_services
 from cluster.deployment.topology import Node, client_certificate
-from orrery.status import DEV_MODE_NOTICE, StatusReport, StatusRow
+from orrery.monitoring.status import DEV_MODE_NOTICE, StatusReport, StatusRow
 from plugin.local.discovery import default_data_dir
 from plugin.local.environment import client_environment
 from plugin.local.nodes import cluster_nodes, node_with_stable_addresses
@@ -107,7 +107,7 @@ def format_summary(
     if console:
         lines.append(f"Console: {colourize(console, 'cyan', sys.stdout)}")
     if console and state.certificates:
-        from orrery.certificates import (  # A large library that most clusters do not need.
+        from orrery.supervision.certificates import (  # A large library that most clusters do not need.
             BUNDLE_PASSWORD,
             CertificateAuthority,
         )

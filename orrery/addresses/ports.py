@@ -4,7 +4,7 @@ import errno
 import socket
 from pathlib import Path
 
-from orrery.processes import command_line_of
+from orrery.supervision.processes import command_line_of
 
 _PROC = Path("/proc")
 _LISTENING = "0A"

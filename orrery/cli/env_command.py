@@ -5,7 +5,7 @@ import os
 import shlex
 
 from cluster.deployment.catalog import SERVICES, all_services
-from orrery.aws_overrides import AWS_OVERRIDES
+from orrery.configuration.aws_overrides import AWS_OVERRIDES
 from orrery.project.binding import project_of_cluster
 from orrery.project.environment import application_variables, omitted_variables
 from orrery.project.overridden_tests import warn_about_overridden_tests

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 
 from cluster.deployment.catalog import SERVICES, service_name
 from cluster.deployment.topology import Node
-from orrery.owned_files import reject_foreign_data
-from orrery.registry_discovery import RegistryDiscovery, parse_addresses
-from orrery.supervisor import Supervisor
+from orrery.monitoring.registry_discovery import RegistryDiscovery, parse_addresses
+from orrery.supervision.owned_files import reject_foreign_data
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.nodes import cluster_nodes, require_running_cluster, resolve_node
 from plugin.local.state import ClusterDirectory, ClusterState, NodeState
@@ -23,7 +23,9 @@ def add(directory: ClusterDirectory, *, service: str, wait: float, registry: str
     If `registry` gives registry addresses, only adds the member `service` (NAME=HOST:PORT), and the operator starts its
     process.
     """
-    from orrery.member_changes import MembershipAdmin  # Imported here: the console needs only `unused_node_names`.
+    from orrery.maintenance.member_changes import (
+        MembershipAdmin,  # Imported here: the console needs only `unused_node_names`.
+    )
 
     if registry is not None:
         name, _, address = service.partition("=")
@@ -66,7 +68,7 @@ def remove(directory: ClusterDirectory, *, node: str, registry: str | None) -> i
 
     If the `registry` addresses are given, the cluster is not local, and the operator must stop the process.
     """
-    from orrery.member_changes import MembershipAdmin
+    from orrery.maintenance.member_changes import MembershipAdmin
 
     if registry is not None:
         _require_replicated(node)

@@ -19,25 +19,25 @@ from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, default_services, require_installed
 from cluster.deployment.topology import Address, Node
-from orrery import layout, processes
-from orrery.chaos import faults
-from orrery.console.idle import CERTIFICATE, exec_idle_listener, open_listening_socket
-from orrery.dev_mode import choose_dev_mode
-from orrery.installations import check_installation
-from orrery.keys import create_key_file
-from orrery.logs import format_log_line, last_lines, node_of_line
-from orrery.owned_files import reject_foreign_data
-from orrery.ports import port_unavailable_reason
-from orrery.preload import preload_config, preload_services
-from orrery.shared_settings import AWS, DEV, merge_shared_settings
-from orrery.stable_addresses import find_shared_port_conflicts
-from orrery.standard_ports import (
+from orrery.addresses.ports import port_unavailable_reason
+from orrery.addresses.stable_addresses import find_shared_port_conflicts
+from orrery.addresses.standard_ports import (
     PortChoice,
     choose_ports,
     find_standard_port_conflicts,
     reject_duplicate_ports,
     require_standard_ports_held,
 )
+from orrery.chaos import faults
+from orrery.cli.logs import format_log_line, last_lines, node_of_line
+from orrery.configuration.dev_mode import choose_dev_mode
+from orrery.configuration.shared_settings import AWS, DEV, merge_shared_settings
+from orrery.console.idle import CERTIFICATE, exec_idle_listener, open_listening_socket
+from orrery.supervision import layout, processes
+from orrery.supervision.installations import check_installation
+from orrery.supervision.keys import create_key_file
+from orrery.supervision.owned_files import reject_foreign_data
+from orrery.supervision.preload import preload_config, preload_services
 from plugin.admin_client import Unreachable, admin_request
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended, process_start_time
@@ -66,7 +66,7 @@ ProgressCallback = Callable[[str, str, str], None]
 
 def serve_nodes(directory: ClusterDirectory, nodes: Sequence[Node], log: Path, *, insecure: bool) -> int:
     """Runs nodes in this process; returns the exit code."""
-    from orrery.serve import serve_all
+    from orrery.node.serve import serve_all
 
     files = [(node.service.name, str(directory.config_path(node.name))) for node in nodes]
     return serve_all(files, os.environ, str(log), insecure=insecure, cluster_dir=directory.root)
@@ -211,7 +211,11 @@ class Supervisor:
             if service in (AWS, DEV):
                 continue
             # Imported lazily: it loads a service's configuration class, and few commands change settings.
-            from orrery.settings import reject_derived_setting, reject_immutable_changes, validate_node_config
+            from orrery.configuration.settings import (
+                reject_derived_setting,
+                reject_immutable_changes,
+                validate_node_config,
+            )
 
             nodes = [node for node in cluster_nodes(state) if node.service.name == service]
             if not nodes:
@@ -266,7 +270,7 @@ class Supervisor:
 
     def fork(self, main: Callable[[], int], log: Path, channel: int | None = None) -> processes.ChildProcess:
         """Forks a process with the environment of a node."""
-        root = Path(__file__).resolve().parents[1]
+        root = Path(__file__).resolve().parents[2]
         return processes.fork(main, log, environment_for_nodes(os.environ), root, channel)
 
     def record(self, state: ClusterState, names: Sequence[str], child: processes.ChildProcess) -> None:
@@ -293,7 +297,7 @@ class Supervisor:
             create_key_file(self.directory.secrets / secret)
         if node.certificates:
             # Imported lazily: the library is large, and most clusters have no certificates.
-            from orrery.certificates import CertificateAuthority
+            from orrery.supervision.certificates import CertificateAuthority
 
             authority = CertificateAuthority(self.directory.certificates)
             authority.issue("client")
@@ -342,7 +346,7 @@ class Supervisor:
                 raise OperatorError(f"there is no console: {problem}")
             create_key_file(self.directory.console_edit_key)  # A running console may not know this key.
             if state.certificates:
-                from orrery.certificates import CertificateAuthority
+                from orrery.supervision.certificates import CertificateAuthority
 
                 CertificateAuthority(self.directory.certificates).issue(
                     CERTIFICATE, [address.host, "localhost", "127.0.0.1", "::1"]

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from cluster.deployment.topology import Node
-from orrery.ports import port_unavailable_reason
-from orrery.standard_ports import standard_port_pairs
+from orrery.addresses.ports import port_unavailable_reason
+from orrery.addresses.standard_ports import standard_port_pairs
 from plugin.local.liveness import is_alive
 from plugin.local.nodes import shared_admin_port, shared_ports
 from plugin.local.state import ClusterDirectory, ClusterState

@@ -4,7 +4,7 @@ import json
 from contextlib import suppress
 from dataclasses import asdict
 
-from orrery.status import DEV_MODE_NOTICE, collect_status, format_status
+from orrery.monitoring.status import DEV_MODE_NOTICE, collect_status, format_status
 from plugin.local.state import ClusterDirectory, ClusterState
 
 
@@ -12,7 +12,7 @@ def status(directory: ClusterDirectory, *, as_json: bool, registry: str | None =
     """Prints one row per process. Raises OperatorError if there is no cluster; `--json` prints an empty list first."""
     if registry is not None:
         from orrery.console.clusters import DiscoveredCluster
-        from orrery.registry_discovery import parse_addresses
+        from orrery.monitoring.registry_discovery import parse_addresses
 
         cluster = DiscoveredCluster(parse_addresses(registry), directory)
         found = cluster.status_report(cluster.nodes())

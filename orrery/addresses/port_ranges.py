@@ -7,8 +7,8 @@ import socket
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 
-from orrery.layout import PORT_BASE, PORT_SPAN
-from orrery.ports import address_family, probe_port
+from orrery.addresses.ports import address_family, probe_port
+from orrery.supervision.layout import PORT_BASE, PORT_SPAN
 from plugin.errors import OperatorError
 from plugin.local.nodes import PORT_MAX
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from cluster.deployment.catalog import SERVICES, config_class, find_spec
-from orrery.config_check import check_file
+from orrery.configuration.config_check import check_file
 from plugin.errors import OperatorError
 from runtime.config import Setting, describe_settings
 from runtime.terminal import print_error

@@ -9,7 +9,7 @@ from typing import Literal
 
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import Node, join_address
-from orrery.ports import has_ipv6, port_unavailable_reason
+from orrery.addresses.ports import has_ipv6, port_unavailable_reason
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive
 from plugin.local.nodes import (

@@ -15,7 +15,7 @@ from cluster.deployment.catalog import config_class, service_class
 from cluster.deployment.topology import Node
 from runtime import config
 
-_COMMON_MODULES = ("orrery.serve", "encodings.idna", "encodings.utf_8_sig")
+_COMMON_MODULES = ("orrery.node.serve", "encodings.idna", "encodings.utf_8_sig")
 """The modules that every node needs. Python loads the codecs on first use, for host names and configuration files."""
 
 
@@ -44,7 +44,7 @@ def preload_services(nodes: Sequence[Node]) -> None:
 
 def preload_config(node: Node, file: Path, environment: Mapping[str, str]) -> None:
     """Parses a node's configuration, so that its process does not run the parser."""
-    from orrery.serve import read_config  # Imported lazily: most commands start no nodes.
+    from orrery.node.serve import read_config  # Imported lazily: most commands start no nodes.
 
     with suppress(OSError, ValueError):  # The node reports the error in its log.
         read_config(node.service.name, str(file), environment)

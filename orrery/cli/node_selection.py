@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable, Sequence
 
 from cluster.deployment.catalog import SERVICES, service_name
-from orrery.status import fetch_process_info
-from orrery.supervisor import POLL_S
+from orrery.monitoring.status import fetch_process_info
+from orrery.supervision.supervisor import POLL_S
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive
 from plugin.local.nodes import resolve_node

@@ -16,10 +16,10 @@ from pathlib import Path
 
 from cluster.deployment.catalog import SERVICES, default_services
 from cluster.service.free_space import DiskSection
-from orrery.installations import check_installation
-from orrery.layout import PORT_BASE, node_names
-from orrery.ports import port_unavailable_reason
-from orrery.standard_ports import find_standard_port_conflicts
+from orrery.addresses.ports import port_unavailable_reason
+from orrery.addresses.standard_ports import find_standard_port_conflicts
+from orrery.supervision.installations import check_installation
+from orrery.supervision.layout import PORT_BASE, node_names
 from plugin.admin_client import Unreachable, admin_request
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive, is_process_suspended

@@ -13,7 +13,7 @@ from cluster.service import Service, ServiceConfig
 from cluster.service import run as run_service
 from cluster.service.colocation import StartupCoordinator
 from cluster.spec import CERTIFICATE_VARIABLES, FAULT_VARIABLES
-from orrery.log_file import LogFile
+from orrery.node.log_file import LogFile
 from plugin.value_files import resolve_value_files
 from runtime.config import PREFIX, iter_values, load
 from runtime.logs import LOG_IDENTITY, configure_logs

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from cluster.deployment.catalog import ALIASES, SERVICES
-from orrery.command_parser import COMPLETE, LazyCommandParser
+from orrery.cli.command_parser import COMPLETE, LazyCommandParser
 from plugin.errors import OperatorError
 from plugin.local.discovery import default_data_dir
 from plugin.local.state import ClusterDirectory

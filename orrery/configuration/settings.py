@@ -15,8 +15,7 @@ from cluster.aws.config import AwsSection
 from cluster.deployment.catalog import config_class, find_spec
 from cluster.service.dev_config import DevSection
 from cluster.spec import AWS_ROOT_SECRET, ServiceSpec
-from orrery.layout import get_by_dotted_path
-from orrery.shared_settings import (
+from orrery.configuration.shared_settings import (
     ACCESS_KEY,
     ACCESS_KEY_SERVICE,
     AWS,
@@ -26,6 +25,7 @@ from orrery.shared_settings import (
     SECRET_SUFFIXES,
     validate_root_key,
 )
+from orrery.supervision.layout import get_by_dotted_path
 from plugin.errors import OperatorError
 from runtime.config import ConfigError, load, parse
 from runtime.config import describe_settings as all_settings

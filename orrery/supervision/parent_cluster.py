@@ -4,11 +4,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from cluster.deployment.catalog import SERVICES
-from orrery.layout import PORT_BASE
+from orrery.cli.up import up
+from orrery.configuration.settings import reject_immutable_changes
 from orrery.project.options import combine_options, parse_ports_option
-from orrery.settings import reject_immutable_changes
-from orrery.supervisor import Supervisor
-from orrery.up import up
+from orrery.supervision.layout import PORT_BASE
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.discovery import DATA_DIR
 from plugin.local.state import ClusterDirectory, ClusterState

@@ -13,9 +13,8 @@ import msgspec
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import Node
 from cluster.pipeline.faults.messages import RULES_NOTICE
-from orrery.layout import pending_settings
-from orrery.logs import find_exit_cause
-from orrery.placement_status import (
+from orrery.cli.logs import find_exit_cause
+from orrery.monitoring.placement_status import (
     PlacementStatus,
     TableCopy,
     missing_message,
@@ -24,8 +23,9 @@ from orrery.placement_status import (
     placement_rows,
     unavailable_message,
 )
-from orrery.registry_health import RegistryHealth, fetch_registry_health
-from orrery.supervisor import unready_reason
+from orrery.monitoring.registry_health import RegistryHealth, fetch_registry_health
+from orrery.supervision.layout import pending_settings
+from orrery.supervision.supervisor import unready_reason
 from plugin.admin_client import Unreachable, admin_request
 from plugin.local.liveness import is_alive, is_process_suspended
 from plugin.local.nodes import cluster_nodes

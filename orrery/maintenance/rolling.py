@@ -3,9 +3,9 @@
 import time
 from collections.abc import Sequence
 
-from orrery.node_selection import find_leader
-from orrery.status import fetch_placement
-from orrery.supervisor import POLL_S, ProgressCallback, Supervisor, unready_reason
+from orrery.cli.node_selection import find_leader
+from orrery.monitoring.status import fetch_placement
+from orrery.supervision.supervisor import POLL_S, ProgressCallback, Supervisor, unready_reason
 from plugin.errors import OperatorError
 from plugin.local.nodes import resolve_node
 from plugin.local.state import ClusterState

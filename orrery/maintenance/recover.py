@@ -28,9 +28,9 @@ def run(node: str, yes: bool, wait: float, data_dir: str) -> int:
     from cluster.raft.driver.quorum_loss import counts_in_any_quorum, has_other_commits
     from cluster.service.members import member_id
     from orrery.backup.service import service_backup
-    from orrery.commands import confirm
-    from orrery.recover_shards import MOVE, has_moved_shards, last_write, recover_shards
-    from orrery.supervisor import Supervisor, unready_reason
+    from orrery.cli.commands import confirm
+    from orrery.maintenance.recover_shards import MOVE, has_moved_shards, last_write, recover_shards
+    from orrery.supervision.supervisor import Supervisor, unready_reason
     from plugin.errors import OperatorError
     from plugin.local.nodes import resolve_node
     from plugin.local.state import ClusterDirectory

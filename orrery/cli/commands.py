@@ -5,11 +5,11 @@ import time
 from collections.abc import Sequence
 
 from orrery.chaos import faults
-from orrery.node_selection import is_paused, select_all, select_leaders
-from orrery.owned_files import remove_owned_files
-from orrery.rolling import rolling_restart
-from orrery.summary import StartProgress
-from orrery.supervisor import Supervisor
+from orrery.cli.node_selection import is_paused, select_all, select_leaders
+from orrery.cli.summary import StartProgress
+from orrery.maintenance.rolling import rolling_restart
+from orrery.supervision.owned_files import remove_owned_files
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.nodes import resolve_node
 from plugin.local.state import ClusterDirectory, ClusterState

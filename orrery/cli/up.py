@@ -8,10 +8,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from types import FrameType
 from typing import Literal
 
-from orrery import layout, processes
-from orrery.dev_mode import require_insecure_for_dev_mode
-from orrery.owned_files import find_conflicts, hide_from_git
-from orrery.port_ranges import reserve_ports
+from orrery.addresses.port_ranges import reserve_ports
+from orrery.addresses.standard_ports import chosen_numbers, former_aws_port_holders
+from orrery.cli.summary import StartProgress, format_summary
+from orrery.configuration.dev_mode import require_insecure_for_dev_mode
+from orrery.configuration.settings import Settings
+from orrery.configuration.shared_settings import DEV
+from orrery.maintenance.rolling import rolling_restart
+from orrery.monitoring.status import StatusReport, collect_status
 from orrery.project.binding import load_record, project_for_start, record_new_cluster
 from orrery.project.environment import application_variables
 from orrery.project.file import Project
@@ -19,13 +23,9 @@ from orrery.project.options import combine_options, parse_ports_option, require_
 from orrery.project.overridden_tests import warn_about_overridden_tests
 from orrery.project.port_guard import reject_other_servers
 from orrery.project.seed import apply_create
-from orrery.rolling import rolling_restart
-from orrery.settings import Settings
-from orrery.shared_settings import DEV
-from orrery.standard_ports import chosen_numbers, former_aws_port_holders
-from orrery.status import StatusReport, collect_status
-from orrery.summary import StartProgress, format_summary
-from orrery.supervisor import POLL_S, NodeFailed, Supervisor
+from orrery.supervision import layout, processes
+from orrery.supervision.owned_files import find_conflicts, hide_from_git
+from orrery.supervision.supervisor import POLL_S, NodeFailed, Supervisor
 from plugin.errors import OperatorError
 from plugin.local.environment import client_variables_with_secrets
 from plugin.local.state import ClusterDirectory, ClusterState

@@ -12,9 +12,9 @@ from cluster.raft.driver.records import InvalidWalRecord
 from cluster.replica.member_table import MemberEntry
 from cluster.service.members import member_id
 from orrery.backup.service import service_backup
-from orrery.commands import confirm
-from orrery.status import collect_status
-from orrery.supervisor import Supervisor
+from orrery.cli.commands import confirm
+from orrery.monitoring.status import collect_status
+from orrery.supervision.supervisor import Supervisor
 from plugin.errors import OperatorError
 from plugin.local.nodes import resolve_node
 from plugin.local.state import ClusterDirectory, ClusterState

@@ -7,9 +7,9 @@ from typing import cast
 
 from cluster.deployment.catalog import SERVICES, all_services
 from cluster.deployment.topology import PORTS_PER_NODE, Node, build_node_config
-from orrery.dev_mode import dev_mode_settings
-from orrery.shared_settings import SECRET_SUFFIXES, shared_settings
-from orrery.stable_addresses import shared_port_settings
+from orrery.addresses.stable_addresses import shared_port_settings
+from orrery.configuration.dev_mode import dev_mode_settings
+from orrery.configuration.shared_settings import SECRET_SUFFIXES, shared_settings
 from plugin.errors import OperatorError
 from plugin.local.nodes import (
     cluster_nodes,

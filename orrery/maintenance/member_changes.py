@@ -16,7 +16,7 @@ from cluster.pb.orrery.registry.v1.registry_pb2 import DeregisterRequest
 from cluster.replica import CommandRefused, ReplicaError
 from cluster.service.member_client import MemberClient
 from net.bearer import as_internal, with_token
-from orrery.registry_discovery import RegistryDiscovery
+from orrery.monitoring.registry_discovery import RegistryDiscovery
 from plugin.backup.source import RPC_TIMEOUT_S, PeerClient, PeerReplicaHost, missing_key_hint
 from plugin.connection import create_authenticated_net, create_client_net, load_membership_keys
 from plugin.credentials import token_from_environment

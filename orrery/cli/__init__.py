@@ -1,0 +1,1 @@
+"""The commands that start, control and inspect a local cluster, and the parsing of their arguments."""

@@ -1,0 +1,1 @@
+"""The settings of a local cluster (`--set` and `--dev`), and `orrery config`."""
