@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 from cluster.pipeline import Pipeline
 from cluster.pipeline.faults.rule import STALE, FaultKind
 from runtime.durations import parse_duration
-from services.search.catalog import Index
+from services.search.catalog.model import Index
 from services.search.engine.interface import Snapshot
 from services.search.errors import SearchError
-from services.search.feeder import Feeder
+from services.search.indexing.feeder import Feeder
 
 REJECTED = "rejected_execution_exception"
 REFRESH_INTERVAL_S = 1.0

@@ -23,28 +23,28 @@ from services.search.api.maintenance import MaintenanceApi
 from services.search.api.rest import BODY_BYTES_MAX, RestApi
 from services.search.api.stats import StatsApi
 from services.search.api.templates import KINDS, TemplateApi
-from services.search.catalog import Catalog
-from services.search.catalog_store import CatalogStore
-from services.search.collector import Collector
-from services.search.compatibility import FEATURES
+from services.search.catalog.compatibility import FEATURES
+from services.search.catalog.model import Catalog
+from services.search.catalog.store import CatalogStore
 from services.search.config import SearchConfig
-from services.search.documents import DocumentStore
+from services.search.coordinator.holders import Holders
+from services.search.coordinator.local_searches import LocalSearches
+from services.search.coordinator.nodes import Nodes
+from services.search.coordinator.searches import Searches
 from services.search.engine.interface import SearchIndexes
 from services.search.engine.real.index import TantivyIndexes
 from services.search.faults import RefreshPoints
-from services.search.feeder import Feeder
-from services.search.holders import Holders
-from services.search.local_searches import LocalSearches
+from services.search.indexing.feeder import Feeder
+from services.search.indexing.throttle import WriteThrottle
 from services.search.mapping.patterns import evict_compiled_patterns
 from services.search.metrics import SearchMetrics, register_request_metrics
-from services.search.nodes import Nodes
 from services.search.peers import Peers
 from services.search.permissions import PERMISSIONS
-from services.search.record_reads import RecordReads
-from services.search.records import GROUPS, Records
 from services.search.result_size import NODE_BYTES_MAX, NodeMemory
-from services.search.searches import Searches
-from services.search.throttle import WriteThrottle
+from services.search.store.collector import Collector
+from services.search.store.documents import DocumentStore
+from services.search.store.record_reads import RecordReads
+from services.search.store.records import GROUPS, Records
 from storage.lsm.options import LsmOptions
 
 CATALOG_GROUP = 1

@@ -12,9 +12,9 @@ from msgspec import Struct
 from cluster.service.members import ClusterIdentity
 from net.rpc.factories import DEFAULT_OPTIONS
 from runtime import Randomness
-from services.search.documents import FAILURES, to_search_error
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.plan import Plan, ShardResult
+from services.search.store.documents import FAILURES, to_search_error
 
 SERVICE = "orrery.search.v1.Peer"
 PEER_MARGIN_S = 12.0

@@ -13,9 +13,9 @@ import msgspec
 from cluster.jobs import job_item
 from runtime import Runtime
 from runtime.tasks import TaskScope, wait_for_event
-from services.search.documents import FAILURES, to_search_error
 from services.search.errors import SearchError
 from services.search.peers import ALL, PeerResponse, Peers, TaskRequest
+from services.search.store.documents import FAILURES, to_search_error
 
 RUNNING_MAX = 32
 RESULTS_MAX = 200

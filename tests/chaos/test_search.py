@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from services.search.local_shard import DIRECTORY
+from services.search.indexing.local_shard import DIRECTORY
 from tests.conformance.clusters import OrreryCluster, orrery_skip_reason, refuses_connections, wait_for
 from tests.conformance.search.peer import send
 

@@ -12,8 +12,8 @@ from cluster.users.records import Grant
 from net.http import Headers, Request
 from services.scheduler.api.eventbridge import EventBridgeApi
 from services.search.api.rest import RestApi
-from services.search.cursors import Scroll
-from services.search.searches import Searches
+from services.search.coordinator.cursors import Scroll
+from services.search.coordinator.searches import Searches
 from tests.sim.test_grants import ALL, DENIAL, WRITE, Session, simulate
 from tests.unit.cluster.aws.fixed_user import FixedUser
 
@@ -177,7 +177,7 @@ def test_a_change_by_query_checks_every_index_before_it_writes() -> None:
 
 
 def test_hidden_names_do_not_count_towards_the_limit_of_patterns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("services.search.catalog.COMPARISONS_MAX", 0)
+    monkeypatch.setattr("services.search.catalog.model.COMPARISONS_MAX", 0)
 
     async def script(session: Session) -> None:
         await create_index(session)

@@ -8,7 +8,7 @@ from lab.sim.cluster import SimCluster
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from services.search.contexts import Scrolls
+from services.search.coordinator.contexts import Scrolls
 from tests.sim.test_search_requests import run_client
 
 

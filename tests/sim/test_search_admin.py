@@ -14,7 +14,7 @@ from lab.sim.cluster import SimCluster
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from services.search.searches import Searches
+from services.search.coordinator.searches import Searches
 from tests.sim.test_grants import ALL, DENIAL, Session, simulate
 from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_request_options import slow_page

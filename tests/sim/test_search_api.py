@@ -7,9 +7,9 @@ from unittest.mock import patch
 from urllib.parse import quote
 
 from cluster.pipeline import ClientRequest
-from services.search import feeder
 from services.search.api import by_query
 from services.search.engine.simulated import SimulatedIndexes
+from services.search.indexing import feeder
 from tests.sim.test_search_requests import run_client, run_with_disk
 
 EVERYTHING = {"query": {"match_all": {}}}
@@ -106,7 +106,7 @@ def test_a_change_by_query_takes_smaller_batches_of_large_documents():
 
     with (
         patch("services.search.execution.hits.HITS_BYTES_MAX", 10_000),
-        patch("services.search.cursors.SHARD_PAGE_BYTES_MIN", 1),
+        patch("services.search.coordinator.cursors.SHARD_PAGE_BYTES_MIN", 1),
         patch.object(by_query, "BATCH_BYTES", 9000),
     ):
         run_client(steps)
@@ -289,7 +289,7 @@ def test_the_space_of_a_deleted_index_is_reclaimed_on_a_full_disk():
 
 
 def test_deletions_of_documents_leave_space_for_deleting_their_index(monkeypatch):
-    monkeypatch.setattr("services.search.writes.COMMAND_WRITES_MAX", 100)
+    monkeypatch.setattr("services.search.store.writes.COMMAND_WRITES_MAX", 100)
     ids = [random.Random(number).randbytes(250).hex() for number in range(1900)]
 
     async def bulk(call, action, *source):
@@ -409,7 +409,7 @@ def test_the_work_of_an_index_expression_is_limited():
 
 
 def test_repeated_aliases_and_exclusions_count_as_work(monkeypatch):
-    monkeypatch.setattr("services.search.catalog.COMPARISONS_MAX", 20)
+    monkeypatch.setattr("services.search.catalog.model.COMPARISONS_MAX", 20)
 
     async def steps(call):
         for number in range(4):

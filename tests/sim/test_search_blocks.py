@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.replica.fixed_shards import FixedShards
-from services.search.documents import DocumentStore
-from services.search.records import WriteDocuments
+from services.search.store.documents import DocumentStore
+from services.search.store.records import WriteDocuments
 from tests.sim.test_search_api import succeed
 from tests.sim.test_search_requests import run_client
 

@@ -8,7 +8,8 @@ import pytest
 
 from runtime.pacing import CooperativeYielder
 from runtime.sim.loop import SimLoop
-from services.search import catalog_store, work_budget
+from services.search import work_budget
+from services.search.catalog import store as catalog_store
 from services.search.mapping import mapping
 from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_requests import run_client

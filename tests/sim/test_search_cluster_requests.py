@@ -9,8 +9,8 @@ from lab.sim.cluster import SimCluster
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
+from services.search.coordinator.searches import Searches
 from services.search.peers import Peers
-from services.search.searches import Searches
 
 DOCUMENTS = {str(number): {"number": number, "parity": number % 2} for number in range(12)}
 

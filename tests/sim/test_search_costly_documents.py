@@ -12,11 +12,11 @@ from lab.sim.scenario_config import poll_until
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from services.search import feeder
 from services.search.engine.query import All
 from services.search.engine.simulated import SimulatedIndex
-from services.search.local_shard import DIRECTORY
-from services.search.turns import BACKGROUND_TURNS_MAX
+from services.search.indexing import feeder
+from services.search.indexing.local_shard import DIRECTORY
+from services.search.indexing.turns import BACKGROUND_TURNS_MAX
 
 DOCUMENTS = 12
 DOCUMENT_S = 10

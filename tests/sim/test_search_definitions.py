@@ -1,7 +1,7 @@
 """Changes of settings, and definitions that consist of several layers."""
 
 from cluster.service.features import FeatureGate
-from services.search.compatibility import INDEX_FORMAT_2
+from services.search.catalog.compatibility import INDEX_FORMAT_2
 from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_requests import run_client, run_with_disk
 

@@ -14,10 +14,10 @@ from lab.sim.scenario_config import poll_until
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from services.search import batch, feeder
 from services.search.engine.simulated import SimulatedIndex, SimulatedIndexes, SimulatedSnapshot
-from services.search.local_shard import LocalShard
-from services.search.records import group_of
+from services.search.indexing import batch, feeder
+from services.search.indexing.local_shard import LocalShard
+from services.search.store.records import group_of
 
 
 class Books:

@@ -6,7 +6,8 @@ from collections import Counter
 import pytest
 
 from runtime.sim.loop import SimLoop
-from services.search import catalog_edit, work_budget
+from services.search import work_budget
+from services.search.catalog import edit as catalog_edit
 from services.search.mapping import mapping
 from tests.sim.test_search_api import succeed
 from tests.sim.test_search_requests import run_client

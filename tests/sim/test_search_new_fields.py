@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from services.search import collector, feeder
+from services.search.coordinator.searches import Searches
 from services.search.engine.simulated import SimulatedIndex
-from services.search.searches import Searches
+from services.search.indexing import feeder
+from services.search.store import collector
 from tests.sim.test_search_feeder import run_books
 
 UNLESS_KEPT = {"query": {"bool": {"must_not": {"term": {"keep": True}}}}}

@@ -10,12 +10,14 @@ from lab.sim.scenario_config import liveness_deadline, poll_until
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from services.search import contexts, record_reads, records, throttle
-from services.search.feeder import Feeder
-from services.search.local_shard import LocalShard
-from services.search.nodes import PROBE_REUSE_S
-from services.search.records import shard_key
+from services.search.coordinator import contexts
+from services.search.coordinator.nodes import PROBE_REUSE_S
+from services.search.indexing import throttle
+from services.search.indexing.feeder import Feeder
+from services.search.indexing.local_shard import LocalShard
 from services.search.simulation.scenarios import MovingCluster
+from services.search.store import record_reads, records
+from services.search.store.records import shard_key
 
 COUNT = 12
 FIELDS = {"tag": {"type": "keyword"}, "name": {"type": "completion"}}

@@ -9,9 +9,9 @@ import pytest
 
 from cluster.replica import NoLeader, ReadTimeout
 from cluster.replica.state import LocalReplicatedState
-from services.search.catalog_store import CatalogStore
-from services.search.local_searches import LocalSearches
-from services.search.record_reads import RecordReads
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.local_searches import LocalSearches
+from services.search.store.record_reads import RecordReads
 from tests.sim.test_search_api import succeed
 from tests.sim.test_search_requests import run_client
 

@@ -4,7 +4,7 @@ import asyncio
 import json
 from unittest.mock import patch
 
-from services.search.searches import Searches
+from services.search.coordinator.searches import Searches
 from services.search.work_budget import WorkBudget
 from tests.sim.test_entry_point_grants import create_index, denial
 from tests.sim.test_grants import ALL, simulate

@@ -15,17 +15,18 @@ import services.search.main  # noqa: F401  Its modules must copy the limits befo
 from net.rpc.response_budget import ResponseBudget
 from runtime.real import resident_memory
 from runtime.real.resident_memory import ResidentMemory
-from services.search import documents, result_size
+from services.search import result_size
 from services.search.aggregations import reduction
-from services.search.documents import DocumentStore
+from services.search.coordinator.searches import Searches
 from services.search.errors import SearchError
 from services.search.execution import hits, returned_fields
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
-from services.search.records import Write
-from services.search.searches import Searches
-from services.search.writes import Operation
+from services.search.store import documents
+from services.search.store.documents import DocumentStore
+from services.search.store.records import Write
+from services.search.store.writes import Operation
 from tests.sim.test_search_api import assert_rejected, succeed
 from tests.sim.test_search_requests import run_client
 
@@ -380,7 +381,7 @@ def test_the_catalog_can_shrink_but_not_grow_above_its_limit(monkeypatch):
         body = {"mappings": {"_meta": {"a": [{}] * 1000}}}
         for name in "abc":
             await succeed(call, "PUT", f"/{name}", body)
-        monkeypatch.setattr("services.search.catalog_size.CATALOG_BYTES_MAX", 200_000)
+        monkeypatch.setattr("services.search.catalog.size.CATALOG_BYTES_MAX", 200_000)
         await assert_rejected(call, "all indexes and templates", "PUT", "/d")
         for name in "ab":
             await succeed(call, "DELETE", f"/{name}")
@@ -400,7 +401,7 @@ def test_a_scroll_without_its_ranking_returns_every_match(monkeypatch):
         while page["hits"]["hits"]:
             found += [each["_source"]["n"] for each in page["hits"]["hits"]]
             page = await succeed(call, "GET", f"/_search/scroll/{page['_scroll_id']}")
-            monkeypatch.setattr("services.search.contexts.SCROLLS_BYTES_MAX", -1)
+            monkeypatch.setattr("services.search.coordinator.contexts.SCROLLS_BYTES_MAX", -1)
         assert found == [*range(30)]
 
     run_client(steps)
@@ -444,7 +445,7 @@ def test_scrolls_keep_few_outdated_mappings(monkeypatch):
             statuses.append((await call("GET", "/books/_search?scroll=1m"))[0])
         assert (statuses[0], statuses[-1]) == (200, 429)
 
-    monkeypatch.setattr("services.search.contexts.SCROLLS_BYTES_MAX", 100_000)
+    monkeypatch.setattr("services.search.coordinator.contexts.SCROLLS_BYTES_MAX", 100_000)
     run_client(steps)
 
 
@@ -468,7 +469,7 @@ def test_wrapped_queries_and_the_filters_of_points_in_time_are_counted(set_node_
         wrapper = {"wrapper": {"query": b64encode(json.dumps(query).encode()).decode()}}
         assert (await call("POST", "/books/_search", {"query": wrapper}))[0] == 429
 
-    monkeypatch.setattr("services.search.contexts.POINTS_BYTES_MAX", 500_000)
+    monkeypatch.setattr("services.search.coordinator.contexts.POINTS_BYTES_MAX", 500_000)
     run_client(steps)
 
 
@@ -539,5 +540,5 @@ def test_compiling_alias_filters_has_a_time_limit(monkeypatch):
             assert (await call("PUT", path, body))[0] == 504, path
         await succeed(call, "PUT", "/books/_alias/all")
 
-    monkeypatch.setattr("services.search.alias_filters.FILTERS_S_MAX", -1)
+    monkeypatch.setattr("services.search.catalog.alias_filters.FILTERS_S_MAX", -1)
     run_client(steps)

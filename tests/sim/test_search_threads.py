@@ -6,8 +6,10 @@ from unittest.mock import patch
 
 import pytest
 
-from services.search import catalog_store, documents, searches
+from services.search.catalog import store as catalog_store
+from services.search.coordinator import searches
 from services.search.engine.simulated import SimulatedIndexes
+from services.search.store import documents
 from tests.sim.test_search_api import succeed
 from tests.sim.test_search_requests import run_client
 

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from services.search.searches import Searches
+from services.search.coordinator.searches import Searches
 from tests.sim.test_search_api import EVERYTHING, assert_rejected, count, succeed
 from tests.sim.test_search_requests import run_client
 

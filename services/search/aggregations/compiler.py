@@ -20,7 +20,7 @@ from services.search.aggregations.pipeline_compiler import check_pipelines, comp
 from services.search.engine import query as q
 from services.search.errors import PARSING, SearchError, unsupported
 from services.search.mapping.fields import NODE, ROOT
-from services.search.number_format import check_number_format
+from services.search.mapping.number_format import check_number_format
 from services.search.options import Options, as_list
 from services.search.plan import Aggregation
 from services.search.query.dsl import QueryCompiler, in_scope

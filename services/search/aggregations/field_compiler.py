@@ -11,7 +11,7 @@ from services.search.aggregations.intervals import AUTO_UNITS, BUCKETS_MAX
 from services.search.errors import ILLEGAL_ARGUMENT, PARSING, SearchError, unsupported
 from services.search.mapping import dates, geo
 from services.search.mapping.fields import Field, encode_address, range_keys
-from services.search.number_format import check_number_format
+from services.search.mapping.number_format import check_number_format
 from services.search.options import Options, as_list, as_text
 from services.search.plan import Aggregation
 from services.search.query.dsl import QueryCompiler

@@ -9,7 +9,7 @@ from services.search.engine.deadline import check_deadline
 from services.search.errors import SearchError
 from services.search.mapping.dates import format_date, time_zone
 from services.search.mapping.fields import display_value
-from services.search.number_format import format_number
+from services.search.mapping.number_format import format_number
 from services.search.plan import Aggregation
 
 

@@ -17,7 +17,7 @@ from services.search.aggregations.paths import Path, resolve
 from services.search.aggregations.pipelines import WINDOW_FUNCTIONS, evaluation_order
 from services.search.errors import unsupported
 from services.search.mapping.dates import UNIT_MS
-from services.search.number_format import check_number_format
+from services.search.mapping.number_format import check_number_format
 from services.search.options import Options, as_list, as_text
 from services.search.plan import Aggregation
 

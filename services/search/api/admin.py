@@ -8,11 +8,11 @@ import grpc.aio
 from cluster.pb.orrery.search.v1 import search_pb2 as pb
 from cluster.replica import NoLeader, ReplicaError
 from net.rpc.servicers import Behavior, Unary, add_servicer
-from services.search.catalog import index_not_found
-from services.search.catalog_store import CatalogStore
+from services.search.catalog.model import index_not_found
+from services.search.catalog.store import CatalogStore
 from services.search.errors import SearchError
-from services.search.feeder import Feeder
-from services.search.record_reads import RecordReads
+from services.search.indexing.feeder import Feeder
+from services.search.store.record_reads import RecordReads
 
 
 class AdminApi:

@@ -7,12 +7,12 @@ import msgspec
 from msgspec.structs import replace
 
 from runtime.pacing import CooperativeYielder
-from services.search.alias_filters import FilterValidator
 from services.search.api.rest import Call
-from services.search.catalog import Catalog, Expansion, Index, index_not_found
-from services.search.catalog_edit import EditSteps
-from services.search.catalog_store import ALIASES_MAX, CatalogStore, alias_definition, validate_name
-from services.search.cluster_settings import require_explicit_names
+from services.search.catalog.alias_filters import FilterValidator
+from services.search.catalog.cluster_settings import require_explicit_names
+from services.search.catalog.edit import EditSteps
+from services.search.catalog.model import Catalog, Expansion, Index, index_not_found
+from services.search.catalog.store import ALIASES_MAX, CatalogStore, alias_definition, validate_name
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options, glob_matches
 from services.search.permissions import reject_denied_alias

@@ -17,17 +17,17 @@ from services.search.api.rest import EXPANSION_PARAMETERS, HINTS, Call, RestApi
 from services.search.api.search_options import search_body
 from services.search.api.search_runner import SearchRunner
 from services.search.api.source_option import INVALID
-from services.search.catalog import Expansion
-from services.search.catalog_store import CatalogStore
-from services.search.cursors import Scroll
-from services.search.documents import FAILURES, DocumentStore, to_search_error
+from services.search.catalog.model import Expansion
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.cursors import Scroll
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options
 from services.search.permissions import WritingCaller, require_scroll
-from services.search.records import ID_BYTES_MAX, Write
 from services.search.result_size import NODE_BYTES_MAX, ResultSize, is_node_full
+from services.search.store.documents import FAILURES, DocumentStore, to_search_error
+from services.search.store.records import ID_BYTES_MAX, Write
+from services.search.store.writes import CONFLICT, Operation
 from services.search.tasks import Task
-from services.search.writes import CONFLICT, Operation
 
 BATCH_DOCUMENTS = 1000
 BATCH_BYTES = 16 << 20

@@ -10,12 +10,12 @@ from services.search.api.cluster import API_VERSION, CLUSTER_NAME, active_percen
 from services.search.api.indexes import find_indexes, split_patterns
 from services.search.api.rest import Call, RestApi
 from services.search.api.templates import stored_templates
-from services.search.catalog_store import CatalogStore
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.nodes import STATUSES, Nodes
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.nodes import STATUSES, Nodes
 from services.search.options import glob_matches
-from services.search.record_reads import RecordReads
-from services.search.records import Header
+from services.search.store.record_reads import RecordReads
+from services.search.store.records import Header
 
 COLUMNS_MAX = 100
 PADDED_WIDTH_MAX = 512

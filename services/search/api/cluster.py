@@ -8,11 +8,11 @@ from typing import Any
 
 from services.search.api.indexes import encode_definitions, find_indexes, render_settings, settings_of, split_patterns
 from services.search.api.rest import ACKNOWLEDGED, BODY_BYTES_MAX, Call, RestApi
-from services.search.catalog import BLOCKS, Catalog, Index, choose_shard
-from services.search.catalog_store import CatalogStore
-from services.search.cluster_settings import DEFAULTS, SCOPES, stored_settings, update_settings
+from services.search.catalog.cluster_settings import DEFAULTS, SCOPES, stored_settings, update_settings
+from services.search.catalog.model import BLOCKS, Catalog, Index, choose_shard
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.nodes import STATUSES, Health, Node, Nodes
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.nodes import STATUSES, Health, Node, Nodes
 from services.search.options import glob_matches, parse_seconds
 
 API_VERSION = "3.5.0"

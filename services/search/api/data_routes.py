@@ -12,9 +12,9 @@ from services.search.api.search_runner import SearchRunner
 from services.search.api.searches import SearchApi
 from services.search.api.source_option import SourceSelector
 from services.search.api.tasks import TaskApi
-from services.search.catalog_store import CatalogStore
-from services.search.documents import DocumentStore
-from services.search.searches import Searches
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.searches import Searches
+from services.search.store.documents import DocumentStore
 
 
 def add_data_routes(rest: RestApi, catalog: CatalogStore, documents: DocumentStore, searches: Searches) -> None:

@@ -18,15 +18,15 @@ from services.search.api.source_option import (
     source_filter,
     source_patterns,
 )
-from services.search.catalog_store import NAME_BYTES_MAX
-from services.search.documents import DocumentStore
+from services.search.catalog.store import NAME_BYTES_MAX
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.faults import rejected_execution
 from services.search.mapping.documents import repair_surrogates
 from services.search.options import Options
-from services.search.records import ID_BYTES_MAX, VERSION_MAX, Write
 from services.search.result_size import decoded_size
-from services.search.writes import Operation, Update
+from services.search.store.documents import DocumentStore
+from services.search.store.records import ID_BYTES_MAX, VERSION_MAX, Write
+from services.search.store.writes import Operation, Update
 
 BULK_SLICE_BYTES = 1 << 20
 OPERATION_BYTES = 1000

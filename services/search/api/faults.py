@@ -12,9 +12,9 @@ from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.names import format_resource
 from net.http import Response
 from services.search.api.index_names import has_names
-from services.search.documents import UNAVAILABLE
 from services.search.errors import NO_SHARD, SearchError
 from services.search.faults import REJECTED, CallFaults, rejected_execution
+from services.search.store.documents import UNAVAILABLE
 
 _BLOCKED = "cluster_block_exception"
 _ALL_SHARDS_FAILED = "search_phase_execution_exception"

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from services.search.api.rest import Call, RestApi
 from services.search.api.search_runner import SEARCH, SearchRunner, open_targets
-from services.search.catalog import Index
-from services.search.catalog_store import CatalogStore
+from services.search.catalog.model import Index
+from services.search.catalog.store import CatalogStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.options import Options, as_text, check_patterns, glob_matches
 

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from runtime.pacing import CooperativeYielder
 from services.search.api.alias_actions import AliasActions, select_aliases
 from services.search.api.rest import ACKNOWLEDGED, EXPANSION_PARAMETERS, Call, RestApi
-from services.search.catalog import BLOCKS, Catalog, Expansion, Index, index_not_found, is_changed
-from services.search.catalog_store import ALIASES_MAX, BLOCK_DELAY_S, CatalogStore, ChangeSize
-from services.search.cluster_settings import require_explicit_names
+from services.search.catalog.cluster_settings import require_explicit_names
+from services.search.catalog.model import BLOCKS, Catalog, Expansion, Index, index_not_found, is_changed
+from services.search.catalog.store import ALIASES_MAX, BLOCK_DELAY_S, CatalogStore, ChangeSize
 from services.search.engine.deadline import run_with_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError, unsupported
 from services.search.mapping.analyze_api import analyze

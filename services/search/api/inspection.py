@@ -9,12 +9,12 @@ from services.search.api.rest import Call, RestApi
 from services.search.api.search_options import QUERY_PARAMETERS, search_body
 from services.search.api.search_runner import SEARCH, SearchRunner, open_targets
 from services.search.api.source_option import INVALID
-from services.search.catalog import Catalog, Target, index_not_found
-from services.search.catalog_store import CatalogStore
-from services.search.cursors import SearchScope
-from services.search.documents import DocumentStore
+from services.search.catalog.model import Catalog, Target, index_not_found
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.cursors import SearchScope
 from services.search.errors import SearchError
 from services.search.options import Options
+from services.search.store.documents import DocumentStore
 
 EXPLANATION_BYTES_MAX = 10_000
 

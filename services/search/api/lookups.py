@@ -6,13 +6,13 @@ from typing import Any
 import msgspec
 
 from services.search.api.rest import Call
-from services.search.catalog import Catalog, index_not_found
-from services.search.catalog_store import CatalogStore
-from services.search.documents import DocumentStore
+from services.search.catalog.model import Catalog, index_not_found
+from services.search.catalog.store import CatalogStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.documents import values_at
 from services.search.options import Options, as_list
 from services.search.result_size import decoded_size
+from services.search.store.documents import DocumentStore
 from structures.json_values import decode_json_value
 
 LOOKUPS_MAX = 1024

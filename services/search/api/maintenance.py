@@ -7,12 +7,12 @@ from msgspec.structs import replace
 
 from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
 from services.search.api.stats import shard_totals
-from services.search.catalog import Catalog, Index
-from services.search.catalog_store import CatalogStore
-from services.search.documents import DocumentStore
+from services.search.catalog.model import Catalog, Index
+from services.search.catalog.store import CatalogStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.options import Options, parse_seconds
-from services.search.record_reads import RecordReads
+from services.search.store.documents import DocumentStore
+from services.search.store.record_reads import RecordReads
 
 _SIZE = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?) ?([kmgtp]?)b?")
 

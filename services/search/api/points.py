@@ -6,7 +6,7 @@ from typing import Any
 from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
 from services.search.api.search_runner import SearchRunner
 from services.search.api.source_option import INVALID
-from services.search.contexts import POINTS_MAX, Point
+from services.search.coordinator.contexts import POINTS_MAX, Point
 from services.search.errors import SearchError
 from services.search.options import Options
 from services.search.peers import ALL, PointRequest

@@ -10,9 +10,8 @@ from cluster.pipeline import AccessDenied
 from services.search.api.documents import long_option
 from services.search.api.rest import Call, RestApi
 from services.search.api.source_option import INVALID, SOURCE_PARAMETERS, Selection, SourceSelector, source_filter
-from services.search.catalog import Catalog, Index, index_not_found
-from services.search.catalog_store import CatalogStore
-from services.search.documents import UNAVAILABLE, DocumentStore, to_search_error
+from services.search.catalog.model import Catalog, Index, index_not_found
+from services.search.catalog.store import CatalogStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.execution.returned_fields import within_limits
@@ -21,11 +20,12 @@ from services.search.mapping.fields import source_value
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options, as_list
 from services.search.query.page import PATTERNS_MAX
-from services.search.record_reads import DocumentReader
-from services.search.records import Change
 from services.search.result_size import ResultSize
+from services.search.store.documents import UNAVAILABLE, DocumentStore, to_search_error
+from services.search.store.record_reads import DocumentReader
+from services.search.store.records import Change
+from services.search.store.writes import CONFLICT
 from services.search.work_budget import ThreadRequired
-from services.search.writes import CONFLICT
 from structures.json_values import decode_json_value
 
 MGET_ITEMS_MAX = 10_000

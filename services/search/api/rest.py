@@ -21,8 +21,7 @@ from services.search.api.elasticsearch import elasticsearch_version, with_produc
 from services.search.api.faults import OpenSearchFaultSupport, SearchRequest
 from services.search.api.index_names import name_finder
 from services.search.api.response_filter import FilterSlots, ResponseFilter
-from services.search.catalog import Expansion
-from services.search.documents import FAILURES, to_search_error
+from services.search.catalog.model import Expansion
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.faults import CallFaults
 from services.search.options import Options, decode_json, reject_duplicate_keys
@@ -35,6 +34,7 @@ from services.search.result_size import (
     ResultSize,
     decoded_size,
 )
+from services.search.store.documents import FAILURES, to_search_error
 
 BODY_BYTES_MAX = 100 << 20
 JSON_BYTES_MAX = 9 << 20

@@ -5,9 +5,9 @@ from typing import Any
 from cluster.pipeline import Caller
 from services.search.api.rest import HINTS, Call
 from services.search.api.source_option import INVALID, SOURCE_PARAMETERS, source_filter
-from services.search.catalog import Catalog, Expansion, Target
-from services.search.cluster_settings import cluster_setting
-from services.search.cursors import SearchScope
+from services.search.catalog.cluster_settings import cluster_setting
+from services.search.catalog.model import Catalog, Expansion, Target
+from services.search.coordinator.cursors import SearchScope
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.settings import SHARDS_MAX, setting_limit
 from services.search.options import Options, as_list, parse_seconds

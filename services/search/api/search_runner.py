@@ -8,16 +8,16 @@ from services.search.api.lookups import Lookups, may_have_lookups
 from services.search.api.rest import Call
 from services.search.api.search_options import SCOPE_OPTIONS, index_boosts, keep_alive_s, read_slice, search_scope
 from services.search.api.source_option import INVALID
-from services.search.catalog import Catalog, Expansion, Target, index_not_found, require_open
-from services.search.catalog_store import CatalogStore
-from services.search.cluster_settings import DEFAULTS, cluster_setting
-from services.search.contexts import context_missing
-from services.search.cursors import Scroll, SearchScope
+from services.search.catalog.cluster_settings import DEFAULTS, cluster_setting
+from services.search.catalog.model import Catalog, Expansion, Target, index_not_found, require_open
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.contexts import context_missing
+from services.search.coordinator.cursors import Scroll, SearchScope
+from services.search.coordinator.searches import Searches
+from services.search.coordinator.shard_doc import replace_shard_doc, use_shard_doc
 from services.search.errors import SearchError
 from services.search.options import Options, as_text, parse_seconds
 from services.search.peers import PointRequest
-from services.search.searches import Searches
-from services.search.shard_doc import replace_shard_doc, use_shard_doc
 
 INLINE_BODY_BYTES_MAX = 4096
 _MAX_BUCKETS = "search.max_buckets"

@@ -17,12 +17,12 @@ from services.search.api.rest import (
 from services.search.api.search_options import QUERY_PARAMETERS, search_body
 from services.search.api.search_runner import SearchRunner
 from services.search.api.source_option import INVALID
-from services.search.contexts import SCROLLS_MAX
-from services.search.documents import FAILURES, UNAVAILABLE, to_search_error
+from services.search.coordinator.contexts import SCROLLS_MAX
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.options import Options
 from services.search.peers import ALL
+from services.search.store.documents import FAILURES, UNAVAILABLE, to_search_error
 
 MSEARCH_ITEMS_MAX = 1000
 _TUNING_MINIMUMS = {"batched_reduce_size": ("batchedReduceSize", 2), "pre_filter_shard_size": ("preFilterShardSize", 1)}

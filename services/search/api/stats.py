@@ -11,16 +11,16 @@ import msgspec
 from services.search.api.cluster import ClusterApi
 from services.search.api.indexes import find_indexes
 from services.search.api.rest import Call, RestApi
-from services.search.catalog import Index
-from services.search.catalog_store import CatalogStore
+from services.search.catalog.model import Index
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.holders import Holders
+from services.search.coordinator.local_searches import LOCAL_WAIT_S
+from services.search.coordinator.nodes import Nodes
 from services.search.errors import IndexBehind, SearchError, ShardNotLocal, unsupported
-from services.search.feeder import Feeder
-from services.search.holders import Holders
-from services.search.local_searches import LOCAL_WAIT_S
-from services.search.nodes import Nodes
+from services.search.indexing.feeder import Feeder
 from services.search.peers import PeerResponse, SegmentsRequest
-from services.search.record_reads import RecordReads
-from services.search.records import Header
+from services.search.store.record_reads import RecordReads
+from services.search.store.records import Header
 
 _INDEX_METRICS = frozenset((
     "completion", "docs", "fielddata", "flush", "get", "indexing", "merge", "query_cache", "recovery", "refresh",

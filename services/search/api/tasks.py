@@ -5,8 +5,8 @@ from typing import Any
 from cluster.service.members import ClusterIdentity
 from services.search.api.cluster import describe_node
 from services.search.api.rest import Call, RestApi
+from services.search.coordinator.nodes import Node
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
-from services.search.nodes import Node
 from services.search.options import glob_matches, parse_seconds
 from services.search.peers import TaskRequest
 from services.search.tasks import Tasks

@@ -8,12 +8,12 @@ from functools import partial
 from itertools import product
 from typing import Any
 
-from services.search.alias_filters import FilterValidator
 from services.search.api.indexes import encode_definitions, render_settings
 from services.search.api.rest import ACKNOWLEDGED, Call, RestApi
-from services.search.catalog import Catalog, is_changed
-from services.search.catalog_edit import EditSteps
-from services.search.catalog_store import CatalogStore, ChangeSize, build_index, validate_name
+from services.search.catalog.alias_filters import FilterValidator
+from services.search.catalog.edit import EditSteps
+from services.search.catalog.model import Catalog, is_changed
+from services.search.catalog.store import CatalogStore, ChangeSize, build_index, validate_name
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.settings import flatten_settings, public_settings
 from services.search.options import Options, check_patterns, glob_matches

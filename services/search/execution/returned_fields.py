@@ -10,7 +10,7 @@ from services.search.engine.deadline import until_deadline
 from services.search.mapping.documents import Stored, field_values, values_at
 from services.search.mapping.fields import Field, display_value, source_value
 from services.search.mapping.mapping import Mapping
-from services.search.number_format import format_number
+from services.search.mapping.number_format import format_number
 from services.search.plan import Page
 from services.search.result_size import ResultSize
 

@@ -23,8 +23,8 @@ from plugin.backup.service import ServiceBackup
 from plugin.backup.source import PeerClient
 from plugin.errors import OperatorError
 from runtime import Disk
-from services.search.catalog import Catalog, Index, SkipVersions, raise_primary_term
-from services.search.records import Header
+from services.search.catalog.model import Catalog, Index, SkipVersions, raise_primary_term
+from services.search.store.records import Header
 
 CATALOG_GROUP = 1
 ATTEMPTS_MAX = 5

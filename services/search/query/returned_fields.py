@@ -6,8 +6,8 @@ from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.dates import check_format
 from services.search.mapping.fields import Field
 from services.search.mapping.mapping import Mapping
+from services.search.mapping.number_format import check_number_format
 from services.search.mapping.settings import setting_limit
-from services.search.number_format import check_number_format
 from services.search.options import Options, as_list, check_patterns
 from services.search.plan import Page
 

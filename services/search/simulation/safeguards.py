@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from cluster.replica import Steps
 from lab.sim.scenario_config import Patch
-from services.search import records
-from services.search.catalog import Catalog, ChangeCatalog
-from services.search.collector import Collector
-from services.search.feeder import Feeder
-from services.search.local_searches import LocalSearches
-from services.search.record_reads import RecordReads
-from services.search.searches import Searches
+from services.search.catalog.model import Catalog, ChangeCatalog
+from services.search.coordinator.local_searches import LocalSearches
+from services.search.coordinator.searches import Searches
+from services.search.indexing.feeder import Feeder
+from services.search.store import records
+from services.search.store.collector import Collector
+from services.search.store.record_reads import RecordReads
 
 _change_catalog = ChangeCatalog.apply
 _unknown_shards = Collector.unknown_shards

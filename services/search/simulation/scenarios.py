@@ -26,14 +26,15 @@ from lab.sim.scenario_config import (
 )
 from runtime import Runtime
 from runtime.sim import SimLimits, World
-from services.search import collector, feeder
-from services.search.catalog import Catalog
+from services.search.catalog.model import Catalog
 from services.search.engine.simulated import SimulatedIndexes
-from services.search.local_shard import DIRECTORY, LocalShard
+from services.search.indexing import feeder
+from services.search.indexing.local_shard import DIRECTORY, LocalShard
 from services.search.main import FIRST_DOCUMENT_GROUP
-from services.search.records import group_of, shard_key
 from services.search.simulation.safeguards import SAFEGUARDS
 from services.search.simulation.workload import SearchClient
+from services.search.store import collector
+from services.search.store.records import group_of, shard_key
 
 FAULTS_S = 12.0
 RUN_S_MAX = 300.0

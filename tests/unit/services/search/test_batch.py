@@ -5,9 +5,9 @@ from itertools import count
 
 import pytest
 
-from services.search.batch import ChangeBatch, ShortBatch, count_entries
+from services.search.indexing.batch import ChangeBatch, ShortBatch, count_entries
 from services.search.mapping.mapping import Mapping
-from services.search.records import FORMAT, Change
+from services.search.store.records import FORMAT, Change
 
 NGRAMS = {"analysis": {"analyzer": {"ngrams": {"tokenizer": "ngram"}}}}
 COPIES = {f"copy{at}": {"type": "text"} for at in range(50)}

@@ -13,10 +13,10 @@ from services.search.api import documents as document_api
 from services.search.api.documents import DocumentApi
 from services.search.api.rest import Call
 from services.search.api.source_option import SourceSelector
-from services.search.catalog import Catalog
-from services.search.documents import DocumentStore
+from services.search.catalog.model import Catalog
 from services.search.options import Options
 from services.search.result_size import NodeMemory
+from services.search.store.documents import DocumentStore
 
 ITEMS = 10_000
 

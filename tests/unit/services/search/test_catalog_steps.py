@@ -5,7 +5,7 @@ import pytest
 
 from cluster.replica import CommandRefused
 from cluster.replica.command_machine import StructStateMachine
-from services.search.catalog import DECODED_BYTES_PER_STEP, Catalog, ChangeCatalog, Index
+from services.search.catalog.model import DECODED_BYTES_PER_STEP, Catalog, ChangeCatalog, Index
 
 
 def encode_change(indexes):

@@ -6,10 +6,10 @@ import pytest
 
 pytest.importorskip("tantivy")
 
-from services.search.alias_filters import FilterValidator
-from services.search.catalog import Catalog
-from services.search.catalog_store import _build_from_templates, _matching_templates, build_index
-from services.search.compatibility import require_compatible, require_compatible_change
+from services.search.catalog.alias_filters import FilterValidator
+from services.search.catalog.compatibility import require_compatible, require_compatible_change
+from services.search.catalog.model import Catalog
+from services.search.catalog.store import _build_from_templates, _matching_templates, build_index
 from services.search.errors import SearchError
 from services.search.mapping.analysis import is_first_format
 from services.search.mapping.documents import validate_document

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 import tantivy
 
-from services.search.cursors import TimedSnapshot
+from services.search.coordinator.cursors import TimedSnapshot
 from services.search.engine.deadline import run_with_deadline
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError

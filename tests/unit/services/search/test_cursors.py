@@ -10,13 +10,13 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from services.search.cursors import SearchScope, compile_cursors
+from services.search.coordinator.cursors import SearchScope, compile_cursors
+from services.search.coordinator.plan_size import expanded_size, is_same_plan
 from services.search.engine import query as q
 from services.search.engine.deadline import run_with_deadline
 from services.search.errors import SearchError
 from services.search.mapping.documents import UnmappedFields, validate_document, values_at
 from services.search.mapping.mapping import Mapping
-from services.search.plan_size import expanded_size, is_same_plan
 from services.search.query.request import compile_search
 from services.search.work_budget import ThreadRequired, WorkBudget, charge_inline
 

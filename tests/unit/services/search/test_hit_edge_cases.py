@@ -5,9 +5,9 @@ from itertools import chain, combinations, count, product
 
 import pytest
 
-from services.search.alias_filters import FilterValidator
-from services.search.catalog_store import build_index
-from services.search.cursors import TimedSnapshot
+from services.search.catalog.alias_filters import FilterValidator
+from services.search.catalog.store import build_index
+from services.search.coordinator.cursors import TimedSnapshot
 from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError

@@ -5,7 +5,7 @@ import pytest
 from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
-from services.search.number_format import format_number
+from services.search.mapping.number_format import format_number
 from services.search.query.request import compile_search
 from tests.unit.services.search.local_index import LocalIndex
 

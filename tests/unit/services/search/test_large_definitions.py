@@ -15,8 +15,8 @@ from services.search.api.response_filter import ResponseFilter
 from services.search.api.rest import PRETTY_BYTES_MAX, Call, _response
 from services.search.api.source_option import source_patterns
 from services.search.api.templates import _check_priority
-from services.search.catalog import Catalog
-from services.search.cluster_settings import SETTINGS_MAX, stored_settings, update_settings
+from services.search.catalog.cluster_settings import SETTINGS_MAX, stored_settings, update_settings
+from services.search.catalog.model import Catalog
 from services.search.errors import SearchError
 from services.search.mapping.settings import flatten_settings
 from services.search.options import PATTERN_LENGTH_MAX, Options, find_text, glob_matches

@@ -6,9 +6,9 @@ from contextlib import ExitStack
 import pytest
 
 from cluster.replica import ReplicaError
-from services.search import read_rounds
-from services.search.catalog import Catalog, Index
-from services.search.read_rounds import ReadRounds
+from services.search.catalog.model import Catalog, Index
+from services.search.coordinator import read_rounds
+from services.search.coordinator.read_rounds import ReadRounds
 from tests.waiting import until
 
 BOOKS = Index("books", 1, 0, {"number_of_shards": 2}, {}, {"library": {}})

@@ -1,6 +1,6 @@
 """The stored format of documents, and the purging of tombstones."""
 
-from services.search.records import DropShard, PurgeTombstones, Records, Write, WriteDocuments, shard_key
+from services.search.store.records import DropShard, PurgeTombstones, Records, Write, WriteDocuments, shard_key
 from storage.memory.engine import MemoryEngine
 
 KEY = shard_key(1, 2)

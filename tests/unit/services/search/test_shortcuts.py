@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from msgspec.json import encode
 
+from services.search.coordinator.local_searches import INLINE_COST_MAX
 from services.search.engine import query as q
 from services.search.engine.interface import Entry, lowercase
 from services.search.engine.real import index as search_index
@@ -15,7 +16,6 @@ from services.search.engine.real import words as search_words
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution.search import ShardSearch
-from services.search.local_searches import INLINE_COST_MAX
 from services.search.mapping import field_definitions
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping

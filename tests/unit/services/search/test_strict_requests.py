@@ -9,7 +9,7 @@ import pytest
 
 from cluster.pipeline import Caller
 from services.search.api.rest import decode_object
-from services.search.catalog import Catalog, Expansion, Index
+from services.search.catalog.model import Catalog, Expansion, Index
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.query.request import compile_search

@@ -6,12 +6,12 @@ from contextlib import closing
 
 import pytest
 
+from services.search.coordinator.local_searches import INLINE_COST_MAX
 from services.search.engine import computed
 from services.search.engine import query as q
 from services.search.engine.interface import QueryFailed
 from services.search.engine.real import snapshot as search_snapshot
 from services.search.engine.real.index import TantivyIndexes
-from services.search.local_searches import INLINE_COST_MAX
 from tests.unit.services.search.local_index import LocalIndex
 
 pytestmark = pytest.mark.slow

@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.search.catalog import Catalog, Index
-from services.search.compatibility import require_implemented_parts
+from services.search.catalog.compatibility import require_implemented_parts
+from services.search.catalog.model import Catalog, Index
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping

@@ -10,7 +10,8 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 
 from services.search.aggregations.reduction import prefer_mapped
-from services.search.catalog import Index, Target, choose_shard
+from services.search.catalog.model import Index, Target, choose_shard
+from services.search.coordinator.plan_size import PLAN_BYTES_MAX, expanded_size, is_same_plan
 from services.search.engine import query as q
 from services.search.engine.deadline import run_with_deadline, timed_out, until_deadline
 from services.search.engine.interface import COUNT_NONE, Address, Snapshot
@@ -20,7 +21,6 @@ from services.search.mapping.fields import NODE
 from services.search.mapping.mapping import Mapping, searched_mapping
 from services.search.peers import PointRequest
 from services.search.plan import Plan, ShardResult
-from services.search.plan_size import PLAN_BYTES_MAX, expanded_size, is_same_plan
 from services.search.query.request import check_scroll, compile_search
 from services.search.result_size import ResultSize, decoded_size, new_shard_results_size, too_large
 from services.search.work_budget import charge_inline

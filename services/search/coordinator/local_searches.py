@@ -8,16 +8,17 @@ from typing import Literal, cast
 import msgspec
 from msgspec.structs import replace
 
-from services.search.catalog import Catalog, index_not_found
-from services.search.catalog_store import CatalogStore
-from services.search.contexts import KeptSnapshots
-from services.search.cursors import Cursor, Scroll, TimedSnapshot
+from services.search.catalog.model import Catalog, index_not_found
+from services.search.catalog.store import CatalogStore
+from services.search.coordinator.contexts import KeptSnapshots
+from services.search.coordinator.cursors import Cursor, Scroll, TimedSnapshot
+from services.search.coordinator.expansion_limits import expanded_terms
+from services.search.coordinator.read_rounds import ReadRound, ReadRounds
 from services.search.engine.deadline import run_with_deadline
 from services.search.engine.interface import QueryFailed, SearchIndexes, Snapshot
 from services.search.errors import TIMEOUT, IndexBehind, SearchError, ShardNotLocal
 from services.search.execution.search import ShardSearch
-from services.search.expansion_limits import expanded_terms
-from services.search.feeder import Feeder
+from services.search.indexing.feeder import Feeder
 from services.search.peers import (
     ExpansionRequest,
     LeaseRequest,
@@ -28,9 +29,8 @@ from services.search.peers import (
     SnapshotRequest,
 )
 from services.search.plan import ShardResult
-from services.search.read_rounds import ReadRound, ReadRounds
-from services.search.record_reads import RecordReads
 from services.search.result_size import NodeMemory, ResultSize, new_shard_results_size
+from services.search.store.record_reads import RecordReads
 
 LOCAL_WAIT_S = 2.0
 """Seconds that a search waits for an index before it tries the other replicas."""

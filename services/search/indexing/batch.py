@@ -8,7 +8,7 @@ from services.search.engine.deadline import run_with_deadline
 from services.search.engine.interface import Entry
 from services.search.mapping.documents import NODE_BITS, Document, index_entries, may_expand
 from services.search.mapping.mapping import Mapping
-from services.search.records import Change
+from services.search.store.records import Change
 
 ORDINARY_COST_MAX = 8 << 10
 """The cost per document that is not counted, because batches and the writer's queue limit the number of documents."""

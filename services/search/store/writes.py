@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cluster.replica.batching import split_batches
 from services.search.errors import SearchError
-from services.search.records import Change, Outcome, Write
+from services.search.store.records import Change, Outcome, Write
 from structures.json_values import decode_json_value
 
 COMMAND_WRITES_MAX = 1000

@@ -17,20 +17,19 @@ from msgspec.structs import replace
 from cluster.pipeline import AccessDenied, Caller
 from cluster.replica import ReplicaError
 from runtime import Randomness
-from services.search.catalog import BLOCKS, Catalog, Index, choose_shard, index_not_found
-from services.search.catalog_store import ATTEMPTS_MAX, BLOCK_DELAY_S, CatalogStore, same_index
-from services.search.compatibility import require_compatible
+from services.search.catalog.compatibility import require_compatible
+from services.search.catalog.model import BLOCKS, Catalog, Index, choose_shard, index_not_found
+from services.search.catalog.store import ATTEMPTS_MAX, BLOCK_DELAY_S, CatalogStore, same_index
 from services.search.engine.interface import IndexBusy, QueryFailed
 from services.search.errors import QUERY_SHARD, SearchError, ShardNotLocal
 from services.search.faults import RefreshPoints
 from services.search.mapping.documents import UnmappedFields, validate_document
 from services.search.mapping.mapping import Mapping, requires_routing
 from services.search.permissions import reject_denied_alias, to_security_exception
-from services.search.record_reads import DocumentReader, RecordReads
-from services.search.records import VERSION_MAX, Change, WriteDocuments
 from services.search.result_size import NODE_BYTES_MAX, NodeMemory, ResultSize
-from services.search.work_budget import ThreadRequired, WorkBudget
-from services.search.writes import (
+from services.search.store.record_reads import DocumentReader, RecordReads
+from services.search.store.records import VERSION_MAX, Change, WriteDocuments
+from services.search.store.writes import (
     CONFLICT,
     Operation,
     command_batches,
@@ -39,6 +38,7 @@ from services.search.writes import (
     independent_runs,
     prepare_update,
 )
+from services.search.work_budget import ThreadRequired, WorkBudget
 
 RESOLUTIONS_AT_ONCE = 200
 """The number of index names that a bulk request resolves and authorizes before it yields."""

@@ -17,8 +17,8 @@ from typing import Generic, TypeAlias, TypeVar
 
 from cluster.replica.shards import Shard
 from runtime.tasks import TaskScope
-from services.search.catalog import Catalog
-from services.search.records import Records, group_of
+from services.search.catalog.model import Catalog
+from services.search.store.records import Records, group_of
 
 ResultT = TypeVar("ResultT")
 _Replica: TypeAlias = Shard[Records] | None

@@ -13,9 +13,9 @@ from functools import partial
 
 import msgspec
 
-from services.search.cursors import Cursor, Scroll
-from services.search.holders import Holders
-from services.search.outgoing_plans import outgoing_request
+from services.search.coordinator.cursors import Cursor, Scroll
+from services.search.coordinator.holders import Holders
+from services.search.coordinator.outgoing_plans import outgoing_request
 from services.search.peers import (
     ExpansionRequest,
     LeaseRequest,

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias, TypeVar
 
-from services.search.catalog import Catalog, is_changed
+from services.search.catalog.model import Catalog, is_changed
 from services.search.work_budget import WorkBudget
 
 ResultT = TypeVar("ResultT")

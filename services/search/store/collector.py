@@ -6,8 +6,8 @@ from contextlib import suppress
 from cluster.replica import ReplicaError
 from cluster.replica.fixed_shards import FixedShards
 from cluster.replica.shards import Shard
-from services.search.catalog_store import CatalogStore
-from services.search.records import DropShard, PurgeTombstones, Records, index_id_of
+from services.search.catalog.store import CatalogStore
+from services.search.store.records import DropShard, PurgeTombstones, Records, index_id_of
 
 COLLECT_INTERVAL_S = 5.0
 TOMBSTONE_RETENTION_S = 600.0

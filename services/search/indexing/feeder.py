@@ -24,15 +24,15 @@ from cluster.service.free_space import FreeSpaceMonitor
 from runtime import Runtime
 from runtime.failpoints import failpoint, register
 from runtime.tasks import TaskScope, wait_for_event
-from services.search.batch import ChangeBatch, ShortBatch, count_entries
-from services.search.catalog import Index
-from services.search.catalog_store import CatalogStore
+from services.search.catalog.model import Index
+from services.search.catalog.store import CatalogStore
 from services.search.engine.interface import RebuildRequired, SearchIndex, SearchIndexes, Snapshot
 from services.search.errors import ShardNotLocal
-from services.search.local_shard import DIRECTORY, LocalShard
+from services.search.indexing.batch import ChangeBatch, ShortBatch, count_entries
+from services.search.indexing.local_shard import DIRECTORY, LocalShard
+from services.search.indexing.turns import TURN_S, TurnScheduler
 from services.search.metrics import SearchMetrics
-from services.search.records import Change, Header, Records, group_of, index_id_of
-from services.search.turns import TURN_S, TurnScheduler
+from services.search.store.records import Change, Header, Records, group_of, index_id_of
 from storage.garbage import is_worth_rewriting
 
 COMMIT_INTERVAL_S = 1.0

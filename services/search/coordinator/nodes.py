@@ -11,8 +11,8 @@ import msgspec
 from cluster.replica.fixed_shards import FixedShards
 from cluster.service.members import ClusterIdentity, Member
 from runtime import Disk
-from services.search.catalog import Index
-from services.search.records import Records, group_of
+from services.search.catalog.model import Index
+from services.search.store.records import Records, group_of
 
 SERVICE = "orrery.search.Nodes"
 PROBE_TIMEOUT_S = 2.0

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from typing import Any
 
 from cluster.service.features import Features
-from services.search.catalog import Catalog, Index
+from services.search.catalog.model import Catalog, Index
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import flatten_settings, nest_settings

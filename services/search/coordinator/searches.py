@@ -15,30 +15,30 @@ from cluster.pipeline.faults.rule import PARTIAL, STALE
 from runtime import Runtime
 from runtime.real.interrupts import run_interruptibly
 from services.search.aggregations.kinds import may_grow_in_merge
-from services.search.catalog import Catalog, Target
-from services.search.catalog_store import CatalogStore, same_index
-from services.search.contexts import Points, Scrolls
-from services.search.cursors import Cursor, Scroll, SearchScope, compile_cursors
-from services.search.documents import FAILURES, DocumentStore, to_search_error
+from services.search.catalog.model import Catalog, Target
+from services.search.catalog.store import CatalogStore, same_index
+from services.search.coordinator.contexts import Points, Scrolls
+from services.search.coordinator.cursors import Cursor, Scroll, SearchScope, compile_cursors
+from services.search.coordinator.expansion_limits import check_expansions, limited_leaves
+from services.search.coordinator.holders import Holders
+from services.search.coordinator.local_searches import LOCAL_WAIT_S, LocalSearches
+from services.search.coordinator.outgoing_plans import outgoing_request
+from services.search.coordinator.plan_size import is_same_plan
+from services.search.coordinator.read_rounds import ReadRound
+from services.search.coordinator.remote_shards import RemoteShards, accept_response
+from services.search.coordinator.shard_doc import with_shard_doc
 from services.search.engine.deadline import run_within, timed_out
 from services.search.engine.interface import QueryFailed, SearchIndexes
 from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, IndexBehind, SearchError, ShardNotLocal
 from services.search.execution.groups import groups_to_expand
 from services.search.execution.search import advance_scroll, merge_results
-from services.search.expansion_limits import check_expansions, limited_leaves
 from services.search.faults import CallFaults, rejected_execution
-from services.search.feeder import Feeder
-from services.search.holders import Holders
-from services.search.local_searches import LOCAL_WAIT_S, LocalSearches
+from services.search.indexing.feeder import Feeder
 from services.search.metrics import SearchMetrics
-from services.search.outgoing_plans import outgoing_request
 from services.search.peers import PeerResponse, PointRequest, PointShardRequest
 from services.search.plan import Plan, ShardResult
-from services.search.plan_size import is_same_plan
-from services.search.read_rounds import ReadRound
-from services.search.remote_shards import RemoteShards, accept_response
 from services.search.result_size import NodeMemory, ResultSize, is_node_full, new_shard_results_size
-from services.search.shard_doc import with_shard_doc
+from services.search.store.documents import FAILURES, DocumentStore, to_search_error
 from services.search.tasks import Tasks
 from services.search.work_budget import ThreadRequired
 

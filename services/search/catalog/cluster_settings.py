@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from services.search.catalog import Catalog
+from services.search.catalog.model import Catalog
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.settings import flatten_settings
 from services.search.options import Options, glob_matches, parse_seconds

@@ -17,7 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.pipeline import AccessDenied, Caller
-from services.search.cursors import Scroll
+from services.search.coordinator.cursors import Scroll
 from services.search.engine.interface import Snapshot
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping

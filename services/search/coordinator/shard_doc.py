@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from services.search.cursors import Scroll
+from services.search.coordinator.cursors import Scroll
 from services.search.errors import unsupported
 from services.search.options import as_list
 from services.search.plan import Hit, ShardResult

@@ -16,7 +16,7 @@ from runtime.decode_errors import DECODE_ERRORS
 from services.search.errors import ILLEGAL_ARGUMENT, REASON_LENGTH_MAX, SearchError
 from services.search.options import glob_matches
 from services.search.permissions import reject_denied_alias
-from services.search.records import shard_key
+from services.search.store.records import shard_key
 
 EXPRESSION_PARTS_MAX = 1000
 COMPARISONS_MAX = 50_000

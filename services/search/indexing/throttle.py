@@ -2,8 +2,8 @@
 
 import asyncio
 
-from services.search.feeder import Feeder
-from services.search.holders import Holders
+from services.search.coordinator.holders import Holders
+from services.search.indexing.feeder import Feeder
 from services.search.peers import BacklogRequest, PeerResponse
 
 THROTTLE_S = 0.5

@@ -9,10 +9,10 @@ from cluster.replica.fixed_shards import FixedShards
 from cluster.replica.remote import RemoteUnreachable
 from cluster.replica.shard_router import RETRY_INTERVAL_S, ShardRouter
 from cluster.replica.state import QUERY_TIMEOUT_S
-from services.search.documents import UNAVAILABLE
 from services.search.errors import QUERY_SHARD, IndexBehind, SearchError
 from services.search.peers import PeerResponse, Peers, Request
-from services.search.records import Records, group_of
+from services.search.store.documents import UNAVAILABLE
+from services.search.store.records import Records, group_of
 
 
 class Holders:

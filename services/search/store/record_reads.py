@@ -9,7 +9,7 @@ from itertools import islice
 from cluster.replica import ReplicaError
 from cluster.replica.fixed_shards import FixedShards
 from cluster.replica.shards import Shard
-from services.search.records import ID_BYTES_MAX, Change, Header, ReadDocuments, ReadHeaders, Records, group_of
+from services.search.store.records import ID_BYTES_MAX, Change, Header, ReadDocuments, ReadHeaders, Records, group_of
 
 FETCHED_DOCUMENTS_MAX = 500
 """The number of documents that a node requests from another node at a time."""

@@ -17,17 +17,25 @@ from cluster.replica.state import ReplicatedState
 from cluster.service.features import FeatureGate
 from cluster.service.full_disks import FullDiskTracker
 from runtime import Runtime
-from services.search.alias_filters import FilterValidator
-from services.search.catalog import BLOCKS, Catalog, ChangeCatalog, Index, ReadCatalog, index_not_found, is_changed
-from services.search.catalog_edit import Edit, EditSteps, LongEdits, PendingEdit
-from services.search.catalog_size import CatalogSize
-from services.search.cluster_settings import require_auto_creation
-from services.search.compatibility import (
+from services.search.catalog.alias_filters import FilterValidator
+from services.search.catalog.cluster_settings import require_auto_creation
+from services.search.catalog.compatibility import (
     INDEX_FORMAT_2,
     UNIMPLEMENTED_PARTS,
     require_compatible_change,
     require_implemented_parts,
 )
+from services.search.catalog.edit import Edit, EditSteps, LongEdits, PendingEdit
+from services.search.catalog.model import (
+    BLOCKS,
+    Catalog,
+    ChangeCatalog,
+    Index,
+    ReadCatalog,
+    index_not_found,
+    is_changed,
+)
+from services.search.catalog.size import CatalogSize
 from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError, unsupported
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings

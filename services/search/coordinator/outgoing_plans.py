@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 
 from net.rpc.factories import DEFAULT_OPTIONS
-from services.search.cursors import Cursor
+from services.search.coordinator.cursors import Cursor
+from services.search.coordinator.plan_size import expanded_size
 from services.search.engine.deadline import timed_out
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.peers import ShardRequest
-from services.search.plan_size import expanded_size
 
 SMALL_BYTES_MAX = 8 << 10
 """The size of a plan above which other tasks run between its shards."""

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from services.search.catalog import Catalog, Index
+from services.search.catalog.model import Catalog, Index
 from services.search.errors import SearchError
 from services.search.mapping.analysis_size import analysis_bytes
 from services.search.result_size import decoded_size

@@ -1,0 +1,1 @@
+"""The replicated catalog of indexes, aliases, templates and cluster settings."""

@@ -1,0 +1,1 @@
+"""Derives this node's full-text indexes from the records of its replicas."""

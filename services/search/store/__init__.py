@@ -1,0 +1,1 @@
+"""The documents, which are stored as records in Raft groups and are the source of every index."""
