@@ -4,7 +4,7 @@
 
 The real proxy runs in front of three servers on the simulated network. Open-loop clients send at a constant rate while
 the servers fail in different ways, first one at a time and then together. Writes the chart to build/gateway_faults.svg
-and the results to build/gateway_faults.json. `tests/sim/test_gateway_faults.py` asserts on the results.
+and the results to build/gateway_faults.json. `tests/sim/services/gateway/test_faults.py` asserts on the results.
 """
 
 import argparse

@@ -19,7 +19,7 @@ from tests.conformance.clusters import NODES, Cluster, OrreryCluster
 GAP_SECONDS_MAX = 3.0 if os.environ.get("STRICT") else 10.0
 """The longest time without an acknowledged write when the leader dies. STRICT=1 needs an otherwise idle machine.
 
-tests/sim/test_kv_failover.py always checks the strict limit, in virtual time.
+tests/sim/services/kv/test_failover.py always checks the strict limit, in virtual time.
 """
 START_SECONDS_MAX = 3.0
 """Startup time limit for three processes on two busy cores."""

@@ -1,0 +1,544 @@
+"""A request that repeats a large value in its buckets, fields, shards or updates uses limited memory."""
+
+import asyncio
+import gc
+import json
+import tracemalloc
+from base64 import b64encode
+from contextlib import nullcontext
+from functools import partial
+from itertools import count
+
+import pytest
+
+import services.search.main  # noqa: F401  Its modules must copy the limits before a test changes them.
+from net.rpc.response_budget import ResponseBudget
+from runtime.real import resident_memory
+from runtime.real.resident_memory import ResidentMemory
+from services.search import result_size
+from services.search.aggregations import reduction
+from services.search.coordinator.searches import Searches
+from services.search.errors import SearchError
+from services.search.execution import hits, returned_fields
+from services.search.mapping.analyze_api import analyze
+from services.search.mapping.mapping import Mapping
+from services.search.mapping.settings import merge_settings
+from services.search.store import documents
+from services.search.store.documents import DocumentStore
+from services.search.store.records import Write
+from services.search.store.writes import Operation
+from tests.sim.services.search.test_api import assert_rejected, succeed
+from tests.sim.services.search.test_requests import run_client
+
+TAGS = {"terms": {"field": "tags", "size": 100}}
+EMPTY_BUCKETS = {"histogram": {"field": "n", "interval": 1, "extended_bounds": {"min": 0, "max": 99}}}
+MAPPINGS = {
+    "properties": {
+        "n": {"type": "long"},
+        "tags": {"type": "keyword"},
+        "long": {"type": "keyword"},
+        "text": {"type": "text", "fields": {f"copy{at}": {"type": "text"} for at in range(50)}},
+    }
+}
+DOCUMENT = {"n": 1, "tags": [*map(str, range(100))], "long": "x" * 1000, "text": "a " * 500}
+TAGGED = {"pre_tags": ["<" * 200], "fields": {"text": {}}}
+
+
+def under(parent, child, name="child"):
+    return {"size": 0, "aggs": {"parent": parent | {"aggs": {name: child}}}}
+
+
+def composite(*sources):
+    terms = [{name: {"terms": {"field": field}}} for name, field in sources]
+    return {"size": 0, "aggs": {"pages": {"composite": {"size": 100, "sources": terms}}}}
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch):
+    monkeypatch.setattr(hits, "HITS_BYTES_MAX", 20_000)
+    monkeypatch.setattr(reduction, "AGGREGATIONS_BYTES_MAX", 30_000)
+    monkeypatch.setattr(result_size, "SHARD_RESULTS_BYTES_MAX", 60_000)
+
+
+@pytest.mark.parametrize(
+    ("body", "subject"),
+    [
+        (under(TAGS, {"top_hits": {"size": 1}}), "hits"),
+        ({"fields": ["text.*"]}, "hits"),
+        ({"query": {"match": {"text": "a"}}, "highlight": TAGGED}, "hits"),
+        (under(TAGS, {"terms": {"field": "long"}}), "results of the shards"),
+        (under(TAGS, {"cardinality": {"field": "tags"}}), "results of the shards"),
+        (under(EMPTY_BUCKETS, {"max": {"field": "n"}}, name="x" * 1000), "aggregations"),
+        (under(EMPTY_BUCKETS, {"max": {"field": "n"}, "meta": {"note": "x" * 1000}}), "aggregations"),
+        (under(EMPTY_BUCKETS, {"percentiles": {"field": "n", "percents": [*range(100)]}}), "aggregations"),
+        (under(EMPTY_BUCKETS, {"filters": {"filters": {"x" * 1000: {"match_all": {}}}}}), "aggregations"),
+        (composite(("x" * 1000, "tags")), "aggregations"),
+        (composite(("first", "long"), ("second", "tags")), "aggregations"),
+    ],
+)
+def test_repeated_values_count_towards_a_limit(body, subject):
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"mappings": MAPPINGS})
+        await succeed(call, "PUT", "/books/_doc/1?refresh", DOCUMENT)
+        await succeed(call, "POST", "/books/_search", under(TAGS, {"max": {"field": "n"}}) | {"size": 1})
+        status, text = await call("POST", "/books/_search", body)
+        assert (status, f"the {subject} exceed" in text.decode()) == (429, True), text[:500]
+
+    run_client(steps)
+
+
+def test_formatted_values_count_before_all_are_built(monkeypatch):
+    calls = count()
+    format_number = returned_fields.format_number
+    monkeypatch.setattr(returned_fields, "format_number", lambda *given: (next(calls), format_number(*given))[1])
+
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1?refresh", {"n": [*range(2000)]})
+        body = {"_source": False, "docvalue_fields": [{"field": "n", "format": "0" + "x" * 99}]}
+        assert (await call("POST", "/books/_search", body))[0] == 429
+        assert next(calls) < 500
+
+    run_client(steps)
+
+
+def test_the_shards_of_a_page_share_a_limit():
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"settings": {"number_of_shards": 8}, "mappings": {"dynamic": False}})
+        lines = [line for at in range(100) for line in ({"index": {"_id": at}}, {"text": "x" * 900})]
+        await succeed(call, "POST", "/books/_bulk?refresh", *lines)
+        status, text = await call("GET", "/books/_search?size=100&allow_partial_search_results=false")
+        assert (status, b"the results of the shards exceed" in text) == (429, True)
+        page = await succeed(call, "GET", "/books/_search?size=5&scroll=1m")
+        found = 0
+        while page["hits"]["hits"]:
+            found += len(page["hits"]["hits"])
+            page = json.loads((await call("GET", f"/_search/scroll/{page['_scroll_id']}"))[1])
+        assert found == 100
+
+    run_client(steps)
+
+
+def updates(ids, **options):
+    return [line for each in ids for line in ({"update": {"_id": each}}, {"doc": {"n": 2}, **options})]
+
+
+def test_a_bulk_request_holds_few_updated_documents(monkeypatch):
+    held = []
+    execute = DocumentStore.execute
+    write = DocumentStore._write_shard
+    operations = []
+
+    async def record_operations(store, own, *arguments, **options):
+        operations[:] = own
+        await execute(store, own, *arguments, **options)
+
+    async def record_size(*arguments):
+        held.append(sum(len(each.source) for each in operations if each.update))
+        await write(*arguments)
+
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"mappings": {"dynamic": False}})
+        lines = [line for at in range(20) for line in ({"index": {"_id": at}}, {"text": "x" * 1000})]
+        await succeed(call, "POST", "/books/_bulk", *lines)
+        items = (await succeed(call, "POST", "/books/_bulk", *updates([*range(20), *[0] * 20], detect_noop=False)))[
+            "items"
+        ]
+        assert [each["update"]["_version"] for each in items] == [2] * 20 + [*range(3, 23)]
+        assert 3000 < max(held) < 4000
+        items = (await succeed(call, "POST", "/books/_bulk", *updates([1] * 8, detect_noop=False, _source=True)))[
+            "items"
+        ]
+        assert [each["update"]["status"] for each in items] == [200] * 4 + [429] * 4
+        assert items[3]["update"]["get"]["_source"] == {"text": "x" * 1000, "n": 2}
+        assert (await succeed(call, "GET", "/books/_doc/1"))["_version"] == 6
+
+    monkeypatch.setattr(documents, "MERGED_BYTES_MAX", 3000)
+    monkeypatch.setattr(documents, "RETURNED_BYTES_MAX", 5000)
+    monkeypatch.setattr(DocumentStore, "execute", record_operations)
+    monkeypatch.setattr(DocumentStore, "_write_shard", record_size)
+    run_client(steps)
+
+
+@pytest.mark.parametrize("kind", ["fields", "copy_to"])
+def test_the_values_of_a_document_count_for_each_field(kind):
+    async def steps(call):
+        copies = {f"copy{at}": {"type": "text"} for at in range(300)}
+        text = {"type": "text", kind: copies if kind == "fields" else [*copies]}
+        await succeed(call, "PUT", "/books", {"mappings": {"properties": {"text": text, **copies}}})
+        await succeed(call, "PUT", "/books/_doc/1", {"text": "a " * 100})
+        await assert_rejected(call, "counted for each field", "PUT", "/books/_doc/2", {"text": "a " * 1000})
+
+    run_client(steps)
+
+
+def test_the_terms_of_all_values_of_a_document_are_limited(monkeypatch):
+    async def steps(call):
+        mappings = {"properties": {"text": {"type": "text", "analyzer": "whitespace"}}}
+        await succeed(call, "PUT", "/books", {"mappings": mappings})
+        await succeed(call, "PUT", "/books/_doc/1", {"text": ["a " * 1000] * 10})
+        await assert_rejected(call, "terms of the document", "PUT", "/books/_doc/2", {"text": ["a " * 1000] * 40})
+
+    monkeypatch.setattr("services.search.mapping.documents.ANALYZED_SIZE_MAX", 100_000)
+    run_client(steps)
+
+
+@pytest.mark.parametrize("value", [[{}] * 500, {f"f{at}": 1 for at in range(500)}])
+def test_a_long_path_counts_for_each_nested_document_and_new_field(value):
+    async def steps(call):
+        name = "n" * 10_000
+        await succeed(call, "PUT", "/books", {"mappings": {"properties": {name: {"type": "nested"}}}})
+        await succeed(call, "PUT", "/books/_doc/1", {name: [{"a": 1}] * 10})
+        await assert_rejected(call, "counted for each field", "PUT", "/books/_doc/2", {name: value})
+
+    run_client(steps)
+
+
+def test_the_range_fields_of_a_mapping_are_limited():
+    async def steps(call):
+        fields = {f"r{number}": {"type": "long_range"} for number in range(1001)}
+        definition = {"settings": {"mapping.total_fields.limit": 2000}, "mappings": {"properties": fields}}
+        await assert_rejected(call, "1000 range fields", "PUT", "/ranges", definition)
+
+    run_client(steps)
+
+
+def test_the_path_of_a_new_field_is_limited():
+    async def steps(call):
+        await succeed(call, "PUT", "/books/_doc/1", {"n" * 16_382: {"a": 1}})
+        await assert_rejected(call, "path of a field", "PUT", "/books/_doc/2", {"n" * 16_382: {"ab": 1}})
+        await assert_rejected(call, "65000 bytes", "PUT", "/books/_doc/2", {"\U0001d41a" * 16_300: "text"})
+        percentiles = {"aggs": {"a": {"percentiles": {"field": "n", "percents": [50] * 1001}}}}
+        await assert_rejected(call, "1000 numbers", "POST", "/books/_search", percentiles)
+
+    run_client(steps)
+
+
+def test_the_expansion_of_a_dynamic_template_is_limited():
+    async def steps(call):
+        template = {"match": "*", "mapping": {"type": "keyword", "null_value": "{name}" * 5000}}
+        await succeed(call, "PUT", "/books", {"mappings": {"dynamic_templates": [{"all": template}]}})
+        await succeed(call, "PUT", "/books/_doc/1", {"n": "a"})
+        await assert_rejected(call, "the new fields exceed", "PUT", "/books/_doc/2", {"n" * 5000: "a"})
+
+    run_client(steps)
+
+
+def test_the_later_parts_of_a_bulk_update_fail_if_its_index_is_deleted(monkeypatch):
+    async def steps(call):
+        write = DocumentStore._write_prepared
+
+        async def write_then_recreate(*arguments):
+            monkeypatch.setattr(DocumentStore, "_write_prepared", write)
+            index = await write(*arguments)
+            await succeed(call, "DELETE", "/books")
+            await succeed(call, "PUT", "/books")
+            return index
+
+        await succeed(call, "PUT", "/books")
+        monkeypatch.setattr(DocumentStore, "_write_prepared", write_then_recreate)
+        items = (await succeed(call, "POST", "/books/_bulk", *updates(range(3), doc_as_upsert=True)))["items"]
+        assert [each["update"]["status"] for each in items] == [201, 404, 404]
+
+    monkeypatch.setattr(documents, "MERGED_BYTES_MAX", 1)
+    run_client(steps)
+
+
+@pytest.mark.parametrize("ending", [b'"n": "bad"}', b'"n": {"a": 1}}', b'"n": '])
+def test_rejected_documents_do_not_keep_their_parsed_values(ending):
+    mapping = Mapping({}, MAPPINGS)
+    source = b'{"long": "%b", %b' % (b"x" * 30_000, ending)
+    operations = [Operation("index", "a", Write("1", source), source=source)] * 30
+    gc.collect()
+    tracemalloc.start()
+    try:
+        _, rejected = documents._validate(mapping, operations)
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert len(rejected) == len(operations)
+    assert kept_bytes < 10 * len(source)
+
+
+def test_a_bulk_response_does_not_repeat_a_long_index_name():
+    async def steps(call):
+        (item,) = (await succeed(call, "POST", f"/{'a' * 4000}/_bulk", {"index": {}}, {}))["items"]
+        assert (item["index"]["status"], len(item["index"]["_index"])) == (400, 256)
+
+    run_client(steps)
+
+
+LARGE_READS = [
+    ("GET", "/books/_doc/1"),
+    ("GET", "/books/_search"),
+    ("GET", "/books/_search?scroll=1m"),
+    ("POST", "/books/_mget", {"ids": ["1"]}),
+    ("POST", "/books/_msearch", {}, {}),
+    ("POST", "/books/_update/1?_source=true", {"doc": {"n": 2}}),
+]
+
+
+@pytest.fixture
+def set_node_limit(monkeypatch):
+    monkeypatch.undo()
+    monkeypatch.setattr(result_size, "NODE_CHECK_BYTES", 70_000)
+    return partial(monkeypatch.setattr, result_size, "NODE_BYTES_MAX")
+
+
+async def create_large_documents(call):
+    await succeed(call, "PUT", "/books", {"settings": {"number_of_shards": 2}, "mappings": {"dynamic": False}})
+    for name in range(8):
+        await succeed(call, "PUT", f"/books/_doc/{name}?refresh", {"text": "x" * 100_000})
+
+
+def test_large_requests_are_rejected_while_the_node_has_no_memory_for_them(set_node_limit):
+    async def steps(call):
+        await create_large_documents(call)
+        scroll = "/_search/scroll/" + (await succeed(call, "GET", "/books/_search?size=4&scroll=1m"))["_scroll_id"]
+        requests = [*LARGE_READS, ("GET", scroll), ("PUT", "/books/_doc/8", {"text": "x" * 100_000})]
+        set_node_limit(0)
+        for request in requests:
+            assert b"use too much memory" in (await call(*request))[1], request[:2]
+        assert (await succeed(call, "GET", "/books/_doc/1?_source=false"))["_version"] == 1
+        await succeed(call, "PUT", "/books/_doc/9", {})
+        set_node_limit(1 << 30)
+        assert len((await succeed(call, "GET", scroll))["hits"]["hits"]) == 4
+        for request in LARGE_READS:
+            assert len((await call(*request))[1]) > 100_000
+
+    run_client(steps)
+
+
+@pytest.mark.parametrize("path", ["/books/_search", "/books/_search?scroll=1m"])
+def test_a_shard_without_memory_fails_the_whole_search(set_node_limit, monkeypatch, path):
+    async def steps(call):
+        await create_large_documents(call)
+        set_node_limit(700_000)
+        status, text = await call("GET", path)
+        assert (status, json.loads(text)["error"]["type"]) == (429, "circuit_breaking_exception")
+
+    monkeypatch.setattr(result_size.NodeMemory, "require_room_for_context", lambda *_: None)
+    run_client(steps)
+
+
+@pytest.mark.parametrize(("failures", "status", "updated"), [(3, 200, 8), (100, 429, 2)])
+def test_an_update_by_query_waits_for_memory(set_node_limit, monkeypatch, failures, status, updated):
+    next_page = Searches.next_page
+    attempts = count()
+
+    def limit_first_attempts(searches, scroll):
+        set_node_limit(0 if next(attempts) < failures else 1 << 30)
+        return next_page(searches, scroll)
+
+    async def steps(call):
+        await create_large_documents(call)
+        own_status, text = await call("POST", "/books/_update_by_query?scroll_size=2")
+        result = json.loads(text)
+        assert (own_status, result["updated"], result["retries"]["search"]) == (status, updated, min(failures, 60))
+
+    monkeypatch.setattr(Searches, "next_page", limit_first_attempts)
+    monkeypatch.setattr("services.search.api.by_query.RETRY_DELAY_S", 0.01)
+    run_client(steps)
+
+
+def test_decoded_values_count_toward_the_memory_of_a_request(set_node_limit):
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"mappings": {"dynamic": False}})
+        set_node_limit(1_000_000)
+        for value, status in (("x" * 40_000, 200), ([{}] * 10_000, 429)):
+            lines = {"update": {"_id": 1}}, {"doc": {"a": value}, "doc_as_upsert": True}
+            assert (await call("POST", "/books/_bulk", *lines))[0] == status
+
+    run_client(steps)
+
+
+def test_results_that_are_built_at_the_same_time_share_the_limit_of_the_node():
+    memory = result_size.NodeMemory(ResponseBudget())
+    first, second = (result_size.ResultSize("hits", 1 << 30) for _ in range(2))
+    with second.counted_in(memory):
+        with first.counted_in(memory):
+            first.add(600 << 20)
+            second.add(400 << 20)
+            with pytest.raises(SearchError, match="too much memory"):
+                second.add(100 << 20)
+        second.add(100 << 20)
+
+
+def test_a_query_counts_for_each_index_that_compiles_it_differently(set_node_limit):
+    async def steps(call):
+        for at in range(8):
+            for name, field in ((f"same{at}", f"f{at % 2}"), (f"mixed{at}", f"f{at}")):
+                properties = {"n": {"type": "long"}, field: {"type": "long"}}
+                await succeed(call, "PUT", f"/{name}", {"mappings": {"properties": properties}})
+        set_node_limit(1_000_000)
+        body = {"query": {"terms": {"n": [*range(3000)]}}, "fields": ["f*"]}
+        assert [(await call("POST", f"/{each}*/_search", body))[0] for each in ("same", "mixed")] == [200, 429]
+
+    run_client(steps)
+
+
+def test_the_catalog_can_shrink_but_not_grow_above_its_limit(monkeypatch):
+    async def steps(call):
+        body = {"mappings": {"_meta": {"a": [{}] * 1000}}}
+        for name in "abc":
+            await succeed(call, "PUT", f"/{name}", body)
+        monkeypatch.setattr("services.search.catalog.size.CATALOG_BYTES_MAX", 200_000)
+        await assert_rejected(call, "all indexes and templates", "PUT", "/d")
+        for name in "ab":
+            await succeed(call, "DELETE", f"/{name}")
+        await succeed(call, "PUT", "/d")
+        long_paths = {"n" * 10_000: {"properties": {f"f{at}": {"type": "long"} for at in range(10)}}}
+        await assert_rejected(call, "all indexes and templates", "PUT", "/d/_mapping", {"properties": long_paths})
+
+    run_client(steps)
+
+
+def test_a_scroll_without_its_ranking_returns_every_match(monkeypatch):
+    async def steps(call):
+        lines = [line for at in range(30) for line in ({"index": {"_id": at}}, {"n": at})]
+        await succeed(call, "POST", "/books/_bulk?refresh", *lines)
+        page = await succeed(call, "GET", "/books/_search?size=4&scroll=1m&sort=n")
+        found = []
+        while page["hits"]["hits"]:
+            found += [each["_source"]["n"] for each in page["hits"]["hits"]]
+            page = await succeed(call, "GET", f"/_search/scroll/{page['_scroll_id']}")
+            monkeypatch.setattr("services.search.coordinator.contexts.SCROLLS_BYTES_MAX", -1)
+        assert found == [*range(30)]
+
+    run_client(steps)
+
+
+def test_the_mapping_of_a_deleted_index_is_freed():
+    async def steps(call):
+        def is_kept():
+            gc.collect()
+            return any(type(each) is Mapping and "only_here" in each.fields for each in gc.get_objects())
+
+        await succeed(call, "PUT", "/books/_doc/1?refresh", {"only_here": 1})
+        await succeed(call, "GET", "/books/_count")
+        assert is_kept()
+        await succeed(call, "DELETE", "/books")
+        await asyncio.sleep(10)
+        assert not is_kept()
+
+    run_client(steps)
+
+
+def test_an_operation_without_a_body_rejects_a_large_one():
+    run_client(lambda call: assert_rejected(call, "having a body", "GET", "/_cluster/health", b" " * 100_000))
+
+
+def test_the_paths_of_a_mapping_are_limited_while_it_is_built():
+    fields = {"n" * 16_000: {"properties": {f"f{at}": {} for at in range(200)}}}
+    run_client(
+        lambda call: assert_rejected(call, "paths of all", "PUT", "/books", {"mappings": {"properties": fields}})
+    )
+
+
+def test_scrolls_keep_few_outdated_mappings(monkeypatch):
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"mappings": MAPPINGS})
+        for _ in range(5):
+            await succeed(call, "GET", "/books/_search?scroll=1m")
+        statuses = []
+        for version in range(5):
+            await succeed(call, "PUT", "/books/_mapping", {"_meta": {"version": version}})
+            statuses.append((await call("GET", "/books/_search?scroll=1m"))[0])
+        assert (statuses[0], statuses[-1]) == (200, 429)
+
+    monkeypatch.setattr("services.search.coordinator.contexts.SCROLLS_BYTES_MAX", 100_000)
+    run_client(steps)
+
+
+def test_a_component_counts_for_each_analyzer_that_uses_it():
+    stop = {"type": "stop", "stopwords": [*map(str, range(20_000))]}
+    analyzers = {f"a{at}": {"tokenizer": "standard", "filter": ["words"]} for at in range(200)}
+    body = {"settings": {"analysis": {"filter": {"words": stop}, "analyzer": analyzers}}}
+    run_client(lambda call: assert_rejected(call, "analyzers take more", "PUT", "/books", body))
+
+
+def test_wrapped_queries_and_the_filters_of_points_in_time_are_counted(set_node_limit, monkeypatch):
+    async def steps(call):
+        query = {"terms": {"n": [*range(3000)]}}
+        await succeed(call, "PUT", "/books", {"mappings": MAPPINGS})
+        statuses = []
+        for start in (0, 0, 0, 1, 2):
+            await succeed(call, "PUT", "/books/_alias/some", {"filter": {"terms": {"n": [*range(start, 3000)]}}})
+            statuses.append((await call("POST", "/some/_search/point_in_time?keep_alive=1m"))[0])
+        assert statuses == [200, 200, 200, 200, 429]
+        set_node_limit(250_000)
+        wrapper = {"wrapper": {"query": b64encode(json.dumps(query).encode()).decode()}}
+        assert (await call("POST", "/books/_search", {"query": wrapper}))[0] == 429
+
+    monkeypatch.setattr("services.search.coordinator.contexts.POINTS_BYTES_MAX", 500_000)
+    run_client(steps)
+
+
+def test_the_resident_memory_of_the_process_is_limited():
+    for bytes_max, has_room in ((1 << 20, False), (1 << 40, True)):
+        memory = result_size.NodeMemory(is_exhausted=ResidentMemory(bytes_max).is_exhausted)
+        assert (memory.has_room(100 << 20), memory.has_room(200 << 20)) == (True, has_room)
+        memory.require_room_for_context(3)
+        with nullcontext() if has_room else pytest.raises(SearchError, match="memory_bytes_max"):
+            memory.require_room_for_context(4)
+
+
+def test_the_process_is_collected_before_it_counts_as_full(monkeypatch):
+    used_bytes = [2]
+    monkeypatch.setattr(resident_memory, "_private_bytes", lambda: used_bytes[-1])
+    monkeypatch.setattr(resident_memory.gc, "collect", partial(used_bytes.append, 1))
+    assert not ResidentMemory(1).is_exhausted()
+
+
+GROWING_SYNONYMS = {
+    "char_filter": {"long": {"type": "mapping", "mappings": ["a => " + "b" * 4000]}},
+    "filter": {"rules": {"type": "synonym", "synonyms": [f"a{at}, c{at}" for at in range(100)]}},
+    "analyzer": {"own": {"char_filter": ["long"], "tokenizer": "keyword", "filter": ["rules"]}},
+}
+
+
+def test_a_character_filter_cannot_multiply_the_synonym_rules():
+    body = {"settings": {"analysis": GROWING_SYNONYMS}}
+    run_client(lambda call: assert_rejected(call, "times as long", "PUT", "/a", body))
+
+
+def test_n_grams_of_synonym_rules_are_within_the_limit():
+    analysis = {
+        "filter": {
+            "grams": {"type": "edge_ngram", "min_gram": 3, "max_gram": 20},
+            "rules": {"type": "synonym", "synonyms": [f"a{at:017}, b{at:017}" for at in range(1000)]},
+        },
+        "analyzer": {"own": {"tokenizer": "whitespace", "filter": ["grams", "rules"]}},
+    }
+    assert "analysis" in merge_settings({"number_of_shards": "1"}, {"analysis": analysis})
+
+
+def test_only_the_stored_analyzers_of_release_0_4_are_exempt_from_the_limits(monkeypatch):
+    stored = {"number_of_shards": "1", "analysis": GROWING_SYNONYMS}
+    with pytest.raises(SearchError, match="times as long"):
+        merge_settings({"number_of_shards": "1"}, {"analysis": GROWING_SYNONYMS})
+    with pytest.raises(SearchError, match="times as long"):
+        analyze(Mapping(stored, {}), {"text": "a", **GROWING_SYNONYMS["analyzer"]["own"]})
+    monkeypatch.setattr("services.search.mapping.analysis_size.ANALYSIS_BYTES_MAX", 1000)
+    with pytest.raises(SearchError, match="more than an estimated"):
+        merge_settings({"number_of_shards": "1"}, {"analysis": GROWING_SYNONYMS})
+    assert merge_settings(stored, {"refresh_interval": "2s"})["refresh_interval"] == "2s"
+
+
+def test_compiling_alias_filters_has_a_time_limit(monkeypatch):
+    async def steps(call):
+        await succeed(call, "PUT", "/books")
+        alias = {"filter": {"match_all": {}}}
+        layer = {"aliases": {"some": alias}}
+        await succeed(call, "PUT", "/_component_template/part", {"template": layer})
+        for path, body in (
+            ("/books/_alias/some", alias),
+            ("/papers", layer),
+            ("/_template/a", {"index_patterns": ["a*"], **layer}),
+            ("/_index_template/b", {"index_patterns": ["b*"], "template": layer}),
+            ("/_index_template/c", {"index_patterns": ["c*"], "composed_of": ["part"]}),
+        ):
+            assert (await call("PUT", path, body))[0] == 504, path
+        await succeed(call, "PUT", "/books/_alias/all")
+
+    monkeypatch.setattr("services.search.catalog.alias_filters.FILTERS_S_MAX", -1)
+    run_client(steps)
