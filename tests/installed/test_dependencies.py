@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 UV = (sys.executable, "-m", "uv", "--quiet")
 IMPORT_EVERYTHING = """
-import importlib, pathlib, sys, orrery.main, orrery.serve
+import importlib, pathlib, sys, orrery.main, orrery.node.serve
 root = pathlib.Path(orrery.__file__).parent
 for path in sorted(root.glob("_layers/*/**/*.py")):
     optional = [each for name in sys.argv[1:] for each in (f"services/{name}/", f"runtime/real/{name}_")]

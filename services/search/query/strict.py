@@ -1,7 +1,7 @@
 """Rejects a deletion by a query that a search widens by ignoring a part of it.
 
-Every other deletion removes the documents that the same search finds. `services.search.coordinator.expansion_limits` has the check
-that depends on the terms of an index.
+Every other deletion removes the documents that the same search finds. `services.search.coordinator.expansion_limits`
+has the check that depends on the terms of an index.
 """
 
 from typing import Any
