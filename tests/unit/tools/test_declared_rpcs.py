@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
-REGISTRATION = re.compile(r'^SERVICE, METHOD = "([\w.]+)", "(\w+)"', re.MULTILINE)
+REGISTRATION = re.compile(r'^SERVICE = "([\w.]+)"\nMETHOD = "(\w+)"', re.MULTILINE)
 
 
 def declared_methods() -> set[tuple[str, str]]:
