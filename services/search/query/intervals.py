@@ -12,8 +12,6 @@ from services.search.query.regexp import parse_flags
 from services.search.query.wildcards import wildcard_parts
 
 SPAN_QUERIES = ("span_term", "span_multi", "span_or", "span_near")
-QUERY_CLAUSES = 64
-"""A query counts as this many clauses, because it carries a copy of the mapping."""
 _RELATIONS = (
     "containing", "not_containing", "contained_by", "not_contained_by", "overlapping", "not_overlapping", "before",
     "after",
@@ -55,7 +53,6 @@ class _Compiler:
     """Compiles the rules of one query, all of which concern one text field."""
 
     def __init__(self, leaves: build.Leaves) -> None:
-        leaves.count_clauses(QUERY_CLAUSES)
         self._leaves = leaves
         self._field: Field | None = None
 

@@ -13,13 +13,11 @@ from services.search.query.leaves import BOOST_MAX, Leaves, boosted
 
 Compile = Callable[[Any], q.Query]
 NEIGHBORS_MAX = 10_000
-VECTOR_CLAUSES = 32
-"""The clauses that a vector search counts as, because it can read every vector."""
 _SCRIPT_SPACES = ("l2", "l1", "linf", "cosinesimil", "innerproduct")
 
 
 def _similarity(leaves: Leaves, name: str, vector: Any, space: str = "") -> tuple[Field, Similarity]:
-    leaves.count_clauses(VECTOR_CLAUSES)
+    leaves.count_clauses()
     if (field := leaves.mapping.field(name)) is None or field.vector is None:
         raise SearchError(QUERY_SHARD, f"failed to create query: Field '{name}' is not knn_vector type.")
     space = space or field.vector.space

@@ -18,7 +18,6 @@ from services.search.mapping.analysis import Analyzer
 from services.search.mapping.fields import (
     INTEGER_BITS,
     MARKS,
-    RANGES_MAX,
     Field,
     encode_address,
     is_negative,
@@ -35,7 +34,6 @@ from services.search.query.ranges import date_bound, or_zero, range_relation, va
 from services.search.query.regexp import FLAGS, compile_regexp
 from services.search.query.strict import check_negated_existence, check_negated_field
 from services.search.query.wildcards import PATTERN_LENGTH_MAX
-from services.search.work_budget import charge_inline
 
 CLAUSES_MAX = 1024
 CLAUSE_BYTES = 300
@@ -145,11 +143,6 @@ class Leaves:
     def _is_negated_deletion(self) -> bool:
         return self.is_strict and self._negations > 0
 
-    def _charge(self, steps: int) -> None:
-        """Counts work that the limit on clauses does not cover."""
-        check_deadline()
-        charge_inline(steps)
-
     def _matching(self, pattern: str) -> list[Field]:
         if "*" not in pattern:
             return as_list(self.field(pattern))
@@ -159,7 +152,7 @@ class Leaves:
 
     def normalized(self, field: Field, text: str, own: Analyzer | None = None) -> str:
         """Returns a pattern or a bound with the case and the accents of the terms. `own` is the query's analyzer."""
-        self._charge(len(text))
+        check_deadline()
         analyzer = own or field.search_analyzer or field.analyzer
         return analyzer.normalize(text) if analyzer else text
 
@@ -209,11 +202,10 @@ class Leaves:
         """Resolves names such as `title^2` and `user.*`. Also returns whether they select all fields."""
         default = self.mapping.settings.get("query", {}).get("default_field", "*")
         patterns = patterns or (split_list(default) or ["*"] if isinstance(default, str) else default)
-        self.count_clauses(len(patterns) // 8)
         found: dict[str, tuple[Field, float]] = {}
         for pattern, boost in dict(each.partition("^")[::2] for each in patterns).items():
             fields = self._matching(pattern)
-            self._charge(len(fields) + 1)
+            check_deadline()
             for field in fields:
                 if "*" not in pattern or _is_selected_by_patterns(field):
                     found[field.name] = (field, parse_boost(boost or "1") * found.get(field.name, (field, 1))[1])
@@ -287,7 +279,6 @@ class Leaves:
         try:
             dates = partial(date_bound, date_format, zone, self.now_ms)
             if field.bound is not None:
-                self.count_clauses(RANGES_MAX // 2)
                 return range_relation(field, bounds, dates, relation)
             field = field if field.coerce else replace_field(field, coerce=True)
             return value_range(field, bounds, dates) or self.exists(field.name)
