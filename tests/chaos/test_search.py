@@ -1,23 +1,30 @@
-"""Kills real search processes during bulk writes. The simulator cannot test tantivy's own files."""
+"""Kills real search processes and fills their disks. The simulator cannot test tantivy's own files."""
 
+import os
 import shutil
+import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPException
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from services.search.indexing.local_shard import DIRECTORY
-from tests.conformance.clusters import OrreryCluster, orrery_skip_reason, refuses_connections, wait_for
+from tests.conformance.clusters import ORRERY, OrreryCluster, orrery_skip_reason, refuses_connections, wait_for
 from tests.conformance.search.peer import send
+from tests.unit.free_ports import free_port
 
 pytestmark = pytest.mark.skipif(bool(orrery_skip_reason()), reason="orrery cannot run")
 WAIT_S_MAX = 100
 SHARDS = 2
+DISK_BYTES = 128 << 20
+RESERVE_BYTES = DISK_BYTES // 10
 
 
 @contextmanager
@@ -83,3 +90,83 @@ def test_acknowledged_documents_survive_kills_and_a_deleted_index_directory(tmp_
             found = {hit["_id"] for hit in hits}
             assert (acknowledged - found, len(hits)) == (set(), len(found)), url
         assert len([*indexes.glob("*/state.json")]) == SHARDS
+
+
+@contextmanager
+def node_on_small_disk(folder: Path) -> Iterator[tuple[str, Path]]:
+    """Runs one node on a tmpfs in its own mount namespace. Yields its URL, and a path to the tmpfs from outside."""
+    disk = folder / "disk"
+    disk.mkdir()
+    script = f'mount -t tmpfs -o size={DISK_BYTES} orrery-test "$0" && exec "$@"'
+    on_small_disk = ["unshare", "--mount", "sh", "-c", script, disk]
+    if not shutil.which("unshare") or subprocess.run([*on_small_disk, "true"], check=False).returncode:
+        pytest.skip("a small disk cannot be mounted here: `unshare --mount` and root are needed")
+    address = f"127.0.0.1:{free_port()}"
+    config = folder / "search.toml"
+    config.write_text(
+        f'[admin]\nlisten = "127.0.0.1:{free_port()}"\n'
+        f'[search]\nlisten = "{address}"\nmembers = ["search-1=127.0.0.1:{free_port()}"]\n'
+    )
+    serve = [ORRERY, "serve", "search", "--config", config, "--data-dir", disk / "data"]
+    with subprocess.Popen([*on_small_disk, *serve]) as node:
+        try:
+            wait_for("the node listens", lambda: not refuses_connections(address), WAIT_S_MAX)
+            yield f"http://{address}", Path(f"/proc/{node.pid}/root{disk}")
+        finally:
+            node.kill()
+
+
+def test_a_full_disk_rejects_writes_and_allows_searches_and_deletions(tmp_path: Path) -> None:
+    with node_on_small_disk(tmp_path) as (url, disk):
+        filler = disk / "filler"
+        acknowledged = set()
+
+        def call(method: str, path: str, *lines: object) -> Any:
+            return send(method, path, *lines, server=url)
+
+        def write_batch() -> dict[str, Any] | None:
+            """Writes 100 KB to the index `notes`. Returns the first item that failed, if any."""
+            lines = [{"index": {}}, {"text": f"word {os.urandom(500).hex()}"}] * 100
+            items = [item["index"] for item in call("POST", "/notes/_bulk", *lines)["items"]]
+            acknowledged.update(item["_id"] for item in items if item["status"] == 201)
+            return next((item for item in items if item["status"] != 201), None)
+
+        def wait_until_searchable() -> None:
+            call("POST", "/notes/_refresh")
+            wait_for(
+                "the acknowledged writes are searchable",
+                lambda: call("GET", "/notes/_count?q=text:word").get("count") == len(acknowledged),
+                WAIT_S_MAX,
+            )
+
+        def leave_free(free_bytes: int) -> None:
+            with filler.open("ab") as file:
+                os.posix_fallocate(file.fileno(), file.tell(), shutil.disk_usage(disk).free - free_bytes)
+
+        wait_for("the node accepts writes", lambda: "_id" in call("PUT", "/old/_doc/1?refresh", {}), WAIT_S_MAX)
+        assert write_batch() is None
+        wait_until_searchable()
+
+        # The node's own writes take the last space above the reserve.
+        leave_free(RESERVE_BYTES + 300_000)
+        while (rejected := write_batch()) is None:
+            time.sleep(0.05)
+        assert rejected["status"] == 429
+        assert "the disk is full" in rejected["error"]["reason"]
+        wait_until_searchable()
+
+        # Another program takes more than half of the reserve.
+        leave_free(RESERVE_BYTES * 45 // 100)
+        time.sleep(1)  # The node checks the free space periodically.
+        assert call("DELETE", f"/notes/_doc/{acknowledged.pop()}")["result"] == "deleted"
+        wait_until_searchable()
+        assert call("DELETE", "/old")["acknowledged"]
+        indexes = disk / "data" / DIRECTORY
+        wait_for("the files of the index are deleted", lambda: len([*indexes.iterdir()]) == 1, WAIT_S_MAX)
+
+        leave_free(0)
+        assert call("GET", "/notes/_count?q=text:word")["count"] == len(acknowledged)
+
+        filler.unlink()
+        wait_for("the node accepts writes again", lambda: write_batch() is None, WAIT_S_MAX)
+        wait_until_searchable()
