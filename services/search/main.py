@@ -114,6 +114,7 @@ class SearchService(PlacedService[SearchConfig]):
             runtime,
             self.full_disks,
             self.create_feature_gate(FEATURES),
+            self.rest.memory,
         )
         self.groups = await self.replicate_shards(FIRST_DOCUMENT_GROUP, "documents", Records, GROUPS)
         self.groups.measure = lambda group: group.state.live_bytes()

@@ -1,8 +1,9 @@
 """The replicated catalog of indexes, aliases and templates, and the resolution of index names."""
 
 import zlib
-from collections.abc import Callable, Collection, Iterable
-from functools import cache
+from collections.abc import Collection
+from functools import partial
+from http import HTTPStatus
 from typing import Annotated, Any, NamedTuple
 
 from msgspec import Meta, Raw, Struct
@@ -13,16 +14,17 @@ from msgspec.structs import astuple, replace
 from cluster.pipeline import Caller
 from cluster.replica import Command, CommandRefused, Query, Steps
 from runtime.decode_errors import DECODE_ERRORS
+from runtime.real.interrupts import run_interruptibly
+from services.search.engine.deadline import timed_out
 from services.search.errors import ILLEGAL_ARGUMENT, REASON_LENGTH_MAX, SearchError
 from services.search.options import glob_matches
 from services.search.permissions import reject_denied_alias
 from services.search.store.records import shard_key
 
-EXPRESSION_PARTS_MAX = 1000
-COMPARISONS_MAX = 50_000
-"""The maximum comparisons of an expression's patterns with the names that contain their longest literal part."""
 DECODED_BYTES_PER_STEP = 256 << 10
+"""The size of the entries that a replica decodes before it yields to the event loop."""
 LOST_VERSIONS_MAX = 1 << 32
+"""An upper bound of the catalog versions that a recovery can lose. A recovery skips that many."""
 _encode_sorted = Encoder(order="deterministic").encode
 
 
@@ -32,17 +34,19 @@ class Block(NamedTuple):
     id: int
     description: str
     levels: tuple[str, ...]
+    status: HTTPStatus = HTTPStatus.FORBIDDEN
 
     def error(self, index: str) -> SearchError:
-        status, label = (429, "TOO_MANY_REQUESTS") if self.id == 12 else (403, "FORBIDDEN")
-        reason = f"index [{index}] blocked by: [{label}/{self.id}/{self.description}];"
-        return SearchError("cluster_block_exception", reason, status)
+        reason = f"index [{index}] blocked by: [{self.status.name}/{self.id}/{self.description}];"
+        return SearchError("cluster_block_exception", reason, self.status.value)
 
 
 BLOCKS = {
     "read_only": Block(5, "index read-only (api)", ("write", "metadata_write")),
     "write": Block(8, "index write (api)", ("write",)),
-    "read_only_allow_delete": Block(12, "index read-only / allow delete (api)", ("write", "metadata_write")),
+    "read_only_allow_delete": Block(
+        12, "index read-only / allow delete (api)", ("write", "metadata_write"), HTTPStatus.TOO_MANY_REQUESTS
+    ),
 }
 
 
@@ -74,8 +78,10 @@ class Index(Struct, frozen=True):
     @property
     def blocks(self) -> list[str]:
         """The keys of `BLOCKS` that are set."""
-        own = self.settings.get("blocks", {})
-        return [name for name in BLOCKS if own.get(name, "").lower() == "true"] if own else []
+        settings = self.settings.get("blocks")
+        if not settings:
+            return []
+        return [name for name in BLOCKS if settings.get(name, "").lower() == "true"]
 
     def route(self, routing: str) -> bytes:
         """Returns the key of the shard for a routing value or document ID."""
@@ -83,15 +89,20 @@ class Index(Struct, frozen=True):
 
     def without_denied_aliases(self, caller: Caller, action: str) -> "Index":
         """Returns the entry as a client may see it. The result must not be stored."""
-        aliases = {name: each for name, each in self.aliases.items() if not caller.denies(action, name)}
-        return self if len(aliases) == len(self.aliases) else replace(self, aliases=aliases)
+        visible = {alias: definition for alias, definition in self.aliases.items() if not caller.denies(action, alias)}
+        if len(visible) == len(self.aliases):
+            return self
+        return replace(self, aliases=visible)
 
 
 def is_changed(old: object, new: object) -> bool:
     """Returns whether two entries differ. In JSON, unlike in Python, `1` differs from `true`."""
-    if old is not new and isinstance(old, Index) and isinstance(new, Index):  # An edit keeps most of the fields.
+    if old is new:
+        return False
+    if isinstance(old, Index) and isinstance(new, Index):
+        # An edit keeps most fields, which then need no comparison.
         return any(map(is_changed, astuple(old), astuple(new)))
-    return old is not new and (old != new or _encode_sorted(old) != _encode_sorted(new))
+    return old != new or _encode_sorted(old) != _encode_sorted(new)
 
 
 def choose_shard(keys: list[bytes], routing: str) -> bytes:
@@ -130,38 +141,10 @@ def require_open(index: Index) -> None:
         raise SearchError("index_closed_exception", f"index [{index.name}] is closed")
 
 
-class _Comparisons:
-    """Limits the work of resolving one expression, which cannot yield."""
-
-    def __init__(self) -> None:
-        self._count = 0
-
-    def add(self, count: int) -> None:
-        """Counts comparisons, or work that takes as long. Raises SearchError."""
-        self._count += count
-        if self._count > COMPARISONS_MAX:
-            raise SearchError(ILLEGAL_ARGUMENT, "the list is compared with too many names; use fewer patterns or names")
-
-    def matches(self, pattern: str, name: str) -> bool:
-        """Compares a pattern with a name. A long pattern counts several times. Raises SearchError."""
-        self.add(1 + len(pattern) // 32)
-        return glob_matches(pattern, name)
-
-
-def _any_of(filters: Iterable[Any]) -> Any:
-    distinct = [*{encode(each): each for each in filters}.values()]
-    return distinct[0] if len(distinct) == 1 else {"bool": {"should": distinct}}
-
-
-def _visible_names(allowed: list[Index], caller: Caller, action: str, expansion: Expansion) -> list[tuple[str, Index]]:
-    """Returns the names that a pattern can match. Others must not affect a result, even through a limit."""
-    return [
-        (name, index)
-        for index in allowed
-        if ("closed" if index.is_closed else "open") in expansion.states
-        for name in (index.name, *(index.aliases if expansion.aliases else ()))
-        if not caller.denies(action, name)
-    ]
+def require_unblocked(index: Index) -> None:
+    """Raises SearchError if the index has a block. Every block rejects writes of documents."""
+    if blocks := index.blocks:
+        raise BLOCKS[blocks[0]].error(index.name)
 
 
 class Catalog(Struct):
@@ -176,9 +159,8 @@ class Catalog(Struct):
         """Returns the index with this name, or the indexes of the alias with this name."""
         if name in self.indexes:
             return [Target(self.indexes[name])]
-        return [
-            Target(each, each.aliases[name].get("filter")) for each in self.indexes.values() if name in each.aliases
-        ]
+        members = [index for index in self.indexes.values() if name in index.aliases]
+        return [Target(index, index.aliases[name].get("filter")) for index in members]
 
     def resolve(self, expression: str, caller: Caller, action: str, expansion: Expansion) -> list[Target]:
         """Returns the indexes of a comma-separated list of names, aliases, patterns and `-` exclusions.
@@ -189,120 +171,188 @@ class Catalog(Struct):
         if expression in self.indexes:
             caller.require(action, expression)
             return [Target(self.indexes[expression])]
-        found: dict[str, dict[int, Any]] = {}  # The filters of each index, by object ID.
-        candidates: list[tuple[str, Index]] | None = None
-        allowed = cache(lambda: [each for each in self.indexes.values() if caller.allows(action, each.name)])
-        if len(parts := (expression or "*").split(",")) > EXPRESSION_PARTS_MAX:
-            raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {EXPRESSION_PARTS_MAX} indexes")
-        if expansion.is_strict and len(parts) > 1 and "_all" in parts:
-            raise SearchError("invalid_index_name_exception", "[_all] cannot be part of a list of indexes; use [*]")
-        if expansion.is_strict and any(part.lstrip("-").startswith("<") for part in parts):
-            raise SearchError(ILLEGAL_ARGUMENT, "date math in index names is not supported")
-        follows_pattern = False
-        comparisons = _Comparisons()
-        for at, part in enumerate("*" if each == "_all" else each for each in parts):
-            if part.startswith("-") and expansion.is_strict and not follows_pattern:
-                raise index_not_found(part)
-            if part.startswith("-") and at:
-                for name in self._excluded(part[1:], found, allowed, caller, action, expansion, comparisons):
-                    del found[name]
-                continue
-            if "*" in part:
-                follows_pattern = True
-                if candidates is None:
-                    candidates = _visible_names(allowed(), caller, action, expansion)
-                literal = max(part.split("*"), key=len)  # A substring test excludes most names much faster.
-                targets = [
-                    Target(index, index.aliases.get(name, {}).get("filter"))
-                    for name, index in candidates
-                    if literal in name and comparisons.matches(part, name)
-                ]
-            else:
-                reject_denied_alias(caller, action, part)
-                targets = self.named(part)
-                for name in [target.entry.name for target in targets] or [part]:
-                    caller.require(action, name)
-                comparisons.add(len(targets))
-                if targets and part not in self.indexes and not expansion.aliases:
-                    raise SearchError(ILLEGAL_ARGUMENT, f"[{part}] matches an alias; specify the indexes instead")
-            if not targets and not (expansion.allow_none if "*" in part else expansion.ignore_missing):
-                raise index_not_found(part)
-            for target in targets:
-                found.setdefault(target.entry.name, {})[id(target.filter)] = target.filter
-        return [
-            Target(self.indexes[name], None if id(None) in filters else _any_of(filters.values()))
-            for name, filters in sorted(found.items())
-        ]
-
-    def _excluded(
-        self,
-        pattern: str,
-        selected: Collection[str],
-        allowed: Callable[[], list[Index]],
-        caller: Caller,
-        action: str,
-        expansion: Expansion,
-        comparisons: _Comparisons,
-    ) -> list[str]:
-        """Returns the selected indexes that `-pattern` excludes. Only a pattern with `*` also matches aliases."""
-        if "*" in pattern:
-            literal = max(pattern.split("*"), key=len)
-            comparisons.add(len(selected) // 4)
-
-            def matches(index: Index) -> bool:
-                names = (index.name, *(index.aliases if expansion.aliases else ()))
-                return any(literal in name and comparisons.matches(pattern, name) for name in names)
-
-            excluded = [name for name in selected if matches(self.indexes[name])]
-            if not excluded and expansion.is_strict and not expansion.allow_none:
-                comparisons.add(len(allowed()) // 4)
-                if not any(map(matches, allowed())):
-                    raise index_not_found(pattern)
-            return excluded
-        if expansion.is_strict and pattern not in self.indexes:
-            if any(pattern in self.indexes[name].aliases for name in selected):
-                raise SearchError(ILLEGAL_ARGUMENT, f"[-{pattern}] matches an alias; exclude its indexes instead")
-            # The error must not reveal which names exist to a client that may not use them.
-            if not expansion.ignore_missing and caller.allows(action, pattern) and not self.named(pattern):
-                raise index_not_found(pattern)
-        return [pattern] if pattern in selected else []
+        resolver = _Resolver(self, caller, action, expansion)
+        # The resolution runs on the event loop, so it gets the shortest time limit.
+        return run_interruptibly(partial(resolver.resolve, expression), 0, partial(timed_out, "the list of indexes"))
 
     def single(self, name: str, caller: Caller, action: str) -> Index | None:
         """Returns the open index for a document operation, or None if the name is unknown.
 
         Raises SearchError and AccessDenied.
         """
-        index = self.write_index(name, caller, action) if action == "write" else self._only_index(name, caller, action)
-        if index is not None:
-            require_open(index)
-            if action == "write" and (blocks := index.blocks):
-                raise BLOCKS[blocks[0]].error(index.name)
+        is_write = action == "write"
+        index = self.write_index(name, caller, action) if is_write else self._only_index(name, caller, action)
+        if index is None:
+            return None
+        require_open(index)
+        if is_write:
+            require_unblocked(index)
         return index
 
     def write_index(self, name: str, caller: Caller, action: str) -> Index | None:
         """Returns the index with this name, the write index of an alias, or None. Raises SearchError, AccessDenied."""
         reject_denied_alias(caller, action, name)
-        indexes = [target.entry for target in self.named(name)]
-        if indexes and name not in self.indexes:
-            flags = [(each, each.aliases[name].get("is_write_index", len(indexes) == 1)) for each in indexes]
-            if not (indexes := [each for each, is_write_index in flags if is_write_index]):
-                caller.require(action, name)
-                raise SearchError(
-                    ILLEGAL_ARGUMENT,
-                    f"no write index is defined for alias [{name}]. The write index may be explicitly disabled using "
-                    "is_write_index=false or the alias points to multiple indices without one being designated as a "
-                    "write index",
-                )
-        caller.require(action, indexes[0].name if indexes else name)
-        return indexes[0] if indexes else None
+        if name in self.indexes:
+            caller.require(action, name)
+            return self.indexes[name]
+        members = [target.entry for target in self.named(name)]
+        is_only_member = len(members) == 1
+        for index in members:
+            if index.aliases[name].get("is_write_index", is_only_member):
+                caller.require(action, index.name)
+                return index
+        caller.require(action, name)
+        if members:
+            raise SearchError(
+                ILLEGAL_ARGUMENT,
+                f"no write index is defined for alias [{name}]. The write index may be explicitly disabled using "
+                "is_write_index=false or the alias points to multiple indices without one being designated as a "
+                "write index",
+            )
+        return None
 
     def _only_index(self, name: str, caller: Caller, action: str) -> Index | None:
         reject_denied_alias(caller, action, name)
-        indexes = [target.entry for target in self.named(name)]
-        caller.require(action, indexes[0].name if indexes else name)
-        if len(indexes) > 1:
+        targets = self.named(name)
+        if not targets:
+            caller.require(action, name)
+            return None
+        index = targets[0].entry
+        caller.require(action, index.name)
+        if len(targets) > 1:
             raise SearchError(ILLEGAL_ARGUMENT, f"alias [{name}] has more than one index associated with it")
-        return indexes[0] if indexes else None
+        return index
+
+
+class _Resolver:
+    """Resolves one index expression. Each part adds indexes to the selection, or removes some from it."""
+
+    def __init__(self, catalog: Catalog, caller: Caller, action: str, expansion: Expansion) -> None:
+        self._catalog = catalog
+        self._caller = caller
+        self._action = action
+        self._expansion = expansion
+        self._selected: dict[str, dict[int, Any]] = {}
+        """The filters through which each index is selected, by object ID. The filter None selects all documents."""
+        self._candidates: list[tuple[str, Index]] | None = None
+        """The result of `_visible_names`, once a pattern has needed it."""
+
+    def resolve(self, expression: str) -> list[Target]:
+        """Returns the selected indexes, sorted by name."""
+        parts = (expression or "*").split(",")
+        is_strict = self._expansion.is_strict
+        if is_strict and len(parts) > 1 and "_all" in parts:
+            raise SearchError("invalid_index_name_exception", "[_all] cannot be part of a list of indexes; use [*]")
+        if is_strict and any(part.lstrip("-").startswith("<") for part in parts):
+            raise SearchError(ILLEGAL_ARGUMENT, "date math in index names is not supported")
+
+        follows_pattern = False
+        for position, part in enumerate(parts):
+            is_exclusion = part.startswith("-")
+            if is_exclusion and is_strict and not follows_pattern:
+                raise index_not_found(part)
+            if is_exclusion and position > 0:
+                self._exclude(part.removeprefix("-"))
+            elif part == "_all" or "*" in part:
+                follows_pattern = True
+                self._add_pattern("*" if part == "_all" else part)
+            else:
+                self._add_name(part)
+
+        targets = []
+        for name, filters in sorted(self._selected.items()):
+            targets.append(Target(self._catalog.indexes[name], _any_of(filters.values())))
+        return targets
+
+    def _select(self, index: Index, query: Any) -> None:
+        self._selected.setdefault(index.name, {})[id(query)] = query
+
+    def _add_name(self, name: str) -> None:
+        reject_denied_alias(self._caller, self._action, name)
+        targets = self._catalog.named(name)
+        if not targets:
+            self._caller.require(self._action, name)
+            if not self._expansion.ignore_missing:
+                raise index_not_found(name)
+            return
+        for target in targets:
+            self._caller.require(self._action, target.entry.name)
+            self._select(target.entry, target.filter)
+        if name not in self._catalog.indexes and not self._expansion.aliases:
+            raise SearchError(ILLEGAL_ARGUMENT, f"[{name}] matches an alias; specify the indexes instead")
+
+    def _add_pattern(self, pattern: str) -> None:
+        if self._candidates is None:
+            self._candidates = self._visible_names()
+        literal = max(pattern.split("*"), key=len)  # A substring test excludes most names much faster.
+        has_match = False
+        for name, index in self._candidates:
+            if literal in name and glob_matches(pattern, name):
+                has_match = True
+                self._select(index, index.aliases.get(name, {}).get("filter"))
+        if not has_match and not self._expansion.allow_none:
+            raise index_not_found(pattern)
+
+    def _exclude(self, name: str) -> None:
+        if "*" in name:
+            self._exclude_pattern(name)
+            return
+        indexes = self._catalog.indexes
+        if self._expansion.is_strict and name not in indexes:
+            if any(name in indexes[selected].aliases for selected in self._selected):
+                raise SearchError(ILLEGAL_ARGUMENT, f"[-{name}] matches an alias; exclude its indexes instead")
+            # The error must not reveal which names exist to a client that may not use them.
+            must_exist = not self._expansion.ignore_missing and self._caller.allows(self._action, name)
+            if must_exist and not self._catalog.named(name):
+                raise index_not_found(name)
+        self._selected.pop(name, None)
+
+    def _exclude_pattern(self, pattern: str) -> None:
+        """Removes the indexes whose names or aliases match. A denied alias counts, so that no deletion is widened."""
+
+        def matches(index: Index) -> bool:
+            return any(glob_matches(pattern, name) for name in self._names_of(index))
+
+        excluded = [name for name in self._selected if matches(self._catalog.indexes[name])]
+        for name in excluded:
+            del self._selected[name]
+        must_match = self._expansion.is_strict and not self._expansion.allow_none
+        if must_match and not excluded and not any(map(matches, self._allowed_indexes())):
+            raise index_not_found(pattern)
+
+    def _names_of(self, index: Index) -> list[str]:
+        """Returns the names through which a pattern can match an index."""
+        if self._expansion.aliases:
+            return [index.name, *index.aliases]
+        return [index.name]
+
+    def _allowed_indexes(self) -> list[Index]:
+        return [index for index in self._catalog.indexes.values() if self._caller.allows(self._action, index.name)]
+
+    def _visible_names(self) -> list[tuple[str, Index]]:
+        """Returns the names that a pattern can select, each with its index."""
+        names: list[tuple[str, Index]] = []
+        for index in self._allowed_indexes():
+            state = "closed" if index.is_closed else "open"
+            if state in self._expansion.states:
+                names += [
+                    (name, index) for name in self._names_of(index) if not self._caller.denies(self._action, name)
+                ]
+        return names
+
+
+def _any_of(filters: Collection[Any]) -> Any:
+    """Returns the filter for the documents that pass any of `filters`. None stands for all documents."""
+    if None in filters:
+        return None
+    distinct = list({encode(query): query for query in filters}.values())
+    if len(distinct) == 1:
+        return distinct[0]
+    return {"bool": {"should": distinct}}
+
+
+def _without_deleted(entries: dict[str, Any]) -> dict[str, Any]:
+    return {name: entry for name, entry in entries.items() if entry is not None}
 
 
 _decode_entry = Decoder(Index | None).decode
@@ -322,20 +372,20 @@ class ChangeCatalog(Command[Catalog, bool], tag="ChangeCatalog"):
     def apply(self, state: Catalog) -> Steps[bool]:
         if state.version != self.version:
             return False
-        indexes = dict[str, Index | None]()
-        size = 0
+        indexes: dict[str, Index | None] = {}
+        step_bytes = 0
         for name, encoded in self.indexes.items():
-            if size >= DECODED_BYTES_PER_STEP:
-                size = 0
+            if step_bytes >= DECODED_BYTES_PER_STEP:
+                step_bytes = 0
                 yield
-            size += len(encoded)
+            step_bytes += len(encoded)
             try:
                 indexes[name] = _decode_entry(encoded)
             except DECODE_ERRORS as error:
                 raise CommandRefused("undecodable", str(error)) from None
         state.version += 1
-        state.indexes = {name: each for name, each in (state.indexes | indexes).items() if each is not None}
-        state.templates = {name: each for name, each in (state.templates | self.templates).items() if each is not None}
+        state.indexes = _without_deleted(state.indexes | indexes)
+        state.templates = _without_deleted(state.templates | self.templates)
         return True
 
 
@@ -349,7 +399,7 @@ class SkipVersions(Command[Catalog, None], tag="SkipCatalogVersions"):
 def raise_primary_term(state: Catalog, count: int) -> None:
     """Raises the primary term of all indexes, including future ones, by `count`."""
     state.version += count * LOST_VERSIONS_MAX
-    state.indexes = {name: replace(each, version=state.version) for name, each in state.indexes.items()}
+    state.indexes = {name: replace(index, version=state.version) for name, index in state.indexes.items()}
 
 
 class ReadCatalog(Query[Catalog, Catalog], tag="ReadCatalog"):

@@ -1,14 +1,17 @@
-"""Validates changes of the catalog and commits them with compare-and-swap."""
+"""Reads the catalog, and commits its changes with compare-and-swap.
+
+A node runs one change at a time, under one lock. The change edits a copy of the latest catalog, and is repeated if
+another node commits first. An edit runs its costly steps through a `WorkBudget`, so a long edit delays the node's other
+changes of the catalog, but not its event loop.
+"""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager, closing
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
 from functools import partial
 from math import inf
-from typing import Any
-from weakref import WeakValueDictionary
+from typing import Any, NamedTuple, TypeAlias
 
-import msgspec
 from msgspec.structs import replace
 
 from cluster.pipeline import Caller
@@ -17,7 +20,6 @@ from cluster.replica.state import ReplicatedState
 from cluster.service.features import FeatureGate
 from cluster.service.full_disks import FullDiskTracker
 from runtime import Runtime
-from services.search.catalog.alias_filters import FilterValidator
 from services.search.catalog.cluster_settings import require_auto_creation
 from services.search.catalog.compatibility import (
     INDEX_FORMAT_2,
@@ -25,236 +27,107 @@ from services.search.catalog.compatibility import (
     require_compatible_change,
     require_implemented_parts,
 )
-from services.search.catalog.edit import Edit, EditSteps, LongEdits, PendingEdit
+from services.search.catalog.definitions import NAME_BYTES_MAX as NAME_BYTES_MAX
+from services.search.catalog.definitions import alias_definition as alias_definition
+from services.search.catalog.definitions import build_from_templates, matching_templates
+from services.search.catalog.definitions import build_index as build_index
+from services.search.catalog.definitions import validate_name as validate_name
+from services.search.catalog.edit import EditSteps
 from services.search.catalog.model import (
-    BLOCKS,
     Catalog,
     ChangeCatalog,
     Index,
     ReadCatalog,
     index_not_found,
     is_changed,
+    require_unblocked,
 )
-from services.search.catalog.size import CatalogSize
-from services.search.errors import ILLEGAL_ARGUMENT, TIMEOUT, SearchError, unsupported
+from services.search.catalog.validation import ALIASES_MAX as ALIASES_MAX
+from services.search.catalog.validation import ChangeSize as ChangeSize
+from services.search.catalog.validation import encoded_bytes, reject_blocked_change, validate_catalog
+from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
-from services.search.mapping.settings import merge_settings
-from services.search.options import Options, as_list, glob_matches
+from services.search.options import Options
+from services.search.result_size import SMALL_RESPONSE_BYTES, NodeMemory
 from services.search.work_budget import WorkBudget, WorkThreads
 
-SHARDS_TOTAL_MAX = 1000
-TEMPLATES_MAX = 1000
-ALIASES_MAX = 1000
-ENTRY_BYTES_MAX = 1 << 20
-CHANGE_BYTES_MAX = 8 << 20
-NAME_BYTES_MAX = 255
 ATTEMPTS_MAX = 20
+"""The attempts of a change that conflicts with other changes."""
+BACKOFF_S = 0.01
+"""The amount by which the longest pause after a conflict grows with each attempt."""
 BLOCK_DELAY_S = 1.0
 """The age of a catalog up to which a node acknowledges writes. `_block` waits for longer than this."""
-_FORBIDDEN = ' "*\\<|,>/?'
+
+Edit: TypeAlias = Callable[[Catalog], Awaitable[None]]
+"""A function that adds, replaces or deletes entries in a copy of the catalog. It must not modify an entry."""
 
 
-def validate_name(name: str, kind: str = "index") -> None:
-    """Raises SearchError unless `name` is a valid name of an index or alias."""
-    if any(character in name for character in _FORBIDDEN):
-        problem = f"must not contain the following characters [{', '.join(_FORBIDDEN)}]"
-    elif "#" in name or ":" in name or not name.isprintable():
-        problem = "must not contain '#', ':' or control characters"
-    elif name in ("", ".", "..") or name[0] in "_-+":
-        problem = "must not be empty, '.' or '..', or start with '_', '-', or '+'"
-    elif kind == "index" and name != name.lower():
-        problem = "must be lowercase"
-    elif len(name.encode()) > NAME_BYTES_MAX:
-        problem = f"must not be longer than {NAME_BYTES_MAX} bytes"
-    else:
-        return
-    raise SearchError(f"invalid_{kind}_name_exception", f"Invalid {kind} name [{name}], {problem}")
+class _FreshRead(NamedTuple):
+    """A linearizable read. `catalog` includes every change that was committed before `started_s`."""
+
+    started_s: float
+    catalog: Catalog
 
 
-def alias_definition(name: str, options: Options, mapping: Mapping | None, filters: FilterValidator) -> dict[str, Any]:
-    """Returns the validated definition of an alias. Only a filter requires `mapping`."""
-    validate_name(name, "alias")
-    definition: dict[str, Any] = {}
-    if query := options.object("filter"):
-        assert mapping is not None
-        filters.validate(name, mapping, query)
-        definition["filter"] = query
-    if options.unread.get("is_write_index") is not None:
-        definition["is_write_index"] = options.flag("is_write_index")
-    if options.flag("is_hidden"):
-        raise unsupported("a hidden alias")
-    options.finish("is_write_index")
-    return definition
+class _CachedMapping(NamedTuple):
+    """The mapping of one version of an index."""
 
-
-def _overlay(old: dict[str, Any], new: dict[str, Any], is_composable: bool = False) -> dict[str, Any]:
-    """Combines two valid object mappings by field. Only a composable template also merges its dynamic templates."""
-    fields = dict(old.get("properties", {}))
-    for name, field in new.get("properties", {}).items():
-        are_objects = name in fields and {fields[name].get("type"), field.get("type")} <= {None, "object", "nested"}
-        fields[name] = _overlay(fields[name], field) if are_objects else field
-    combined = old | new | {"properties": fields}
-    if not is_composable and old.get("_source") and "_source" in new:  # Otherwise, `enabled` would drop `excludes`.
-        given = {key: value for key, value in (new["_source"] or {}).items() if value is not None}
-        combined["_source"] = old["_source"] | given
-    if is_composable and all(templates := [as_list(each.get("dynamic_templates")) for each in (old, new)]):
-        combined["dynamic_templates"] = [*{min(each): each for own in templates for each in own}.values()]
-    return combined
-
-
-def build_index(
-    name: str, layers: list[Any], filters: FilterValidator, is_composable: bool = False, is_first_format: bool = False
-) -> Index:
-    """Returns an index without an ID. Each layer has settings, mappings and aliases, and overrides the earlier ones."""
-    parts = [Options("index", layer) for layer in layers]
-    # Only empty settings receive the current format.
-    settings: dict[str, Any] = {"number_of_shards": "1"} if is_first_format else {}
-    for part in parts:
-        settings = merge_settings(settings, part.object("settings"))
-    empty = Mapping(settings, {})
-    definition = dict[str, Any]()
-    aliases = dict[str, Any]()
-    for part in parts:
-        own = empty.merged(part.object("mappings"), is_layer=True)
-        definition = _overlay(definition, own.definition, is_composable)
-        aliases |= part.object("aliases")
-        part.finish()
-    mapping = empty.merged(definition)
-    aliases = {alias.replace("{index}", name): body for alias, body in aliases.items()}
-    definitions = {
-        alias: alias_definition(alias, Options(alias, body), mapping, filters) for alias, body in aliases.items()
-    }
-    return Index(name, 0, 0, settings, mapping.definition, definitions)
-
-
-def _matching_templates(catalog: Catalog, name: str) -> dict[str, Any]:
-    return {
-        key: each
-        for key, each in sorted(catalog.templates.items())
-        if any(glob_matches(pattern, name) for pattern in each["index_patterns"])
-    }
-
-
-def _build_from_templates(
-    templates: dict[str, Any], name: str, body: Any, filters: FilterValidator, is_first_format: bool
-) -> Index:
-    """Builds an index on the composable template with the highest priority, or else on all legacy templates."""
-    matching = [*templates.values()]
-    if composable := [each for each in matching if "template" in each]:
-        layers = [max(composable, key=lambda each: each["priority"])["template"]]
-    else:
-        matching.sort(key=lambda each: each["order"])
-        layers = [{key: each[key] for key in ("settings", "mappings", "aliases")} for each in matching]
-    try:
-        return build_index(name, [*layers, body], filters, bool(composable), is_first_format)
-    except SearchError:
-        if is_first_format or not _are_invalid(name, layers, filters):
-            raise
-    # A template of release 0.4 can have analyzers that only the first format accepts.
-    return build_index(name, [*layers, body], filters, bool(composable), True)
-
-
-def _are_invalid(name: str, layers: list[Any], filters: FilterValidator) -> bool:
-    try:
-        build_index(name, [*layers, {}], filters)
-    except SearchError as error:
-        return error.error_type != TIMEOUT
-    return False
-
-
-def _validate(catalog: Catalog) -> None:
-    if sum(int(each.settings["number_of_shards"]) for each in catalog.indexes.values()) > SHARDS_TOTAL_MAX:
-        raise SearchError("validation_exception", f"the cluster can have at most {SHARDS_TOTAL_MAX} shards")
-    aliases = [pair for index in catalog.indexes.values() for pair in index.aliases.items()]
-    if len(catalog.templates) > TEMPLATES_MAX or len(aliases) > ALIASES_MAX:
-        raise SearchError("validation_exception", f"the limits are {TEMPLATES_MAX} templates and {ALIASES_MAX} aliases")
-    writable: set[str] = set()
-    for alias, definition in aliases:
-        if alias in catalog.indexes:
-            raise SearchError("invalid_alias_name_exception", f"an index and an alias cannot both be named [{alias}]")
-        if definition.get("is_write_index"):
-            if alias in writable:
-                raise SearchError("illegal_state_exception", f"alias [{alias}] has more than one write index")
-            writable.add(alias)
-
-
-def _reject_blocked_change(old: Index, new: Index | None) -> None:
-    """Raises SearchError if a read-only index is changed by a request that keeps its blocks."""
-    for name in old.blocks:
-        is_allowed = name == "read_only_allow_delete" if new is None else new.blocks != old.blocks
-        if "metadata_write" in BLOCKS[name].levels and not is_allowed:
-            raise BLOCKS[name].error(old.name)
+    version: int
+    mapping: Mapping
 
 
 def same_index(catalog: Catalog, index: Index) -> Index:
     """Returns the catalog's version of an index. Raises SearchError if the index has been deleted."""
-    if (latest := catalog.indexes.get(index.name)) is None or latest.id != index.id:
+    latest = catalog.indexes.get(index.name)
+    if latest is None or latest.id != index.id:
         raise index_not_found(index.name)
     return latest
 
 
-class ChangeSize:
-    """Limits the size of a change, which contains each changed index or template whole."""
-
-    def __init__(self) -> None:
-        self._bytes = 0
-
-    def add(self, name: str, entry: object) -> msgspec.Raw:
-        """Counts an entry and returns its encoding. Raises SearchError if the entry or the change is too large."""
-        try:
-            size = len(encoded := msgspec.msgpack.encode(entry))
-        except OverflowError:
-            raise SearchError(ILLEGAL_ARGUMENT, "an integer in the definition exceeds 64 bits") from None
-        if size > ENTRY_BYTES_MAX:
-            raise SearchError(
-                ILLEGAL_ARGUMENT,
-                f"the definition of [{name}] exceeds {ENTRY_BYTES_MAX} bytes; reduce its mappings, settings or aliases",
-            )
-        self._bytes += size
-        if self._bytes > CHANGE_BYTES_MAX:
-            raise SearchError(
-                ILLEGAL_ARGUMENT,
-                f"the definitions of the changed indexes, including their mappings, exceed {CHANGE_BYTES_MAX} bytes "
-                "together; nothing was changed, so split the request into several with fewer indexes each",
-            )
-        return msgspec.Raw(encoded)
+def _changed_entries(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+    """Returns the entries of `new` that differ from `old`, and None for each deleted entry."""
+    return {name: new.get(name) for name in old | new if is_changed(old.get(name), new.get(name))}
 
 
 class CatalogStore:
     """Reads and changes the catalog. Its methods raise SearchError or ReplicaError."""
 
     def __init__(
-        self, state: ReplicatedState[Catalog], runtime: Runtime, full_disks: FullDiskTracker, gate: FeatureGate
+        self,
+        state: ReplicatedState[Catalog],
+        runtime: Runtime,
+        full_disks: FullDiskTracker,
+        gate: FeatureGate,
+        memory: NodeMemory,
     ) -> None:
+        self.threads = WorkThreads()
+        """The threads of all budgets on this node."""
         self._state = state
         self._runtime = runtime
         self._full_disks = full_disks
         self._gate = gate
-        self._lock = asyncio.Lock()
-        self._long_edits = LongEdits()
-        self._creations = WeakValueDictionary[str, asyncio.Lock]()
-        """Serializes the creations of each name. Otherwise all first writes to a costly index would build it."""
-        self.threads = WorkThreads()
-        self._edit_threads = WorkThreads()
-        self._check_thread = asyncio.Lock()
-        """Edits must not delay documents, and nothing may delay the checks that run under the catalog's lock."""
-        self._size = CatalogSize()
-        self._failures = 0
+        self._memory = memory
+        self._change_lock = asyncio.Lock()
+        self._failure_count = 0
+        """The number of changes whose replication has failed."""
         self._failure_reason = ""
-        self._mappings: dict[int, tuple[int, Mapping]] = {}
+        self._mappings: dict[int, _CachedMapping] = {}
+        """The last mapping that was built for each index, by index ID."""
         self._read_version = 0
-        self._last_fresh = -inf, Catalog(0, {}, {})
-        """The start and the result of the latest fresh read."""
+        """The version of the catalog at which the mappings of deleted indexes were last dropped."""
+        self._last_fresh_read = _FreshRead(-inf, Catalog(0, {}, {}))
 
     async def read(self, *, fresh: bool = True) -> Catalog:
+        """Returns a snapshot of the catalog. A fresh one includes every acknowledged change."""
         started_s = self._runtime.clock.monotonic_s()
         catalog = await self._state.query(ReadCatalog(), fresh=fresh)
-        if fresh and started_s >= self._last_fresh[0]:
-            self._last_fresh = started_s, catalog
+        if fresh and started_s >= self._last_fresh_read.started_s:
+            self._last_fresh_read = _FreshRead(started_s, catalog)
         if catalog.version != self._read_version:
             self._read_version = catalog.version
-            for deleted in self._mappings.keys() - {each.id for each in catalog.indexes.values()}:
-                del self._mappings[deleted]
+            index_ids = {index.id for index in catalog.indexes.values()}
+            for deleted_id in self._mappings.keys() - index_ids:
+                del self._mappings[deleted_id]
         return catalog
 
     async def require_writable(self, index: Index, age_s_max: float, writable_s: float = -inf) -> float:
@@ -263,16 +136,22 @@ class CatalogStore:
         Returns a time at which the index was writable, which a later call can pass as `writable_s`.
         """
         now_s = self._runtime.clock.monotonic_s()
-        read_s, catalog = self._last_fresh
         if now_s - writable_s <= age_s_max:
             return writable_s
-        if now_s - read_s > age_s_max:
-            read_s = now_s
-            catalog = await self.read()
-        # An entry that is newer than the read was committed after `read_s`.
-        if blocks := (index if index.version > catalog.version else same_index(catalog, index)).blocks:
-            raise BLOCKS[blocks[0]].error(index.name)
-        return read_s
+        read = self._last_fresh_read
+        if now_s - read.started_s > age_s_max:
+            read = _FreshRead(now_s, await self.read())
+        if index.version > read.catalog.version:
+            require_unblocked(index)  # The entry was committed after the read started.
+        else:
+            require_unblocked(same_index(read.catalog, index))
+        return read.started_s
+
+    def require_free_space(self, *, is_deletion: bool = False) -> None:
+        """Raises SearchError if the disks are too full for a write, or for the deletion of a document."""
+        reason = self._full_disks.deletion_reject_reason() if is_deletion else self._full_disks.reject_reason
+        if reason:
+            raise SearchError("cluster_block_exception", f"blocked by: [TOO_MANY_REQUESTS/12/{reason}]", 429)
 
     async def has_older_member(self) -> bool:
         """Returns whether a member runs release 0.4. The members are queried until none does."""
@@ -283,112 +162,63 @@ class CatalogStore:
         return WorkBudget(self.threads, self._runtime.clock.monotonic_s)
 
     def steps(self) -> EditSteps:
-        """Returns the steps for a new request that calls `change`."""
-        return EditSteps(WorkBudget(self._edit_threads, self._runtime.clock.monotonic_s))
-
-    def cached_mapping(self, index: Index) -> Mapping | None:
-        version, mapping = self._mappings.get(index.id, (0, None))
-        return mapping if version == index.version else None
+        return EditSteps(self.budget())
 
     def outdated_bytes(self, mappings: Iterable[Mapping]) -> int:
-        """Returns the memory of those mappings whose indexes have been changed or deleted."""
-        return sum(each.estimated_bytes for each in {*mappings}.difference(each for _, each in self._mappings.values()))
+        return 0
+
+    def cached_mapping(self, index: Index) -> Mapping | None:
+        """Returns the mapping of this version of an index, if it has been built."""
+        cached = self._mappings.get(index.id)
+        if cached is None or cached.version != index.version:
+            return None
+        return cached.mapping
 
     async def mapping(self, index: Index, budget: WorkBudget | None = None) -> Mapping:
         """Returns the mapping of an index. A request that uses several indexes must pass its budget."""
-        if (mapping := self.cached_mapping(index)) is None:
-            # Another request can build the mapping while this one waits for the thread.
-            mapping = await (budget or self.budget()).run(
-                lambda: self.cached_mapping(index) or Mapping(index.settings, index.mappings),
-                [index],
-                self.threads.lane(("mapping", index.id)),
-                limit_s=inf,  # The index would be unusable without its mapping.
-            )
-            self._mappings[index.id] = index.version, mapping
+        if (mapping := self.cached_mapping(index)) is not None:
+            return mapping
+
+        def build() -> Mapping:
+            # Another request can have built the mapping while this one waited for a thread.
+            return self.cached_mapping(index) or Mapping(index.settings, index.mappings)
+
+        if budget is None:
+            budget = self.budget()
+        mapping = await budget.run(build, [index])
+        self._mappings[index.id] = _CachedMapping(index.version, mapping)
         return mapping
 
-    def require_free_space(self, *, is_deletion: bool = False) -> None:
-        if reason := self._full_disks.deletion_reject_reason() if is_deletion else self._full_disks.reject_reason:
-            raise SearchError("cluster_block_exception", f"blocked by: [TOO_MANY_REQUESTS/12/{reason}]", 429)
+    async def create(self, name: str, body: Any, caller: Caller, *, if_missing: bool = False) -> Catalog:
+        """Adds a new index to the catalog. `if_missing` is set for the first write to an unknown name."""
+        self._check_creation(name, body, caller)  # An invalid request does not wait for other changes.
+        budget = self.budget()
 
-    @asynccontextmanager
-    async def _exclusive_change(self) -> AsyncIterator[None]:
-        """Serializes changes. If replication fails, the queued changes also fail, because each would wait again."""
-        earlier = self._failures
-        async with self._lock:
-            self._require_no_new_failure(earlier)
-            try:
-                yield
-            except ReplicaError as error:
-                self._failures += 1
-                self._failure_reason = str(error)
-                raise
+        async def add_index(catalog: Catalog) -> None:
+            if if_missing:
+                if catalog.named(name):
+                    return
+                await budget.run(partial(require_auto_creation, catalog, name), [name])
+            catalog.indexes[name] = await self.build(catalog, name, body, caller, budget)
 
-    def _require_no_new_failure(self, earlier_failures: int) -> None:
-        if self._failures != earlier_failures:
-            raise NoLeader(f"an earlier change of the catalog failed: {self._failure_reason}")
+        return await self.change(add_index)
 
-    async def change(self, edit: Edit, steps: EditSteps | None = None) -> Catalog:
-        """Calls `edit` on a copy of the catalog, and commits and returns the copy.
-
-        `edit` is repeated after a conflict, so it must run its costly work through `steps`.
-        """
-        with closing(PendingEdit(edit, steps or self.steps(), self._long_edits)) as pending:
-            for attempt in range(ATTEMPTS_MAX):
-                async with self._exclusive_change():
-                    if (committed := await self._try_change(pending, attempt)) is not None:
-                        return committed
-                await pending.wait()
-        raise SearchError("rejected_execution_exception", "too many concurrent changes of the catalog", 429)
-
-    async def _try_change(self, pending: PendingEdit, attempt: int) -> Catalog | None:
-        """Returns the catalog after the change, or None if the change needs another attempt."""
-        old = await self.read()
-        if (new := await pending.attempt(old)) is None:
-            return None
-        indexes = _difference(old.indexes, new.indexes)
-        templates = _difference(old.templates, new.templates)
-        if not indexes and not templates:
-            return old
-        if pending.must_wait([*indexes, *templates]):
-            return None
-        _validate(new)
-        size = ChangeSize()
-        for name, index in indexes.items():
-            if name in old.indexes:
-                _reject_blocked_change(old.indexes[name], index)
-            if index is not None:
-                indexes[name] = new.indexes[name] = replace(index, version=new.version)
-        encoded = {name: size.add(name, index) for name, index in indexes.items()}
-        for name, template in templates.items():
-            size.add(name, template)
-        budget = WorkBudget(self._check_thread, self._runtime.clock.monotonic_s)
-        if not await self._gate.is_supported(UNIMPLEMENTED_PARTS):
-            if await self.has_older_member():
-                check = partial(require_compatible_change, old, indexes, templates)
-                await budget.run(check, [*indexes.values(), *templates.values()])
-            await budget.run(partial(require_implemented_parts, old, indexes), [*indexes.values()])
-        await budget.run(partial(self._size.check, old, new), self._size.unmeasured(old, new), limit_s=inf)
-        if await self._state.propose(ChangeCatalog(old.version, encoded, templates)):
-            return new
-        await asyncio.sleep(0.01 * attempt * self._runtime.random.random())
-        return None
-
-    async def build(self, catalog: Catalog, name: str, body: Any, caller: Caller, steps: EditSteps) -> Index:
+    async def build(
+        self, catalog: Catalog, name: str, body: Any, caller: Caller, budget: WorkBudget | EditSteps
+    ) -> Index:
         """Builds an index from the matching templates and `body`. The caller needs `admin` for aliases in `body`."""
+        if isinstance(budget, EditSteps):
+            budget = budget.budget
         self._check_creation(name, body, caller)
         if catalog.named(name):
             raise SearchError("resource_already_exists_exception", f"index [{name}] already exists")
-        filters = FilterValidator(steps.budget.now_s)
         is_first_format = await self.has_older_member()
-        patterns = (each["index_patterns"] for each in catalog.templates.values())
-        templates = await steps.budget.run(partial(_matching_templates, catalog, name), patterns)
-        build = partial(_build_from_templates, templates, name, body, filters, is_first_format)
-        return replace(
-            await steps.run((name, is_first_format), templates, build, [body, *templates.values()]),
-            id=int.from_bytes(self._runtime.random.bytes(8), "big") >> 1,
-            created_ms=int(self._runtime.clock.wall_s() * 1000),
-        )
+        patterns = (template["index_patterns"] for template in catalog.templates.values())
+        templates = await budget.run(partial(matching_templates, catalog, name), patterns)
+        build = partial(build_from_templates, templates, name, body, is_first_format=is_first_format)
+        index = await budget.run(build, [body, *templates])
+        index_id = int.from_bytes(self._runtime.random.bytes(8), "big") >> 1  # It fits in a signed 64-bit integer.
+        return replace(index, id=index_id, created_ms=int(self._runtime.clock.wall_s() * 1000))
 
     def _check_creation(self, name: str, body: Any, caller: Caller) -> None:
         validate_name(name)
@@ -396,23 +226,73 @@ class CatalogStore:
         for alias in Options("index", body).object("aliases"):
             caller.require("admin", alias.replace("{index}", name))
 
-    async def create(self, name: str, body: Any, caller: Caller, *, if_missing: bool = False) -> Catalog:
-        """Adds a new index to the catalog. `if_missing` is set for the first write to an unknown name."""
+    async def change(self, edit: Edit, _steps: object = None) -> Catalog:
+        """Calls `edit` on a copy of the catalog, and commits and returns the copy. A conflict repeats `edit`."""
+        for attempt in range(ATTEMPTS_MAX):
+            async with self._exclusive_change():
+                if (committed := await self._try_change(edit)) is not None:
+                    return committed
+                await asyncio.sleep(BACKOFF_S * attempt * self._runtime.random.random())
+        raise SearchError("rejected_execution_exception", "too many concurrent changes of the catalog", 429)
 
-        async def edit(catalog: Catalog) -> None:
-            if if_missing:
-                if catalog.named(name):
-                    return
-                require_auto_creation(catalog, name)
-            catalog.indexes[name] = await self.build(catalog, name, body, caller, steps)
+    @asynccontextmanager
+    async def _exclusive_change(self) -> AsyncIterator[None]:
+        """Serializes changes. If replication fails, the queued changes also fail, because each would wait again."""
+        earlier_failures = self._failure_count
+        async with self._change_lock:
+            if self._failure_count != earlier_failures:
+                raise NoLeader(f"an earlier change of the catalog failed: {self._failure_reason}")
+            try:
+                yield
+            except ReplicaError as error:
+                self._failure_count += 1
+                self._failure_reason = str(error)
+                raise
 
-        self._check_creation(name, body, caller)  # An invalid request does not wait for other changes.
-        steps = self.steps()
-        earlier_failures = self._failures
-        async with self._creations.setdefault(name, asyncio.Lock()):
-            self._require_no_new_failure(earlier_failures)
-            return await self.change(edit, steps)
+    async def _try_change(self, edit: Edit) -> Catalog | None:
+        """Returns the catalog after the change, or None if another node has committed a change first."""
+        old = await self.read()
+        new = Catalog(old.version + 1, dict(old.indexes), dict(old.templates))
+        await edit(new)
+        indexes = _changed_entries(old.indexes, new.indexes)
+        templates = _changed_entries(old.templates, new.templates)
+        if not indexes and not templates:
+            return old
 
+        validate_catalog(new)
+        for name, index in indexes.items():
+            if name in old.indexes:
+                reject_blocked_change(old.indexes[name], index)
+            if index is not None:
+                new.indexes[name] = replace(index, version=new.version)
+                indexes[name] = new.indexes[name]
+        size = ChangeSize()
+        encoded_indexes = {name: size.add(name, index) for name, index in indexes.items()}
+        for name, template in templates.items():
+            size.add(name, template)
+        replaced = [*map(old.indexes.get, indexes), *map(old.templates.get, templates)]
+        self._require_memory(size.total_bytes, replaced)
+        await self._require_support_by_members(old, indexes, templates)
 
-def _difference(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    return {name: new.get(name) for name in old | new if is_changed(old.get(name), new.get(name))}
+        is_committed = await self._state.propose(ChangeCatalog(old.version, encoded_indexes, templates))
+        return new if is_committed else None
+
+    def _require_memory(self, new_bytes: int, replaced: list[object]) -> None:
+        """Rejects a large growth of the catalog while memory is exhausted. Every node keeps the catalog decoded."""
+        if new_bytes <= SMALL_RESPONSE_BYTES or not self._memory.is_exhausted():
+            return
+        if new_bytes - encoded_bytes(replaced) > SMALL_RESPONSE_BYTES:
+            reason = "the node exceeds [search.memory_bytes_max]; delete indexes or templates, or try again later"
+            raise SearchError("circuit_breaking_exception", reason, 429)
+
+    async def _require_support_by_members(
+        self, old: Catalog, indexes: dict[str, Any], templates: dict[str, Any]
+    ) -> None:
+        """Raises SearchError if a member runs an earlier release that cannot use the changed entries."""
+        if await self._gate.is_supported(UNIMPLEMENTED_PARTS):
+            return
+        budget = self.budget()
+        if await self.has_older_member():
+            check = partial(require_compatible_change, old, indexes, templates)
+            await budget.run(check, [*indexes.values(), *templates.values()])
+        await budget.run(partial(require_implemented_parts, old, indexes), indexes.values())

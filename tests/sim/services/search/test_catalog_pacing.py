@@ -9,9 +9,10 @@ import pytest
 from runtime.pacing import CooperativeYielder
 from runtime.sim.loop import SimLoop
 from services.search import work_budget
-from services.search.catalog import store as catalog_store
+from services.search.catalog import validation
 from services.search.mapping import mapping
 from tests.sim.services.search.test_api import assert_rejected, succeed
+from tests.sim.services.search.test_feeder import run_books
 from tests.sim.services.search.test_requests import run_client
 
 INDEXES = 12
@@ -135,6 +136,21 @@ def test_an_oversized_change_changes_nothing_and_names_the_remedy(monkeypatch):
         assert await succeed(call, "GET", "/logs-*") == before
         await succeed(call, "PUT", "/logs-1*/_alias/logs")
 
-    monkeypatch.setattr(catalog_store, "ENTRY_BYTES_MAX", 4000)
-    monkeypatch.setattr(catalog_store, "CHANGE_BYTES_MAX", 8000)
+    monkeypatch.setattr(validation, "ENTRY_BYTES_MAX", 4000)
+    monkeypatch.setattr(validation, "CHANGE_BYTES_MAX", 8000)
     run_client(steps)
+
+
+def test_the_catalog_cannot_grow_much_while_memory_is_exhausted():
+    large = {"mappings": {"_meta": {"text": "x" * 100_000}}}
+
+    async def steps(books):
+        assert await books.call("PUT", "/_mapping", large["mappings"]) == {"acknowledged": True}
+        with patch.object(books.cluster.services["search-1"].rest.memory, "is_exhausted", return_value=True):
+            assert (await books.call("PUT", "-large", large))["status"] == 429
+            assert (await books.call("PUT", "-small", {}))["acknowledged"]
+            assert (await books.call("PUT", "/_alias/all"))["acknowledged"]
+            assert (await books.call("DELETE", ""))["acknowledged"]
+        assert (await books.call("PUT", "-large", large))["acknowledged"]
+
+    run_books(steps)

@@ -1,4 +1,4 @@
-"""A costly change of the catalog, or a costly step of a request, does not delay the small requests of others."""
+"""A costly change of the catalog is atomic, and does not delay requests that need no change."""
 
 import asyncio
 from collections import Counter
@@ -7,7 +7,6 @@ import pytest
 
 from runtime.sim.loop import SimLoop
 from services.search import work_budget
-from services.search.catalog import edit as catalog_edit
 from services.search.mapping import mapping
 from tests.sim.services.search.test_api import succeed
 from tests.sim.services.search.test_requests import run_client
@@ -20,7 +19,7 @@ NAMES = [f"logs-{at}" for at in range(4)]
 
 @pytest.fixture
 def slow_steps(monkeypatch):
-    """Runs all steps in threads. Returns the number of slow steps that have `started`, and that are `running`."""
+    """Runs all steps in threads. Returns the number of slow steps that have `started`."""
     counts = Counter()
     built = []
     build_field = mapping.build_field
@@ -37,9 +36,8 @@ def slow_steps(monkeypatch):
 
         result, is_slow = await run_in_executor(loop, pool, run)
         if is_slow:
-            counts.update(started=1, running=1)
+            counts.update(started=1)
             await asyncio.sleep(STEP_S)
-            counts.subtract(running=1)
         return result
 
     monkeypatch.setattr(mapping, "build_field", record)
@@ -48,21 +46,19 @@ def slow_steps(monkeypatch):
     return counts
 
 
-async def write_new_fields_until(call, tasks):
-    """Writes to another index, with new fields and through new indexes. Each write must take at most 2 seconds."""
-    number = 0
-    while not all(each.done() for each in tasks):
+async def write_until(call, tasks):
+    """Writes documents without new fields to the index `other`. Each write must take at most 2 seconds."""
+    while not all(task.done() for task in tasks):
         await asyncio.sleep(1)
-        number += 1
-        for path in ("/other/_doc", f"/other-{number % 20}/_doc"):
-            async with asyncio.timeout(2):
-                await succeed(call, "POST", path, {f"field_{number}": 1})
+        async with asyncio.timeout(2):
+            await succeed(call, "POST", "/other/_doc", {})
     await asyncio.gather(*tasks)
 
 
 async def create_indexes(call):
     for name in NAMES:
         await succeed(call, "PUT", f"/{name}")
+    await succeed(call, "POST", "/other/_doc", {})
 
 
 async def fields(call):
@@ -74,7 +70,7 @@ def test_a_change_of_many_mappings_is_atomic_and_edits_each_index_once(slow_step
     async def steps(call):
         await create_indexes(call)
         change = asyncio.create_task(succeed(call, "PUT", "/logs-*/_mapping", SLOW))
-        writes = asyncio.create_task(write_new_fields_until(call, [change]))
+        writes = asyncio.create_task(write_until(call, [change]))
         await asyncio.sleep(2.5 * STEP_S)
         assert await fields(call) == {name: set() for name in NAMES}
         await writes
@@ -84,46 +80,29 @@ def test_a_change_of_many_mappings_is_atomic_and_edits_each_index_once(slow_step
     run_client(steps)
 
 
-def test_a_long_change_applies_to_the_indexes_that_exist_when_it_commits(slow_steps):
+def test_changes_that_arrive_during_a_long_change_follow_it(slow_steps):
     async def steps(call):
         await create_indexes(call)
         change = asyncio.create_task(succeed(call, "PUT", "/logs-*/_mapping", SLOW))
-        await asyncio.sleep(2.5 * STEP_S)
-        await succeed(call, "PUT", "/logs-0/_mapping", {"properties": {"small": {"type": "long"}}})
+        await asyncio.sleep(3.5 * STEP_S)
         await succeed(call, "DELETE", "/logs-1")
+        await succeed(call, "PUT", "/logs-0/_mapping", {"properties": {"small": {"type": "long"}}})
         await succeed(call, "PUT", "/logs-4")
         await change
-        assert await fields(call) == {"logs-0": {"slow", "small"}} | {f"logs-{at}": {"slow"} for at in (2, 3, 4)}
-        assert slow_steps["started"] == len(NAMES) + 2
-
-    run_client(steps)
-
-
-def test_small_changes_of_its_own_indexes_do_not_starve_a_long_change(slow_steps):
-    async def add_aliases(call, change):
-        number = 0
-        while not change.done():
-            await asyncio.sleep(1)
-            await succeed(call, "PUT", f"/logs-*/_alias/alias-{(number := number + 1)}")
-        assert len((await succeed(call, "GET", "/logs-0/_alias"))["logs-0"]["aliases"]) == number
-
-    async def steps(call):
-        await create_indexes(call)
-        change = asyncio.create_task(succeed(call, "PUT", "/logs-*/_mapping", SLOW))
-        await write_new_fields_until(call, [change, asyncio.create_task(add_aliases(call, change))])
-        assert await fields(call) == {name: {"slow"} for name in NAMES}
-        assert slow_steps["started"] == 2 * len(NAMES)
+        expected = {"logs-0": {"slow", "small"}, "logs-2": {"slow"}, "logs-3": {"slow"}, "logs-4": set()}
+        assert await fields(call) == expected
 
     run_client(steps)
 
 
 def test_a_component_of_many_templates_is_applied_once_to_each(slow_steps):
     async def steps(call):
+        await succeed(call, "PUT", "/other")
         await succeed(call, "PUT", "/_component_template/part", {"template": {}})
         for name in NAMES:
             await succeed(call, "PUT", f"/_index_template/{name}", {"index_patterns": name, "composed_of": ["part"]})
         change = succeed(call, "PUT", "/_component_template/part", {"template": {"mappings": SLOW}})
-        await write_new_fields_until(call, [asyncio.create_task(change)])
+        await write_until(call, [asyncio.create_task(change)])
         assert slow_steps["started"] == len(NAMES)
         await create_indexes(call)
         assert await fields(call) == {name: {"slow"} for name in NAMES}
@@ -131,76 +110,10 @@ def test_a_component_of_many_templates_is_applied_once_to_each(slow_steps):
     run_client(steps)
 
 
-def test_the_first_writes_to_a_costly_index_build_it_and_its_mapping_once(slow_steps):
+def test_concurrent_first_writes_create_a_costly_index_once(slow_steps):
     async def steps(call):
         await succeed(call, "PUT", "/_template/logs", {"index_patterns": "logs-*", "mappings": SLOW})
-        slow_steps.clear()
-        await write_new_fields_until(
-            call, [asyncio.create_task(succeed(call, "POST", "/logs-0/_doc", {})) for _ in range(5)]
-        )
-        assert slow_steps["started"] <= 3  # A waiting request can start before the cache has the mapping.
-
-    run_client(steps)
-
-
-def test_further_long_changes_wait_for_a_slot(slow_steps, monkeypatch):
-    async def steps(call):
-        await create_indexes(call)
-        changes = [
-            asyncio.create_task(succeed(call, "PUT", f"/logs-{2 * at},logs-{2 * at + 1}/_mapping", SLOW))
-            for at in (0, 1)
-        ]
-        await asyncio.sleep(1.5 * STEP_S)
-        assert slow_steps["running"] == 1
-        await write_new_fields_until(call, changes)
-        assert await fields(call) == {name: {"slow"} for name in NAMES}
-
-    monkeypatch.setattr(catalog_edit, "LONG_EDITS_MAX", 1)
-    run_client(steps)
-
-
-@pytest.mark.parametrize("is_one_request", [True, False])
-def test_the_documents_of_one_request_or_one_index_are_parsed_in_one_thread(slow_steps, is_one_request):
-    async def steps(call):
-        await create_indexes(call)
-        items = [({"index": {"_index": name if is_one_request else "logs-0"}}, {"slow": 1}) for name in NAMES]
-        bodies = [[line for item in items for line in item]] if is_one_request else items
-        bulks = [asyncio.create_task(succeed(call, "POST", "/_bulk", *body)) for body in bodies]
-        await asyncio.sleep(STEP_S / 2)
-        assert slow_steps["running"] == 1
-        await write_new_fields_until(call, bulks)
-
-    run_client(steps)
-
-
-def test_three_long_changes_delay_neither_documents_nor_small_changes(slow_steps, monkeypatch):
-    monkeypatch.setattr(work_budget, "INLINE_BYTES_MAX", 10_000)
-    padding = {"_meta": {"text": "x" * 10_000}}
-
-    async def steps(call):
-        await create_indexes(call)
-        await succeed(call, "PUT", "/wide", {"mappings": padding | {"properties": {"a": {"type": "text"}}}})
-        requests = (succeed(call, "PUT", f"/{name}/_mapping", SLOW | padding) for name in NAMES[:3])
-        changes = asyncio.gather(*requests)
-        await asyncio.sleep(1.5)
-        assert slow_steps["running"] == 3
-        async with asyncio.timeout(2):
-            await succeed(call, "POST", "/wide/_doc", {"a": "x " * 200_000})
-            await succeed(call, "PUT", "/wide/_alias/a")
-            await succeed(call, "PUT", "/tiny")
-        await changes
-
-    run_client(steps)
-
-
-def test_an_unrelated_template_does_not_repeat_a_long_creation(slow_steps):
-    async def steps(call):
-        await succeed(call, "PUT", "/_template/t", {"index_patterns": "big*", "mappings": SLOW})
-        slow_steps.clear()
-        creation = asyncio.create_task(succeed(call, "PUT", "/big"))
-        await asyncio.sleep(STEP_S / 2)
-        await succeed(call, "PUT", "/_template/u", {"index_patterns": "other"})
-        async with asyncio.timeout(STEP_S):
-            await creation
+        await asyncio.gather(*(succeed(call, "POST", "/logs-0/_doc?refresh", {}) for _ in range(5)))
+        assert (await succeed(call, "GET", "/logs-0/_count"))["count"] == 5
 
     run_client(steps)

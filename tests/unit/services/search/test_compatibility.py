@@ -1,15 +1,12 @@
 """The definitions that are allowed while a node of release 0.4 runs. tests/upgrade runs that release."""
 
-from itertools import count
-
 import pytest
 
 pytest.importorskip("tantivy")
 
-from services.search.catalog.alias_filters import FilterValidator
 from services.search.catalog.compatibility import require_compatible, require_compatible_change
+from services.search.catalog.definitions import build_from_templates, build_index, matching_templates
 from services.search.catalog.model import Catalog
-from services.search.catalog.store import _build_from_templates, _matching_templates, build_index
 from services.search.errors import SearchError
 from services.search.mapping.analysis import is_first_format
 from services.search.mapping.documents import validate_document
@@ -26,7 +23,7 @@ def analysis(section, definition, *, is_used=True):
 
 
 def check(body):
-    index = build_index("a", [body], FilterValidator(float), is_first_format=True)
+    index = build_index("a", [body], is_first_format=True)
     require_compatible(index.settings, index.mappings)
 
 
@@ -70,21 +67,19 @@ def test_only_a_stored_template_selects_the_first_format():
     body = analysis("filter", {"type": "stop", "stopwords": "_serbian_"})
     catalog = Catalog(templates={"_index_template/a": {"index_patterns": ["a"], "priority": 0, "template": body}})
     assert is_first_format(
-        _build_from_templates(_matching_templates(catalog, "a"), "a", {}, FilterValidator(float), False).settings
+        build_from_templates(matching_templates(catalog, "a"), "a", {}, is_first_format=False).settings
     )
     assert not is_first_format(
-        _build_from_templates(_matching_templates(catalog, "b"), "b", {}, FilterValidator(float), False).settings
+        build_from_templates(matching_templates(catalog, "b"), "b", {}, is_first_format=False).settings
     )
     with pytest.raises(SearchError, match="_serbian_"):
-        _build_from_templates(_matching_templates(catalog, "b"), "b", body, FilterValidator(float), False)
+        build_from_templates(matching_templates(catalog, "b"), "b", body, is_first_format=False)
 
 
 @pytest.mark.parametrize("date", [b"2020-1-5", b"2020-01-05T00:00:00UTC"])
 def test_first_format_rejects_dates_that_the_release_would_skip(date):
     def validate(is_first):
-        index = build_index(
-            "a", [field(type="date", format="date_optional_time")], FilterValidator(float), is_first_format=is_first
-        )
+        index = build_index("a", [field(type="date", format="date_optional_time")], is_first_format=is_first)
         validate_document(Mapping(index.settings, index.mappings), b'{"o": {"f": "%s"}}' % date)
 
     validate(False)
@@ -101,24 +96,10 @@ def test_stored_index_opens_with_any_max_ngram_diff():
 def test_newer_query_in_an_alias_filter_is_rejected(is_template):
     def change(kind):
         body = {"aliases": {"b": {"filter": {"bool": {"must_not": [{kind: {"code": "a"}}]}}}}}
-        index = build_index("a", [body], FilterValidator(float), is_first_format=True)
+        index = build_index("a", [body], is_first_format=True)
         entries = ({}, {"_template/a": body}) if is_template else ({"a": index}, {})
         require_compatible_change(Catalog(), *entries)
 
     change("prefix")
     with pytest.raises(SearchError, match="once all search nodes are upgraded"):
         change("regexp")
-
-
-def test_a_timeout_of_a_templates_filter_does_not_select_the_first_format():
-    layer = {"aliases": {"x": {"filter": {"match_all": {}}}}}
-    catalog = Catalog(1, {}, {"t": {"index_patterns": ["*"], "priority": 0, "template": layer}})
-    analysis = {
-        "filter": {"s": {"type": "stop", "stopwords": "_serbian_"}},
-        "analyzer": {"a": {"tokenizer": "standard", "filter": "s"}},
-    }
-    body = {"aliases": {"x": {}}, "settings": {"analysis": analysis}}
-    with pytest.raises(SearchError, match="_serbian_"):
-        _build_from_templates(
-            _matching_templates(catalog, "a"), "a", body, FilterValidator(count(step=11).__next__), False
-        )
