@@ -17,10 +17,10 @@ from cluster.jobs import spawn_job
 from cluster.replica import Leadership, ReplicaError
 from cluster.replica.batching import encoded_size, split_batches
 from cluster.replica.commands import CommandRefused, ResultT
+from cluster.replica.group_commit import KeyedBatcher
 from runtime.tasks import TaskScope, wait_for_event
 from runtime.timers import aligned_delay_s
 from services.broker.node import BrokerNode
-from services.broker.queues.batching import QueueBatcher
 from services.broker.queues.commands import (
     AcknowledgeMessages,
     ConfigureQueue,
@@ -113,9 +113,9 @@ class QueueService:
         self._immediate_purge = immediate_purge
         self._is_supported = is_supported
         self._mover = MessageMover(node, self)
-        self._sends = QueueBatcher(self._commit_sends)
-        self._receives = QueueBatcher(self._commit_receives)
-        self._lease_updates = QueueBatcher(self._commit_lease_updates)
+        self._sends = KeyedBatcher(self._commit_sends)
+        self._receives = KeyedBatcher(self._commit_receives)
+        self._lease_updates = KeyedBatcher(self._commit_lease_updates)
         self._waiting: dict[str, deque[asyncio.Event]] = {}
         self._maintainers = [_QueueMaintainer(node, shard, self._has_feature) for shard in node.shards]
         for shard in node.shards:

@@ -11,11 +11,11 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 from cluster.jobs import spawn_job
 from cluster.replica import Overloaded, ReplicaError
 from cluster.replica.batching import split_batches
+from cluster.replica.group_commit import Batcher
 from cluster.replica.state import StateReplica
 from runtime import Clock
 from runtime.tasks import TaskScope
 from runtime.timers import aligned_delay_s
-from services.telemetry.batching import Batcher
 from services.telemetry.drops import DropCounters
 from services.telemetry.records.batch import ROW, RecordChunk, encode_batch
 from services.telemetry.records.config import RetentionSection

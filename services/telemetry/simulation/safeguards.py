@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock, patch
 from msgspec.structs import replace
 
 from cluster.replica import ReplicaError
+from cluster.replica.group_commit import Batcher
 from lab.sim.scenario_config import Patch
-from services.telemetry.batching import Batcher
 from services.telemetry.records.scanning import BatchScanner
 from services.telemetry.tsdb import commands
 from services.telemetry.tsdb.commands import AppendSamples, BeginBlock, CommitBlock

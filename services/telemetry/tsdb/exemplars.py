@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 
 from cluster.replica.batching import split_batches
+from cluster.replica.group_commit import Batcher
 from cluster.replica.state import StateReplica
 from runtime import Clock
 from runtime.pacing import CooperativeYielder
-from services.telemetry.batching import Batcher
 from services.telemetry.series import Exemplar, Labels
 from services.telemetry.tsdb.commands import AppendExemplars
 from services.telemetry.tsdb.labels import labels_size_bytes

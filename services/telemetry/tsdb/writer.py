@@ -12,9 +12,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from cluster.replica import CommandRefused, Overloaded
+from cluster.replica.group_commit import Batcher
 from cluster.replica.state import StateReplica
 from runtime import Clock
-from services.telemetry.batching import Batcher
 from services.telemetry.histogram import Histogram, is_reference
 from services.telemetry.series import Exemplar, Labels
 from services.telemetry.tsdb.codec import delta_encode, pack_columns

@@ -4,12 +4,11 @@ import pytest
 
 from cluster.replica import NoLeader, Overloaded
 from cluster.replica.batching import BATCH_BYTES_MAX
-from services.telemetry import batching
-from services.telemetry.batching import PENDING_BYTES_MAX, Batcher
+from cluster.replica.group_commit import Batcher, BatchPolicy, KeyedBatcher
 
 
 @pytest.fixture
-async def running():
+async def running(request):
     batches = []
 
     async def commit(items):
@@ -18,14 +17,14 @@ async def running():
             raise NoLeader
         return [2 * item for item in items]
 
-    batcher = Batcher(commit)
+    batcher = Batcher(commit, BatchPolicy(linger_s=getattr(request, "param", 0.05)))
     task = asyncio.create_task(batcher.run())
     yield batcher, batches
     task.cancel()
 
 
-async def test_a_lone_client_never_lingers(running, monkeypatch):
-    monkeypatch.setattr(batching, "LINGER_S", 3600)
+@pytest.mark.parametrize("running", [3600], indirect=True)
+async def test_a_lone_client_never_lingers(running):
     assert [await running[0].submit(number, 1) for number in range(3)] == [0, 2, 4]
 
 
@@ -42,7 +41,7 @@ async def test_a_failure_reaches_only_its_batch(running):
 
 
 async def test_a_full_queue_rejects_requests(running):
-    requests = (running[0].submit(number, PENDING_BYTES_MAX // 2) for number in range(3))
+    requests = (running[0].submit(number, BatchPolicy().pending_bytes_max // 2) for number in range(3))
     *accepted, rejected = await asyncio.gather(*requests, return_exceptions=True)
     assert (accepted, type(rejected)) == ([0, 2], Overloaded)
 
@@ -53,3 +52,33 @@ async def test_waiting_requests_fail_with_a_batch_that_has_no_quorum(running):
         *(batcher.submit(n, BATCH_BYTES_MAX) for n in ("fail", 1, 2)), return_exceptions=True
     )
     assert ([type(each) for each in results], batches, batcher.pending_bytes) == ([NoLeader] * 3, [["fail"]], 0)
+
+
+async def test_keys_have_separate_batches_and_no_task_when_idle():
+    batches = []
+
+    async def commit(key, items):
+        batches.append((key, items))
+        return items
+
+    tasks = asyncio.all_tasks()
+    batcher = KeyedBatcher(commit)
+    assert await asyncio.gather(batcher.submit("a", 1), batcher.submit("b", 2), batcher.submit("a", 3)) == [1, 2, 3]
+    assert batches == [("a", [1, 3]), ("b", [2])]
+    assert asyncio.all_tasks() == tasks
+    assert await batcher.submit("a", 4) == 4
+
+
+async def test_cancelling_a_batcher_cancels_its_requests():
+    committing = asyncio.Event()
+
+    async def commit(_):
+        committing.set()
+        await asyncio.Future()
+
+    batcher = Batcher(commit, BatchPolicy(items_max=1))
+    task = asyncio.create_task(batcher.run())
+    requests = asyncio.gather(batcher.submit(1, 1), batcher.submit(2, 1), return_exceptions=True)
+    await committing.wait()
+    task.cancel()
+    assert [type(result) for result in await requests] == [asyncio.CancelledError] * 2
