@@ -27,8 +27,15 @@ class HttpFaultSupport(FaultSupport, ABC):
         """Called before any fault. An API that streams request bodies must buffer the body here for `delay`."""
 
     async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> Response:
-        """Produces a fault of the API's own, such as `partial`. The handler can also read `request.fault` itself."""
-        return await execute()
+        """Produces a fault of the API's own, such as `partial`. The handler can also read `request.fault` itself.
+
+        A request that fails by itself has not had the fault, so the fault is withdrawn.
+        """
+        try:
+            return await execute()
+        except Exception:
+            fault.withdraw()
+            raise
 
 
 async def execute_with_fault(

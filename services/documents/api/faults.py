@@ -7,11 +7,10 @@ from msgspec.structs import replace
 from cluster.pipeline import OK, ClientRequest, outcomes
 from cluster.pipeline import Operation as PipelineOperation
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.http import Execute, HttpFaultSupport
+from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.rule import DELAY, DROP_REQUEST, ERROR, ERROR_AFTER, PARTIAL, STALE, FaultKind
 from cluster.pipeline.http_api import HttpRequest
 from cluster.replica.interface import ReplicaError
-from net import http
 from services.documents.api.request import DynamoDbRequest
 from services.documents.execution.items import ItemExecutor
 from services.documents.execution.stale_reads import WriteHistory
@@ -103,13 +102,6 @@ class DynamoDbFaults(HttpFaultSupport):
             return operation.limit != 1
         # If DynamoDB can process no entry of a batch, it returns an error instead.
         return len(_parts(operation)) > 1
-
-    async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> http.Response:
-        try:
-            return await execute()
-        except Exception:
-            fault.withdraw()
-            raise
 
     def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
         if request.operation.name in _HANDSHAKES or not isinstance(request, DynamoDbRequest):

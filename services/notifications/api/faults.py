@@ -7,11 +7,10 @@ from cluster.aws.protocols import AwsError
 from cluster.aws.request import AwsRequest
 from cluster.pipeline.core import ClientProtocol, ClientRequest, Operation
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.http import Execute, HttpFaultSupport
+from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.rule import DROP_REQUEST, DUPLICATE, ERROR, ERROR_AFTER, PARTIAL, FaultKind
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.outcomes import OK
-from net.http import Response
 from services.notifications.api import sns_mobile
 from services.notifications.permissions import INBOX, TOPIC
 
@@ -61,13 +60,6 @@ class SnsFaultSupport(HttpFaultSupport):
 
     def error(self, request: HttpRequest, fault: Fault) -> Exception:
         return AwsError(fault.code, *_ERRORS[fault.code])
-
-    async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> Response:
-        try:
-            return await execute()
-        except Exception:
-            fault.withdraw()
-            raise
 
     async def repeat_delivery(self, topic: str, deliver_again: Callable[[], Awaitable[object]]) -> None:
         """Calls `deliver_again` if a rule duplicates the message that an endpoint has just accepted."""

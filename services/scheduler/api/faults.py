@@ -8,12 +8,11 @@ from cluster.aws.request import AwsRequest
 from cluster.delivery import DeliveryFailed, QueueTarget, SnsTarget
 from cluster.pipeline.core import ClientProtocol, ClientRequest, Operation
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.http import Execute, HttpFaultSupport
+from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.rule import DROP_REQUEST, DUPLICATE, ERROR, ERROR_AFTER, PARTIAL, FaultKind
 from cluster.pipeline.grpc_faults import GrpcFaultSupport
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.outcomes import OK
-from net.http import Response
 from services.scheduler.schedule import Schedule
 
 _ERRORS = {
@@ -57,13 +56,6 @@ class SchedulerFaultSupport(HttpFaultSupport):
 
     def error(self, request: HttpRequest, fault: Fault) -> Exception:
         return AwsError(fault.code, *_ERRORS[fault.code])
-
-    async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> Response:
-        try:
-            return await execute()
-        except Exception:
-            fault.withdraw()
-            raise
 
     async def repeat_delivery(self, schedule: Schedule, deliver_again: Callable[[], Awaitable[None]]) -> None:
         """Calls `deliver_again` if a rule duplicates the run that the schedule's target has just accepted."""

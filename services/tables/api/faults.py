@@ -54,16 +54,13 @@ class IcebergFaultSupport(HttpFaultSupport):
 
     async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> Response:
         """Returns the first half of a page. It is never empty, so a client that follows the tokens reaches the end."""
-        try:
-            response = await execute()
-        except Exception:
-            fault.withdraw()
-            raise
+        response = await super().execute(request, fault, execute)
         page = msgspec.json.decode(cast(bytes, response.body))
         field = "namespaces" if "namespaces" in page else "identifiers"
-        if not (kept := len(page[field]) // 2):
+        half = len(page[field]) // 2
+        if not half:
             fault.withdraw()
             return response
-        following = page[field][kept]
-        token = page_token(following[-1] if field == "namespaces" else following["name"])
-        return json_response({field: page[field][:kept], "next-page-token": token})
+        following = page[field][half]
+        next_name = following[-1] if field == "namespaces" else following["name"]
+        return json_response({field: page[field][:half], "next-page-token": page_token(next_name)})

@@ -9,10 +9,9 @@ from collections.abc import Sequence
 from cluster.aws.protocols import AwsError
 from cluster.pipeline import OK, ClientRequest, Operation, outcomes
 from cluster.pipeline.faults.fault import Fault
-from cluster.pipeline.faults.http import Execute, HttpFaultSupport
+from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.rule import DELAY, DROP_REQUEST, DUPLICATE, ERROR, ERROR_AFTER, PARTIAL, FaultKind
 from cluster.pipeline.http_api import HttpRequest
-from net.http import Response
 from services.broker.api.sqs.errors import sqs_error
 from services.broker.api.sqs.request import SqsRequest
 
@@ -73,13 +72,6 @@ class SqsFaults(HttpFaultSupport):
     async def prepare(self, request: HttpRequest, fault: Fault) -> None:
         if fault.kind == DELAY and isinstance(request, SqsRequest):
             request.end_turn()
-
-    async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> Response:
-        try:
-            return await execute()
-        except Exception:
-            fault.withdraw()
-            raise
 
     def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
         name = request.operation.name

@@ -161,13 +161,13 @@ class S3FaultSupport(HttpFaultSupport):
 
     async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> Response:
         call = cast("S3Request", request)
-        try:
+
+        async def mark_and_execute() -> Response:
             if fault.kind == DUPLICATE:
                 await call.store.duplicate_events.mark(call.request_id)
-            response = await execute()
-        except Exception:
-            fault.withdraw()
-            raise
+            return await execute()
+
+        response = await super().execute(request, fault, mark_and_execute)
         if call.operation.name == "GetObject":
             length = len(response.body) if isinstance(response.body, bytes) else response.length or 0
             if response.status in (200, 206) and length:
