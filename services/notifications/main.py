@@ -11,6 +11,7 @@ from cluster.aws.endpoint import BODY_BYTES_MAX, AwsEndpoint
 from cluster.delivery import TargetSender
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.notifications.v1 import notifications_pb2
+from cluster.replica.idle_memory import release_when_idle
 from cluster.replica.shards import Shard
 from cluster.service import Process
 from cluster.service.sharded import ShardedService
@@ -20,7 +21,7 @@ from runtime.tasks import TaskScope
 from services.notifications.api.admin import NotificationsApi
 from services.notifications.api.sns import REQUEST_BYTES_MAX, SnsApi
 from services.notifications.config import NotificationsConfig
-from services.notifications.idle_memory import release_when_idle
+from services.notifications.mail.config import IDLE_LOG_BYTES_MAX
 from services.notifications.mail.service import MailService
 from services.notifications.permissions import PERMISSIONS
 from services.notifications.ses.api import SesApi
@@ -99,9 +100,10 @@ class NotificationsService(ShardedService[NotificationsConfig]):
         self.mail.start_tasks(scope)
         scope.spawn(self.topics.run_on_leaders(self._dispatch, "dispatcher"), name="dispatcher")
         scope.spawn(self.space_reclaimer.run(self.topics, lambda shard: shard.state.live_bytes()), name="SNS space")
-        spawn_job(
-            scope, "SNS memory release", lambda: release_when_idle(self.topics, lambda: self.store.shard.state.index)
-        )
+        spawn_job(scope, "SNS memory release", self._release_idle_memory)
+
+    async def _release_idle_memory(self) -> None:
+        await release_when_idle(self.topics, lambda: self.store.shard.state.index, log_bytes_max=IDLE_LOG_BYTES_MAX)
 
     async def close(self) -> None:
         await self._sender.close()

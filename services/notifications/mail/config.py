@@ -4,6 +4,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+IDLE_LOG_BYTES_MAX = 256 << 10
+"""The size at which an idle log is compacted. A message takes about four times its size in the log and the memtable."""
 MESSAGE_BYTES_MAX = 25 << 20
 
 

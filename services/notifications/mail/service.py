@@ -8,13 +8,13 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from cluster.jobs import spawn_job
+from cluster.replica.idle_memory import release_when_idle
 from cluster.service.sharded import ShardedService
 from net.http import Handler, with_origin_check
 from net.http.server import with_local_host_check
 from runtime.tasks import TaskScope
-from services.notifications.idle_memory import release_when_idle
 from services.notifications.mail.api import LIMITS, MailpitApi
-from services.notifications.mail.config import MailSection
+from services.notifications.mail.config import IDLE_LOG_BYTES_MAX, MailSection
 from services.notifications.mail.inbox import Inbox
 from services.notifications.mail.smtp_port import Session, SmtpPort
 from services.notifications.mail.state import EVICTED, InboxState
@@ -85,7 +85,10 @@ class MailService(Collector):
     def start_tasks(self, scope: TaskScope) -> None:
         scope.spawn(self._shards.run_on_leaders(lambda _: self.inbox.clean_up(), "inbox cleanup"), name="inbox cleanup")
         scope.spawn(self._owner.space_reclaimer.run(self._shards, lambda shard: shard.state.size), name="inbox space")
-        spawn_job(scope, "inbox memory release", lambda: release_when_idle(self._shards, self._activity))
+        spawn_job(scope, "inbox memory release", self._release_idle_memory)
+
+    async def _release_idle_memory(self) -> None:
+        await release_when_idle(self._shards, self._activity, log_bytes_max=IDLE_LOG_BYTES_MAX)
 
     def _activity(self) -> tuple[int, ...]:
         return self.inbox.shard.state.index, self.inbox.reads, self._smtp.counts.total()

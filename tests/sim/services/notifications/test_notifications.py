@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from cluster.replica.idle_memory import release_when_idle
 from plugin.backup.source import PeerClient
 from runtime.sim import SwarmOptions, run
-from services.notifications.idle_memory import release_when_idle
 from services.notifications.operations.restore_check import NotificationsRestoreCheck
 from services.notifications.simulation.scenarios import NotificationsCluster
 from services.notifications.sns.sending import MessageSender
