@@ -1,6 +1,10 @@
-"""Encodes protobuf varints. Every process imports this module, so it has no large lookup tables."""
+"""Encodes and decodes protobuf varints. Every process imports this module, so it has no large lookup tables."""
 
 _ONE_BYTE_VARINTS = [bytes([number]) for number in range(0x80)]
+
+
+class VarintTooLong(ValueError):
+    """A varint has more bytes than its reader allows."""
 
 
 def encode_varint(number: int) -> bytes:
@@ -14,3 +18,20 @@ def encode_varint(number: int) -> bytes:
         number >>= 7
     encoded.append(number)
     return bytes(encoded)
+
+
+def decode_varint(data: bytes | memoryview, position: int, bytes_max: int = 10) -> tuple[int, int]:
+    """Returns the unsigned varint at `position`, and the position after it.
+
+    Raises IndexError if the data ends within the varint, and VarintTooLong.
+    """
+    byte = data[position]
+    number = byte & 0x7F
+    length = 1
+    while byte > 0x7F:
+        if length == bytes_max:
+            raise VarintTooLong(f"a varint of more than {bytes_max} bytes")
+        byte = data[position + length]
+        number |= (byte & 0x7F) << (7 * length)
+        length += 1
+    return number, position + length

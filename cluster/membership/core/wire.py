@@ -17,6 +17,7 @@ from ipaddress import ip_address
 from typing import Any, NamedTuple
 
 from cluster.membership.core.types import MemberAddress, MemberDetails, Status, Update
+from structures.varint import VarintTooLong, decode_varint, encode_varint
 
 NAME_BYTES_MAX = 128
 """Maximum length of a member name in UTF-8. Names are printable, without leading or trailing spaces."""
@@ -151,13 +152,13 @@ def decode(data: bytes) -> tuple[Message, list[Update]]:
 def encode_update(update: Update) -> bytes:
     """Encodes an update with a length prefix."""
     flags = int(update.status)
-    parts = [_encode_varint(update.incarnation), _encode_text(update.name)]
+    parts = [encode_varint(update.incarnation), _encode_text(update.name)]
     if update.details is not None:
         flags |= _DETAILS
         instance, address, metadata, incarnation = update.details
         packed = _pack_host(address.host)
         parts += (
-            _encode_varint(update.incarnation - incarnation),
+            encode_varint(update.incarnation - incarnation),
             instance.to_bytes(8, "big"),
             b"\x04" if len(packed) == 4 else b"\x06",
             packed,
@@ -169,7 +170,7 @@ def encode_update(update: Update) -> bytes:
         flags |= _ORIGIN
         parts.append(_encode_text(update.origin))
     body = b"".join((bytes((flags,)), *parts))
-    return _encode_varint(len(body)) + body
+    return encode_varint(len(body)) + body
 
 
 def validate_member_name(name: str) -> None:
@@ -225,7 +226,8 @@ class _Reader:
 
     def read_bytes(self, length: int) -> bytes:
         start = self.at
-        self.at = end = start + length
+        end = start + length
+        self.at = end
         if end > len(self.data):
             raise MalformedMessage("truncated message")
         return self.data[start:end]
@@ -234,15 +236,13 @@ class _Reader:
         return int.from_bytes(self.read_bytes(length), "big")
 
     def read_varint(self) -> int:
-        value = shift = 0
-        while True:
-            byte = self.read_integer(1)
-            value |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                return value
-            shift += 7
-            if shift > 56:
-                raise MalformedMessage("a varint is too long")
+        try:
+            value, self.at = decode_varint(self.data, self.at, bytes_max=9)  # 63 bits
+        except IndexError:
+            raise MalformedMessage("truncated message") from None
+        except VarintTooLong:
+            raise MalformedMessage("a varint is too long") from None
+        return value
 
     def read_name(self) -> str:
         return _decode_name(self.read_bytes(self.read_integer(1)))
@@ -289,12 +289,3 @@ def _pack_host(host: str) -> bytes:
 @lru_cache(maxsize=_NAMES_CACHED)
 def _unpack_host(packed: bytes) -> str:
     return str(ip_address(packed))
-
-
-def _encode_varint(value: int) -> bytes:
-    encoded = bytearray()
-    while value >= 0x80:
-        encoded.append(value & 0x7F | 0x80)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)

@@ -17,7 +17,8 @@ from net.rpc.in_process import InProcessServer
 from net.rpc.in_process.context import InProcessContext
 from net.rpc.response_budget import ResponseBudget
 from net.rpc.transcoding.encoding import JsonEncoder, encode_json_line
-from services.kv.mvcc.wire import LENGTH_DELIMITED, read_varint
+from services.kv.mvcc.wire import LENGTH_DELIMITED
+from structures.varint import decode_varint
 
 WHOLE_RESPONSE_BYTES_MAX = 1024 * 1024
 """The serialized size up to which a response is converted at once and has a Content-Length."""
@@ -70,7 +71,8 @@ def _encode_message(kind: Descriptor, serialized: memoryview) -> Iterator[bytes]
     for number, run in _split_fields(serialized):
         field = kind.fields_by_number[number]
         if len(run) > PART_BYTES and field.message_type is not None:
-            _, start = read_varint(run, read_varint(run, 0)[1])
+            _, tag_end = decode_varint(run, 0)
+            _, start = decode_varint(run, tag_end)
             parts = _encode_message(field.message_type, run[start:])
         else:
             document = cast(dict[str, object], _encoder.to_document(GetMessageClass(kind).FromString(bytes(run))))
@@ -90,10 +92,12 @@ def _encode_message(kind: Descriptor, serialized: memoryview) -> Iterator[bytes]
 
 def _split_fields(serialized: memoryview) -> Iterator[tuple[int, memoryview]]:
     """Yields each field's number and its serialized elements, in runs of at most `PART_BYTES` or of one element."""
-    run_tag = run_start = start = 0
+    run_tag = 0
+    run_start = 0
+    start = 0
     while start < len(serialized):
-        tag, end = read_varint(serialized, start)
-        value, end = read_varint(serialized, end)  # KV responses have no fixed-width fields.
+        tag, end = decode_varint(serialized, start)
+        value, end = decode_varint(serialized, end)  # KV responses have no fixed-width fields.
         if tag & 7 == LENGTH_DELIMITED:
             end += value
         if start and (tag != run_tag or end - run_start > PART_BYTES):

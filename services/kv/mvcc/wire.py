@@ -57,16 +57,6 @@ def varint(number: int) -> bytes:
     return _VARINT_STARTS[number & 0x3FFF] + varint(number >> 14)
 
 
-def read_varint(data: memoryview, start: int) -> tuple[int, int]:
-    """Returns the varint at `start` and the position after it."""
-    number = shift = 0
-    while (byte := data[start]) >= 0x80:
-        number |= (byte & 0x7F) << shift
-        shift += 7
-        start += 1
-    return number | byte << shift, start + 1
-
-
 def encode_field(tag: bytes, payload: bytes) -> bytes:
     """Encodes a length-delimited protobuf field."""
     return tag + varint(len(payload)) + payload

@@ -4,6 +4,8 @@ from collections.abc import Iterator
 
 from google.protobuf.message import DecodeError
 
+from structures.varint import VarintTooLong, decode_varint
+
 VARINT = 0
 FIXED64 = 1
 LENGTH_DELIMITED = 2
@@ -35,33 +37,25 @@ def iter_fields(data: bytes, position: int, end: int) -> Iterator[tuple[int, int
             tag = data[position]
             position += 1
             if tag > 0x7F:
-                tag, position = _decode_varint(data, position - 1)
-            start, wire_type = position, tag & 7
+                tag, position = decode_varint(data, position - 1)
+            start = position
+            wire_type = tag & 7
             if wire_type == LENGTH_DELIMITED:
-                size, start = _decode_varint(data, position)
+                size, start = decode_varint(data, position)
                 position = start + size
             elif wire_type == VARINT:
-                position = _decode_varint(data, position)[1]
-            elif wire_type in (FIXED64, FIXED32):
-                position += 8 if wire_type == FIXED64 else 4
+                position = decode_varint(data, position)[1]
+            elif wire_type == FIXED64:
+                position += 8
+            elif wire_type == FIXED32:
+                position += 4
             else:
                 raise InvalidPayload(f"the protobuf message has the unsupported wire type {wire_type}")
             if position > end or tag < 8:
                 raise InvalidPayload("the protobuf message has a truncated or invalid field")
-            yield tag >> 3 if wire_type == LENGTH_DELIMITED else 0, start, position
+            number = tag >> 3 if wire_type == LENGTH_DELIMITED else 0
+            yield number, start, position
+    except VarintTooLong:
+        raise InvalidPayload("the protobuf message has a varint of more than ten bytes") from None
     except IndexError:
         raise InvalidPayload("the protobuf message is truncated") from None
-
-
-def _decode_varint(data: bytes, position: int) -> tuple[int, int]:
-    byte = data[position]
-    number = byte & 0x7F
-    shift = 7
-    while byte > 0x7F:
-        if shift > 63:
-            raise InvalidPayload("the protobuf message has a varint of more than ten bytes")
-        position += 1
-        byte = data[position]
-        number |= (byte & 0x7F) << shift
-        shift += 7
-    return number, position + 1

@@ -3,12 +3,13 @@
 import runpy
 import tracemalloc
 
+import pytest
 from google.protobuf.wrappers_pb2 import Int64Value, UInt64Value
 from hypothesis import example, given
 from hypothesis import strategies as st
 
 from structures import varint
-from structures.varint import encode_varint
+from structures.varint import VarintTooLong, decode_varint, encode_varint
 
 
 @given(st.integers(-(1 << 63), (1 << 64) - 1))
@@ -31,3 +32,17 @@ def test_import_allocates_no_large_tables() -> None:
         tracemalloc.stop()
     assert "encode_varint" in namespace
     assert allocated_bytes < 512 << 10
+
+
+@pytest.mark.parametrize("number", [0, 127, 128, 16_383, 16_384, 2**63, 2**64 - 1])
+def test_decoding_returns_the_number_and_the_next_position(number: int) -> None:
+    encoded = encode_varint(number)
+    assert decode_varint(b"\xff" + encoded + b"\xff", 1) == (number, 1 + len(encoded))
+    with pytest.raises(IndexError):
+        decode_varint(encoded[:-1], 0)
+
+
+def test_a_varint_beyond_the_limit_is_rejected() -> None:
+    assert decode_varint(b"\x80\x01", 0, bytes_max=2) == (128, 2)
+    with pytest.raises(VarintTooLong):
+        decode_varint(b"\x80\x80\x01", 0, bytes_max=2)
