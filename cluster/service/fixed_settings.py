@@ -111,11 +111,13 @@ class FixedSettings:
                 continue
             theirs = dict(word.split("=", 1) for word in reply if "=" in word)
             differing = [key for key in self._values if key in theirs and f"{key}={theirs[key]}" not in self._words]
-            if key := next((each for each in differing if _RECORDED.format(each) in reply), None):
-                raise FatalError(
-                    f"{key} must be the same on every member: it is {self._values[key]}, but {theirs[key]} at {address}"
-                )
-            is_confirmed |= not differing and self._values.keys() <= theirs.keys()
+            for key in differing:
+                if _RECORDED.format(key) in reply:
+                    values = f"it is {self._values[key]}, but {theirs[key]} at {address}"
+                    raise FatalError(f"{key} must be the same on every member: {values}")
+            has_all_keys = self._values.keys() <= theirs.keys()
+            if has_all_keys and not differing:
+                is_confirmed = True
         if is_confirmed:
             await record_fixed_settings(self._disk, self._values)
             self._words.extend(map(_RECORDED.format, self._values))
