@@ -73,11 +73,6 @@ class TokenBucketLimiter(RateLimiter[KeyT]):
         # A due time in the past is equivalent to no entry.
         self._due_ns: ExpiringMap[KeyT, int] = ExpiringMap(burst * self._interval_ns / _NS, keys_max)
 
-    @property
-    def evicted_keys(self) -> int:
-        """Number of keys that were reset because `keys_max` was exceeded."""
-        return self._due_ns.forgotten
-
     def try_acquire(self, key: KeyT, now_s: float) -> RateLimitVerdict:
         now_ns = trunc(now_s * 1e9)
         interval_ns = self._interval_ns

@@ -7,7 +7,6 @@ from cluster.deployment.catalog import services_with_module
 from plugin.arguments import add_data_dir
 
 FAULTS = ("kill", "pause", "partition", "one-way", "restart", "kill-all", "full-disk", "full-disks")
-LOSSES = ("members", "lose-disk", "wipe")
 
 
 def add_arguments(chaos: argparse.ArgumentParser) -> None:

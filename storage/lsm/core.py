@@ -186,10 +186,6 @@ class EngineCore:
         self._active.plain = False
         self._entries[key] = None
 
-    def put_expiring(self, key: bytes, value: bytes, expires_ms: int) -> None:
-        """Sets a value that expires at the wall-clock time `expires_ms`, in milliseconds since the epoch."""
-        self._write_slow_path([(key, ExpiringValue(value, expires_ms))])
-
     def write(self, batch: WriteBatch) -> None:
         """Applies a batch atomically. Raises NoMergeOperator.
 

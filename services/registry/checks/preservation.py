@@ -56,11 +56,6 @@ class FailureWindow:
     def suppressed_count(self) -> int:
         return len(self._suppressed)
 
-    @property
-    def accepted_failure_count(self) -> int:
-        """The number of checks that became critical in the window and still fail, as of the last update."""
-        return len(self._accepted)
-
     def is_failure_accepted(self, key: str) -> bool:
         return key in self._accepted
 

@@ -92,10 +92,6 @@ class Prober:
     _under_way: dict[str, asyncio.Task[None]] = field(default_factory=dict, init=False)
     _wake: asyncio.Event = field(default_factory=asyncio.Event, init=False)
 
-    @property
-    def in_flight_count(self) -> int:
-        return len(self._under_way)
-
     def add(self, key: str, definition: CheckDefinition, first_within_s: float) -> None:
         """Starts probing a health check periodically, first at a random time within `first_within_s` seconds."""
         self.remove(key)

@@ -1,4 +1,5 @@
 from storage.engine import WriteBatch
+from storage.lsm.columns import ExpiringValue
 
 
 def range_deletion(low: bytes, high: bytes) -> WriteBatch:
@@ -12,4 +13,12 @@ def merge_batch(key: bytes, operand: bytes) -> WriteBatch:
     """Returns a batch that merges `operand` into the value of `key`."""
     batch = WriteBatch()
     batch.merge(key, operand)
+    return batch
+
+
+def expiring_batch(key: bytes, value: bytes, expires_ms: int) -> WriteBatch:
+    """Returns a batch with an expiring value. No service writes one, but the LSM engine's table format has them."""
+    batch = WriteBatch()
+    batch.plain = False
+    batch.operations.append((key, ExpiringValue(value, expires_ms)))
     return batch

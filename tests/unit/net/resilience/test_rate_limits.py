@@ -52,7 +52,6 @@ def test_token_bucket_matches_model_per_key(is_paced: bool, history: list[tuple[
             assert verdict.wait_s == pytest.approx(float((used[key] + 1 - BURST) / QUOTA), abs=2e-6)
         assert verdict.remaining == int(BURST - used[key])
         assert verdict.reset_s == float(used[key] / QUOTA)
-    assert limits.evicted_keys == 0
 
 
 @given(st.lists(st.sampled_from([0, 0, 1, 3, 10, 32, 64, 100]), max_size=80))
@@ -112,7 +111,6 @@ def test_tracked_keys_are_bounded() -> None:
     assert all(limits.try_acquire(key, 1.0).is_admitted for key in range(100))
     assert not limits.try_acquire(95, 1.0).is_admitted
     assert limits.try_acquire(1, 1.0).is_admitted
-    assert limits.evicted_keys == 90
 
 
 @pytest.mark.parametrize("kind", LIMITER_FACTORIES)

@@ -4,17 +4,13 @@ import random
 from itertools import islice
 
 from orrery.chaos.command import FAULTS as OFFERED
-from orrery.chaos.command import LOSSES as OFFERED_LOSSES
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS, Step, choose_targets, fault_rounds, fault_schedule
 
 NAMED_ONLY = ("kill-leader", "restarts")
 
 
 def test_cli_choices_match_defined_faults() -> None:
-    assert (tuple(name for name in FAULTS if name not in NAMED_ONLY), tuple(DESTRUCTIVE_FAULTS)) == (
-        OFFERED,
-        OFFERED_LOSSES,
-    )
+    assert tuple(name for name in FAULTS if name not in NAMED_ONLY) == OFFERED
 
 
 def test_plan_covers_every_fault_and_service() -> None:

@@ -10,7 +10,7 @@ from orrery.main import main
 from runtime.real import RealDisk, SystemClock, SystemRandomness
 from storage.lsm.engine import LsmEngine
 from storage.merge_operators import AppendOperator
-from tests.unit.storage.batches import merge_batch, range_deletion
+from tests.unit.storage.batches import expiring_batch, merge_batch, range_deletion
 
 
 @pytest.fixture(name="directory")
@@ -25,7 +25,7 @@ def an_engine(tmp_path: Path) -> str:
         await engine.flush()
         engine.write(merge_batch(b"0001", b"more"))
         engine.delete(b"0002")
-        engine.put_expiring(b"0003", b"soon", 5)
+        engine.write(expiring_batch(b"0003", b"soon", 5))
         engine.write(range_deletion(b"0100", b"0200"))
         await engine.flush()
         await engine.close()

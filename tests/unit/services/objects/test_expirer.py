@@ -10,10 +10,10 @@ from services.objects.expirer import LifecycleExpirer
 from services.objects.metadata.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
 from services.objects.metadata.interface import ShardState
 from services.objects.metadata.objects import DeleteObject, ListVersions, PutObject
-from services.objects.metadata.replicated import ReplicatedMetadata, local_metadata
 from services.objects.metadata.uploads import BeginUpload, ListUploads
 from services.objects.records import InlineData, Retention, Upload, Version, Versioning
 from services.objects.rules.lifecycle import DAY_MS, SETTING
+from tests.unit.services.objects.local_metadata import ReplicatedMetadata, local_metadata
 
 RULES = b"""<LifecycleConfiguration>
 <Rule><ID>1</ID><Prefix>old/</Prefix><Status>Enabled</Status><Expiration><Days>1</Days></Expiration></Rule>

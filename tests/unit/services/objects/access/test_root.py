@@ -1,7 +1,7 @@
 from runtime.real import SystemClock
 from services.objects.access.root import ROOT, ensure_root_user
 from services.objects.metadata.cluster import GetAccessKey, ListAccessKeys
-from services.objects.metadata.replicated import local_metadata
+from tests.unit.services.objects.local_metadata import local_metadata
 
 
 async def test_root_user_has_configured_key() -> None:

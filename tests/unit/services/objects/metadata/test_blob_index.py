@@ -6,9 +6,9 @@ from services.objects.metadata.blob_index import FindBlobs, ListBlobs, ReplaceBl
 from services.objects.metadata.buckets import CreateBucket
 from services.objects.metadata.garbage import DropGarbage, ListGarbage
 from services.objects.metadata.objects import DeleteObject, GetObject, GetParts, PutObject
-from services.objects.metadata.replicated import ReplicatedMetadata, local_metadata
 from services.objects.metadata.uploads import BeginUpload, CompletedPart, CompleteUpload, PutPart
 from services.objects.records import Blob, Content, Part, UnreferencedBlob, Upload, Version
+from tests.unit.services.objects.local_metadata import ReplicatedMetadata, local_metadata
 
 ETAG = "0" * 32
 

@@ -10,10 +10,10 @@ from runtime.real import EventLoopNet, SystemClock
 from runtime.sim import SeededRandomness, SimDisk
 from services.objects.metadata.buckets import CreateBucket
 from services.objects.metadata.interface import ShardState
-from services.objects.metadata.replicated import ReplicatedMetadata
 from services.objects.metrics import ShardMetrics
 from storage.lsm.options import LsmOptions
 from storage.lsm.table_reader import BlockCache
+from tests.unit.services.objects.local_metadata import ReplicatedMetadata
 
 
 async def test_metrics_are_reported_per_shard() -> None:

@@ -6,8 +6,8 @@ from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.buckets import BucketUsage, CreateBucket, DeleteBucket, GetUsage, SetVersioning
 from services.objects.metadata.interface import Metadata, WriteCondition
 from services.objects.metadata.objects import DeleteObject, DeleteResult, GetObject, ListVersions, PutObject
-from services.objects.metadata.replicated import local_metadata
 from services.objects.records import NULL_VERSION, InlineData, Version, Versioning
+from tests.unit.services.objects.local_metadata import local_metadata
 
 
 def version(data: bytes = b"x", etag: str = "e") -> Version:

@@ -10,9 +10,9 @@ from services.objects.metadata.cluster import PutSecretIfAbsent, PutUser
 from services.objects.metadata.garbage import DropGarbage
 from services.objects.metadata.interface import Command, Query, WriteCondition
 from services.objects.metadata.objects import GetObject, PutObject
-from services.objects.metadata.replicated import local_metadata
 from services.objects.metadata.uploads import CompletedPart, CompleteUpload
 from services.objects.records import Blob, InlineData, User, Version, Versioning
+from tests.unit.services.objects.local_metadata import local_metadata
 
 CODEC = local_metadata().shards[0].machine.codec
 BLOB = Blob(id=b"blob", size=3, stripe_bytes=2, data_shards=1, drives=(1, 2))

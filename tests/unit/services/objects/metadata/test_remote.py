@@ -15,9 +15,10 @@ from services.objects.metadata.buckets import CreateBucket, GetBucket, ListBucke
 from services.objects.metadata.cluster import GetAccessKey
 from services.objects.metadata.interface import ShardState
 from services.objects.metadata.objects import DeleteObject, GetObject, ListObjects, PutObject
-from services.objects.metadata.replicated import NAME, RemoteMetadata, ReplicatedMetadata, local_metadata
+from services.objects.metadata.replicated import NAME, RemoteMetadata
 from services.objects.records import InlineData, Version
 from tests.unit.free_ports import free_port
+from tests.unit.services.objects.local_metadata import ReplicatedMetadata, local_metadata
 
 DOWN = 1
 UP = 2

@@ -14,11 +14,12 @@ from runtime.sim import SeededRandomness, SimDisk
 from services.objects.metadata.buckets import CompareAndSetBucketSetting, CreateBucket, GetBucket
 from services.objects.metadata.interface import ShardState
 from services.objects.metadata.objects import GetObject, PutObject
-from services.objects.metadata.replicated import ReplicatedMetadata, Shard
+from services.objects.metadata.replicated import Shard
 from services.objects.records import InlineData, Version
 from storage.lsm.options import LsmOptions
 from storage.lsm.table_reader import BlockCache
 from tests.unit.cluster.replica.in_process import InProcessCluster
+from tests.unit.services.objects.local_metadata import ReplicatedMetadata
 
 SMALL = HostOptions(
     snapshot_log_bytes=4_000,

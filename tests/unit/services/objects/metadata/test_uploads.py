@@ -10,7 +10,6 @@ from services.objects.errors import ErrorCode, S3Error
 from services.objects.metadata.buckets import CreateBucket, DeleteBucket, GetUsage
 from services.objects.metadata.garbage import DropGarbage, ListGarbage
 from services.objects.metadata.objects import DeleteObject, GetObject, GetParts
-from services.objects.metadata.replicated import ReplicatedMetadata, local_metadata
 from services.objects.metadata.uploads import (
     PART_BYTES_MIN,
     AbortUpload,
@@ -22,6 +21,7 @@ from services.objects.metadata.uploads import (
     PutPart,
 )
 from services.objects.records import Blob, Checksum, Part, Parts, Upload, Version, make_upload_id
+from tests.unit.services.objects.local_metadata import ReplicatedMetadata, local_metadata
 
 FOREVER_MS = 1 << 50
 

@@ -8,10 +8,10 @@ from cluster.replica.record_machine import decode_snapshot_records
 from plugin.backup.files import InClusterRepository
 from services.objects.metadata.buckets import CreateBucket, SetVersioning
 from services.objects.metadata.objects import DeleteObject, PutObject
-from services.objects.metadata.replicated import local_metadata
 from services.objects.metadata.uploads import BeginUpload, CompletedPart, CompleteUpload, PutPart
 from services.objects.operations.backup_filter import RowFilter
 from services.objects.records import Blob, InlineData, Part, Upload, Version, Versioning
+from tests.unit.services.objects.local_metadata import local_metadata
 
 EXCLUDED = InClusterRepository("own", ("p/orrery-chunks/",))
 KEYS = ("a", "p/orrery-chunks/1", "p/orrery-chunks/2", "p/orrery-chunks-not", "z")

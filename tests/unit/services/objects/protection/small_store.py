@@ -12,11 +12,11 @@ from services.objects.metadata.blob_index import FindBlobs
 from services.objects.metadata.buckets import CreateBucket
 from services.objects.metadata.objects import GetObject, PutObject
 from services.objects.metadata.repair_state import ReportDamagedBlob
-from services.objects.metadata.replicated import local_metadata
 from services.objects.protection.collector import GarbageCollector
 from services.objects.protection.repair_scanner import RepairScanner
 from services.objects.protection.repairs import RepairQueue
 from services.objects.records import Blob, Drive, DriveState, Version
+from tests.unit.services.objects.local_metadata import local_metadata
 from tests.unit.services.objects.memory_drive import MemoryDrive
 from tests.waiting import until
 

@@ -2,9 +2,9 @@ from runtime.real import SystemClock
 from services.objects.data.active_reads import ActiveReads
 from services.objects.metadata.buckets import CreateBucket
 from services.objects.metadata.objects import DeleteObject, PutObject
-from services.objects.metadata.replicated import local_metadata
 from services.objects.protection.collector import GarbageCollector
 from services.objects.records import Blob, Version
+from tests.unit.services.objects.local_metadata import local_metadata
 
 
 async def test_garbage_is_deleted_after_cutoff_unless_being_read() -> None:

@@ -2,9 +2,9 @@
 
 from services.objects.drives.interface import DriveAbsent, DriveUnavailable, DriveUsage
 from services.objects.metadata.cluster import ListDrives, RegisterDrive
-from services.objects.metadata.replicated import ReplicatedMetadata
 from services.objects.protection.lost_drives import DriveMonitor
 from services.objects.records import DriveState
+from tests.unit.services.objects.local_metadata import ReplicatedMetadata
 from tests.unit.services.objects.memory_drive import MemoryDrive
 from tests.unit.services.objects.protection.small_store import CONTENT, SmallStore
 

@@ -57,7 +57,8 @@ def test_healed_partition_leaves_no_state() -> None:
     assert account.suppressed_count == 50
     for number in range(100):
         account.record_recovery(f"c{number}")
-    assert account.suppressed_count == account.accepted_failure_count == 0
+    assert account.suppressed_count == 0
+    assert not any(account.is_failure_accepted(f"c{number}") for number in range(100))
 
 
 def test_repeated_request_consumes_no_allowance() -> None:

@@ -115,10 +115,10 @@ def test_removing_check_cancels_its_probe() -> None:
         harness.probes.duration_s = 5.0
         harness.prober.add("k", tcp("p", 10_000), 0.0)
         await asyncio.sleep(1)
-        assert harness.prober.in_flight_count == 1
+        assert harness.probes.in_flight == 1
         harness.prober.remove("k")
         await asyncio.sleep(0.1)
-        assert harness.prober.in_flight_count == harness.probes.in_flight == 0
+        assert harness.probes.in_flight == 0
         await asyncio.sleep(20)
         assert harness.results == []
         assert harness.counters.probes.total() == 0

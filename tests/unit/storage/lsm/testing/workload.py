@@ -11,7 +11,7 @@ from storage.engine import EngineReader, Snapshot, WriteBatch
 from storage.lsm.engine import LsmEngine
 from storage.lsm.options import LsmOptions
 from storage.merge_operators import AppendOperator
-from tests.unit.storage.batches import merge_batch, range_deletion
+from tests.unit.storage.batches import expiring_batch, merge_batch, range_deletion
 from tests.unit.storage.lsm.testing.model import Model
 
 SNAPSHOTS_MAX = 3
@@ -165,7 +165,7 @@ class Workload:
             expires_ms = now_ms + self._random.integer(1, 20_000)
             model.put(key, value, expires_ms)
             self._record_state()
-            engine.put_expiring(key, value, expires_ms)
+            engine.write(expiring_batch(key, value, expires_ms))
         elif action == "delete_range":
             low, high = self._random_range()
             model.delete_range(low, high)

@@ -9,10 +9,10 @@ from services.objects.api.s3.operation import ObjectStore
 from services.objects.data.blobs import BlobStore
 from services.objects.data.drive_set import DriveSet
 from services.objects.metadata.cluster import PutAccessKey, PutUser
-from services.objects.metadata.replicated import local_metadata
 from services.objects.records import Drive
 from tests.unit.cluster.pipeline.standalone import new_pipeline
 from tests.unit.services.objects.api.s3.client import ANN, ANN_KEY, BOB, BOB_KEY, KEY, USER, S3Client
+from tests.unit.services.objects.local_metadata import local_metadata
 from tests.unit.services.objects.memory_drive import MemoryDrive
 
 
