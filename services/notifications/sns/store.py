@@ -23,7 +23,7 @@ from runtime.pacing import CooperativeYielder
 from runtime.tasks import run_exclusively
 from services.notifications.sns.attributes import attributes_size
 from services.notifications.sns.commands import Publication, Publish, Receipt, SetSigningKey
-from services.notifications.sns.filter_documents import attribute_document, body_document
+from services.notifications.sns.filter_documents import Document, attribute_document, body_document
 from services.notifications.sns.filter_policy import FilterPolicy
 from services.notifications.sns.records import MESSAGE_BYTES_MAX, Message, Subscription, Topic, new_id
 from services.notifications.sns.state import SIGNING_KEY, SnsState
@@ -35,11 +35,13 @@ if TYPE_CHECKING:
 
 INLINE_FILTER_BYTES_MAX = 32 << 10
 """The estimated work above which a thread compiles and evaluates the filter policies, in bytes that they read."""
-TURN_BYTES_MAX = 512 << 10
+TURN_BYTES_MAX = 4 << 20
 """The work after which a request gives its thread to the next one, and ends if it has been cancelled."""
 LONG_MATCHES_MAX = 8
+"""The number of requests that keep their parsed messages between turns."""
 TURNS_PER_SLOT = 16
-"""The requests that keep their indexed messages between turns, and the turns after which one waits without them."""
+"""The number of turns after which such a request frees its parsed messages, and waits behind the others."""
+_POLICY_OVERHEAD_BYTES = 256
 FILTER_THREADS_MAX = 3
 """The threads that evaluate filter policies. The pool has at least nine, and password checks need one."""
 _is_subject = re.compile(r"[^\x00-\x1f\x7f]{0,100}").fullmatch
@@ -123,17 +125,11 @@ class TopicStore:
         state = await self.shard.read()
         topic = state.require_topic(name)
         subscriptions = [each for each in state.by_topic[name].values() if each.state == "confirmed"]
-        if (size := sum(map(message_size, messages))) > topic.message_bytes_max:
+        size = sum(map(message_size, messages))
+        if size > topic.message_bytes_max:
             raise MessagesTooLong("Invalid parameter: Message too long")
         publications = [_prepare(topic, each) for each in messages]
-        match = partial(next, _match(publications, subscriptions, size), False)
-        policies = filter(None, (each.attributes.get("FilterPolicy") for each in subscriptions))
-        is_slow = sum(size + (256 + 2 * len(each)) * len(messages) for each in policies) > INLINE_FILTER_BYTES_MAX
-        continues = await run_exclusively(self._filter_threads, match) if is_slow else match()
-        while continues:
-            async with self._long_matches:
-                for _ in range(TURNS_PER_SLOT):
-                    continues = continues and await run_exclusively(self._filter_threads, match)
+        await self._add_subscriptions(publications, subscriptions, size)
         self.require_free_space()
         receipts = await self.shard.propose(Publish(name, topic.id, publications))
         if self.immediate_delivery:
@@ -143,6 +139,26 @@ class TopicStore:
             with suppress(ReplicaError):  # The messages are stored, so the request has succeeded.
                 await wait_for_deliveries(partial(self._oldest_pending_times_ms, awaited), self.now_ms())
         return receipts
+
+    async def _add_subscriptions(
+        self, publications: list[Publication], subscriptions: list[Subscription], size: int
+    ) -> None:
+        """Runs `_match` on the event loop if it is quick, and otherwise in threads."""
+        take_turn = partial(next, _match(publications, subscriptions, size), False)
+        work = 0
+        for subscription in subscriptions:
+            if text := subscription.attributes.get("FilterPolicy"):
+                work += _filter_work(text, size, len(publications))
+        if work <= INLINE_FILTER_BYTES_MAX:
+            has_more = take_turn()
+        else:
+            has_more = await run_exclusively(self._filter_threads, take_turn)
+        while has_more:
+            async with self._long_matches:
+                for _ in range(TURNS_PER_SLOT):
+                    has_more = await run_exclusively(self._filter_threads, take_turn)
+                    if not has_more:
+                        break
 
     async def _oldest_pending_times_ms(self, subscription_ids: set[str]) -> list[int]:
         state = await self.shard.read()
@@ -199,27 +215,42 @@ def _complete(topic: Topic, message: Message) -> Message:
     return replace(message, deduplication_id=deduplication_id, signature_version=version)
 
 
+def _filter_work(policy: str, size: int, message_count: int) -> int:
+    """Returns about how many bytes a policy reads at most to match messages that have `size` bytes in total."""
+    conditions = policy.count(":")  # Each key and each operator can read all values of a message.
+    return size * conditions + message_count * (_POLICY_OVERHEAD_BYTES + 2 * len(policy))
+
+
 def _match(publications: list[Publication], subscriptions: list[Subscription], size: int) -> Iterator[bool]:
     """Adds the subscriptions whose filter policies accept each message. Yields True after each turn's work."""
-    documents: dict[str | int, object] = {}
-    work = turns = 0
-    for each in subscriptions:
-        if not (text := each.attributes.get("FilterPolicy")):
+    documents: dict[str | int, Document | None] = {}
+    """The parsed bodies by their text, and the parsed attributes by the position of their message."""
+    work = 0
+    turns = 0
+    for subscription in subscriptions:
+        text = subscription.attributes.get("FilterPolicy")
+        if not text:
             for publication in publications:
-                publication.subscription_ids.append(each.id)
+                publication.subscription_ids.append(subscription.id)
             continue
         if work > TURN_BYTES_MAX:
             if turns % TURNS_PER_SLOT == 0:
                 documents.clear()
             work = 0
-            turns = turns + 1
+            turns += 1
             yield True
-        policy = _compile_filter(text, each.attributes.get("FilterPolicyScope", "MessageAttributes"))
-        work += len(text) + size * policy.wildcard_count
-        for at, publication in enumerate(publications):
+        policy = _compile_filter(text, subscription.attributes.get("FilterPolicyScope", "MessageAttributes"))
+        work += _filter_work(text, size, len(publications))
+        for position, publication in enumerate(publications):
             message = publication.message
-            key = message.texts.get(each.protocol, message.text) if policy.scope == "MessageBody" else at
-            if key not in documents:
-                documents[key] = body_document(key) if isinstance(key, str) else attribute_document(message.attributes)
-            if policy.matches(documents[key]):
-                publication.subscription_ids.append(each.id)
+            if policy.scope == "MessageBody":
+                body = message.texts.get(subscription.protocol, message.text)
+                if body not in documents:
+                    documents[body] = body_document(body)
+                document = documents[body]
+            else:
+                if position not in documents:
+                    documents[position] = attribute_document(message.attributes)
+                document = documents[position]
+            if policy.matches(document):
+                publication.subscription_ids.append(subscription.id)

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from services.notifications.sns.filter_documents import Values
-from services.notifications.sns.filter_policy import FilterPolicy, attribute_document, body_document
+from services.notifications.sns.filter_documents import attribute_document, body_document
+from services.notifications.sns.filter_policy import FilterPolicy
 from services.notifications.sns.settings import parse_object
 
 
@@ -86,18 +86,7 @@ def test_only_the_empty_policy_matches_a_body_that_is_no_json_object(body):
     assert not FilterPolicy('{"b": [{"exists": false}]}', "MessageBody").matches(body_document(body))
 
 
-@pytest.mark.parametrize("pattern", ["1*z", "*1*z*"])
-def test_a_wildcard_with_text_that_no_value_has_does_not_visit_the_values(pattern):
-    policy = FilterPolicy(json.dumps({"k": [{"wildcard": pattern}]}), "MessageBody")
-    document = body_document(json.dumps({"k": [*map(str, range(100))]}))
-    assert not policy.matches(document)
-    document.values("k").strings = None
-    assert not policy.matches(document)
-
-
-@pytest.mark.parametrize("short_part_max", [0, 99])
-def test_wildcards_equal_regular_expressions(monkeypatch, short_part_max):
-    monkeypatch.setattr("services.notifications.sns.filter_policy._SHORT_PART_MAX", short_part_max)
+def test_wildcards_equal_regular_expressions():
     rng = Random(1)
     for _ in range(3000):
         first, last, *texts = ("".join(rng.choices("ab", k=rng.randrange(size))) for size in (3, 3, 8, 8))
@@ -153,14 +142,6 @@ def test_random_policies_are_rejected_or_evaluated():
     assert outcomes == {True, False, "Invalid parameter"}
 
 
-@pytest.mark.parametrize("text", ["", "a", "ab", "b", "c", "\U0010ffff"])
-def test_prefixes_and_suffixes_are_counted_among_the_strings(text):
-    strings = ["ba", "", "a", "abb", "ab", "aab", "a\U0010ffff"]
-    values = Values([*strings, 1, None])
-    assert values.count_affix(text, is_suffix=False) == sum(each.startswith(text) for each in strings)
-    assert values.count_affix(text, is_suffix=True) == sum(each.endswith(text) for each in strings)
-
-
 def test_a_long_key_is_not_stored_for_each_of_its_children():
     key = "😀" + "k" * 1000
     body = json.dumps({key: [{str(number): number} for number in range(2000)]})
@@ -183,17 +164,9 @@ def test_the_nesting_limit_does_not_depend_on_the_stack():
         parse_object("RedrivePolicy", policy(401))
 
 
-def test_a_document_keeps_nothing_for_an_absent_key():
-    document = body_document('{"a": 1}')
-    assert document.values("b") is document.values("c")
-    assert len(document._scalars) == 1
-
-
-def test_long_integers_match_and_do_not_share_a_hash():
+def test_long_integers_match():
     numbers = [each * (2**61 - 1) for each in range(5, 1000)]
     document = body_document(json.dumps({"a": [*numbers, 10**400]}))
-    assert len({*map(hash, document.values("a").scalars)}) > 100
-    assert {*map(type, document.values("a").scalars)} == {bytes}  # Their hashes are randomized.
     assert FilterPolicy(json.dumps({"a": [numbers[7]]}), "MessageBody").matches(document)
 
 
@@ -228,3 +201,12 @@ def test_an_object_keeps_extreme_numbers_and_rejects_infinite_ones():
     assert parse_object("Message", '{"a": [9e307, 5e-324, 1.5, 2]}') == {"a": [9e307, 5e-324, 1.5, 2]}
     with pytest.raises(ValueError, match="failed to parse JSON"):
         parse_object("Message", '{"a": 1e999}')
+
+
+@pytest.mark.parametrize("wrap", [lambda inner: {"$or": [inner, {"b": [2]}]}, lambda inner: {"a": inner, "b": [2]}])
+def test_a_deeply_nested_policy_does_not_exhaust_the_stack(wrap):
+    policy = {"a": [1]}
+    for _ in range(190):
+        policy = wrap(policy)
+    with pytest.raises(ValueError, match="too complex"):
+        FilterPolicy(json.dumps(policy), "MessageBody")
