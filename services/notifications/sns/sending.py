@@ -6,11 +6,9 @@ that waits therefore takes no memory from the others.
 
 import asyncio
 from base64 import b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeAlias
-from weakref import WeakValueDictionary
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from cluster.delivery import DeliveryFailed, HttpTarget, TargetSender
 from net.http.url import split_credentials
@@ -26,18 +24,21 @@ from services.notifications.sns.store import TopicStore, message_size
 RepeatDelivery: TypeAlias = Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]]
 """Gets the topic of each delivered message, and a function that delivers it again. Fault rules may call that."""
 
-QUEUE_BYTES_MAX = 32 << 20
-"""The total size of the requests to the brokers. More would time out, be stored, and be repeated."""
-RETRY_BYTES_MAX = 8 << 20
-"""Retries have a separate limit, so that queues that time out do not keep delaying the others."""
+REQUESTS_BYTES_MAX = 64 << 20
+"""The total size of the requests to queues and HTTP endpoints, beyond which one that is not small waits.
+
+With much more, requests to the brokers would time out, be stored, and be repeated.
+"""
 QUEUE_REQUEST_BYTES = 128 << 10
-"""What a request to the brokers counts besides its messages, which also limits the number of requests."""
-HTTP_BYTES_MAX = 512 << 20
-"""The total size of the requests to HTTP endpoints, beyond which one that is not small waits for others to finish."""
+"""The size that a request to the brokers counts besides its messages, which also limits the number of requests."""
 MESSAGE_BYTES = 2000
 ATTRIBUTE_BYTES = 500
-"""What a message and each of its attributes count besides their text."""
+"""The sizes that a message and each of its attributes count besides their text."""
+# The approximate CPU time of each step, which decides when rendering yields to the event loop.
 REQUEST_COST_US = 300
+MESSAGE_COST_US = 50
+SIGNATURE_COST_US = 500
+RENDERED_BYTES_PER_US = 200
 INBOX_WRITES_MAX = 8
 HTTP_TIMEOUT_S = 15.0
 QUEUE_TIMEOUT_S = 5.0
@@ -67,27 +68,15 @@ class HttpRequest(NamedTuple):
 
 
 class _Item(NamedTuple):
+    """A rendered message."""
+
     delivery: Delivery
     message: Message
     body: str
     size: int
 
 
-class _Lane:
-    """A budget for requests, and a lock for rendering them, which limits the work in one iteration of the event loop.
-
-    Topics take the lock in turn, so that a large fan-out does not delay the other topics.
-    """
-
-    def __init__(self, bytes_max: int) -> None:
-        self.budget = ResponseBudget(bytes_max)
-        self._lock = asyncio.Lock()
-        self._topic_locks = WeakValueDictionary[str, asyncio.Lock]()
-
-    @asynccontextmanager
-    async def turn(self, topic: str) -> AsyncIterator[None]:
-        async with self._topic_locks.setdefault(topic, asyncio.Lock()), self._lock:
-            yield
+_RenderedT = TypeVar("_RenderedT", _Item, HttpRequest)
 
 
 def _detached(error: DeliveryFailed) -> DeliveryFailed:
@@ -118,9 +107,9 @@ class MessageSender:
         """The state from which the dispatcher selects the deliveries."""
         self._public_url = public_url
         self._repeat_delivery = repeat_delivery
-        self._queue_lane = _Lane(QUEUE_BYTES_MAX)
-        self._retry_lane = _Lane(RETRY_BYTES_MAX)
-        self._http_lane = _Lane(HTTP_BYTES_MAX)
+        self._budget = ResponseBudget(REQUESTS_BYTES_MAX)
+        self._render_lock = asyncio.Lock()
+        """Limits the rendering in one iteration of the event loop, and the batches that the budget has not counted."""
         self._yielder = CooperativeYielder()
         self._inbox_slots = asyncio.Semaphore(INBOX_WRITES_MAX)
 
@@ -131,14 +120,18 @@ class MessageSender:
     async def send_batch(self, subscription: Subscription, due: list[Delivery], bytes_max: int) -> list[Outcome]:
         """Waits until a queue or the inbox has accepted or permanently rejected the first of the deliveries."""
         if subscription.protocol != "sqs":
-            outcomes = [await self._retries.persist(partial(self._store_mail, subscription, each)) for each in due]
-            return [*filter(None, outcomes)]
+            outcomes = []
+            for delivery in due:
+                outcome = await self._retries.persist(partial(self._store_mail, subscription, delivery))
+                if outcome is not None:
+                    outcomes.append(outcome)
+            return outcomes
         send = partial(self.send_to_queue, subscription, arn_resource(subscription.endpoint))
         sent, failure = await send(due, bytes_max)
         if failure is None and not subscription.topic.endswith(".fifo"):
-            for each in sent:
-                await self._repeat_delivery(subscription.topic, partial(send, [each], 0))
-        return [Outcome(each, failure) for each in sent]
+            for delivery in sent:
+                await self._repeat_delivery(subscription.topic, partial(send, [delivery], 0))
+        return [Outcome(delivery, failure) for delivery in sent]
 
     async def send_to_queue(
         self, subscription: Subscription, queue: str, due: list[Delivery], bytes_max: int, is_dead_letter: bool = False
@@ -152,54 +145,71 @@ class MessageSender:
             if self._is_replaced(subscription, queue, is_dead_letter=is_dead_letter):
                 reason = "the dead-letter queue was replaced"
                 return due, DeliveryFailed(reason, retryable=False, is_target_missing=True)
-            lane = self._retry_lane if failures else self._queue_lane
-            due, error = await self._request(lane, rendering, queue, due, bytes_max, is_dead_letter=is_dead_letter)
+            due, error = await self._request(rendering, queue, due, bytes_max, is_dead_letter=is_dead_letter)
             if error is None:
                 return due, None
             # The broker rejects a whole batch if one message is invalid, or if the queue has no room for all.
-            if len(due) > 1 and (error.is_target_full or not (error.retryable or error.is_target_missing)):
+            has_invalid_message = not error.retryable and not error.is_target_missing
+            if len(due) > 1 and (has_invalid_message or error.is_target_full):
                 due = due[: len(due) // 2]
                 continue
+            if not error.retryable:
+                return due, error
             # The redrive policy of a deleted subscription cannot be changed, so it would block its successor.
-            if not error.retryable or (is_dead_letter and error.is_target_full and self._has_successor(subscription)):
+            if is_dead_letter and error.is_target_full and self._has_successor(subscription):
                 return due, error
             if is_reported(failures):
                 report = RecordAttempts(subscription.id, [], str(error))
                 await self._retries.persist(partial(self._store.shard.propose, report))
             await self._retries.back_off(failures)
-            due, failures = due[:1], failures + 1  # Otherwise each retry would render and sign the whole batch.
+            failures += 1
+            due = due[:1]  # Otherwise each retry would render and sign the whole batch.
 
     async def _request(
-        self,
-        lane: _Lane,
-        rendering: Rendering,
-        queue: str,
-        due: list[Delivery],
-        bytes_max: int,
-        *,
-        is_dead_letter: bool,
+        self, rendering: Rendering, queue: str, due: list[Delivery], bytes_max: int, *, is_dead_letter: bool
     ) -> tuple[list[Delivery], DeliveryFailed | None]:
         """Sends one request to the brokers. Returns its deliveries, and its failure."""
+
+        async def render() -> list[_Item]:
+            await self._yielder.record_work(REQUEST_COST_US)
+            return await self._render(rendering, due, bytes_max)
+
+        items = await self._render_within_budget(render, QUEUE_REQUEST_BYTES)
+        sent = [item.delivery for item in items]
         subscription = rendering.subscription
-        async with AsyncExitStack() as stack:
-            async with lane.turn(subscription.topic):  # So only one rendered batch waits for the budget.
-                items = await self._render(rendering, due, bytes_max)
-                await self._yielder.record_work(REQUEST_COST_US)
-                if lane.budget.has_capacity(size := QUEUE_REQUEST_BYTES + sum(each.size for each in items)):
-                    lane.budget.charge(size)  # `reserve` would hold the turn for two iterations of the event loop.
-                    stack.callback(lane.budget.release, size)
-                else:
-                    await stack.enter_async_context(lane.budget.reserve(size))
-            sent = [each.delivery for each in items]
-            is_replaced = self._is_replaced(subscription, queue, is_dead_letter=is_dead_letter)
-            if is_replaced or self._denial_reason(subscription, is_dead_letter=is_dead_letter):
-                return sent, DeliveryFailed("the queue or its grant changed before the request", retryable=True)
-            messages = [rendering.sqs_message(each.message, each.body) for each in items]
-            try:
-                await self._sender.send_to_sqs(queue, messages, QUEUE_TIMEOUT_S)
-            except DeliveryFailed as error:
-                return sent, _detached(error)
+        is_replaced = self._is_replaced(subscription, queue, is_dead_letter=is_dead_letter)
+        if is_replaced or self._denial_reason(subscription, is_dead_letter=is_dead_letter):
+            return sent, DeliveryFailed("the queue or its grant changed before the request", retryable=True)
+        messages = [rendering.sqs_message(item.message, item.body) for item in items]
+        size = QUEUE_REQUEST_BYTES + sum(item.size for item in items)
+        self._budget.charge(size)
+        try:
+            await self._sender.send_to_sqs(queue, messages, QUEUE_TIMEOUT_S)
+        except DeliveryFailed as error:
+            return sent, _detached(error)
+        finally:
+            self._budget.release(size)
         return sent, None
+
+    async def _render_within_budget(
+        self, render: Callable[[], Awaitable[list[_RenderedT]]], overhead_bytes: int = 0
+    ) -> list[_RenderedT]:
+        """Returns a result of `render` once the budget has room for it. The caller charges what it sends.
+
+        A batch that does not fit is discarded, and is rendered again after the wait. A change of its subscription can
+        enlarge it meanwhile, in which case it waits again.
+        """
+        reserved = 0
+        while True:
+            async with self._budget.reserve(reserved), self._render_lock:
+                batch = await render()
+            size = overhead_bytes + sum(item.size for item in batch)
+            if not batch or size <= reserved or self._budget.has_capacity(size):
+                return batch
+            if overhead_bytes + batch[0].size <= SMALL_RESPONSE_BYTES:
+                return batch[:1]
+            reserved = size
+            del batch
 
     async def _store_mail(self, subscription: Subscription, delivery: Delivery) -> Outcome | None:
         rendering = await self._rendering(subscription)
@@ -228,35 +238,23 @@ class MessageSender:
         async def render() -> list[HttpRequest]:
             rendering = await self._rendering(self.current(subscription))
             content_type = self.state.delivery_policy(rendering.subscription).content_type
-            async with self._http_lane.turn(subscription.topic):
-                return [
-                    HttpRequest(
-                        delivery,
-                        message.type == "Notification",
-                        message.id,
-                        rendering.http_headers(message, content_type),
-                        body.encode(),
-                    )
-                    for delivery, message, body, _ in await self._render(rendering, due, bytes_max)
-                ]
+            requests = []
+            for delivery, message, body, _ in await self._render(rendering, due, bytes_max):
+                is_notification = message.type == "Notification"
+                headers = rendering.http_headers(message, content_type)
+                requests.append(HttpRequest(delivery, is_notification, message.id, headers, body.encode()))
+            return requests
 
-        budget = self._http_lane.budget
-        reserved = 0
-        while True:  # A change of RawMessageDelivery during the wait can enlarge the requests.
-            async with budget.reserve(reserved):
-                requests = await render()
-            if (size := sum(each.size for each in requests)) <= reserved or budget.has_capacity(size):
-                return requests
-            if requests[0].size <= SMALL_RESPONSE_BYTES:
-                return requests[:1]
-            reserved = size
-            del requests
+        await self._rendering(subscription)  # It can wait for the signing key, which must not happen under the lock.
+        return await self._render_within_budget(render)
 
     async def post(self, subscription: Subscription, request: HttpRequest, abandonment: str) -> Outcome:
         """Sends a request to an HTTP endpoint, or fails it with `abandonment` if that is not empty."""
         url, credentials = split_credentials(subscription.endpoint)
-        login = [("Authorization", f"Basic {b64encode(credentials.encode()).decode()}")] if credentials else []
-        target = HttpTarget(url, headers=tuple(login))
+        headers = []
+        if credentials:
+            headers.append(("Authorization", f"Basic {b64encode(credentials.encode()).decode()}"))
+        target = HttpTarget(url, headers=tuple(headers))
 
         async def admit() -> None:
             if denial := await self._denial(subscription):
@@ -271,17 +269,20 @@ class MessageSender:
                 return _detached(error)
             return None
 
-        self._http_lane.budget.charge(request.size)
+        if abandonment:
+            return Outcome(request.delivery, DeliveryFailed(abandonment, retryable=False), request.is_notification)
+        self._budget.charge(request.size)
         try:
-            failure = DeliveryFailed(abandonment, retryable=False) if abandonment else await send()
+            failure = await send()
             if failure is None:
                 await self._repeat_delivery(subscription.topic, send)
         finally:
-            self._http_lane.budget.release(request.size)
+            self._budget.release(request.size)
         return Outcome(request.delivery, failure, request.is_notification)
 
     async def _rendering(self, subscription: Subscription) -> Rendering:
-        has_document = subscription.is_http or not (subscription.is_raw or subscription.protocol in ("email", "sms"))
+        is_plain_text = subscription.is_raw or subscription.protocol in ("email", "sms")
+        has_document = subscription.is_http or not is_plain_text
         is_signed = has_document and not subscription.topic.endswith(".fifo")
         signer = await self._retries.persist(self._store.signer) if is_signed else None
         base_url = self._public_url or subscription.base_url
@@ -295,8 +296,12 @@ class MessageSender:
                 continue
             body = rendering.body(message, delivery.sequence)
             size = len(body.encode()) + message_size(message) + ATTRIBUTE_BYTES * len(message.attributes)
-            await self._yielder.record_work(50 + size // 200 + (500 if rendering.signer else 0))
-            if (bytes_left := bytes_left - size) < 0 and items:
+            cost_us = MESSAGE_COST_US + size // RENDERED_BYTES_PER_US
+            if rendering.signer:
+                cost_us += SIGNATURE_COST_US
+            await self._yielder.record_work(cost_us)
+            bytes_left -= size
+            if items and bytes_left < 0:
                 break
             items.append(_Item(delivery, message, body, MESSAGE_BYTES + size))
         return items
@@ -306,27 +311,33 @@ class MessageSender:
 
     def _has_successor(self, subscription: Subscription) -> bool:
         others = self.state.by_topic.get(subscription.topic, {}).values()
-        return any(subscription.id in each.predecessors for each in others)
+        return any(subscription.id in other.predecessors for other in others)
 
     def _denial_reason(self, subscription: Subscription, *, is_dead_letter: bool = False) -> str:
         """Returns why the local copy of the users forbids a delivery, or an empty string if it allows it."""
         access = self._store.access
-        checked = self.current(subscription)
-        if access is None or not (reason := delivery_denial(access, checked, is_dead_letter=is_dead_letter)):
+        if access is None:
             return ""
-        others = self.state.subscriptions.values() if checked.state == "deleted" else ()
-        is_allowed_by_successor = any(
-            not delivery_denial(access, each, is_dead_letter=is_dead_letter)
-            for each in others
-            if checked.id in each.predecessors
-            and (not is_dead_letter or each.dead_letter_queue == checked.dead_letter_queue)
-        )
-        return "" if is_allowed_by_successor else reason
+        checked = self.current(subscription)
+        reason = delivery_denial(access, checked, is_dead_letter=is_dead_letter)
+        if not reason or checked.state != "deleted":
+            return reason
+        # The grants of a successor also cover the backlog of a deleted subscription.
+        for other in self.state.subscriptions.values():
+            if checked.id not in other.predecessors:
+                continue
+            if is_dead_letter and other.dead_letter_queue != checked.dead_letter_queue:
+                continue
+            if not delivery_denial(access, other, is_dead_letter=is_dead_letter):
+                return ""
+        return reason
 
     async def _denial(self, subscription: Subscription, *, is_dead_letter: bool = False) -> DeliveryFailed | None:
         """Returns a denial only if the users are current, because an outdated copy may lack a new user or grant."""
         access = self._store.access
-        while access and (reason := self._denial_reason(subscription, is_dead_letter=is_dead_letter)):
+        if access is None:
+            return None
+        while reason := self._denial_reason(subscription, is_dead_letter=is_dead_letter):
             checked = self.current(subscription)
             directory = access.directory
             if not await self._store.are_users_current():

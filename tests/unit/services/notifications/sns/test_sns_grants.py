@@ -333,7 +333,7 @@ def test_a_delivery_that_waits_for_other_requests_uses_the_current_grants(access
         await sns.drain()
         assert {name: sns.bodies(name) for name in sns.queues} == {"slow": ["a"]}
 
-    monkeypatch.setattr(sending, "QUEUE_BYTES_MAX", sending.QUEUE_REQUEST_BYTES)
+    monkeypatch.setattr(sending, "REQUESTS_BYTES_MAX", sending.QUEUE_REQUEST_BYTES)
     simulate(test, access)
 
 

@@ -62,12 +62,13 @@ def test_large_requests_wait_for_the_memory_of_other_endpoints(monkeypatch):
         await asyncio.gather(*(sns.publish(small, "a" * 5000) for _ in range(50)))
         await asyncio.sleep(1)
         assert len(sns.requests["/hang"]) in (2, 3)  # Two fit, and one more can start before they are counted.
-        assert (len(sns.bodies("q")), len(sns.requests["/200"])) == (1, 50)
+        assert len(sns.requests["/200"]) == 50
         assert live_requests() == len(sns.requests["/hang"])
-        await asyncio.sleep(31)
-        assert len(sns.requests["/hang"]) == 5
+        await asyncio.sleep(61)
+        assert len(sns.requests["/hang"]) >= 5
+        assert len(sns.bodies("q")) == 1
 
-    monkeypatch.setattr(sending, "HTTP_BYTES_MAX", 250_000)
+    monkeypatch.setattr(sending, "REQUESTS_BYTES_MAX", 250_000)
     simulate(test)
 
 
@@ -136,12 +137,12 @@ def test_a_dead_letter_that_waits_for_its_conversion_follows_a_new_redrive_polic
         await sns.drain()
         assert (len(sns.bodies("dead")), len(sns.bodies("new"))) == (1, 1)
 
-    monkeypatch.setattr(sending, "QUEUE_BYTES_MAX", sending.QUEUE_REQUEST_BYTES)
+    monkeypatch.setattr(sending, "REQUESTS_BYTES_MAX", sending.QUEUE_REQUEST_BYTES)
     simulate(test)
 
 
 @pytest.mark.parametrize(("size", "requests"), [(100_000, 3), (1, 7)])
-def test_a_fan_out_limits_its_requests_and_takes_turns_with_other_topics(monkeypatch, size, requests):
+def test_a_fan_out_limits_its_requests(monkeypatch, size, requests):
     async def test(sns):
         send = sns.send_to_sqs
         running = set()
@@ -163,12 +164,10 @@ def test_a_fan_out_limits_its_requests_and_takes_turns_with_other_topics(monkeyp
         await sns.publish(topic, "x" * size)
         await asyncio.sleep(0.5)
         await sns.publish(other, "a")
-        await asyncio.sleep(2)
-        assert sns.bodies("other") == ["a"]
         await sns.drain()
         assert (most[0], [len(each) for each in sns.queues.values()]) == (requests, [1] * 51)
 
-    monkeypatch.setattr(sending, "QUEUE_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(sending, "REQUESTS_BYTES_MAX", 1 << 20)
     simulate(test)
 
 
@@ -190,7 +189,7 @@ def test_invalid_messages_are_not_rendered_again_for_each_of_their_predecessors(
     simulate(test)
 
 
-def test_retries_have_one_message_and_do_not_delay_other_queues(monkeypatch):
+def test_retries_have_one_message_and_do_not_delay_other_queues():
     async def test(sns):
         send = sns.send_to_sqs
         sizes = []
@@ -219,7 +218,6 @@ def test_retries_have_one_message_and_do_not_delay_other_queues(monkeypatch):
             await asyncio.sleep(0.5)
             assert len(sns.bodies("healthy")) == number
 
-    monkeypatch.setattr(sending, "QUEUE_BYTES_MAX", 1 << 20)
     simulate(test)
 
 
@@ -241,7 +239,7 @@ def test_a_request_that_waited_for_memory_follows_the_changes_of_its_subscriptio
         await sns.drain()
         assert [(len(body), head["Content-Type"]) for _, head, body in sns.requests["/500"]] == [(100_000, "text/csv")]
 
-    monkeypatch.setattr(sending, "HTTP_BYTES_MAX", 150_000)
+    monkeypatch.setattr(sending, "REQUESTS_BYTES_MAX", 150_000)
     simulate(test)
 
 
