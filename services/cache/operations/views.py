@@ -6,7 +6,6 @@ from plugin.service_api import ServiceApiClient
 from plugin.views import PAGE, Row, RowDetails, RowPage, View, ViewQuery
 from runtime.terminal import format_size
 from services.cache.operations.browsing.connection import Connection, configured_password, connect
-from services.cache.operations.browsing.replies import CutString, size_of
 from services.cache.operations.browsing.search import search
 from services.cache.operations.browsing.sources import LENGTH_COMMANDS, Collection, Keys
 
@@ -35,7 +34,8 @@ class KeysView(View):
             rows = []
             details = None
             for key, _ in found.rows:
-                rows.append(row := await _key_row(connection, key))
+                row = await _key_row(connection, key)
+                rows.append(row)
                 if row.name == asked.opened and row.cells[0] in LENGTH_COMMANDS:
                     details = await _value_details(connection, key, row.cells[0])
             note = f"{await connection.run('DBSIZE'):,} in database 0"
@@ -45,8 +45,6 @@ class KeysView(View):
 
 
 async def _key_row(connection: Connection, key: bytes) -> Row:
-    if isinstance(key, CutString):
-        return Row(_format_text(key), ("", "", ""))
     kind, left_s, used = await connection.run_all([("TYPE", key), ("TTL", key), ("MEMORY", "USAGE", key)])
     ttl = f"{left_s:,} s" if left_s >= 0 else ""
     return Row(_format_text(key), (kind.decode(), ttl, "" if used is None else format_size(used)))
@@ -65,8 +63,8 @@ async def _value_details(connection: Connection, key: bytes, kind: str) -> RowDe
 
 
 def _format_text(*words: bytes) -> str:
-    text = b" ".join(words)[:TEXT_BYTES_MAX].decode(errors="backslashreplace")
-    size = sum(map(size_of, words)) + len(words) - 1
+    text = b" ".join(word[:TEXT_BYTES_MAX] for word in words)[:TEXT_BYTES_MAX].decode(errors="backslashreplace")
+    size = sum(map(len, words)) + len(words) - 1
     return text if size <= TEXT_BYTES_MAX else f"{text}… ({size:,} bytes)"
 
 

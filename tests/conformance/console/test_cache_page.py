@@ -265,7 +265,7 @@ def test_huge_values_and_names_are_cut(variables, redis):
     assert console_request(variables, "calls/cache/change_element", deletion).status == 200
     redis("SET", huge[: 9 << 20], "x")
     [row] = [row for row in all_rows(variables, "cache/list", database=9) if row["name"]["size"] == 9 << 20]
-    assert console_request(variables, "calls/cache/delete", {"database": 9, "key": row["id"]}).status == 413
+    assert console_request(variables, "calls/cache/delete", {"database": 9, "key": row["id"]}).status == 200
     redis("FLUSHDB")
 
 

@@ -18,8 +18,7 @@ from services.cache.operations.browsing.reads import (
     open_database,
     version_of,
 )
-from services.cache.operations.browsing.replies import digest_of
-from services.cache.operations.browsing.search import id_of, resolve
+from services.cache.operations.browsing.search import digest_of, id_of, resolve
 from services.cache.operations.browsing.sources import Collection, Keys
 from services.cache.reply import CommandError
 

@@ -8,11 +8,10 @@ from net.http import HttpError
 from plugin.connection import create_client_net
 from plugin.local.environment import chosen_value
 from plugin.service_api import ServiceApiClient
-from services.cache.operations.browsing.replies import CutString, ReplyReader
 from services.cache.protocol.client import Client, NoReply
 
-REPLY_BYTES_MAX = 32 << 20
-"""The limit of the replies to one request, after their long strings are cut."""
+REPLY_BYTES_MAX = 256 << 20
+"""The limit of the replies to one request. No command returns a part of an element, so the console reads all of it."""
 _STATUSES = {"NOAUTH": 401, "NOPERM": 403, "WRONGTYPE": 409, "ERR": 400, "OOM": 507}
 
 Command: TypeAlias = Sequence[str | int | bytes]
@@ -24,21 +23,12 @@ class Connection(Client):
     reply_bytes = 0
     """The size of the replies to the last request."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.reader = ReplyReader()
-        self._reader = cast("Any", self.reader)
-
     def data_received(self, data: bytes) -> None:
         self.reply_bytes += len(data)
-        if self.reader.kept_bytes > REPLY_BYTES_MAX:
+        if self.reply_bytes > REPLY_BYTES_MAX:
             self.close()
         else:
             super().data_received(data)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        super().connection_lost(exc)
-        self.reader.close()
 
     async def run(self, *command: str | int | bytes) -> Any:
         """Runs one command and returns its reply."""
@@ -46,13 +36,11 @@ class Connection(Client):
 
     async def run_all(self, commands: Sequence[Command]) -> list[Any]:
         """Pipelines commands and returns their replies."""
-        if any(isinstance(word, CutString) for command in commands for word in command):
-            raise HttpError(413, "the name is too long for the console; use redis-cli")  # It would name another item.
-        self.reply_bytes = self.reader.kept_bytes = 0
+        self.reply_bytes = 0
         try:
             replies = await self.execute_all(*commands)
         except NoReply as error:
-            if self.reader.kept_bytes > REPLY_BYTES_MAX:
+            if self.reply_bytes > REPLY_BYTES_MAX:
                 message = f"the cache's reply exceeds the console's limit of {REPLY_BYTES_MAX >> 20} MiB; use redis-cli"
                 raise HttpError(502, message) from error
             raise HttpError(503, f"the cache did not respond: {error}") from error
@@ -65,8 +53,9 @@ def raise_first_error(replies: Sequence[object]) -> None:
     for reply in replies:
         if isinstance(reply, Exception):
             status = _STATUSES.get(str(reply).partition(" ")[0], 503)
-            hint = "the cache has a password: open the full URL that `orrery up` prints"
-            raise HttpError(status, hint if status == 401 else str(reply))
+            if status == 401:
+                raise HttpError(401, "the cache has a password: open the full URL that `orrery up` prints")
+            raise HttpError(status, str(reply))
 
 
 def configured_password(api: ServiceApiClient) -> str:

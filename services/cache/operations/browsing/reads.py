@@ -12,8 +12,7 @@ from msgspec.structs import replace
 from net.http import HttpError
 from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, VALUE_BYTES_MAX, CallContext, ListPage, SearchBytes, Value
 from services.cache.operations.browsing.connection import Connection, configured_password, connect, raise_first_error
-from services.cache.operations.browsing.replies import CutString, digest_of, size_of
-from services.cache.operations.browsing.search import id_of, resolve, search
+from services.cache.operations.browsing.search import digest_of, id_of, resolve, search
 from services.cache.operations.browsing.sources import LENGTH_COMMANDS, START, Collection, Element, Keys
 
 PATTERN_BYTES_MAX = 4096
@@ -72,7 +71,6 @@ class KeyRow(Struct):
     id: str
     name: Value
     type: str
-    """Empty if the name is too long to be sent back to the cache."""
     length: int
     """The bytes of a string, or the elements of a collection."""
     ttl_ms: str
@@ -104,10 +102,6 @@ def version_of(element: Element) -> str:
     return digest_of("".join(map(digest_of, element.values)).encode())
 
 
-def _value(data: bytes, bytes_max: int) -> Value:
-    return Value(data[:bytes_max], size_of(data))
-
-
 def _format_ttl(ttl_ms: int) -> str:
     return str(ttl_ms) if ttl_ms >= 0 else ""
 
@@ -119,7 +113,7 @@ async def describe_keys(connection: Connection, names: Sequence[bytes]) -> list[
     commands = [(command, name) for name, kind in found for command in (LENGTH_COMMANDS[kind], "PTTL")]
     replies = await connection.run_all(commands)
     return [
-        KeyRow(id_of(name), _value(name, PREVIEW_BYTES), kind, length, _format_ttl(ttl_ms))
+        KeyRow(id_of(name), Value.of(name, PREVIEW_BYTES), kind, length, _format_ttl(ttl_ms))
         for (name, kind), length, ttl_ms in zip(found, replies[::2], replies[1::2], strict=True)
     ]
 
@@ -170,11 +164,7 @@ async def _search_keys(connection: Connection, asked: ListKeys, limit: int) -> L
     """Returns the matches of a glob pattern, except for the key whose name equals it."""
     source = Keys(connection, asked.pattern or b"*", asked.type)
     found = await search(source, asked.cursor, limit, lambda each: not asked.pattern or each.name != asked.pattern)
-    names = [each.name for each in found.rows]
-    rows = await describe_keys(connection, [name for name in names if not isinstance(name, CutString)])
-    rows += [
-        KeyRow(id_of(name), _value(name, PREVIEW_BYTES), "", 0, "") for name in names if isinstance(name, CutString)
-    ]
+    rows = await describe_keys(connection, [key.name for key in found.rows])
     note = "Very long names were compared with only a part of the pattern." if source.is_approximate else ""
     return ListPage(rows, found.next, found.scanned, note)
 
@@ -196,20 +186,19 @@ async def get_key(context: CallContext, asked: OfKey) -> KeyRow:
 def contains(part: bytes, kind: str, element: Element) -> bool:
     """Returns whether a search for `part` finds an element. The index of a list's element is not searched."""
     searched = element.values if kind == "list" else (element.name, *element.values)
-    return any(each.has_search_text if isinstance(each, CutString) else part in each for each in searched)
+    return any(part in data for data in searched)
 
 
 def _element_row(element: Element, values_max: int, bytes_max: int, *, has_version: bool) -> ElementRow:
-    values = [_value(each, bytes_max) for each in element.values[:values_max]]
+    values = [Value.of(each, bytes_max) for each in element.values[:values_max]]
     version = version_of(element) if has_version else ""
-    return ElementRow(id_of(element.name), _value(element.name, bytes_max), values, len(element.values), version)
+    return ElementRow(id_of(element.name), Value.of(element.name, bytes_max), values, len(element.values), version)
 
 
 async def list_elements(context: CallContext, asked: ListElements) -> ListPage[ElementRow]:
     """Searches the names and values of a collection."""
     async with open_database(context, asked) as connection:
         source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
-        connection.reader.search_text = asked.contains
         found = await search(source, asked.cursor, asked.limit, partial(contains, asked.contains, asked.type))
     rows = [_element_row(each, ROW_VALUES_MAX, PREVIEW_BYTES, has_version=asked.type == "list") for each in found.rows]
     return ListPage(rows, found.next, found.scanned)

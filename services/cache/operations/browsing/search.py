@@ -3,10 +3,10 @@
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable
+from hashlib import sha256
 
 from net.http import HttpError
 from plugin.page_calls import SEARCH_S, ListPage
-from services.cache.operations.browsing.replies import digest_of
 from services.cache.operations.browsing.sources import START, Collection, Element, Keys
 
 COUNT_GROWTH = 4
@@ -18,6 +18,11 @@ ID_BYTES_MAX = 1024
 """The length above which an ID has the digest of a name, so that it fits into a URL."""
 RESOLVE_S_MAX = 20.0
 _SORTED_BYTES = 64
+
+
+def digest_of(data: bytes) -> str:
+    """Returns the SHA-256 digest in hexadecimal."""
+    return sha256(data).hexdigest()
 
 
 def _sort_key(element: Element) -> str:
@@ -64,7 +69,7 @@ async def search(
         held_bytes += source.connection.reply_bytes if found else 0
         cursor = following
         partial_batch = ""
-        scanned = scanned + count
+        scanned += count
         position = "" if cursor == START else cursor
         if not position or len(rows) == limit or held_bytes > PAGE_BYTES or time.monotonic() > end_s:
             break

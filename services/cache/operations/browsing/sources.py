@@ -7,7 +7,6 @@ from typing import Any, NamedTuple
 from net.http import HttpError
 from services.cache.glob import linear_superset, matcher
 from services.cache.operations.browsing.connection import Connection
-from services.cache.operations.browsing.replies import CutString
 
 START = "0"
 """The cursor before the first batch, and after the last one."""
@@ -59,7 +58,7 @@ class Keys:
         steps = 0
         for name in sorted(names, key=len):
             steps += len(name) * len(self.pattern)
-            if steps > MATCH_STEPS_MAX or isinstance(name, CutString):
+            if steps > MATCH_STEPS_MAX:
                 self.is_approximate = True
                 yield name
             elif matches(name):

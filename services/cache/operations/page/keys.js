@@ -24,7 +24,7 @@ export default function show(page) {
     empty: "There are no keys. Create one with New key, or with `redis-cli -u $REDIS_URL set greeting hello`.",
     load: (part, signal) =>
       callIn(database())("list", { ...part, pattern: parseBytes(page.parameter("pattern")), type: page.parameter("type") }, signal),
-    columns: [["Key", row => displayName(row.name)], ["Type", row => TYPES[row.type]?.label], ["Size", row => row.type && formatLength(row)],
+    columns: [["Key", row => displayName(row.name)], ["Type", row => TYPES[row.type].label], ["Size", formatLength],
       ["TTL", row => row.ttl_ms && seconds(row.ttl_ms / 1000)]],
     id: row => row.id,
     selection: "key",

@@ -1,15 +1,16 @@
 """The limits of the time and the memory that the console's reads take."""
 
+import asyncio
 import random
 import time
-from hashlib import sha256
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from net.http import HttpError
 from services.cache import glob
-from services.cache.operations.browsing import replies
-from services.cache.operations.browsing.connection import REPLY_BYTES_MAX
+from services.cache.operations.browsing.connection import REPLY_BYTES_MAX, Connection
 from services.cache.operations.browsing.search import search
 from services.cache.operations.browsing.sources import Collection, Element, Keys
 
@@ -84,17 +85,14 @@ async def test_names_above_the_limit_of_work_are_reported_as_approximate():
     assert keys.is_approximate
 
 
-@pytest.mark.parametrize("chunk_bytes", [1, 2, 7, 1000])
-def test_long_strings_are_cut_and_still_searched(monkeypatch, chunk_bytes):
-    monkeypatch.setattr(replies, "KEPT_BYTES_MAX", 0)
-    monkeypatch.setattr(replies, "HEAD_BYTES", 4)
-    reader = replies.ReplyReader()
-    long = b"01\r\n456789"
-    reader.search_text = b"\n4567"
-    data = b"*5\r\n$10\r\n%b\r\n$5\r\nabcde\r\n$0\r\n\r\n$-1\r\n*1\r\n:-2\r\n+OK\r\n-ERR no\r\n" % long
-    for start in range(0, len(data), chunk_bytes):
-        reader.feed(data[start : start + chunk_bytes])
-    first, second, *others = reader.gets()
-    assert (first, first.size, first.digest, first.has_search_text) == (long[:4], 10, sha256(long).hexdigest(), True)
-    assert (second, second.has_search_text, others) == (b"abcd", False, [b"", None, [-2]])
-    assert (reader.gets(), str(reader.gets()), reader.gets()) == (b"OK", "ERR no", False)
+async def test_a_reply_beyond_the_limit_ends_the_connection(monkeypatch):
+    monkeypatch.setattr("services.cache.operations.browsing.connection.REPLY_BYTES_MAX", 11)
+    connection = Connection()
+    transport = Mock(asyncio.Transport)
+    transport.close.side_effect = transport.abort.side_effect = lambda: connection.connection_lost(None)
+    connection.connection_made(transport)
+    asyncio.get_running_loop().call_soon(connection.data_received, b"$5\r\nabcde\r\n")
+    assert await connection.run("GET", "a") == b"abcde"
+    asyncio.get_running_loop().call_soon(connection.data_received, b"$6\r\nabcdef\r\n")
+    with pytest.raises(HttpError, match="exceeds the console's limit"):
+        await connection.run("GET", "b")
