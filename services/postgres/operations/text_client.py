@@ -2,6 +2,9 @@
 
 asyncpg is no alternative. It buffers whole rows, which can have a gigabyte, converts values to Python types that lose
 precision, and falls back to the passwords in the environment and in `~/.pgpass`.
+
+psycopg is not a base dependency, because it would affect an application in the same environment. Django prefers it to
+psycopg2 once it is installed, and a later change of its version without that of psycopg-binary breaks its import.
 """
 
 import asyncio
