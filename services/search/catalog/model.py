@@ -234,6 +234,8 @@ class _Resolver:
         self._expansion = expansion
         self._selected: dict[str, dict[int, Any]] = {}
         """The filters through which each index is selected, by object ID. The filter None selects all documents."""
+        self._allowed: list[Index] | None = None
+        """The result of `_allowed_indexes`, once a pattern has needed it."""
         self._candidates: list[tuple[str, Index]] | None = None
         """The result of `_visible_names`, once a pattern has needed it."""
 
@@ -327,7 +329,10 @@ class _Resolver:
         return [index.name]
 
     def _allowed_indexes(self) -> list[Index]:
-        return [index for index in self._catalog.indexes.values() if self._caller.allows(self._action, index.name)]
+        if self._allowed is None:
+            indexes = self._catalog.indexes.values()
+            self._allowed = [index for index in indexes if self._caller.allows(self._action, index.name)]
+        return self._allowed
 
     def _visible_names(self) -> list[tuple[str, Index]]:
         """Returns the names that a pattern can select, each with its index."""
