@@ -1,7 +1,6 @@
 """Assembles the search process: the catalog, the document groups, the feeder and the APIs."""
 
 import asyncio
-from functools import partial
 from math import inf
 
 from cluster.jobs import spawn_job
@@ -180,7 +179,7 @@ class SearchService(PlacedService[SearchConfig]):
         scope.spawn(self.groups.run(), name="documents")
         scope.spawn(self.groups.run_on_leaders(collector.collect_deleted, "index deletion"), name="deleted indexes")
         scope.spawn(self.groups.run_on_leaders(collector.purge_tombstones, "tombstone removal"), name="tombstones")
-        spawn_job(scope, "feeder", partial(self.feeder.run, scope))
+        spawn_job(scope, "feeder", self.feeder.run)
         spawn_job(scope, "scroll expiry", self._expire_scrolls)
         scope.spawn(self._interrupt_overdue_steps(), name="time limits")
         scope.spawn(self.feeder.release_memory(), name="idle memory")

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from math import inf
 
 from services.search.engine.interface import SearchIndex, Snapshot
@@ -10,56 +11,88 @@ from services.search.engine.interface import SearchIndex, Snapshot
 DIRECTORY = "indexes"
 
 
+class IndexState(Enum):
+    """The resources that an index holds."""
+
+    CLOSED = auto()
+    """The index has not been opened, or has failed. Its last snapshot can still serve searches."""
+    SUSPENDED = auto()
+    """The index is unused, and has released its snapshot. A search or a write resumes it."""
+    READ_ONLY = auto()
+    """The index is open without a writer."""
+    PAUSED = auto()
+    """The index is open without a writer, and its next changes wait for disk space."""
+    BUFFERING = auto()
+    """The writer holds changes in memory."""
+    WRITTEN = auto()
+    """The writer is open, and all its changes are on disk."""
+    MERGING = auto()
+    """The writer is unused, but stays open because closing it would wait for a merge."""
+
+
+_TRANSITIONS = {
+    IndexState.CLOSED: {IndexState.READ_ONLY},
+    IndexState.SUSPENDED: {IndexState.READ_ONLY},
+    IndexState.READ_ONLY: {IndexState.BUFFERING, IndexState.PAUSED, IndexState.SUSPENDED},
+    IndexState.PAUSED: {IndexState.BUFFERING, IndexState.SUSPENDED},
+    IndexState.BUFFERING: {IndexState.WRITTEN, IndexState.READ_ONLY},
+    IndexState.WRITTEN: {IndexState.BUFFERING, IndexState.MERGING, IndexState.READ_ONLY},
+    IndexState.MERGING: {IndexState.BUFFERING, IndexState.READ_ONLY},
+}
+"""The successors of each state. Every state can also change to `CLOSED`."""
+_STATES_WITH_WRITER = (IndexState.BUFFERING, IndexState.WRITTEN, IndexState.MERGING)
+
+
+class InvalidTransition(Exception):
+    """The feeder has tried a change of state that is not in the table."""
+
+
 @dataclass(eq=False)
 class LocalShard:
     """The progress of one shard's index. Only the feeder writes to it, but a search may resume it."""
 
     key: bytes
+    state: IndexState = IndexState.CLOSED
     index: SearchIndex | None = None
+    """None exactly in the state `CLOSED`."""
     snapshot: Snapshot | None = None
     """The latest complete commit. It serves during a rebuild until space runs out, and is None during suspension."""
+
     position: int = 0
-    """The sequence number of the last change that was written, possibly without a commit."""
-    deletions_applied: int = 0
-    """The index contains no document that was deleted at or below this sequence number."""
+    """The sequence number of the last change that was written. Invariant: `stored_watermark <= position`."""
     stored_watermark: int = 0
     """The watermark on disk. During a rebuild it is 0, and the snapshot has an earlier index's watermark."""
-    buffered_cost: int = 0
-    """The excess cost of the documents that were written since the last commit or flush."""
-    buffered_entry_bytes: int = 0
-    """Their entries times `SearchIndex.entry_bytes`."""
-    claimed_bytes: int = 0
-    """The same product for the batch that is being written, which `SearchIndex.commit_bytes` does not include yet."""
-    has_writer: bool = False
-    is_merging: bool = False
-    """Whether a merge kept the writer open when the feeder last tried to close it."""
-    is_dirty: bool = False
-    is_flushed: bool = False
-    """Whether all changes of a dirty index are on disk, although they are not published."""
-    is_deferred: bool = False
-    """Whether a commit was postponed because a bulk load is running and nobody searches the shard."""
-    needs_long_turn: bool = False
-    """Whether the next document is too costly for a turn that must be short."""
-    is_suspended: bool = False
-    lacks_space: bool = False
-    must_verify: bool = False
-    must_rebuild: bool = False
-    is_obsolete: bool = False
-    """Whether the index's replica has left this node. A replica that returns gets a new index."""
+    deletions_applied: int = 0
+    """The index contains no document that was deleted at or below this sequence number."""
     arrival_sequence: int | None = None
     """The sequence number at the first search of a replica that has moved here. Every search must cover it."""
+    buffered_bytes: int = 0
+    """The size of the batches in the writer's memory. It is 0 outside the state `BUFFERING`."""
     deleted_share: float = 0.0
     """The share of deleted rows in the latest snapshot, or 0 once the feeder has considered a rebuild for them."""
+
+    # Requests for the feeder's next pass. They can arrive in any state.
+    must_verify: bool = False
+    must_rebuild: bool = False
+    must_discard: bool = False
+    """Set when the replica leaves this node. A replica that returns gets a new index."""
+
+    is_commit_deferred: bool = False
+    """Whether the next search must wait for a commit that was postponed during a bulk load."""
     waiters: int = 0
+    """The number of searches that wait for a later snapshot."""
+    published: asyncio.Event = field(default_factory=asyncio.Event)
+    """The event that wakes them. It is replaced after each use."""
+
     dirtied_s: float = -inf
+    """The time of the first write after the last commit."""
     committed_s: float = -inf
-    costly_batch_s: float = -inf
-    """The time of the last batch that had an excess cost or outlasted a turn."""
+    """The time of the last commit or flush."""
     searched_s: float = -inf
     verified_s: float = -inf
-    failed_s: float = -inf
-    published: asyncio.Event = field(default_factory=asyncio.Event)
-    _resuming: asyncio.Lock = field(default_factory=asyncio.Lock)
+    retry_s: float = -inf
+    """The time until which the feeder skips the shard, after a failure or a lack of disk space."""
+    _resume_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @property
     def directory(self) -> str:
@@ -68,17 +101,46 @@ class LocalShard:
     @property
     def watermark(self) -> int:
         """The sequence number of the last searchable change."""
-        return self.position if self.is_suspended else self.snapshot.watermark if self.snapshot else 0
+        if self.snapshot is not None:
+            return self.snapshot.watermark
+        return self.stored_watermark if self.is_suspended else 0
+
+    @property
+    def is_dirty(self) -> bool:
+        """Whether the index has changes that no commit has published. They are in memory, or flushed."""
+        return self.position > self.stored_watermark
+
+    @property
+    def has_writer(self) -> bool:
+        return self.state in _STATES_WITH_WRITER
 
     @property
     def is_buffering(self) -> bool:
-        """Whether the writer holds changes in memory."""
-        return self.is_dirty and not self.is_flushed
+        return self.state is IndexState.BUFFERING
+
+    @property
+    def is_merging(self) -> bool:
+        return self.state is IndexState.MERGING
+
+    @property
+    def is_suspended(self) -> bool:
+        return self.state is IndexState.SUSPENDED
+
+    def enter(self, state: IndexState) -> None:
+        """Changes the state, unless it is the current one. Raises InvalidTransition."""
+        if state is self.state:
+            return
+        if state is not IndexState.CLOSED and state not in _TRANSITIONS[self.state]:
+            raise InvalidTransition(f"{self.directory} cannot change from {self.state.name} to {state.name}")
+        self.state = state
+        self.buffered_bytes = 0
 
     def covers(self, sequence: int) -> bool:
+        """Returns whether the snapshot includes the change with this sequence number."""
         return self.snapshot is not None and self.snapshot.watermark >= sequence
 
     def publish(self, snapshot: Snapshot) -> None:
+        """Makes a snapshot the one that searches read."""
         self.snapshot = snapshot
         deleted_rows = sum(deleted for _, _, deleted in snapshot.segments())
         self.deleted_share = deleted_rows / snapshot.row_count if deleted_rows else 0.0
@@ -88,34 +150,55 @@ class LocalShard:
         self.published.set()
         self.published = asyncio.Event()
 
+    def attach(self, index: SearchIndex) -> None:
+        """Continues from the last commit of an index that has just been opened."""
+        self.enter(IndexState.READ_ONLY)
+        self.index = index
+        self.position = index.snapshot.watermark
+        self.mark_committed()
+        if self.position:
+            self.publish(index.snapshot)
+        elif not self.must_rebuild:
+            self.snapshot = None  # The index was missing or damaged, so its earlier snapshot is not reliable.
+        self.must_verify = False
+        self.must_rebuild = False
+
+    def mark_committed(self) -> None:
+        """Records that the index on disk has the watermark `position`."""
+        self.stored_watermark = self.position
+        self.deletions_applied = self.position
+        self.is_commit_deferred = False
+
     def suspend(self) -> None:
         """Releases the files, caches and thread of an index that has no writer and no uncommitted changes."""
         assert self.index is not None
+        self.enter(IndexState.SUSPENDED)
         self.index.suspend()
         self.snapshot = None
-        self.is_suspended = True
 
     async def resume(self) -> None:
         """Reopens a suspended index. If that fails, the feeder verifies or rebuilds the index."""
-        async with self._resuming:
+        async with self._resume_lock:
             if not self.is_suspended:
                 return
             assert self.index is not None
             try:
                 await self.index.resume()
             except OSError:
+                self.enter(IndexState.CLOSED)
                 self.index = None
             else:
+                self.enter(IndexState.READ_ONLY)
                 self.publish(self.index.snapshot)
-            self.is_suspended = False
 
     async def close(self) -> None:
         """Closes the index and discards its uncommitted changes. The published snapshot keeps serving."""
-        async with self._resuming:
-            index, self.index = self.index, None
-            self.is_merging = False
-            self.has_writer = self.is_dirty = self.is_deferred = self.is_suspended = self.is_flushed = False
-            self.buffered_cost = self.buffered_entry_bytes = self.claimed_bytes = 0
+        async with self._resume_lock:
+            index = self.index
+            self.enter(IndexState.CLOSED)
+            self.index = None
+            self.position = self.stored_watermark
+            self.is_commit_deferred = False
         if index is not None:
             with suppress(OSError):
                 await index.close()

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from services.search.catalog.validation import SHARDS_TOTAL_MAX
 from services.search.coordinator.holders import Holders
 from services.search.indexing.feeder import Feeder
 from services.search.peers import BacklogRequest, PeerResponse
@@ -9,8 +10,8 @@ from services.search.peers import BacklogRequest, PeerResponse
 THROTTLE_S = 0.5
 CHECK_WRITES = 5000
 """The number of writes to a shard on other nodes after which this node checks the index of a holder."""
-COUNTED_SHARDS_MAX = 2000
 _BEHIND = b"true"
+_NOT_BEHIND = b"false"
 
 
 class WriteThrottle:
@@ -25,20 +26,26 @@ class WriteThrottle:
 
     async def wait(self, key: bytes, writes: int) -> None:
         """Delays a batch of writes if necessary."""
-        if self._feeder.is_far_behind(key) if self._feeder.is_local(key) else await self._is_holder_behind(key, writes):
+        if self._feeder.is_local(key):
+            is_behind = self._feeder.is_far_behind(key)
+        else:
+            is_behind = await self._is_holder_behind(key, writes)
+        if is_behind:
             await asyncio.sleep(THROTTLE_S)
 
     async def _is_holder_behind(self, key: bytes, writes: int) -> bool:
-        if len(self._unchecked) >= COUNTED_SHARDS_MAX:  # Most of them belong to deleted indexes.
+        if len(self._unchecked) > SHARDS_TOTAL_MAX:  # Some of them belong to deleted indexes.
             self._unchecked.clear()
-        self._unchecked[key] = count = self._unchecked.get(key, 0) + writes
-        if count < CHECK_WRITES:
+        self._unchecked[key] = self._unchecked.get(key, 0) + writes
+        if self._unchecked[key] < CHECK_WRITES:
             return False
-        response = await self._holders.call_member(self._holders.ordered(key)[0], BacklogRequest(key), 0)
+        holder = self._holders.ordered(key)[0]
+        response = await self._holders.call_member(holder, BacklogRequest(key), 0)
         if response is not None and response.json == _BEHIND:
             return True
         self._unchecked.pop(key, None)
         return False
 
     async def _serve(self, request: BacklogRequest) -> PeerResponse:
-        return PeerResponse(json=_BEHIND if self._feeder.is_far_behind(request.key) else b"false")
+        is_behind = self._feeder.is_far_behind(request.key)
+        return PeerResponse(json=_BEHIND if is_behind else _NOT_BEHIND)

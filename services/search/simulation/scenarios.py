@@ -30,6 +30,7 @@ from services.search.catalog.model import Catalog
 from services.search.engine.simulated import SimulatedIndexes
 from services.search.indexing import feeder
 from services.search.indexing.local_shard import DIRECTORY, LocalShard
+from services.search.indexing.writers import BEFORE_COMMIT
 from services.search.main import FIRST_DOCUMENT_GROUP
 from services.search.simulation.safeguards import SAFEGUARDS
 from services.search.simulation.workload import SearchClient
@@ -86,7 +87,7 @@ async def run_with_all_faults(world: World, histories: HistoryCollection) -> Non
 
     async def inject_faults() -> None:
         await started.wait()
-        await inject_swarm_faults(cluster, [lambda: CrashAtFailpoint(feeder.BEFORE_COMMIT)], for_s=FAULTS_S)
+        await inject_swarm_faults(cluster, [lambda: CrashAtFailpoint(BEFORE_COMMIT)], for_s=FAULTS_S)
         cluster.heal()
         healed.set()
 
@@ -271,7 +272,7 @@ async def run_moves(world: World, histories: HistoryCollection) -> None:
         await started.wait()
         async with liveness_deadline(world, RUN_S_MAX, "the members have not changed"):
             await moves.grow()
-            faults = [lambda: CrashAtFailpoint(feeder.BEFORE_COMMIT), *MOVE_FAULTS]
+            faults = [lambda: CrashAtFailpoint(BEFORE_COMMIT), *MOVE_FAULTS]
             await asyncio.gather(
                 inject_swarm_faults(cluster, faults, for_s=FAULTS_S),
                 moves.drain_at_random(FAULTS_S),

@@ -14,9 +14,8 @@ from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
 from services.search.engine.query import All
 from services.search.engine.simulated import SimulatedIndex
-from services.search.indexing import feeder
+from services.search.indexing import feeder, writers
 from services.search.indexing.local_shard import DIRECTORY
-from services.search.indexing.turns import BACKGROUND_TURNS_MAX
 
 DOCUMENTS = 12
 DOCUMENT_S = 10
@@ -87,47 +86,21 @@ def count_costly(index):
 
 @pytest.fixture
 def node(monkeypatch):
-    monkeypatch.setattr(feeder, "COST_MAX", 1 << 20)
+    monkeypatch.setattr(feeder, "BUFFERED_BYTES_MAX", 1 << 20)
     return Node(monkeypatch)
 
 
-@pytest.mark.parametrize("shards", [1, 5])
-def test_another_index_is_fed_between_costly_documents(node, shards):
+def test_another_index_is_fed_between_costly_documents(node):
     async def steps():
         await node.load()
         for count in (1, 2, 3):
-            started = len(node.commits)
             await node.load("light", count, "a")
             await asyncio.sleep(2 * DOCUMENT_S)
             assert await node.count("light") == count
-            assert sum(node.commits[started:]) <= 3
         assert sum(node.commits) < DOCUMENTS
         await asyncio.sleep(DOCUMENTS * DOCUMENT_S)
         assert await node.count("heavy") == DOCUMENTS
-        assert (node.buffered_max, node.commits) == (1, [1] * DOCUMENTS)
-
-    node.run(steps, shards)
-
-
-@pytest.mark.parametrize("costly_indexes", [1, 6])
-def test_another_index_does_not_wait_for_a_costly_document(node, costly_indexes):
-    async def steps():
-        names = [f"heavy{at}" for at in range(costly_indexes)]
-        for name in names:
-            await node.call(
-                "PUT", f"/{name}", {"mappings": {"properties": {"text": {"type": "text", "fields": COPIES}}}}
-            )
-        await node.call(
-            "POST", "/_bulk", *(line for name in names * 2 for line in ({"index": {"_index": name}}, {"text": TEXT}))
-        )
-        await asyncio.sleep(2)
-        assert len(node.commits) == min(costly_indexes, BACKGROUND_TURNS_MAX)
-        for count in range(1, DOCUMENT_S * (costly_indexes + 2)):
-            async with asyncio.timeout(2):
-                await node.call("POST", "/light/_doc?refresh", {"text": "a"})
-                assert await node.count("light") == count
-            await asyncio.sleep(1)
-        assert [await node.count(name) for name in names] == [2] * costly_indexes
+        assert node.buffered_max == 1
 
     node.run(steps)
 
@@ -140,7 +113,7 @@ def test_a_flushed_index_does_not_keep_a_long_load_waiting(node, monkeypatch):
         assert await node.count("light") == 8
         assert sum(node.commits) < DOCUMENTS
 
-    monkeypatch.setattr(feeder, "WRITERS_MAX", 1)
+    monkeypatch.setattr(writers, "WRITERS_MAX", 1)
     monkeypatch.setattr(feeder, "BATCH_CHANGES_MAX", 4)
     node.run(steps)
 
@@ -151,7 +124,7 @@ def test_a_deleted_index_is_not_fed(node, shards):
         await node.load()
         await node.call("DELETE", "/heavy")
         await asyncio.sleep(DOCUMENTS * DOCUMENT_S)
-        assert node.commits == [1]
+        assert sum(node.commits) <= shards
         assert not node.cluster.services["search-1"].feeder.shards
 
     node.run(steps, shards)

@@ -3,7 +3,6 @@
 import asyncio
 import json
 from functools import partial
-from types import SimpleNamespace
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -15,8 +14,8 @@ from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
 from services.search.engine.simulated import SimulatedIndex, SimulatedIndexes, SimulatedSnapshot
-from services.search.indexing import batch, feeder
-from services.search.indexing.local_shard import LocalShard
+from services.search.indexing import batch, feeder, writers
+from services.search.indexing.local_shard import IndexState, InvalidTransition, LocalShard
 from services.search.store.records import group_of
 
 
@@ -72,7 +71,7 @@ def test_only_a_small_idle_index_with_many_deleted_documents_is_rebuilt(deleted_
     async def steps(books):
         with patch.object(SimulatedSnapshot, "segments", return_value=[("0", 10 - deleted_rows, deleted_rows)]):
             await books.add(10, "?refresh")
-            await asyncio.sleep(feeder.REBUILD_IDLE_S - 1)
+            await asyncio.sleep(writers.REBUILD_IDLE_S - 1)
         index = books.shard().index
         with patch.object(SimulatedIndex, "size_bytes", return_value=size_mib << 20):
             await asyncio.sleep(5)
@@ -151,7 +150,7 @@ def test_an_unused_index_is_suspended_until_it_is_needed(event):
     run_books(steps)
 
 
-@patch.object(feeder, "MERGE_S_MAX", 15)
+@patch.object(writers, "UNUSED_S_MAX", 15)
 @pytest.mark.parametrize("end", ["merged", "timeout"])
 def test_an_unused_writer_stays_open_during_a_merge(end):
     async def steps(books):
@@ -166,7 +165,7 @@ def test_an_unused_writer_stays_open_during_a_merge(end):
     run_books(steps)
 
 
-@patch.object(feeder, "WRITERS_MAX", 0)
+@patch.object(writers, "WRITERS_MAX", 0)
 @pytest.mark.parametrize(("is_merging", "limit", "stays_open"), [(True, 1, True), (True, 0, False), (False, 1, False)])
 def test_an_excess_writer_is_closed_after_its_commit_unless_it_merges(monkeypatch, is_merging, limit, stays_open):
     async def steps(books):
@@ -174,60 +173,49 @@ def test_an_excess_writer_is_closed_after_its_commit_unless_it_merges(monkeypatc
         assert await books.count() == 1
         assert books.shard().has_writer == stays_open
 
-    monkeypatch.setattr(feeder, "MERGING_WRITERS_MAX", limit)
+    monkeypatch.setattr(writers, "MERGING_WRITERS_MAX", limit)
     monkeypatch.setattr(SimulatedIndex, "is_merging", AsyncMock(return_value=is_merging))
     run_books(steps)
 
 
-def test_an_index_pauses_while_its_commit_could_use_up_the_disk_reserve():
+def disk_is_low(books):
+    """Returns a patch that puts the node below its threshold of free space. Other members would accept the writes."""
+    return patch.object(books.cluster.services["search-1"].free_space, "has_space_for", return_value=False)
+
+
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
+def test_a_backlog_waits_for_disk_space_while_the_last_commit_serves():
     async def steps(books):
         await books.add(1, "?refresh")
-        disk = books.cluster.members[0].disk
-        disk.capacity_bytes = disk.used_bytes + (100 << 20)
-        await asyncio.sleep(11)
-        commit_bytes = property(lambda index: 96 << 20, lambda index, value: None)
-        with patch.object(SimulatedIndex, "commit_bytes", commit_bytes):
-            await books.add(1)
+        assert await books.count() == 1
+        with disk_is_low(books):
+            await books.add(10)
             await asyncio.sleep(10)
-            assert await books.count() == 1
-            disk.capacity_bytes += 3 << 20  # The commit now fits, with less than half of the reserve.
-            await asyncio.sleep(10)
-            assert await books.count() == 2
+            assert (books.shard().state, await books.count()) == (IndexState.PAUSED, 1)
+        await asyncio.sleep(5)
+        assert await books.count() == 11
 
     run_books(steps)
 
 
-def test_a_wide_index_gets_no_changes_whose_norms_could_use_up_the_disk_reserve():
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
+def test_a_backlog_of_deletions_does_not_wait_for_disk_space():
     async def steps(books):
-        await books.add(1, "?refresh")
-        disk = books.cluster.members[0].disk
-        disk.capacity_bytes = disk.used_bytes + (100 << 20)
-        await asyncio.sleep(11)
-        with patch.object(SimulatedIndex, "entry_bytes", 60 << 20):
-            await books.add(1)
-            await asyncio.sleep(10)
-            shards = books.cluster.services["search-1"].feeder.shards.values()
-            assert {(each.lacks_space, each.is_dirty) for each in shards} == {(True, False)}
-            disk.capacity_bytes += 100 << 20
-            await asyncio.sleep(15)
-            assert await books.count() == 2
+        await books.add(20, "?refresh")
+        assert await books.count() == 20
+        with disk_is_low(books):
+            await books.call("POST", "/_delete_by_query?refresh", {"query": {"match_all": {}}})
+            assert await books.count() == 0
 
     run_books(steps)
 
 
-def test_a_wide_index_takes_smaller_batches_on_a_disk_with_little_space(monkeypatch):
-    async def steps(books):
-        await books.add(1, "?refresh")
-        disk = books.cluster.members[0].disk
-        disk.capacity_bytes = disk.used_bytes + (20 << 20)
-        await asyncio.sleep(11)
-        await books.add(100, "?refresh")
-        assert await books.count() == 101
-
-    monkeypatch.setattr(SimulatedIndex, "entry_bytes", 1 << 20)
-    run_books(steps)
+def test_a_closed_index_cannot_get_a_writer():
+    with pytest.raises(InvalidTransition, match="CLOSED to BUFFERING"):
+        LocalShard(b"key").enter(IndexState.BUFFERING)
 
 
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
 def test_a_wide_index_is_flushed_before_its_norms_take_much_memory(monkeypatch):
     commit = SimulatedIndex.commit
     sizes = []
@@ -241,73 +229,21 @@ def test_a_wide_index_is_flushed_before_its_norms_take_much_memory(monkeypatch):
         assert await books.count() == 100
         assert 8 <= max(sizes) < 16
 
-    monkeypatch.setattr(SimulatedIndex, "entry_bytes", feeder.ENTRY_BYTES_MAX // 8)
+    monkeypatch.setattr(SimulatedIndex, "entry_bytes", feeder.BUFFERED_BYTES_MAX // 8)
     monkeypatch.setattr(SimulatedIndex, "commit", counting_commit)
     run_books(steps)
 
 
-def test_the_running_merge_of_a_paused_shard_counts_for_the_others():
+def test_a_low_disk_closes_a_writer_that_seems_to_merge(monkeypatch):
     async def steps(books):
         await books.add(1, "?refresh")
-        assert await books.count() == 1
-        service = books.cluster.services["search-1"].feeder
-        own = books.shard()
-        index = SimpleNamespace(commit_bytes=1 << 60, merge_bytes=0)
-        service.shards[b"paused"] = LocalShard(b"paused", index, has_writer=True, lacks_space=True)
-        assert service._fits(own)
-        index.merge_bytes = 1 << 60
-        assert not service._fits(own)
-        del service.shards[b"paused"]
-
-    run_books(steps)
-
-
-@pytest.mark.parametrize("is_buffering", [False, True])
-def test_a_full_disk_closes_a_paused_writer_that_seems_to_merge(monkeypatch, is_buffering):
-    async def steps(books):
-        await books.add(1, "?refresh")
-        assert await books.count() == 1
-        disk = books.cluster.members[0].disk
-        shard = books.shard()
-        disk.capacity_bytes = disk.used_bytes + (100 << 20)
-        for name in ("commit_bytes", "merge_bytes"):
-            size = property(lambda index: 1 << 60 if index._pending or not is_buffering else 0, lambda *_: None)
-            monkeypatch.setattr(SimulatedIndex, name, size)
-        await books.add(1)
         await asyncio.sleep(5)
-        assert (shard.lacks_space, shard.has_writer, shard.is_buffering) == (True, True, is_buffering)
-        disk.capacity_bytes = disk.used_bytes + 1000
-        with patch.object(SimulatedIndex, "close", autospec=True, side_effect=SimulatedIndex.close) as close:
-            await asyncio.sleep(15)
-        assert 0 < close.call_count <= 2 * 15 / feeder.RETRY_PAUSE_S + 2
+        assert books.shard().is_merging
+        with disk_is_low(books):
+            await asyncio.sleep(2)
+            assert not books.shard().has_writer
 
     monkeypatch.setattr(SimulatedIndex, "is_merging", AsyncMock(return_value=True))
-    run_books(steps)
-
-
-def test_a_batch_counts_for_other_shards_while_it_is_written(monkeypatch):
-    write = SimulatedIndex.write
-    fits = []
-
-    async def steps(books):
-        async def record(index, changes):
-            other = LocalShard(b"other")
-            fits.append(books.cluster.services["search-1"].feeder._fits(other, 30 << 20))
-            await write(index, changes)
-
-        await books.add(1, "?refresh")
-        assert await books.count() == 1
-        disk = books.cluster.members[0].disk
-        disk.capacity_bytes = disk.used_bytes + (100 << 20)
-        await asyncio.sleep(11)
-        monkeypatch.setattr(SimulatedIndex, "write", record)
-        for entry_bytes in (1, 30 << 20, 1):
-            monkeypatch.setattr(SimulatedIndex, "entry_bytes", entry_bytes)
-            await books.add(1, "?refresh")
-            await books.count()
-            assert books.shard().claimed_bytes == 0
-        assert fits == [True, False, True]
-
     run_books(steps)
 
 
@@ -327,72 +263,34 @@ def test_the_snapshot_serves_while_a_failed_rebuild_is_repeated():
     run_books(steps)
 
 
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_an_exhausted_disk_deletes_a_partial_index(monkeypatch, has_snapshot):
-    commit = SimulatedIndex.commit
-    flushes = []
+def test_a_partial_index_is_kept_on_a_low_disk_and_deleted_on_an_exhausted_one(monkeypatch, has_snapshot):
+    write = SimulatedIndex.write
 
     async def steps(books):
-        async def fill_disk_after(index, watermark):
-            await commit(index, watermark)
-            flushes.append(watermark)
-            monkeypatch.setattr(SimulatedIndex, "commit_bytes", property(lambda _: 1 << 60, lambda *_: None))
+        free_space = books.cluster.services["search-1"].free_space
 
-        disk = books.cluster.members[0].disk
-        disk.capacity_bytes = disk.used_bytes + (500 << 20)
+        async def write_and_fill_disk(index, changes):
+            await write(index, changes)
+            monkeypatch.setattr(free_space, "has_space_for", lambda *_, **__: False)
+
         if has_snapshot:
             await books.add(20, "?refresh")
             assert await books.count() == 20
             books.shard().must_rebuild = True
-        monkeypatch.setattr(SimulatedIndex, "entry_bytes", feeder.ENTRY_BYTES_MAX // 8)
-        monkeypatch.setattr(SimulatedIndex, "commit", fill_disk_after)
+        monkeypatch.setattr(SimulatedIndex, "write", write_and_fill_disk)
         await books.add(20)
         await asyncio.sleep(5)
-        assert flushes == [0]
-        assert books.shard().snapshot is None
+        disk = books.cluster.members[0].disk
+        assert (books.shard().snapshot, books.shard().position) == (None, 4)
         assert await disk.exists(f"{books.shard().directory}/index")
-        disk.capacity_bytes = disk.used_bytes + 1000
-        await asyncio.sleep(20)
+        monkeypatch.setattr(type(free_space), "is_exhausted", True)
+        await asyncio.sleep(5)
         assert not await disk.exists(f"{books.shard().directory}/index")
         monkeypatch.undo()
-        disk.capacity_bytes += 500 << 20
         await asyncio.sleep(30)
-        assert await books.count() == 20 + 20 * has_snapshot
-
-    run_books(steps)
-
-
-def test_a_writer_counts_until_it_is_closed():
-    close = SimulatedIndex.close
-    counted = []
-
-    async def steps(books):
-        async def record(index):
-            counted.append(books.shard().has_writer)
-            await close(index)
-
-        await books.add(1, "?refresh")
-        assert await books.count() == 1
-        with patch.object(SimulatedIndex, "close", record):
-            await asyncio.sleep(10)
-        assert (counted, books.shard().has_writer) == ([True], False)
-
-    run_books(steps)
-
-
-def test_a_paused_commit_continues_when_a_finished_merge_lowers_its_estimate():
-    write = SimulatedIndex.write
-
-    async def write_during_a_merge(index, changes):
-        await write(index, changes)
-        index.commit_bytes = 1 << 60
-
-    async def steps(books):
-        await books.add(1, "?refresh")
-        with patch.object(SimulatedIndex, "write", write_during_a_merge):
-            await books.add(1)
-            await asyncio.sleep(5)
-            assert await books.count() == 2
+        assert await books.count() == (40 if has_snapshot else 20)
 
     run_books(steps)
 
@@ -491,7 +389,7 @@ def test_an_idle_node_releases_its_log_once_unless_a_member_needs_it():
         run_books(steps, nodes=3)
 
 
-@patch.object(feeder, "SUSPEND_S_PER_DOCUMENT", 1.0)
+@patch.object(writers, "SUSPEND_S_PER_DOCUMENT", 1.0)
 def test_an_idle_node_releases_memory_again_when_it_suspends_a_large_index():
     async def steps(books):
         await books.add(20, "?refresh")
@@ -505,7 +403,7 @@ def test_an_idle_node_releases_memory_again_when_it_suspends_a_large_index():
         run_books(steps, nodes=1)
 
 
-@pytest.mark.parametrize(("owner", "name"), [(batch, "index_entries"), (feeder.Feeder, "_detect_idleness")])
+@pytest.mark.parametrize(("owner", "name"), [(batch, "index_entries"), (feeder.Feeder, "_pause_s")])
 def test_feeder_reports_an_unexpected_error_and_loses_no_document(owner, name):
     async def steps(books):
         jobs = books.cluster.services["search-1"].process.jobs

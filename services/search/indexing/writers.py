@@ -1,0 +1,147 @@
+"""Commits indexes, and releases the writers, memory and disk space that they no longer need.
+
+Each open writer takes tens of megabytes and several threads, so a node keeps few of them. Closing a writer waits for
+its merges and would delay all other shards, so a merging writer stays open if possible.
+"""
+
+import logging
+from collections.abc import Callable, Mapping
+
+from cluster.service.free_space import FreeSpaceMonitor
+from runtime.failpoints import failpoint, register
+from services.search.engine.interface import SearchIndex
+from services.search.indexing.local_shard import IndexState, LocalShard
+from services.search.metrics import SearchMetrics
+from storage.garbage import is_worth_rewriting
+
+WRITERS_MAX = 4
+MERGING_WRITERS_MAX = 16
+"""The limit that includes the writers that stay open for a merge. Above it, the feeder waits for the merge."""
+IDLE_S = 2.5
+"""The time after which an unused writer is closed, and a small unused index or an idle node releases its memory."""
+SUSPEND_S_PER_DOCUMENT = 1 / 20_000
+"""A larger index stays open for longer, because its caches cost more to fill again."""
+UNUSED_S_MAX = 600.0
+"""The time after which an unused index releases its resources, even if it is large or seems to merge."""
+REBUILD_IDLE_S = 30.0
+"""The time without a commit after which an index is rebuilt to free the space of deleted documents."""
+REBUILD_BYTES_MAX = 16 << 20
+"""The most live data for which that is done, because new writes become searchable only after the rebuild."""
+RESERVE_SHARE = 0.5
+"""The share of the disk reserve that indexes may use, so that the last writes before a full disk become searchable."""
+
+BEFORE_COMMIT = register("search.before_commit")
+_log = logging.getLogger(__name__)
+
+
+class Writers:
+    """The writers of a node's indexes. Only the feeder's task may call its methods, which raise OSError."""
+
+    def __init__(
+        self,
+        shards: Mapping[bytes, LocalShard],
+        now_s: Callable[[], float],
+        free_space: FreeSpaceMonitor,
+        metrics: SearchMetrics,
+    ) -> None:
+        self._shards = shards
+        self._now_s = now_s
+        self._free_space = free_space
+        self._metrics = metrics
+
+    def can_add_buffer(self) -> bool:
+        """Returns whether another writer may keep changes in memory between two passes."""
+        return sum(shard.is_buffering for shard in self._shards.values()) < WRITERS_MAX
+
+    def _count_open(self) -> int:
+        return sum(shard.has_writer for shard in self._shards.values())
+
+    def is_disk_low(self) -> bool:
+        """Returns whether the free space is below the threshold at which indexing pauses."""
+        return self._free_space.is_exhausted or not self._free_space.has_space_for(0, reserve_share=RESERVE_SHARE)
+
+    async def commit(self, shard: LocalShard, index: SearchIndex) -> None:
+        """Makes the written changes durable and searchable."""
+        failpoint(BEFORE_COMMIT)
+        await index.commit(shard.position)
+        shard.mark_committed()
+        shard.publish(index.snapshot)
+        await self._finish_commit(shard, index)
+
+    async def flush(self, shard: LocalShard, index: SearchIndex) -> None:
+        """Commits with the previous watermark, and publishes nothing. After a restart, the changes are written again.
+
+        A write only queues documents for the writer's thread, and a commit is the only way to wait for that thread.
+        """
+        await index.commit(shard.stored_watermark)
+        await self._finish_commit(shard, index)
+
+    async def _finish_commit(self, shard: LocalShard, index: SearchIndex) -> None:
+        shard.committed_s = self._now_s()
+        if shard.is_buffering:
+            shard.enter(IndexState.WRITTEN)
+        if self._count_open() > WRITERS_MAX or self.is_disk_low():
+            await self.close_writer(shard, index)
+
+    async def pause(self, shard: LocalShard, index: SearchIndex) -> None:
+        """Stops updating an index for lack of disk space. It keeps its progress, and frees what its writer holds."""
+        if shard.state is IndexState.PAUSED:
+            return
+        _log.warning("pausing an index until the disk has space", extra={"index": shard.directory})
+        self._metrics.index_errors.inc()
+        if not shard.stored_watermark:
+            shard.snapshot = None  # During a rebuild, it keeps the space of the previous index's deleted files.
+        if shard.is_buffering:
+            await self.flush(shard, index)
+        await self._close_now(shard, index)
+        shard.enter(IndexState.PAUSED)
+
+    async def close_writer(self, shard: LocalShard, index: SearchIndex) -> None:
+        """Closes a writer that has no buffered changes, unless it may stay open for a merge."""
+        if not shard.has_writer:
+            return
+        # A merge that has failed on a full disk looks like a running one, and only closing deletes its files.
+        may_stay_open = (
+            self._count_open() <= MERGING_WRITERS_MAX
+            and self._now_s() - shard.committed_s < UNUSED_S_MAX
+            and not self.is_disk_low()
+        )
+        if may_stay_open and await index.is_merging():
+            shard.enter(IndexState.MERGING)
+        else:
+            await self._close_now(shard, index)
+
+    async def _close_now(self, shard: LocalShard, index: SearchIndex) -> None:
+        if not shard.has_writer:
+            return
+        assert not shard.is_buffering
+        await index.close()
+        shard.enter(IndexState.READ_ONLY)
+        if shard.stored_watermark and not shard.is_dirty:
+            shard.publish(index.snapshot)  # It no longer holds the inputs of finished merges.
+
+    async def release_if_unused(self, shard: LocalShard, index: SearchIndex, document_count: int) -> None:
+        """Closes the writer of an index that is up to date, and later frees its garbage and suspends it."""
+        unwritten_s = self._now_s() - shard.committed_s
+        if unwritten_s <= IDLE_S:
+            return
+        await self.close_writer(shard, index)
+        if shard.has_writer:
+            return
+        if shard.deleted_share and unwritten_s > REBUILD_IDLE_S:
+            await self._rebuild_to_free_space(shard, index)
+
+        unused_s = self._now_s() - max(shard.committed_s, shard.searched_s)
+        suspend_after_s = min(max(IDLE_S, document_count * SUSPEND_S_PER_DOCUMENT), UNUSED_S_MAX)
+        is_open = shard.state in (IndexState.READ_ONLY, IndexState.PAUSED)
+        if is_open and unused_s > suspend_after_s and not shard.waiters:
+            shard.suspend()
+
+    async def _rebuild_to_free_space(self, shard: LocalShard, index: SearchIndex) -> None:
+        """Requests a rebuild of a small index with many deleted documents. The binding cannot start a merge."""
+        size_bytes = await index.size_bytes()
+        deleted_bytes = int(size_bytes * shard.deleted_share)
+        shard.deleted_share = 0.0
+        is_small = size_bytes - deleted_bytes <= REBUILD_BYTES_MAX
+        if is_small and is_worth_rewriting(deleted_bytes, size_bytes) and self._free_space.has_space_for(size_bytes):
+            shard.must_rebuild = True
