@@ -8,23 +8,27 @@ TIMEOUT = "timeout_exception"
 MAPPER_PARSING = "mapper_parsing_exception"
 QUERY_SHARD = "query_shard_exception"
 NO_SHARD = "no_shard_available_action_exception"
+REJECTED_EXECUTION = "rejected_execution_exception"
 REASON_LENGTH_MAX = 1000
+"""The length to which a reason is truncated, because it can quote input of any size."""
 
 
 class SearchError(Exception):
     """A rejected request, with OpenSearch's error type and an HTTP status."""
 
     def __init__(self, error_type: str, reason: str, status: int = 400, details: dict[str, Any] | None = None) -> None:
-        super().__init__(reason[:REASON_LENGTH_MAX])
-        self.error_type = error_type
         self.reason = reason[:REASON_LENGTH_MAX]
+        super().__init__(self.reason)
+        self.error_type = error_type
         self.status = status
         self.details = details or {}
         """Further fields of the error object."""
 
     def detached(self) -> Self:
         """Drops the traceback and the chained exceptions, whose frames would live as long as a stored error."""
-        self.__traceback__ = self.__context__ = self.__cause__ = None
+        self.__traceback__ = None
+        self.__context__ = None
+        self.__cause__ = None
         return self
 
     def cause(self) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from cluster.service.members import ClusterIdentity
 from net.rpc.factories import DEFAULT_OPTIONS
+from net.rpc.response_budget import SMALL_RESPONSE_BYTES
 from runtime import Randomness
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.plan import Plan, ShardResult
@@ -18,9 +19,10 @@ from services.search.store.documents import FAILURES, to_search_error
 
 SERVICE = "orrery.search.v1.Peer"
 PEER_MARGIN_S = 12.0
-REQUEST_BYTES_MAX = DEFAULT_OPTIONS.message_bytes_max
+"""The time that a call waits beyond the timeout of its request, during which the member can wait for a quorum."""
 ALL = "_all"
 """The ID that selects all scrolls, points in time or tasks of a user."""
+_MEMBER_ID_DIGITS = 16
 
 
 class ShardRequest(Struct, frozen=True, tag=True):
@@ -118,6 +120,7 @@ class PeerResponse(Struct, frozen=True):
     result: ShardResult | None = None
     json: bytes = b""
     error: tuple[str, str, int] | None = None
+    """The type, the reason and the status of a SearchError."""
     indexes: list[str] = []
     """The indexes that a scroll reads."""
     aliases: list[str] = []
@@ -141,17 +144,46 @@ Request: TypeAlias = (
 )
 RequestT = TypeVar("RequestT", bound=Request)
 _decode_response = msgspec.msgpack.Decoder(PeerResponse).decode
+_encoder = msgspec.msgpack.Encoder()
 
 
-def _encode_request(request: Request) -> bytes:
+def _encode_within(message: Request | Plan, bytes_max: int) -> bytes | None:
+    """Encodes a message, or returns None as soon as it exceeds `bytes_max`. Raises SearchError.
+
+    The parts of a plan share clauses, which the encoding repeats. A small plan could therefore fill any buffer that can
+    grow, in a native call that cannot be interrupted.
+    """
+    buffer = bytearray(bytes_max)
     try:
-        data = msgspec.msgpack.encode(request)
+        with memoryview(buffer):  # A bytearray cannot grow while it has a view.
+            _encoder.encode_into(message, buffer)
+    except BufferError:
+        return None
     except OverflowError:
         raise SearchError(ILLEGAL_ARGUMENT, "an integer in the search exceeds 64 bits") from None
-    if len(data) > REQUEST_BYTES_MAX:
-        reason = f"a search of a shard on another node must not exceed {REQUEST_BYTES_MAX} bytes; shorten the query"
+    return bytes(buffer)
+
+
+def encode_small_message(message: Request | Plan) -> bytes | None:
+    """Encodes a message, or returns None if it exceeds `SMALL_RESPONSE_BYTES`. Raises SearchError."""
+    return _encode_within(message, SMALL_RESPONSE_BYTES)
+
+
+def encode_message(message: Request | Plan) -> bytes:
+    """Encodes a message. Raises SearchError if it cannot be sent to another node."""
+    bytes_max = DEFAULT_OPTIONS.message_bytes_max
+    encoded = encode_small_message(message)  # Allocating the large buffer takes milliseconds.
+    if encoded is None:
+        encoded = _encode_within(message, bytes_max)
+    if encoded is None:
+        reason = f"a search of a shard on another node must not exceed {bytes_max} bytes; shorten the query"
         raise SearchError(ILLEGAL_ARGUMENT, reason)
-    return data
+    return encoded
+
+
+def member_prefix(member: int) -> str:
+    """Returns the ID of a member as text, with which the IDs of its scrolls, points in time and tasks start."""
+    return f"{member:0{_MEMBER_ID_DIGITS}x}"
 
 
 class Peers:
@@ -166,6 +198,7 @@ class Peers:
         self._handlers: dict[type, Callable[[Any], Awaitable[PeerResponse]]] = {}
 
     def handle(self, kind: type[RequestT], handler: Callable[[RequestT], Awaitable[PeerResponse]]) -> None:
+        """Registers the handler of one type of request."""
         self._handlers[kind] = handler
 
     def register_rpc(self, server: grpc.aio.Server) -> None:
@@ -175,12 +208,22 @@ class Peers:
 
     def new_id(self) -> str:
         """Returns a random ID that starts with the ID of this member."""
-        return f"{self.identity.member.id:016x}{self._random.bytes(16).hex()}"
+        return member_prefix(self.identity.member.id) + self._random.bytes(16).hex()
+
+    def owner(self, context_id: str) -> int:
+        """Returns the member that created an ID. This member answers for unknown IDs."""
+        prefix = context_id[:_MEMBER_ID_DIGITS]
+        for member in self.identity.others:
+            if member_prefix(member.id) == prefix:
+                return member.id
+        return self.identity.member.id
 
     def owners(self, context_id: str) -> list[int]:
-        """Returns the member that created an ID, or all members for `ALL`. This member answers for unknown IDs."""
-        others = [each.id for each in self.identity.others if context_id[:16] in (f"{each.id:016x}", ALL)]
-        return others if others and context_id != ALL else [self.identity.member.id, *others]
+        """Returns the owner of an ID, or all members for `ALL`."""
+        if context_id != ALL:
+            return [self.owner(context_id)]
+        others = [member.id for member in self.identity.others]
+        return [self.identity.member.id, *others]
 
     async def call(self, member: int, request: Request, timeout_s: float) -> PeerResponse | None:
         """Returns a member's response, or None if it is unreachable or too old for the request.
@@ -193,13 +236,14 @@ class Peers:
             return None
         call = channel.unary_unary(f"/{SERVICE}/Call", bytes, _decode_response)
         try:
-            return await call(_encode_request(request), timeout=timeout_s + PEER_MARGIN_S)
+            return await call(encode_message(request), timeout=timeout_s + PEER_MARGIN_S)
         except grpc.aio.AioRpcError:
             return None
 
     async def call_owner(self, context_id: str, request: Request, timeout_s: float) -> PeerResponse:
         """Returns the response of the member that created an ID. Raises SearchError."""
-        if (response := await self.call(self.owners(context_id)[0], request, timeout_s)) is None:
+        response = await self.call(self.owner(context_id), request, timeout_s)
+        if response is None:
             raise SearchError("node_not_connected_exception", f"the node that has [{context_id}] did not respond", 503)
         if response.error is not None:
             raise SearchError(*response.error)
@@ -207,8 +251,9 @@ class Peers:
 
     async def call_owners(self, context_id: str, request: Request, timeout_s: float) -> list[bytes]:
         """Returns the JSON of each member that can have an ID, and has responded without an error."""
-        responses = await asyncio.gather(*(self.call(each, request, timeout_s) for each in self.owners(context_id)))
-        return [each.json for each in responses if each and each.error is None]
+        calls = [self.call(member, request, timeout_s) for member in self.owners(context_id)]
+        responses = await asyncio.gather(*calls)
+        return [response.json for response in responses if response is not None and response.error is None]
 
     async def _serve(self, request: Request, context: object) -> PeerResponse:
         try:

@@ -10,6 +10,7 @@ from services.search.suggest.messages import Entry, Suggester
 
 SCORE = "_score"
 ANALYZED_LENGTH_MAX = 1_000_000
+"""The default of OpenSearch's `index.highlight.max_analyzed_offset`."""
 
 
 class SortKey(Struct, frozen=True):
@@ -19,6 +20,7 @@ class SortKey(Struct, frozen=True):
     type: str
     descending: bool
     mode: str = "min"
+    """The function that reduces an array to one sort value."""
     missing_first: bool = False
     missing: Any = None
     origins: list[tuple[float, float]] = []
@@ -38,6 +40,7 @@ class Highlight(Struct, frozen=True):
     field: str
     query: Query
     any_field: bool
+    """Whether the terms of the query's clauses on other fields are highlighted too."""
     pre_tag: str
     post_tag: str
     fragment_size: int
@@ -49,6 +52,7 @@ class Highlight(Struct, frozen=True):
     length_max: int = ANALYZED_LENGTH_MAX
     """The number of characters of a value that are searched for matches."""
     rejects_longer: bool = False
+    """Whether a value above `length_max` is an error."""
 
 
 class InnerHits(Struct, frozen=True):
@@ -74,6 +78,7 @@ class Page(Struct, frozen=True):
     size: int = 10
     sort: list[SortKey] = []
     after: list[Any] | None = None
+    """The values of `search_after`, one for each key in `sort`."""
     source: bool = True
     includes: list[str] = []
     excludes: list[str] = []
@@ -83,6 +88,7 @@ class Page(Struct, frozen=True):
     seq_no: bool = False
     primary_term: int = 1
     scores: bool = True
+    """Whether the hits have scores."""
     stored_fields: list[str] = []
     """The names in `fields` that only `stored_fields` selects."""
     docvalue_fields: list[str] = []
@@ -96,6 +102,7 @@ class Page(Struct, frozen=True):
     collapse: Collapse | None = None
     explain: bool = False
     ids: bool = True
+    """Whether the hits have `_id`, `_routing` and `_ignored`."""
     whole_source: bool = False
     """Whether the source includes the fields that the mapping's `_source` omits, so that it can be written again."""
     rescore: list[Rescore] = []
@@ -116,7 +123,7 @@ class Aggregation(Struct, frozen=True):
     meta: dict[str, Any] | None = None
 
     def without_meta(self) -> "Aggregation":
-        return replace(self, meta=None, children=[each.without_meta() for each in self.children])
+        return replace(self, meta=None, children=[child.without_meta() for child in self.children])
 
 
 class Plan(Struct, frozen=True):
@@ -135,7 +142,8 @@ class Plan(Struct, frozen=True):
 
     def for_peer(self) -> "Plan":
         """Returns the plan without `meta`. Only the coordinator reads it, and MessagePack limits its integers."""
-        return replace(self, aggregations=[each.without_meta() for each in self.aggregations])
+        aggregations = [aggregation.without_meta() for aggregation in self.aggregations]
+        return replace(self, aggregations=aggregations)
 
 
 class Hit(Struct, frozen=True, array_like=True, gc=False):

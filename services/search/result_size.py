@@ -1,4 +1,8 @@
-"""Limits the memory of one request, whose result can repeat a large value, and of all requests of a node."""
+"""The memory budget of a node.
+
+Each request counts the bytes that it decodes and produces in a `ResultSize`. `NodeMemory` adds up the running requests,
+the open scrolls and the responses that clients have not read. Exceeding either limit fails the request with status 429.
+"""
 
 from collections.abc import Callable
 from typing import Self
@@ -6,23 +10,25 @@ from typing import Self
 from net.rpc.response_budget import SMALL_RESPONSE_BYTES, ResponseBudget
 from services.search.errors import SearchError
 
-SHARD_RESULTS_BYTES_MAX = 512 << 20
-"""The maximum size of the results of all shards that one node searches for one request."""
 NODE_BYTES_MAX = 1 << 30
-"""The maximum size of a node's running requests, their results, and the responses that have not been read."""
+"""The budget of a node."""
+REQUEST_BYTES_MAX = 768 << 20
+"""The part of the budget that the input of one request, its results, or all open scrolls together can take."""
+INPUT_BYTES_MAX = REQUEST_BYTES_MAX
 EXHAUSTED_BYTES_MAX = 128 << 20
+"""The budget while the process exceeds `search.memory_bytes_max`. It is not zero, because freed memory can stay
+resident."""
 EXHAUSTED_CONTEXTS_MAX = 4
-"""The limits above the limit on resident memory. They are not zero, because freed memory can stay resident."""
-INPUT_BYTES_MAX = 768 << 20
-"""The maximum estimated memory of one request's body, its decoded values, and the documents that it has fetched."""
+"""The scrolls, points in time or operations by query that can be open in that state. The budget does not count their
+snapshots and mappings."""
 NODE_CHECK_BYTES = 1 << 20
-"""The growth of a result between two checks of the node's limit."""
+"""The growth of a result between two checks of the node's budget."""
 ITEM_BYTES = 100
 """The size that is counted for a bucket, a metric or a distinct value, in addition to its text."""
+_VALUE_BYTES = 72
+"""The memory of a decoded JSON value, in addition to its text."""
 _CIRCUIT_BREAKING = "circuit_breaking_exception"
 _NODE_FULL = "the requests and unread responses of the node use too much memory; retry later"
-_VALUE_BYTES = 72
-_COUNTED_JSON_BYTES_MIN = 256
 
 
 def is_node_full(error: SearchError) -> bool:
@@ -32,9 +38,8 @@ def is_node_full(error: SearchError) -> bool:
 
 def decoded_size(data: bytes) -> int:
     """Estimates the memory of decoded JSON, in which a short value takes far more than its text."""
-    if len(data) < _COUNTED_JSON_BYTES_MIN:
-        return 8 * len(data)
-    return len(data) + _VALUE_BYTES * sum(map(data.count, b",[{"))
+    values = data.count(b",") + data.count(b"[") + data.count(b"{")
+    return len(data) + _VALUE_BYTES * values
 
 
 def too_large(subject: str, bytes_max: int, status: int = 429) -> SearchError:
@@ -48,15 +53,17 @@ class ResultSize:
     __slots__ = ("_bytes_max", "_checked_bytes", "_node", "_parent", "_status", "_subject", "used_bytes")
 
     def __init__(self, subject: str, bytes_max: int, parent: "ResultSize | None" = None, *, status: int = 429) -> None:
-        self._status = status
+        self.used_bytes = 0
         self._subject = subject
-        self._bytes_max = self._checked_bytes = bytes_max
+        self._status = status
+        self._bytes_max = bytes_max
+        self._checked_bytes = bytes_max
+        """The size up to which `add` needs no check. Invariant: it is at most `_bytes_max`."""
         self._parent = parent
         self._node: NodeMemory | None = None
-        self.used_bytes = 0
 
     def counted_in(self, node: "NodeMemory") -> Self:
-        """Returns a context manager, within which these bytes count toward the node's limit."""
+        """Returns a context manager, within which these bytes count toward the node's budget."""
         self._checked_bytes = min(self._bytes_max, self.used_bytes + NODE_CHECK_BYTES)
         self._node = node
         return self
@@ -66,7 +73,7 @@ class ResultSize:
         self._node.counters.add(self)
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
         assert self._node is not None
         self._node.counters.discard(self)
 
@@ -76,7 +83,7 @@ class ResultSize:
             raise too_large(self._subject, self._bytes_max, self._status)
 
     def add(self, size: int) -> None:
-        """Counts `size` bytes. Raises SearchError if they exceed a limit."""
+        """Counts `size` bytes. If they exceed a limit, it counts nothing and raises SearchError."""
         if self.used_bytes + size > self._checked_bytes:
             self.require_room(size)
             if self._node is not None:
@@ -101,22 +108,31 @@ class NodeMemory:
     A request cannot wait for the response budget, because its size is unknown until it has been built.
     """
 
-    def __init__(self, *budgets: ResponseBudget, is_exhausted: Callable[[], bool] = bool) -> None:
-        """The servers charge finished responses to `budgets`. `is_exhausted` measures what the estimates miss."""
-        self.is_exhausted = is_exhausted
+    def __init__(self, *budgets: ResponseBudget, is_exhausted: Callable[[], bool] | None = None) -> None:
+        """The servers charge finished responses to `budgets`. `is_exhausted` measures the resident memory."""
         self._budgets = budgets
-        self.counters: set[ResultSize] = set()
+        self._is_exhausted = is_exhausted
+        self.scrolls = ResultSize("open scrolls of the node", REQUEST_BYTES_MAX).counted_in(self)
+        """The requests and ranked matches that scrolls keep between their pages."""
+        self.counters = {self.scrolls}
+
+    def is_exhausted(self) -> bool:
+        """Returns whether the process exceeds `search.memory_bytes_max`."""
+        return self._is_exhausted is not None and self._is_exhausted()
 
     def has_room(self, size: int) -> bool:
-        """Returns whether `size` more bytes are within the limit. It is thread-safe."""
+        """Returns whether `size` more bytes are within the budget. It is thread-safe."""
         if size <= SMALL_RESPONSE_BYTES:
             return True
-        used_bytes = sum(each.held for each in self._budgets) + sum(each.used_bytes for each in self.counters.copy())
-        used_bytes += size
-        return used_bytes <= NODE_BYTES_MAX and (used_bytes <= EXHAUSTED_BYTES_MAX or not self.is_exhausted())
+        response_bytes = sum(budget.held for budget in self._budgets)
+        request_bytes = sum(counter.used_bytes for counter in self.counters.copy())
+        total_bytes = response_bytes + request_bytes + size
+        if total_bytes > NODE_BYTES_MAX:
+            return False
+        return total_bytes <= EXHAUSTED_BYTES_MAX or not self.is_exhausted()
 
     def require_room(self, size: int) -> None:
-        """Raises SearchError unless `size` more bytes are within the limit."""
+        """Raises SearchError unless `size` more bytes are within the budget."""
         if not self.has_room(size):
             raise SearchError(_CIRCUIT_BREAKING, _NODE_FULL, 429)
 
@@ -129,4 +145,4 @@ class NodeMemory:
 
 def new_shard_results_size() -> ResultSize:
     """Returns the counter that all shards of one request share."""
-    return ResultSize("results of the shards", SHARD_RESULTS_BYTES_MAX)
+    return ResultSize("results of the shards", REQUEST_BYTES_MAX)

@@ -13,13 +13,14 @@ import msgspec
 from cluster.jobs import job_item
 from runtime import Runtime
 from runtime.tasks import TaskScope, wait_for_event
-from services.search.errors import SearchError
-from services.search.peers import ALL, PeerResponse, Peers, TaskRequest
+from services.search.errors import REJECTED_EXECUTION, TIMEOUT, SearchError
+from services.search.peers import ALL, PeerResponse, Peers, TaskRequest, member_prefix
 from services.search.store.documents import FAILURES, to_search_error
 
-RUNNING_MAX = 32
-RESULTS_MAX = 200
-"""The number of completed tasks that a node keeps. A result lists up to one batch of failures."""
+TASKS_MAX = 200
+"""The running tasks of a node, and also the completed tasks that it keeps. A result lists up to a batch of failures."""
+_NUMBER_BYTES = 6
+"""The size of a task's number, which JavaScript must represent exactly."""
 
 
 @dataclass(slots=True)
@@ -33,7 +34,9 @@ class Task:
     is_cancelled: bool = False
     started_ms: int = 0
     ended_ms: int = 0
+    """0 until `done` is set."""
     result: dict[str, Any] = field(default_factory=dict)
+    """The `response` or the `error`. It is final once `done` is set."""
     done: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -45,15 +48,18 @@ class Tasks:
         self._runtime = runtime
         self._peers = peers
         self._tasks: dict[str, Task] = {}
+        """The tasks of this node. Invariant: the completed tasks are in the order of their completion."""
         self._starting: asyncio.Queue[tuple[str, Callable[[], Awaitable[Any]]]] = asyncio.Queue()
         peers.handle(TaskRequest, self._serve)
 
     def start(self, task: Task, work: Callable[[], Awaitable[Any]]) -> str:
         """Starts a task whose work returns its response, and returns its ID. Raises SearchError."""
-        if sum(not each.done.is_set() for each in self._tasks.values()) >= RUNNING_MAX:
-            raise SearchError("rejected_execution_exception", f"a node runs at most {RUNNING_MAX} tasks", 429)
-        # The number is random, so that a restart does not reuse it. JavaScript represents it exactly.
-        task_id = f"{self._peers.identity.member.id:016x}:{int.from_bytes(self._runtime.random.bytes(6), 'big')}"
+        running = [other for other in self._tasks.values() if not other.done.is_set()]
+        if len(running) >= TASKS_MAX:
+            raise SearchError(REJECTED_EXECUTION, f"a node runs at most {TASKS_MAX} tasks", 429)
+        # The number is random, so that a restart does not reuse it.
+        number = int.from_bytes(self._runtime.random.bytes(_NUMBER_BYTES), "big")
+        task_id = f"{member_prefix(self.identity.member.id)}:{number}"
         task.started_ms = self._now_ms()
         self._tasks[task_id] = task
         self._starting.put_nowait((task_id, work))
@@ -63,7 +69,8 @@ class Tasks:
         """Runs the tasks until it is cancelled."""
         async with TaskScope("search tasks") as scope:
             while True:
-                scope.spawn(self._run_task(*await self._starting.get()), name="search task")
+                task_id, work = await self._starting.get()
+                scope.spawn(self._run_task(task_id, work), name="search task")
 
     async def get(self, request: TaskRequest) -> dict[str, Any]:
         """Returns the state of one task, with its result if it has completed. Raises SearchError."""
@@ -73,12 +80,20 @@ class Tasks:
     async def running(self, user: str) -> tuple[list[dict[str, Any]], list[str]]:
         """Returns the descriptions of a user's running tasks, and the nodes that did not respond."""
         members = self._peers.owners(ALL)
-        responses = await asyncio.gather(*(self._peers.call(each, TaskRequest(ALL, user), 0) for each in members))
-        tasks = [state["task"] for each in responses if each for state in msgspec.json.decode(each.json)]
-        return tasks, [f"{member:016x}" for member, each in zip(members, responses, strict=True) if each is None]
+        request = TaskRequest(ALL, user)
+        responses = await asyncio.gather(*(self._peers.call(member, request, timeout_s=0) for member in members))
+        descriptions = []
+        unreachable = []
+        for member, response in zip(members, responses, strict=True):
+            if response is None:
+                unreachable.append(member_prefix(member))
+            else:
+                descriptions += [state["task"] for state in msgspec.json.decode(response.json)]
+        return descriptions, unreachable
 
     async def _run_task(self, task_id: str, work: Callable[[], Awaitable[Any]]) -> None:
         task = self._tasks[task_id]
+        # This result remains if `job_item` logs an unexpected exception.
         task.result = {"error": {"type": "exception", "reason": "internal error; see the node's log"}}
         with job_item("search task", task_id):
             try:
@@ -87,16 +102,21 @@ class Tasks:
                 task.result = {"error": to_search_error(error).cause()}
         task.ended_ms = self._now_ms()
         task.done.set()
-        self._tasks[task_id] = self._tasks.pop(task_id)  # The oldest result is dropped first.
-        for key in [key for key, each in self._tasks.items() if each.done.is_set()][:-RESULTS_MAX]:
-            del self._tasks[key]
+        self._tasks[task_id] = self._tasks.pop(task_id)  # Moves the task to the end.
+        self._drop_oldest_results()
+
+    def _drop_oldest_results(self) -> None:
+        completed = [task_id for task_id, task in self._tasks.items() if task.done.is_set()]
+        for task_id in completed[:-TASKS_MAX]:
+            del self._tasks[task_id]
 
     async def _serve(self, request: TaskRequest) -> PeerResponse:
-        own = {key: each for key, each in self._tasks.items() if each.user == request.user}
+        visible = {task_id: task for task_id, task in self._tasks.items() if task.user == request.user}
         if request.id == ALL:
-            states = [self._state(key, each) for key, each in own.items() if not each.done.is_set()]
+            states = [self._state(task_id, task) for task_id, task in visible.items() if not task.done.is_set()]
             return PeerResponse(json=msgspec.json.encode(states))
-        if (task := own.get(request.id)) is None:
+        task = visible.get(request.id)
+        if task is None:
             reason = f"task [{request.id}] isn't running and hasn't stored its results"
             raise SearchError("resource_not_found_exception", reason, 404)
         if request.action == "cancel" and not task.done.is_set():
@@ -104,11 +124,13 @@ class Tasks:
         if request.timeout_s:
             await wait_for_event(task.done, request.timeout_s)
         if request.action == "wait" and not task.done.is_set():
-            raise SearchError("timeout_exception", f"Timed out waiting for completion of task [{request.id}]", 408)
+            raise SearchError(TIMEOUT, f"Timed out waiting for completion of task [{request.id}]", 408)
         return PeerResponse(json=msgspec.json.encode([self._state(request.id, task)]))
 
     def _state(self, task_id: str, task: Task) -> dict[str, Any]:
         node, _, number = task_id.partition(":")
+        until_ms = task.ended_ms or self._now_ms()
+        running_ms = max(0, until_ms - task.started_ms)
         description = {
             "node": node,
             "id": int(number),
@@ -117,13 +139,14 @@ class Tasks:
             "status": task.status,
             "description": task.description,
             "start_time_in_millis": task.started_ms,
-            "running_time_in_nanos": max(0, (task.ended_ms or self._now_ms()) - task.started_ms) * 1_000_000,
+            "running_time_in_nanos": running_ms * 1_000_000,
             "cancellable": True,
             "cancelled": task.is_cancelled,
             "headers": {},
         }
-        is_done = task.done.is_set()
-        return {"completed": is_done, "task": description, **(task.result if is_done else {})}
+        if not task.done.is_set():
+            return {"completed": False, "task": description}
+        return {"completed": True, "task": description, **task.result}
 
     def _now_ms(self) -> int:
         return int(self._runtime.clock.wall_s() * 1000)

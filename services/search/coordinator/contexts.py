@@ -8,9 +8,8 @@ The snapshot of a shard on another node stays on that node, under a lease that `
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import nullcontext
-from typing import Any, Generic, TypeAlias, TypeVar
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any, Generic, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -19,20 +18,21 @@ from msgspec.structs import replace
 from cluster.pipeline import AccessDenied, Caller
 from services.search.coordinator.cursors import Scroll
 from services.search.engine.interface import Snapshot
-from services.search.errors import SearchError
-from services.search.mapping.mapping import Mapping
+from services.search.errors import REJECTED_EXECUTION, SearchError
 from services.search.peers import ALL, LeaseRequest, PeerResponse, Peers, PointRequest, ScrollRequest
 from services.search.permissions import require_scroll
-from services.search.result_size import NODE_CHECK_BYTES, NodeMemory, decoded_size, too_large
+from services.search.result_size import NODE_CHECK_BYTES, NodeMemory
 
 SCROLLS_MAX = 500
-SCROLLS_BYTES_MAX = POINTS_BYTES_MAX = 512 << 20
-FORWARDED_PAGES_MAX = 16
-"""The pages that a node requests from one member at a time. Their size is unknown until they arrive."""
+"""The default of OpenSearch's `search.max_open_scroll_context`."""
 POINTS_MAX = 300
-KEPT_SNAPSHOTS_MAX = 10_000
+"""The default of OpenSearch's `search.max_open_pit_context`."""
+FORWARDED_PAGES_MAX = 16
+"""The pages that a node requests from one member at a time. The memory budget cannot count them until they arrive."""
 LEASE_MARGIN_S = 90.0
 """The time beyond a search's timeout for which a node keeps a snapshot without a request from its coordinator."""
+_NO_USER = ""
+
 ValueT = TypeVar("ValueT")
 
 
@@ -46,92 +46,106 @@ class _Lease(Struct, Generic[ValueT]):
     user: str
     keep_alive_s: float
     expires_s: float
+    counted_bytes: int = 0
+    """The part of `NodeMemory.scrolls` that belongs to the value."""
 
 
 class _Contexts(Generic[ValueT]):
     """Values that expire unless their user accesses them."""
 
-    def __init__(self, peers: Peers, now_s: Callable[[], float], timeout_s: float) -> None:
+    def __init__(self, peers: Peers, now_s: Callable[[], float], timeout_s: float, memory: NodeMemory) -> None:
         self._peers = peers
         self._now_s = now_s
         self._timeout_s = timeout_s
+        self._memory = memory
         self._leases: dict[str, _Lease[ValueT]] = {}
-        self.release: Callable[[list[str]], None] = lambda _: None
-        """The function that receives the IDs of the remote snapshots of a value that has ended."""
 
     def __len__(self) -> int:
         return len(self._leases)
 
     def expire(self) -> None:
+        """Removes the values whose keep-alive has passed."""
         now_s = self._now_s()
-        for key in [key for key, each in self._leases.items() if each.expires_s <= now_s]:
-            self._remove(key)
+        for context_id, lease in list(self._leases.items()):
+            if lease.expires_s <= now_s:
+                self._remove(context_id)
 
-    def remote_ids(self) -> Iterator[str]:
-        """Yields the IDs of the snapshots that other nodes keep for the values."""
-        for lease in self._leases.values():
-            yield from self._remote_ids(lease.value)
-
-    def _remote_ids(self, value: ValueT) -> list[str]:
-        return []
-
-    def _remove(self, key: str) -> None:
-        self.release(self._remote_ids(self._leases.pop(key).value))
-
-    def _keep(self, value: ValueT, user: str, keep_alive_s: float, limit: int, plural: str) -> str:
+    def _require_fewer_than(self, limit: int, plural: str) -> None:
         self.expire()
         if len(self._leases) >= limit:
-            raise SearchError("rejected_execution_exception", f"a node keeps at most {limit} {plural}", 429)
+            raise SearchError(REJECTED_EXECUTION, f"a node keeps at most {limit} {plural}", 429)
+
+    def _add(self, value: ValueT, user: str, keep_alive_s: float, size: int = 0) -> str:
+        """Registers a value of `size` bytes and returns its ID. Raises SearchError if the node has no memory for it."""
+        self._memory.scrolls.add(size)
         context_id = self._peers.new_id()
-        self._leases[context_id] = _Lease(value, user, keep_alive_s, self._now_s() + keep_alive_s)
+        self._leases[context_id] = _Lease(value, user, keep_alive_s, self._now_s() + keep_alive_s, size)
         return context_id
+
+    def _remove(self, context_id: str) -> None:
+        lease = self._leases.pop(context_id)
+        self._memory.scrolls.remove(lease.counted_bytes)
+        self._on_removed(lease.value)
+
+    def _on_removed(self, value: ValueT) -> None:
+        """Releases the resources of a value on other nodes, if it has any."""
 
     def _select(self, request: ScrollRequest | PointRequest) -> dict[str, _Lease[ValueT]]:
         """Returns the user's values that a request selects, and removes them if it has `clear`."""
         now_s = self._now_s()
-        keys = [*self._leases] if request.id == ALL else self._leases.keys() & {request.id}
-        own = {key: each for key in keys if (each := self._leases[key]).user == request.user and each.expires_s > now_s}
-        if request.clear:
-            for key in own:
-                self._remove(key)
-        return own
+        context_ids = list(self._leases) if request.id == ALL else [request.id]
+        selected = {}
+        for context_id in context_ids:
+            lease = self._leases.get(context_id)
+            if lease is None or lease.user != request.user or lease.expires_s <= now_s:
+                continue
+            selected[context_id] = lease
+            if request.clear:
+                self._remove(context_id)
+        return selected
 
     def _use(self, request: ScrollRequest | PointRequest) -> ValueT:
         """Returns one value and extends its lifetime. Raises SearchError."""
-        if (lease := self._select(request).get(request.id)) is None:
+        lease = self._select(request).get(request.id)
+        if lease is None:
             raise context_missing(request.id)
-        lease.keep_alive_s = request.keep_alive_s or lease.keep_alive_s
+        if request.keep_alive_s:
+            lease.keep_alive_s = request.keep_alive_s
         lease.expires_s = self._now_s() + lease.keep_alive_s
         return lease.value
 
 
 class _ScrollContexts(_Contexts[Scroll]):
-    """Searches between their pages, with a limit on their memory."""
+    """Searches between their pages. Their ranked matches are a cache, which they drop if memory is short."""
 
-    def __init__(
-        self,
-        peers: Peers,
-        now_s: Callable[[], float],
-        timeout_s: float,
-        outdated_bytes: Callable[[Iterable[Mapping]], int],
-    ) -> None:
-        super().__init__(peers, now_s, timeout_s)
-        self._outdated_bytes = outdated_bytes
+    def expire(self) -> None:
+        super().expire()
+        # Without this, the rankings could fill the budget and cause the rejection of every further page.
+        if not self._memory.has_room(NODE_CHECK_BYTES):
+            for context_id, lease in self._leases.items():
+                lease.value.release_rankings()
+                self.count_rankings(context_id)
 
-    def _require_room(self, scroll: Scroll) -> None:
-        self.expire()
-        scrolls = [scroll, *(each.value for each in self._leases.values())]
-        kept_bytes = self._outdated_bytes(cursor.mapping for each in scrolls for cursor in each.cursors)
-        if kept_bytes + sum(each.request_bytes for each in scrolls) > SCROLLS_BYTES_MAX:
-            raise too_large("requests and outdated mappings of the node's open scrolls", SCROLLS_BYTES_MAX)
-        self.limit_rankings(scroll)
+    def _add_scroll(self, scroll: Scroll, user: str, keep_alive_s: float) -> str:
+        context_id = self._add(scroll, user, keep_alive_s, scroll.request_bytes)
+        self.count_rankings(context_id)
+        return context_id
 
-    def limit_rankings(self, scroll: Scroll) -> None:
-        """Makes a scroll rank its next page again if the other scrolls keep too many matches."""
-        scroll.ranking_bytes = 0
-        if sum(each.value.ranking_bytes for each in self._leases.values()) > SCROLLS_BYTES_MAX:
+    def count_rankings(self, context_id: str) -> None:
+        """Counts the matches that a scroll keeps after a page, or drops them if the node has no memory for them."""
+        lease = self._leases.get(context_id)
+        if lease is None:  # The scroll was removed during the page.
+            return
+        scroll = lease.value
+        self._memory.scrolls.remove(lease.counted_bytes - scroll.request_bytes)
+        lease.counted_bytes = scroll.request_bytes
+        ranking_bytes = scroll.measure_rankings()
+        try:
+            self._memory.scrolls.add(ranking_bytes)
+        except SearchError:
             scroll.release_rankings()
-        scroll.ranking_bytes = scroll.measure_rankings()
+        else:
+            lease.counted_bytes += ranking_bytes
 
 
 class KeptSnapshots(_ScrollContexts):
@@ -142,79 +156,95 @@ class KeptSnapshots(_ScrollContexts):
 
     def keep(self, scroll: Scroll) -> str:
         """Registers a search and returns its ID. Raises SearchError."""
-        self._require_room(scroll)
-        return self._keep(scroll, "", self._timeout_s + LEASE_MARGIN_S, KEPT_SNAPSHOTS_MAX, "snapshots for other nodes")
+        return self._add_scroll(scroll, _NO_USER, self._timeout_s + LEASE_MARGIN_S)
 
     def use(self, snapshot_id: str) -> Scroll:
         """Returns a search and renews its lease. Raises SearchError."""
-        return self._use(ScrollRequest(snapshot_id, ""))
+        return self._use(ScrollRequest(snapshot_id, _NO_USER))
 
     async def update_leases(self, request: LeaseRequest) -> PeerResponse:
-        for lease in filter(None, map(self._leases.get, request.renewed)):
-            lease.expires_s = self._now_s() + lease.keep_alive_s
+        """Renews and removes the leases that a coordinator names."""
+        for snapshot_id in request.renewed:
+            if (lease := self._leases.get(snapshot_id)) is not None:
+                lease.expires_s = self._now_s() + lease.keep_alive_s
         for snapshot_id in request.released:
-            self._leases.pop(snapshot_id, None)
+            if snapshot_id in self._leases:
+                self._remove(snapshot_id)
         return PeerResponse()
 
 
 class Scrolls(_ScrollContexts):
-    """The scrolls of all nodes."""
+    """The scrolls of all nodes. `release` receives the IDs of the remote snapshots of a scroll that has ended."""
 
     def __init__(
         self,
         peers: Peers,
         now_s: Callable[[], float],
         timeout_s: float,
-        next_page: Callable[[Scroll], Awaitable[dict[str, Any]]],
         memory: NodeMemory,
-        outdated_bytes: Callable[[Iterable[Mapping]], int],
+        *,
+        next_page: Callable[[Scroll], Awaitable[dict[str, Any]]],
+        release: Callable[[list[str]], None],
     ) -> None:
-        super().__init__(peers, now_s, timeout_s, outdated_bytes)
+        super().__init__(peers, now_s, timeout_s, memory)
         self._next_page = next_page
-        self._memory = memory
+        self._release = release
         self._forwarding = defaultdict[int, asyncio.Semaphore](lambda: asyncio.Semaphore(FORWARDED_PAGES_MAX))
         peers.handle(ScrollRequest, self._serve)
 
     def keep(self, scroll: Scroll, user: str, keep_alive_s: float) -> str:
         """Registers a scroll and returns its ID. Raises SearchError."""
-        self._require_room(scroll)
-        return self._keep(scroll, user, keep_alive_s, SCROLLS_MAX, "scrolls")
+        self._require_fewer_than(SCROLLS_MAX, "scrolls")
+        return self._add_scroll(scroll, user, keep_alive_s)
 
-    def _remote_ids(self, value: Scroll) -> list[str]:
-        return value.remote_ids()
+    def remote_ids(self) -> Iterator[str]:
+        """Yields the IDs of the snapshots that other nodes keep for this node's scrolls."""
+        for lease in self._leases.values():
+            yield from lease.value.remote_ids()
+
+    def _on_removed(self, value: Scroll) -> None:
+        self._release(value.remote_ids())
 
     async def next_page(self, scroll_id: str, caller: Caller, keep_alive_s: float | None) -> bytes:
         """Returns the JSON of the next page. Raises SearchError and AccessDenied."""
         request = ScrollRequest(scroll_id, caller.user, keep_alive_s)
-        owner = self._peers.owners(scroll_id)[0]
-        async with nullcontext() if owner == self._peers.identity.member.id else self._forwarding[owner]:
-            self._memory.require_room(NODE_CHECK_BYTES)  # After the scroll has advanced, a rejection would lose a page.
-            response = await self._peers.call_owner(scroll_id, request, self._timeout_s)
+        owner = self._peers.owner(scroll_id)
+        if owner == self._peers.identity.member.id:
+            response = await self._request_page(request)
+        else:
+            async with self._forwarding[owner]:
+                response = await self._request_page(request)
         try:
             require_scroll(caller, response.indexes, response.aliases)
         except AccessDenied:
-            await self.clear(
-                scroll_id, caller.user
-            )  # The scroll has advanced, so a later request would omit this page.
+            # The scroll has advanced, so a later request would omit this page.
+            await self.clear(scroll_id, caller.user)
             raise
         return response.json
+
+    async def _request_page(self, request: ScrollRequest) -> PeerResponse:
+        self._memory.require_room(NODE_CHECK_BYTES)  # After the scroll has advanced, a rejection would lose a page.
+        return await self._peers.call_owner(request.id, request, self._timeout_s)
 
     async def clear(self, scroll_id: str, user: str) -> int:
         """Removes one or all scrolls of a user, and returns their number."""
         request = ScrollRequest(scroll_id, user, clear=True)
-        return sum(map(int, await self._peers.call_owners(scroll_id, request, self._timeout_s)))
+        counts = await self._peers.call_owners(scroll_id, request, self._timeout_s)
+        return sum(map(int, counts))
 
     async def _serve(self, request: ScrollRequest) -> PeerResponse:
         if request.clear:
-            return PeerResponse(json=b"%d" % len(self._select(request)))
+            removed = self._select(request)
+            return PeerResponse(json=msgspec.json.encode(len(removed)))
         started_s = self._now_s()
         scroll = self._use(request)
         try:
             page = await self._next_page(scroll)
         finally:
-            self.limit_rankings(scroll)
-        page = {"_scroll_id": request.id, "took": int((self._now_s() - started_s) * 1000), **page}
-        return PeerResponse(json=msgspec.json.encode(page), indexes=[*scroll.index_ids], aliases=scroll.aliases)
+            self.count_rankings(request.id)
+        took_ms = int((self._now_s() - started_s) * 1000)
+        encoded = msgspec.json.encode({"_scroll_id": request.id, "took": took_ms, **page})
+        return PeerResponse(json=encoded, indexes=list(scroll.index_ids), aliases=scroll.aliases)
 
 
 class Point(Struct, frozen=True):
@@ -234,58 +264,73 @@ class Point(Struct, frozen=True):
 _decode_points = msgspec.json.Decoder(dict[str, tuple[Point, float]]).decode
 
 
-_OpenPoint: TypeAlias = tuple[Point, dict[bytes, Snapshot | str], dict[int, int]]
+class _OpenPoint(Struct, frozen=True):
+    description: Point
+    snapshots: dict[bytes, Snapshot | str]
+    """An empty shard has no snapshot, and a shard on another node has the ID of one."""
+
+    def remote_ids(self) -> list[str]:
+        return [snapshot for snapshot in self.snapshots.values() if isinstance(snapshot, str)]
 
 
 class Points(_Contexts[_OpenPoint]):
-    """The points in time of all nodes, each with its snapshots and the sizes of its alias filters.
+    """The points in time of all nodes. `release` receives the IDs of the remote snapshots of one that has ended."""
 
-    An empty shard has no snapshot, and a shard on another node has the ID of one. A size is keyed by its filter's
-    identity, because points share an unchanged filter.
-    """
-
-    def __init__(self, peers: Peers, now_s: Callable[[], float], timeout_s: float) -> None:
-        super().__init__(peers, now_s, timeout_s)
+    def __init__(
+        self,
+        peers: Peers,
+        now_s: Callable[[], float],
+        timeout_s: float,
+        memory: NodeMemory,
+        *,
+        release: Callable[[list[str]], None],
+    ) -> None:
+        super().__init__(peers, now_s, timeout_s, memory)
+        self._release = release
         peers.handle(PointRequest, self._serve)
 
     def keep(self, point: Point, snapshots: dict[bytes, Snapshot | str], user: str, keep_alive_s: float) -> str:
         """Registers a point in time and returns its ID. Raises SearchError."""
-        self.expire()
-        sizes = {key: size for each in self._leases.values() for key, size in each.value[2].items()}
-        own = {
-            key: sizes.get(key) or decoded_size(msgspec.json.encode(each))
-            for key, each in {id(each): each for each in point.filters.values() if each is not None}.items()
-        }
-        if sum((sizes | own).values()) > POINTS_BYTES_MAX:
-            raise too_large("alias filters of the node's points in time", POINTS_BYTES_MAX)
-        return self._keep((point, snapshots, own), user, keep_alive_s, POINTS_MAX, "points in time")
+        self._require_fewer_than(POINTS_MAX, "points in time")
+        return self._add(_OpenPoint(point, snapshots), user, keep_alive_s)
 
-    def _remote_ids(self, value: _OpenPoint) -> list[str]:
-        return [each for each in value[1].values() if isinstance(each, str)]
+    def remote_ids(self) -> Iterator[str]:
+        """Yields the IDs of the snapshots that other nodes keep for this node's points in time."""
+        for lease in self._leases.values():
+            yield from lease.value.remote_ids()
+
+    def _on_removed(self, value: _OpenPoint) -> None:
+        self._release(value.remote_ids())
 
     def snapshot(self, request: PointRequest, key: bytes) -> Snapshot | str | None:
         """Returns a snapshot of one of this node's points in time, or its ID on another node. Raises SearchError."""
-        return self._use(request)[1].get(key)
+        return self._use(request).snapshots.get(key)
 
     async def describe(self, request: PointRequest, caller: Caller) -> Point:
         """Returns a point in time and extends its lifetime. Raises SearchError and AccessDenied."""
-        found = _decode_points((await self._peers.call_owner(request.id, request, self._timeout_s)).json)
-        if request.id not in found:
+        response = await self._peers.call_owner(request.id, request, self._timeout_s)
+        points = _decode_points(response.json)
+        if request.id not in points:
             raise context_missing(request.id)
-        point = found[request.id][0]
+        point, _ = points[request.id]
         require_scroll(caller, point.index_ids, point.aliases)
         return point
 
     async def select(self, request: PointRequest) -> dict[str, tuple[Point, float]]:
         """Lists or removes points in time on the reachable nodes. Returns them with their keep-alive in seconds."""
-        responses = await self._peers.call_owners(request.id, request, self._timeout_s)
-        return {key: value for each in responses for key, value in _decode_points(each).items()}
+        points: dict[str, tuple[Point, float]] = {}
+        for response in await self._peers.call_owners(request.id, request, self._timeout_s):
+            points |= _decode_points(response)
+        return points
 
     async def _serve(self, request: PointRequest) -> PeerResponse:
-        if is_search := request.id != ALL and not request.clear:
+        is_search = request.id != ALL and not request.clear
+        if is_search:
             self._use(request)
-        found = {
-            key: (each.value[0] if is_search else replace(each.value[0], filters={}), each.keep_alive_s)
-            for key, each in self._select(request).items()
-        }
-        return PeerResponse(json=msgspec.json.encode(found))
+        points = {}
+        for point_id, lease in self._select(request).items():
+            description = lease.value.description
+            if not is_search:  # Only a search needs the filters, which can be large.
+                description = replace(description, filters={})
+            points[point_id] = (description, lease.keep_alive_s)
+        return PeerResponse(json=msgspec.json.encode(points))

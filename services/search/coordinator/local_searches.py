@@ -3,15 +3,16 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Literal, cast
+from typing import cast
 
 import msgspec
 from msgspec.structs import replace
 
 from services.search.catalog.model import Catalog, index_not_found
 from services.search.catalog.store import CatalogStore
+from services.search.coordinator.compilation import PLAN_BYTES_FACTOR
 from services.search.coordinator.contexts import KeptSnapshots
-from services.search.coordinator.cursors import Cursor, Scroll, TimedSnapshot
+from services.search.coordinator.cursors import Cursor, OpenShard, Scroll, TimedSnapshot
 from services.search.coordinator.expansion_limits import expanded_terms
 from services.search.coordinator.read_rounds import ReadRound, ReadRounds
 from services.search.engine.deadline import run_with_deadline
@@ -37,8 +38,17 @@ LOCAL_WAIT_S = 2.0
 INLINE_COST_MAX = 500_000
 """The most postings that a search on the event loop may read, which takes up to about 10 ms."""
 INLINE_TIMEOUT_S = 0.02
-PLAN_BYTES_FACTOR = 8
-"""The estimated memory of a plan, as a multiple of its encoded size."""
+"""The time after which a search on the event loop is repeated in a thread."""
+
+
+class _NotShort(Exception):
+    """A search reads too many postings for the event loop."""
+
+
+def _execute_if_short(search: ShardSearch, size: ResultSize) -> ShardResult:
+    if search.cost() > INLINE_COST_MAX:
+        raise _NotShort
+    return search.execute(size=size)
 
 
 class LocalSearches:
@@ -57,7 +67,7 @@ class LocalSearches:
         timeout_s: float,
     ) -> None:
         self.rounds = ReadRounds(catalog.read, reads.read_barrier)
-        self.kept = KeptSnapshots(peers, now_s, timeout_s, catalog.outdated_bytes)
+        self.kept = KeptSnapshots(peers, now_s, timeout_s, memory)
         self._now_s = now_s
         self._indexes = indexes
         self._catalog = catalog
@@ -74,12 +84,13 @@ class LocalSearches:
     async def required_sequence(self, key: bytes, joined: ReadRound | None = None) -> int | None:
         """Returns the sequence number that a search must cover, or None if the shard has never had a document."""
         sequences = joined.sequences if joined else {}
-        if key not in sequences:
-            replica = await self.rounds.barrier(key, joined)
-            if replica is None or replica is not self._reads.local(key):
-                raise ShardNotLocal
-            if key not in sequences:
-                sequences[key] = self._feeder.required_sequence(key)
+        if key in sequences:
+            return sequences[key]
+        replica = await self.rounds.barrier(key, joined)
+        if replica is None or replica is not self._reads.local(key):
+            raise ShardNotLocal
+        if key not in sequences:  # Another search of the round can have read it meanwhile.
+            sequences[key] = self._feeder.required_sequence(key)
         return sequences[key]
 
     async def search(self, cursor: Cursor, snapshot: Snapshot | None, timeout_s: float) -> None:
@@ -91,52 +102,55 @@ class LocalSearches:
             timed.deadline_s = self._now_s() + timeout_s
             restrict = partial(cursor.restrict_to_first_matches, timed)
             await self._indexes.run(partial(run_with_deadline, timed.check, restrict))
-        cursor.opened = timed, ShardSearch(cast("Snapshot", timed), cursor.mapping, cursor.plan)
+        search = ShardSearch(cast("Snapshot", timed), cursor.mapping, cursor.plan)
+        cursor.opened = OpenShard(timed, search)
         cursor.result = await self.execute(cursor, timeout_s)
 
     async def execute(self, cursor: Cursor, timeout_s: float) -> ShardResult:
         """Returns the page at the offset of an open cursor."""
         assert cursor.opened is not None
-        snapshot, search = cursor.opened
+        timed, search = cursor.opened
         try:
-            while (
-                not cursor.offset
-                and (result := self._execute_inline(snapshot, search, cursor.size, timeout_s)) is not False
-            ):
+            if cursor.offset == 0:
+                result = await self._execute_inline(cursor.opened, cursor.size, timeout_s)
                 if result is not None:
                     return result
-                await asyncio.sleep(0)
-            snapshot.deadline_s = self._now_s() + timeout_s
+            timed.deadline_s = self._now_s() + timeout_s
             with self.rounds.on_thread():
                 execute = partial(search.execute, cursor.offset, cursor.source_bytes_max, cursor.size)
-                return await self._indexes.run(partial(run_with_deadline, snapshot.check, execute))
+                return await self._indexes.run(partial(run_with_deadline, timed.check, execute))
         except QueryFailed:
             self._feeder.verify(cursor.key)
             raise
 
-    def _execute_inline(
-        self, snapshot: TimedSnapshot, search: ShardSearch, size: ResultSize, timeout_s: float
-    ) -> ShardResult | Literal[False] | None:
-        """Runs a short search on the event loop, which avoids thread switches.
-
-        Returns False if the search needs a thread, and None if it must wait for the next iteration of the loop.
-        """
-        snapshot.deadline_s = self._now_s() + min(timeout_s, INLINE_TIMEOUT_S)
-        try:
-            return self._indexes.run_inline(lambda: search.cost() <= INLINE_COST_MAX and search.execute(size=size))
-        except SearchError as error:
-            if error.error_type != TIMEOUT:
+    async def _execute_inline(self, shard: OpenShard, size: ResultSize, timeout_s: float) -> ShardResult | None:
+        """Runs a short search on the event loop, which avoids thread switches. Returns None if it needs a thread."""
+        execute = partial(_execute_if_short, shard.search, size)
+        while True:
+            shard.timed.deadline_s = self._now_s() + min(timeout_s, INLINE_TIMEOUT_S)
+            try:
+                result = self._indexes.run_inline(execute)
+            except _NotShort:
+                return None
+            except SearchError as error:
+                if error.error_type == TIMEOUT:
+                    return None
                 raise
-            return False
+            if result is not None:
+                return result
+            await asyncio.sleep(0)  # Other searches have used up this iteration of the loop.
 
     def timed_snapshot(self, cursor: Cursor) -> Snapshot:
         """Returns the snapshot of an open cursor, with a new deadline."""
         assert cursor.opened is not None
-        return cast("Snapshot", TimedSnapshot(cursor.opened[0].snapshot, self._now_s, self._now_s() + self._timeout_s))
+        deadline_s = self._now_s() + self._timeout_s
+        return cast("Snapshot", TimedSnapshot(cursor.opened.timed.snapshot, self._now_s, deadline_s))
 
     async def cursor_for_peer(self, request: ShardRequest, catalog: Catalog | None = None) -> Cursor:
         """Returns the cursor for another node's request. `catalog` must have been read after the request arrived."""
-        index = (catalog or await self._catalog.read()).indexes.get(request.plan.index)
+        if catalog is None:
+            catalog = await self._catalog.read()
+        index = catalog.indexes.get(request.plan.index)
         if index is None or request.key not in index.shard_keys:
             raise index_not_found(request.plan.index)
         mapping = await self._catalog.mapping(index)
@@ -157,7 +171,7 @@ class LocalSearches:
         cursor.source_bytes_max = request.source_bytes_max
         await self._search_for_peer(cursor, joined, search.timeout_s, waits_for_build=request.waits_for_build)
         result = cursor.result
-        cursor.result = None
+        cursor.result = None  # A kept cursor must not keep its page.
         snapshot_id = ""
         if request.keeps_snapshot and cursor.opened is not None:
             plan_bytes = PLAN_BYTES_FACTOR * len(msgspec.msgpack.encode(search.plan))
@@ -167,7 +181,8 @@ class LocalSearches:
     async def _search_for_peer(
         self, cursor: Cursor, joined: ReadRound | None, timeout_s: float, *, waits_for_build: bool
     ) -> None:
-        if (sequence := await self.required_sequence(cursor.key, joined)) is None:
+        sequence = await self.required_sequence(cursor.key, joined)
+        if sequence is None:
             return
         if not waits_for_build and self._feeder.is_building(cursor.key):
             raise IndexBehind
@@ -176,20 +191,19 @@ class LocalSearches:
             await self.search(cursor, snapshot, timeout_s)
 
     async def _serve_snapshot(self, request: SnapshotRequest) -> PeerResponse:
-        scroll = self.kept.use(request.id)
-        (first,) = scroll.cursors
+        (first,) = self.kept.use(request.id).cursors
         if request.search is None:
             cursor = replace(first, offset=request.offset, size=new_shard_results_size())
             try:
                 with cursor.size.counted_in(self._memory):
                     return PeerResponse(await self.execute(cursor, self._timeout_s))
             finally:
-                self.kept.limit_rankings(scroll)
+                self.kept.count_rankings(request.id)
         assert first.opened is not None
         cursor = await self.cursor_for_peer(request.search)
         cursor.terminate_after = request.terminate_after
         with cursor.size.counted_in(self._memory):
-            await self.search(cursor, first.opened[0].snapshot, request.search.timeout_s)
+            await self.search(cursor, first.opened.timed.snapshot, request.search.timeout_s)
         return PeerResponse(cursor.result, is_terminated=cursor.is_terminated)
 
     async def _serve_expansions(self, request: ExpansionRequest) -> PeerResponse:

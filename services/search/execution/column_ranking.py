@@ -11,12 +11,11 @@ from services.search.engine import query as q
 from services.search.engine.columns import Array, Column, Matches
 from services.search.engine.geo import distances_m
 from services.search.engine.interface import Address, Snapshot
-from services.search.errors import SearchError
 from services.search.execution.order import BY_NODE, BY_SCORE, Ranked, sentinel
 from services.search.mapping.fields import NODE
 from services.search.plan import SCORE, Page, SortKey
+from services.search.result_size import ITEM_BYTES, REQUEST_BYTES_MAX, too_large
 
-MEDIAN_DISTANCES_MAX = 5_000_000
 _COMBINE: dict[str, np.ufunc] = {"min": np.minimum, "max": np.maximum}
 _LONG = np.iinfo(np.int64)
 
@@ -95,9 +94,8 @@ def _distances(column: Column, key: SortKey) -> Column:
     if key.mode != "median" or count == 1:
         combined = reduce(_COMBINE.get(key.mode, np.add), each)
         return column.mapped(combined / count if key.mode == "avg" else combined)
-    if count * len(column.values) > MEDIAN_DISTANCES_MAX:
-        reason = f"a sort by the median needs more than {MEDIAN_DISTANCES_MAX} distances; use fewer points"
-        raise SearchError("circuit_breaking_exception", reason, 429)
+    if count * len(column.values) * ITEM_BYTES > REQUEST_BYTES_MAX:
+        raise too_large("distances of a sort by the median", REQUEST_BYTES_MAX)
     return Column(column.offsets * count, np.zeros(count * len(column.values))).mapped(np.ravel([*each], "F"))
 
 

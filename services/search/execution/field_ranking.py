@@ -12,7 +12,7 @@ from services.search.execution.order import BY_NODE, Ranked, sentinel, sort_item
 from services.search.mapping.documents import decode_stored
 from services.search.mapping.fields import MARKS, NODE
 from services.search.plan import SCORE, Page, SortKey
-from services.search.result_size import SHARD_RESULTS_BYTES_MAX, ResultSize
+from services.search.result_size import REQUEST_BYTES_MAX, ResultSize
 
 PROBES_MIN = 256
 PROBES_MAX = 4096
@@ -152,7 +152,7 @@ def _with_values(snapshot: Snapshot, query: q.Query, keys: list[SortKey], pairs:
     """Returns matches in sort order, given the value of the first key and the address of each."""
     addresses = [address for _, address in pairs]
     columns = [[first for first, _ in pairs]]
-    size = ResultSize("sort values", SHARD_RESULTS_BYTES_MAX)
+    size = ResultSize("sort values", REQUEST_BYTES_MAX)
     for key in keys[1:]:
         columns.append(values := _values(snapshot, query, key, addresses))
         if key.key[0] == "k":

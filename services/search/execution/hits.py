@@ -20,13 +20,11 @@ from services.search.mapping.fields import IGNORED, NODE
 from services.search.mapping.mapping import Mapping
 from services.search.plan import Hit, Hits, Page
 from services.search.query.sort import shown_sort_value
-from services.search.result_size import ITEM_BYTES, ResultSize
+from services.search.result_size import ITEM_BYTES, NODE_CHECK_BYTES, ResultSize
 from structures.json_values import decode_json_value
 
 HITS_BYTES_MAX = 100 << 20
 """The maximum size of the hits of one shard, including those in aggregations."""
-UNCOUNTED_BYTES_MAX = 64 << 10
-"""The size of the plain hits that are counted together."""
 
 
 class _HitJson(msgspec.Struct, omit_defaults=True, gc=False):
@@ -194,7 +192,7 @@ def fetch_hits(
                 }
             uncounted_bytes -= size.used_bytes
         uncounted_bytes += len(encoded := _encode(hit))
-        if has_options or uncounted_bytes > UNCOUNTED_BYTES_MAX:
+        if has_options or uncounted_bytes > NODE_CHECK_BYTES:
             size.add(max(0, uncounted_bytes))
             uncounted_bytes = 0
         hits.append(Hit(match.values, encoded, page.collapse and stored.values.get(page.collapse.key, [None])[0]))

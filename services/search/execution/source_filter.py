@@ -3,61 +3,54 @@
 from typing import Any
 
 from services.search.engine.deadline import check_deadline
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.options import find_text, glob_matches
+from services.search.result_size import ITEM_BYTES
 
-CACHED_PATHS_MAX = 10_000
-CACHED_PATH_LENGTH_MAX = 1024
-STEPS_MAX = 2_000_000_000
-"""The limit on the work for one source. A step reads one character, and takes about a nanosecond."""
-_PATTERN_STEPS = 64
-_COMPARISON_STEPS = 2000
-_STAR_STEPS = 1000
+CACHE_BYTES_MAX = 2 << 20
+"""The size of the paths whose results a list of patterns remembers."""
+
+
+def _longest_literal(pattern: str) -> str:
+    return max(pattern.split("*"), key=len)
 
 
 class _PathPatterns:
     """A list of patterns that remembers its result for each field path."""
 
     def __init__(self, patterns: list[str]) -> None:
-        self._patterns = [(max(each.split("*"), key=len), each) for each in dict.fromkeys(patterns)]
-        """Each pattern after its longest literal part, which a matching path must contain."""
-        self._weight = sum(1 + min(len(literal) // 32, 16) ** 2 for literal, _ in self._patterns)
-        """A search for a long literal can compare it at every position of a short path."""
+        self._literals = {pattern: _longest_literal(pattern) for pattern in patterns}
+        """A matching path must contain the pattern's literal, which is much faster to test than the pattern."""
         self._results: dict[str, bool] = {}
-        self._steps = 0
-        self._capacity = CACHED_PATHS_MAX
-
-    def start_source(self) -> None:
-        """Resets the limit. A full cache would make each repeated path of the next source count."""
-        self._steps = 0
-        if len(self._results) >= CACHED_PATHS_MAX:
-            self._results.clear()
-        self._capacity = len(self._results) + CACHED_PATHS_MAX
+        self._cached_bytes = 0
 
     def selects(self, path: str) -> bool:
         """Returns whether a pattern matches the path or an object that contains it. A key can contain dots."""
-        if not self._patterns and len(path) <= CACHED_PATH_LENGTH_MAX:
+        if not self._literals:
             return False
-        if (result := self._results.get(path)) is None:
-            self._count((len(path) + _PATTERN_STEPS) * max(1, self._weight))
-            result = any(
-                self._matches(pattern, path)
-                for literal, pattern in self._patterns
-                if (literal in path if len(path) <= CACHED_PATH_LENGTH_MAX else find_text(path, literal) >= 0)
-            )
-            if len(self._results) < self._capacity and len(path) <= CACHED_PATH_LENGTH_MAX:
-                self._results[path] = result
+        result = self._results.get(path)
+        if result is None:
+            result = self._matches(path)
+            self._remember(path, result)
         return result
 
-    def _matches(self, pattern: str, path: str) -> bool:
-        self._count(_COMPARISON_STEPS + _STAR_STEPS * pattern.count("*") + 4 * (len(pattern) + len(path)))
-        return glob_matches(pattern, path) or ("." in path and glob_matches(pattern + ".*", path))
-
-    def _count(self, steps: int) -> None:
+    def _matches(self, path: str) -> bool:
         check_deadline()
-        self._steps += steps
-        if self._steps > STEPS_MAX:
-            raise SearchError(ILLEGAL_ARGUMENT, "the document's paths are too many or too long for [_source]")
+        for pattern, literal in self._literals.items():
+            if find_text(path, literal) < 0:
+                continue
+            check_deadline()
+            if glob_matches(pattern, path):
+                return True
+            if "." in path and glob_matches(pattern + ".*", path):
+                return True
+        return False
+
+    def _remember(self, path: str, result: bool) -> None:
+        if self._cached_bytes > CACHE_BYTES_MAX:
+            self._results.clear()
+            self._cached_bytes = 0
+        self._results[path] = result
+        self._cached_bytes += ITEM_BYTES + len(path)
 
 
 class SourceFilter:
@@ -70,25 +63,24 @@ class SourceFilter:
         self._includes_all = not includes
 
     def apply(self, source: Any, prefix: str = "") -> Any:
-        """Returns the selected part of a source. `prefix` is the path of a nested document, with a final dot.
-
-        Raises SearchError if that would take too long.
-        """
-        self._includes.start_source()
-        self._excludes.start_source()
+        """Returns the selected part of a source. `prefix` is the path of a nested document, with a final dot."""
         return self._select(source, prefix, self._includes_all)
 
     def _select(self, source: Any, prefix: str, is_included: bool) -> Any:
         if isinstance(source, list):
-            kept = [self._select(each, prefix, is_included) for each in source]
-            return kept if is_included else [each for each in kept if each]
+            items = [self._select(item, prefix, is_included) for item in source]
+            if is_included:
+                return items
+            return [item for item in items if item]
         if not isinstance(source, dict):
             return source if is_included else None
         result = {}
         for key, value in source.items():
             path = prefix + key
-            if not self._excludes.selects(path):
-                is_selected = is_included or self._includes.selects(path)
-                if (kept := self._select(value, path + ".", is_selected)) or is_selected:
-                    result[key] = kept
+            if self._excludes.selects(path):
+                continue
+            is_selected = is_included or self._includes.selects(path)
+            selected = self._select(value, path + ".", is_selected)
+            if is_selected or selected:
+                result[key] = selected
         return result

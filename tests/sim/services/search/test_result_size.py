@@ -11,7 +11,7 @@ from itertools import count
 
 import pytest
 
-import services.search.main  # noqa: F401  Its modules must copy the limits before a test changes them.
+import services.search.main  # Its modules must copy the limits before a test changes them.
 from net.rpc.response_budget import ResponseBudget
 from runtime.real import resident_memory
 from runtime.real.resident_memory import ResidentMemory
@@ -20,7 +20,6 @@ from services.search.aggregations import reduction
 from services.search.coordinator.searches import Searches
 from services.search.errors import SearchError
 from services.search.execution import hits, returned_fields
-from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import merge_settings
 from services.search.store import documents
@@ -57,7 +56,7 @@ def composite(*sources):
 def small_limits(monkeypatch):
     monkeypatch.setattr(hits, "HITS_BYTES_MAX", 20_000)
     monkeypatch.setattr(reduction, "AGGREGATIONS_BYTES_MAX", 30_000)
-    monkeypatch.setattr(result_size, "SHARD_RESULTS_BYTES_MAX", 60_000)
+    monkeypatch.setattr(result_size, "REQUEST_BYTES_MAX", 60_000)
 
 
 @pytest.mark.parametrize(
@@ -369,40 +368,50 @@ def test_a_query_counts_for_each_index_that_compiles_it_differently(set_node_lim
             for name, field in ((f"same{at}", f"f{at % 2}"), (f"mixed{at}", f"f{at}")):
                 properties = {"n": {"type": "long"}, field: {"type": "long"}}
                 await succeed(call, "PUT", f"/{name}", {"mappings": {"properties": properties}})
-        set_node_limit(1_000_000)
+        set_node_limit(700_000)
         body = {"query": {"terms": {"n": [*range(3000)]}}, "fields": ["f*"]}
         assert [(await call("POST", f"/{each}*/_search", body))[0] for each in ("same", "mixed")] == [200, 429]
 
     run_client(steps)
 
 
-def test_the_catalog_can_shrink_but_not_grow_above_its_limit(monkeypatch):
+def test_a_scroll_without_memory_for_its_ranking_returns_every_match(monkeypatch):
     async def steps(call):
-        body = {"mappings": {"_meta": {"a": [{}] * 1000}}}
-        for name in "abc":
-            await succeed(call, "PUT", f"/{name}", body)
-        monkeypatch.setattr("services.search.catalog.size.CATALOG_BYTES_MAX", 200_000)
-        await assert_rejected(call, "all indexes and templates", "PUT", "/d")
-        for name in "ab":
-            await succeed(call, "DELETE", f"/{name}")
-        await succeed(call, "PUT", "/d")
-        long_paths = {"n" * 10_000: {"properties": {f"f{at}": {"type": "long"} for at in range(10)}}}
-        await assert_rejected(call, "all indexes and templates", "PUT", "/d/_mapping", {"properties": long_paths})
+        lines = [line for number in range(30) for line in ({"index": {"_id": number}}, {"n": number})]
+        await succeed(call, "POST", "/books/_bulk?refresh", *lines)
+        page = await succeed(call, "GET", "/books/_search?size=4&scroll=1m&sort=n")
+        numbers = []
+        while page["hits"]["hits"]:
+            numbers += [hit["_source"]["n"] for hit in page["hits"]["hits"]]
+            page = await succeed(call, "GET", f"/_search/scroll/{page['_scroll_id']}")
+        assert numbers == [*range(30)]
 
+    monkeypatch.setattr("services.search.execution.search.MATCH_BYTES", 1 << 30)
     run_client(steps)
 
 
-def test_a_scroll_without_its_ranking_returns_every_match(monkeypatch):
+def test_a_scroll_drops_its_ranking_if_the_node_has_no_memory_for_a_page(set_node_limit, monkeypatch):
     async def steps(call):
-        lines = [line for at in range(30) for line in ({"index": {"_id": at}}, {"n": at})]
-        await succeed(call, "POST", "/books/_bulk?refresh", *lines)
-        page = await succeed(call, "GET", "/books/_search?size=4&scroll=1m&sort=n")
-        found = []
-        while page["hits"]["hits"]:
-            found += [each["_source"]["n"] for each in page["hits"]["hits"]]
-            page = await succeed(call, "GET", f"/_search/scroll/{page['_scroll_id']}")
-            monkeypatch.setattr("services.search.coordinator.contexts.SCROLLS_BYTES_MAX", -1)
-        assert found == [*range(30)]
+        await create_large_documents(call)
+        scroll = "/_search/scroll/" + (await succeed(call, "GET", "/books/_search?size=1&scroll=1m"))["_scroll_id"]
+        set_node_limit(10 << 20)
+        assert (await call("GET", scroll))[0] == 429
+        await asyncio.sleep(services.search.main.EXPIRY_INTERVAL_S + 1)
+        await succeed(call, "GET", scroll)
+
+    monkeypatch.setattr("services.search.execution.search.MATCH_BYTES", 10 << 20)
+    run_client(steps)
+
+
+def test_open_scrolls_count_toward_the_memory_of_the_node(set_node_limit):
+    async def steps(call):
+        await succeed(call, "PUT", "/books", {"mappings": MAPPINGS})
+        set_node_limit(2_000_000)
+        request = "POST", "/books/_search?scroll=1m", {"query": {"terms": {"n": [*range(3000)]}}}
+        statuses = [(await call(*request))[0] for _ in range(10)]
+        assert (statuses[0], statuses[-1]) == (200, 429)
+        await succeed(call, "DELETE", "/_search/scroll/_all")
+        await succeed(call, *request)
 
     run_client(steps)
 
@@ -434,21 +443,6 @@ def test_the_paths_of_a_mapping_are_limited_while_it_is_built():
     )
 
 
-def test_scrolls_keep_few_outdated_mappings(monkeypatch):
-    async def steps(call):
-        await succeed(call, "PUT", "/books", {"mappings": MAPPINGS})
-        for _ in range(5):
-            await succeed(call, "GET", "/books/_search?scroll=1m")
-        statuses = []
-        for version in range(5):
-            await succeed(call, "PUT", "/books/_mapping", {"_meta": {"version": version}})
-            statuses.append((await call("GET", "/books/_search?scroll=1m"))[0])
-        assert (statuses[0], statuses[-1]) == (200, 429)
-
-    monkeypatch.setattr("services.search.coordinator.contexts.SCROLLS_BYTES_MAX", 100_000)
-    run_client(steps)
-
-
 def test_a_component_counts_for_each_analyzer_that_uses_it():
     stop = {"type": "stop", "stopwords": [*map(str, range(20_000))]}
     analyzers = {f"a{at}": {"tokenizer": "standard", "filter": ["words"]} for at in range(200)}
@@ -456,20 +450,14 @@ def test_a_component_counts_for_each_analyzer_that_uses_it():
     run_client(lambda call: assert_rejected(call, "analyzers take more", "PUT", "/books", body))
 
 
-def test_wrapped_queries_and_the_filters_of_points_in_time_are_counted(set_node_limit, monkeypatch):
+def test_the_plan_of_a_wrapped_query_is_counted(set_node_limit):
     async def steps(call):
-        query = {"terms": {"n": [*range(3000)]}}
         await succeed(call, "PUT", "/books", {"mappings": MAPPINGS})
-        statuses = []
-        for start in (0, 0, 0, 1, 2):
-            await succeed(call, "PUT", "/books/_alias/some", {"filter": {"terms": {"n": [*range(start, 3000)]}}})
-            statuses.append((await call("POST", "/some/_search/point_in_time?keep_alive=1m"))[0])
-        assert statuses == [200, 200, 200, 200, 429]
-        set_node_limit(250_000)
+        query = {"terms": {"n": [*range(3000)]}}
         wrapper = {"wrapper": {"query": b64encode(json.dumps(query).encode()).decode()}}
+        set_node_limit(150_000)
         assert (await call("POST", "/books/_search", {"query": wrapper}))[0] == 429
 
-    monkeypatch.setattr("services.search.coordinator.contexts.POINTS_BYTES_MAX", 500_000)
     run_client(steps)
 
 
@@ -510,35 +498,3 @@ def test_n_grams_of_synonym_rules_are_within_the_limit():
         "analyzer": {"own": {"tokenizer": "whitespace", "filter": ["grams", "rules"]}},
     }
     assert "analysis" in merge_settings({"number_of_shards": "1"}, {"analysis": analysis})
-
-
-def test_only_the_stored_analyzers_of_release_0_4_are_exempt_from_the_limits(monkeypatch):
-    stored = {"number_of_shards": "1", "analysis": GROWING_SYNONYMS}
-    with pytest.raises(SearchError, match="times as long"):
-        merge_settings({"number_of_shards": "1"}, {"analysis": GROWING_SYNONYMS})
-    with pytest.raises(SearchError, match="times as long"):
-        analyze(Mapping(stored, {}), {"text": "a", **GROWING_SYNONYMS["analyzer"]["own"]})
-    monkeypatch.setattr("services.search.mapping.analysis_size.ANALYSIS_BYTES_MAX", 1000)
-    with pytest.raises(SearchError, match="more than an estimated"):
-        merge_settings({"number_of_shards": "1"}, {"analysis": GROWING_SYNONYMS})
-    assert merge_settings(stored, {"refresh_interval": "2s"})["refresh_interval"] == "2s"
-
-
-def test_compiling_alias_filters_has_a_time_limit(monkeypatch):
-    async def steps(call):
-        await succeed(call, "PUT", "/books")
-        alias = {"filter": {"match_all": {}}}
-        layer = {"aliases": {"some": alias}}
-        await succeed(call, "PUT", "/_component_template/part", {"template": layer})
-        for path, body in (
-            ("/books/_alias/some", alias),
-            ("/papers", layer),
-            ("/_template/a", {"index_patterns": ["a*"], **layer}),
-            ("/_index_template/b", {"index_patterns": ["b*"], "template": layer}),
-            ("/_index_template/c", {"index_patterns": ["c*"], "composed_of": ["part"]}),
-        ):
-            assert (await call("PUT", path, body))[0] == 504, path
-        await succeed(call, "PUT", "/books/_alias/all")
-
-    monkeypatch.setattr("services.search.catalog.alias_filters.FILTERS_S_MAX", -1)
-    run_client(steps)

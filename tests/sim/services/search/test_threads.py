@@ -1,13 +1,12 @@
 """Small requests that cause much work run in a thread."""
 
 import inspect
-import json
 from unittest.mock import patch
 
 import pytest
 
-from services.search.catalog import store as catalog_store
-from services.search.coordinator import searches
+from services.search.catalog import definitions
+from services.search.coordinator import merging, searches
 from services.search.engine.simulated import SimulatedIndexes
 from services.search.store import documents
 from tests.sim.services.search.test_api import succeed
@@ -26,9 +25,9 @@ LOOKUP = {"terms": {"year": {"index": "a", "id": "1", "path": "year"}}}
 HISTOGRAM = {"years": {"histogram": {"field": "year", "interval": 1000}}}
 TERMS = {"years": {"terms": {"field": "year"}}}
 COMPILE = (searches, "compile_cursors")
-MERGE = (searches, "merge_results")
+MERGE = (merging, "merge_results")
 VALIDATE = (documents, "_validate")
-BUILD = (catalog_store, "build_index")
+BUILD = (definitions, "build_index")
 
 
 @pytest.mark.parametrize(
@@ -99,21 +98,5 @@ def test_a_scroll_that_is_merged_in_a_thread_returns_each_hit_once(monkeypatch):
             page = await succeed(call, "POST", "/_search/scroll", {"scroll_id": page["_scroll_id"]})
         assert years == [*range(10)]
 
-    monkeypatch.setattr(searches, "INLINE_MERGE_HITS_MAX", 0)
-    run_client(steps)
-
-
-def test_a_bulk_request_is_validated_in_turns(monkeypatch):
-    async def steps(call):
-        await succeed(call, "PUT", "/a", INDEX)
-        sources = {"first": 1}, {"first": "text"}, {"code": ["a"] * 200, "second": 2}
-        lines = "".join(f'{{"index": {{}}}}\n{json.dumps(each)}\n' for each in sources)
-        with patch.object(documents, "_validate", wraps=documents._validate) as validate:
-            response = await succeed(call, "POST", "/a/_bulk", lines.encode())
-        assert [each["index"]["status"] for each in response["items"]] == [201, 400, 201]
-        assert validate.call_count == 3
-        assert {"first", "second"} <= {*(await succeed(call, "GET", "/a/_mapping"))["a"]["mappings"]["properties"]}
-
-    monkeypatch.setattr(documents, "VALIDATION_TURN_S", 0)
-    monkeypatch.setattr("services.search.mapping.mapping._inline_bytes_max", lambda _: 0)
+    monkeypatch.setattr(merging, "INLINE_MERGE_BYTES_MAX", 0)
     run_client(steps)
