@@ -77,6 +77,14 @@ def create_indexes(disk: Disk, timeout_s: float = inf) -> SearchIndexes:
     return SimulatedIndexes(disk)
 
 
+def _create_node_memory(process: Process, resident_bytes_max: int) -> NodeMemory:
+    """Returns the node's memory budget. A simulated node ignores resident memory, so that its runs are repeatable."""
+    if not isinstance(process.disk, RealDisk):
+        return NodeMemory(process.budget, process.internal_budget)
+    resident = ResidentMemory(resident_bytes_max)
+    return NodeMemory(process.budget, process.internal_budget, is_exhausted=resident.is_exhausted)
+
+
 class SearchService(PlacedService[SearchConfig]):
     """The service that stores documents and searches them."""
 
@@ -85,15 +93,12 @@ class SearchService(PlacedService[SearchConfig]):
 
     def __init__(self, process: Process, config: SearchConfig) -> None:
         super().__init__(process, config, ENGINE_BUDGET)
-        self._indexes = create_indexes(process.disk, config.search.timeout_ms / 1000)
+        self._timeout_s = config.search.timeout_ms / 1000
+        self._indexes = create_indexes(process.disk, self._timeout_s)
         self._metrics = SearchMetrics(process.metrics)
-        resident = ResidentMemory(config.search.memory_bytes_max)
-        is_exhausted = (
-            resident.is_exhausted if isinstance(process.disk, RealDisk) else bool
-        )  # A simulation is repeatable.
         self.rest = RestApi(
             process.pipeline,
-            NodeMemory(process.budget, process.internal_budget, is_exhausted=is_exhausted),
+            _create_node_memory(process, config.search.memory_bytes_max),
             process.runtime.clock.wall_s,
             elasticsearch_clients=config.search.elasticsearch_clients,
         )
@@ -102,40 +107,53 @@ class SearchService(PlacedService[SearchConfig]):
             config.search.listen, [search_pb2.DESCRIPTOR], rest=(self.rest, HTTP_LIMITS), checks_host=True
         )
         self.feeder: Feeder | None = None
+        """None until `open` has created it."""
 
     async def open(self) -> None:
         await super().open()
-        runtime = self.process.runtime
-        indexes = self._indexes
         FEATURES.register_rpc(self.internal_port.server)
-        self.catalog = catalog = CatalogStore(
+        self.catalog = CatalogStore(
             await self.replicate(CATALOG_GROUP, Catalog()),
-            runtime,
+            self.process.runtime,
             self.full_disks,
             self.create_feature_gate(FEATURES),
             self.rest.memory,
         )
         self.groups = await self.replicate_shards(FIRST_DOCUMENT_GROUP, "documents", Records, GROUPS)
         self.groups.measure = lambda group: group.state.live_bytes()
-        self.feeder = feeder = Feeder(runtime, indexes, catalog, self.groups, self.free_space, self._metrics)
-        self.groups.is_warming_up = feeder.is_warming_up
-        await feeder.remove_unconfirmed_indexes()
-        self._refresh_points = RefreshPoints(self.process.pipeline, feeder)
+        self.feeder = Feeder(
+            self.process.runtime, self._indexes, self.catalog, self.groups, self.free_space, self._metrics
+        )
+        self.groups.is_warming_up = self.feeder.is_warming_up
+        await self.feeder.remove_unconfirmed_indexes()
+        self._create_request_handlers(self.feeder)
+
+    def _create_request_handlers(self, feeder: Feeder) -> None:
+        """Creates the components that serve documents and searches, and registers all routes."""
+        runtime = self.process.runtime
+        catalog = self.catalog
+        memory = self.rest.memory
         assert self.routing is not None
         reads = RecordReads(self.groups)
         peers = Peers(self.identity, self.channel, runtime.random)
         peers.register_rpc(self.internal_port.server)
         holders = Holders(peers, self.groups, self.routing.router)
-        memory = self.rest.memory
-        timeout_s = self.config.search.timeout_ms / 1000
+        self._refresh_points = RefreshPoints(self.process.pipeline, feeder)
         throttle = WriteThrottle(feeder, holders)
         documents = DocumentStore(catalog, reads, throttle.wait, runtime.random, self._refresh_points, memory=memory)
         self.local_searches = LocalSearches(
-            runtime.clock.monotonic_s, indexes, catalog, reads, feeder, peers=peers, memory=memory, timeout_s=timeout_s
+            runtime.clock.monotonic_s,
+            self._indexes,
+            catalog,
+            reads,
+            feeder,
+            peers=peers,
+            memory=memory,
+            timeout_s=self._timeout_s,
         )
         self.searches = Searches(
             runtime,
-            indexes,
+            self._indexes,
             catalog,
             documents,
             feeder,
@@ -143,7 +161,7 @@ class SearchService(PlacedService[SearchConfig]):
             holders=holders,
             metrics=self._metrics,
             memory=memory,
-            timeout_s=timeout_s,
+            timeout_s=self._timeout_s,
             exact_deletions=self.config.search.exact_deletions,
         )
         AdminApi(catalog, reads, feeder).register(self._port.server)
@@ -164,6 +182,7 @@ class SearchService(PlacedService[SearchConfig]):
             disk=self.process.disk,
         )
         nodes.register_rpc(self.internal_port.server)
+        # Each constructor adds its routes to `self.rest`.
         IndexApi(self.rest, catalog)
         MaintenanceApi(self.rest, catalog, documents, reads)
         cluster = ClusterApi(self.rest, catalog, nodes)
@@ -195,10 +214,12 @@ class SearchService(PlacedService[SearchConfig]):
         await super().close()
 
     async def _interrupt_overdue_steps(self) -> None:
+        """Enforces the time limits of steps that check no deadline. Runs until cancelled."""
         with self.process.runtime.pulse(interrupt_overdue_steps):
             await asyncio.Event().wait()
 
     async def _expire_scrolls(self) -> None:
+        """Frees expired scrolls and other unused memory periodically. Runs until cancelled."""
         while True:
             await asyncio.sleep(EXPIRY_INTERVAL_S)
             await self.searches.expire_scrolls()

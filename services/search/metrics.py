@@ -10,11 +10,21 @@ _BUCKETS_S = (0.001, 0.0025, 0.01, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 30.0)
 
 def register_request_metrics(registry: CollectorRegistry, opensearch: ClientProtocol, operation_label: Label) -> None:
     """Registers the metrics of REST requests, which are computed from the pipeline's numbers."""
-    labels = {"operation": operation_label}
-    text = "REST requests, by operation and status."
-    registry.register(MetricAlias(opensearch, "orrery_search_requests", text, {**labels, "status": status_label}))
-    text = "Duration of REST requests, by operation."
-    registry.register(MetricAlias(opensearch, "orrery_search_request_seconds", text, labels, _BUCKETS_S))
+    requests = MetricAlias(
+        opensearch,
+        "orrery_search_requests",
+        "REST requests, by operation and status.",
+        {"operation": operation_label, "status": status_label},
+    )
+    durations = MetricAlias(
+        opensearch,
+        "orrery_search_request_seconds",
+        "Duration of REST requests, by operation.",
+        {"operation": operation_label},
+        _BUCKETS_S,
+    )
+    registry.register(requests)
+    registry.register(durations)
 
 
 class SearchMetrics:

@@ -53,7 +53,9 @@ _DATE_NAMES = (
     "year_month", "year_month_day", "basic_date", "date_time_no_millis", "date_hour_minute_second",
 )  # fmt: skip
 _DATE_PIECE = re.compile(r"'[^']{0,16}'|(y{4}|u{4}|M{1,2}|d{1,2}|H{1,2}|m{1,2}|s{1,2}|S{1,9}|[XZ]{1,3})")
+"""A quoted literal of a date pattern, or in group 1 a numeric field."""
 _SINGLE_CHARACTER = re.compile(r"\\W\+|\\\W|[^\\.^$*+?()\[|]")
+"""The tokenizer patterns of release 0.4: one literal or escaped character, or the default pattern."""
 _GRAM_OPTIONS = ("min_gram", "max_gram", "side")
 _COMPONENTS: dict[str, dict[str, tuple[str, ...]]] = {
     "analyzer": {
@@ -87,7 +89,8 @@ def _upgrade_required(subject: str) -> SearchError:
     return SearchError(ILLEGAL_ARGUMENT, f"{subject} is available once all search nodes are upgraded")
 
 
-def _require(label: str, names: Collection[str], known: Collection[str]) -> None:
+def _require_known(label: str, names: Collection[str], known: Collection[str]) -> None:
+    """Raises SearchError for the first name that the older release does not know."""
     for name in names:
         if name not in known:
             raise _upgrade_required(f"the {label} [{name}]")
@@ -96,27 +99,35 @@ def _require(label: str, names: Collection[str], known: Collection[str]) -> None
 def require_compatible_change(old: Catalog, indexes: dict[str, Any], templates: dict[str, Any]) -> None:
     """Raises SearchError unless release 0.4 supports the changed entries of a catalog. None stands for a deletion."""
     for name, index in indexes.items():
-        before = old.indexes.get(name)
-        if _is_redefined(before, index):
-            require_compatible(index.settings, index.mappings)
-        if index:
-            for alias, definition in index.aliases.items():
-                if not before or before.aliases.get(alias) != definition:
-                    _check_query(definition.get("filter"))
+        if index is not None:
+            _check_index(old.indexes.get(name), index)
     for key, template in templates.items():
-        if not key.startswith(("_template/", "_index_template/")):
-            raise _upgrade_required(f"the API [{key.partition('/')[0]}]")
-        if template:
-            layer = template.get("template", template)
-            require_compatible(layer.get("settings") or {}, layer.get("mappings") or {})
-            for definition in (layer.get("aliases") or {}).values():
-                _check_query(definition.get("filter"))
+        api, _, _ = key.partition("/")
+        _require_known("API", [api], ("_template", "_index_template"))
+        if template is not None:
+            _check_template(template)
+
+
+def _check_index(before: Index | None, index: Index) -> None:
+    if _is_redefined(before, index):
+        require_compatible(index.settings, index.mappings)
+    for alias, definition in index.aliases.items():
+        if before is None or before.aliases.get(alias) != definition:
+            _check_query(definition.get("filter"))
+
+
+def _check_template(template: dict[str, Any]) -> None:
+    layer = template.get("template", template)  # A legacy template has its sections at the top level.
+    require_compatible(layer.get("settings") or {}, layer.get("mappings") or {})
+    aliases = layer.get("aliases") or {}
+    for definition in aliases.values():
+        _check_query(definition.get("filter"))
 
 
 def require_implemented_parts(old: Catalog, indexes: dict[str, Any]) -> None:
     """Raises SearchError unless release 0.5 supports the changed indexes of a catalog."""
     for name, index in indexes.items():
-        if not _is_redefined(old.indexes.get(name), index):
+        if index is None or not _is_redefined(old.indexes.get(name), index):
             continue
         mapping = Mapping(index.settings, index.mappings)
         if mapping.analysis.has_missing_component:
@@ -126,74 +137,91 @@ def require_implemented_parts(old: Catalog, indexes: dict[str, Any]) -> None:
                 raise _upgrade_required(f"the definition of the field [{field.name}]")
 
 
-def _is_redefined(before: Index | None, index: Index | None) -> bool:
-    if index is None:
-        return False
-    return before is None or (before.settings, before.mappings) != (index.settings, index.mappings)
+def _is_redefined(before: Index | None, index: Index) -> bool:
+    return before is None or before.settings != index.settings or before.mappings != index.mappings
 
 
 def _check_query(query: Any) -> None:
     """Checks the types of the clauses in an alias filter, but not their options."""
-    if isinstance(query, dict):
-        for kind, body in query.items():
-            _require("query", [kind], _QUERIES)
-            if isinstance(body, dict):
-                for key in _COMPOUND_QUERIES.get(kind, ()):
-                    for clause in as_list(body.get(key)):
-                        _check_query(clause)
+    if not isinstance(query, dict):
+        return
+    for kind, body in query.items():
+        _require_known("query", [kind], _QUERIES)
+        if not isinstance(body, dict):
+            continue
+        for key in _COMPOUND_QUERIES.get(kind, ()):
+            for clause in as_list(body.get(key)):
+                _check_query(clause)
 
 
 def require_compatible(settings: Any, mappings: dict[str, Any]) -> None:
     """Raises SearchError unless release 0.4 supports the valid settings and mappings of an index or a template."""
     flat = flatten_settings(settings)
-    _require("setting", [name for name in flat if not name.startswith("analysis.")], _SETTINGS)
-    analysis = nest_settings({name: value for name, value in flat.items() if value is not None}).get("analysis", {})
+    _require_known("setting", [name for name in flat if not name.startswith("analysis.")], _SETTINGS)
+    assigned = {name: value for name, value in flat.items() if value is not None}
+    analysis = nest_settings(assigned).get("analysis", {})
     for section in ("analyzer", "normalizer"):
         for definition in analysis.get(section, {}).values():
             _check_component(analysis, "analyzer", definition)
-    _require("mapping parameter", mappings, _ROOT_PARAMETERS + _OBJECT_PARAMETERS)
+    _require_known("mapping parameter", mappings, _ROOT_PARAMETERS + _OBJECT_PARAMETERS)
     if mappings.get("_source") not in (None, {}, {"enabled": True}):
         raise _upgrade_required("the mapping parameter [_source]")
     for entry in as_list(mappings.get("dynamic_templates")):
         if any("match_pattern" in template for template in entry.values()):
             raise _upgrade_required("the mapping parameter [match_pattern]")
-    for name, field in (mappings.get("properties") or {}).items():
+    properties = mappings.get("properties") or {}
+    for name, field in properties.items():
         if name.partition(".")[0] in _RESERVED_NAMES:
             raise _upgrade_required(f"the field name [{name}]")
         _check_field(analysis, field)
 
 
 def _check_field(analysis: dict[str, Any], field: dict[str, Any]) -> None:
-    is_object = field.get("type", "object") in ("object", "nested")
-    _require("field type", [] if is_object else [field["type"]], _TYPES)
-    _require("mapping parameter", field, _OBJECT_PARAMETERS if is_object else _FIELD_PARAMETERS)
-    names = (field.get("analyzer"), field.get("search_analyzer"))
-    built_in = [name for name in names if name and str(name) not in analysis.get("analyzer", {})]
-    _require("analyzer", built_in, ("default", *_COMPONENTS["analyzer"]))
-    for name in str(field.get("format") or "").split("||"):
+    field_type = field.get("type", "object")
+    if field_type in ("object", "nested"):
+        _require_known("mapping parameter", field, _OBJECT_PARAMETERS)
+        children = field.get("properties") or {}
+    else:
+        _require_known("field type", [field_type], _TYPES)
+        _require_known("mapping parameter", field, _FIELD_PARAMETERS)
+        children = field.get("fields") or {}
+    for parameter in ("analyzer", "search_analyzer"):
+        analyzer = field.get(parameter)
+        if analyzer and str(analyzer) not in analysis.get("analyzer", {}):
+            _require_known("analyzer", [analyzer], ("default", *_COMPONENTS["analyzer"]))
+    date_formats = str(field.get("format") or "")
+    for name in date_formats.split("||"):
         if name.removeprefix("strict_") not in _DATE_NAMES and not _is_numeric_pattern(name):
             raise _upgrade_required(f"the date format [{name}]")
-    for child in (field.get("properties" if is_object else "fields") or {}).values():
+    for child in children.values():
         _check_field(analysis, child)
 
 
 def _is_numeric_pattern(pattern: str) -> bool:
+    """Returns whether a date pattern has only numeric fields, each at most once, and literals."""
     letters = [piece[0] for piece in _DATE_PIECE.findall(pattern) if piece]
-    return len(letters) == len(set(letters)) and not any(map(str.isalpha, _DATE_PIECE.sub("", pattern)))
+    has_repeated_field = len(set(letters)) < len(letters)
+    has_other_letters = any(map(str.isalpha, _DATE_PIECE.sub("", pattern)))
+    return not has_repeated_field and not has_other_letters
 
 
 def _check_component(analysis: dict[str, Any], section: str, reference: Any) -> None:
-    own = analysis.get(section, {}).get(reference, {"type": reference}) if isinstance(reference, str) else reference
-    _require(section, [kind := own.get("type", "custom")], _COMPONENTS[section])
+    """Checks an analysis component. `reference` is its definition, or the name of a custom or built-in one."""
+    definition = reference
+    if isinstance(reference, str):
+        definition = analysis.get(section, {}).get(reference, {"type": reference})
+    kind = definition.get("type", "custom")
+    _require_known(section, [kind], _COMPONENTS[section])
     if section == "char_filter":  # The first format ignores the options of `html_strip`.
         return
-    _require(f"{kind} option", own, ("type", *_COMPONENTS[section][kind]))
-    if not _SINGLE_CHARACTER.fullmatch(own.get("pattern", ",")):
+    _require_known(f"{kind} option", definition, ("type", *_COMPONENTS[section][kind]))
+    if not _SINGLE_CHARACTER.fullmatch(definition.get("pattern", ",")):
         raise _upgrade_required("a tokenizer pattern of several characters")
-    if "custom" in as_list(own.get("token_chars")):
+    if "custom" in as_list(definition.get("token_chars")):
         raise _upgrade_required("the token_chars class [custom]")
-    if (stemmer := own.get("language", own.get("name", "")).lower()) in ("kstem", "minimal_english"):
+    stemmer = definition.get("language", definition.get("name", "")).lower()
+    if stemmer in ("kstem", "minimal_english"):
         raise _upgrade_required(f"the stemmer [{stemmer}]")
-    for part in ("tokenizer", "filter", "char_filter"):
-        for each in as_list(own.get(part)):
-            _check_component(analysis, part, each)
+    for child_section in ("tokenizer", "filter", "char_filter"):
+        for child in as_list(definition.get(child_section)):
+            _check_component(analysis, child_section, child)

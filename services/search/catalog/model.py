@@ -73,7 +73,8 @@ class Index(Struct, frozen=True):
 
     @property
     def shard_keys(self) -> list[bytes]:
-        return [shard_key(self.id, number) for number in range(int(self.settings["number_of_shards"]))]
+        shard_count = int(self.settings["number_of_shards"])
+        return [shard_key(self.id, number) for number in range(shard_count)]
 
     @property
     def blocks(self) -> list[str]:

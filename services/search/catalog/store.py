@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cluster.pipeline import Caller
 from cluster.replica import NoLeader, ReplicaError
-from cluster.replica.state import ReplicatedState
+from cluster.replica.state import LocalReplicatedState
 from cluster.service.features import FeatureGate
 from cluster.service.full_disks import FullDiskTracker
 from runtime import Runtime
@@ -94,7 +94,7 @@ class CatalogStore:
 
     def __init__(
         self,
-        state: ReplicatedState[Catalog],
+        state: LocalReplicatedState[Catalog],
         runtime: Runtime,
         full_disks: FullDiskTracker,
         gate: FeatureGate,
@@ -116,6 +116,11 @@ class CatalogStore:
         self._read_version = 0
         """The version of the catalog at which the mappings of deleted indexes were last dropped."""
         self._last_fresh_read = _FreshRead(-inf, Catalog(0, {}, {}))
+
+    @property
+    def local_version(self) -> int:
+        """The version that `read(fresh=False)` would return."""
+        return self._state.shards[0].state.version
 
     async def read(self, *, fresh: bool = True) -> Catalog:
         """Returns a snapshot of the catalog. A fresh one includes every acknowledged change."""

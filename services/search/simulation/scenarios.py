@@ -43,9 +43,14 @@ CATALOG_LAG_S = 2.5
 LIMITS = SimLimits(virtual_s_max=600.0)
 SHORT_LOGS: dict[str, object] = {"search.snapshot_log_bytes": 1 << 10, "search.snapshot_trailing_entries": 0}
 DOCUMENTS = "abcdefgh"
+"""The IDs of the documents, one character each."""
+DELETION_SHARE = 0.2
+REFRESH_SHARE = 0.5
+SEARCH_SHARE = 0.7
+"""The share of a client's checks that are searches. The others are reads by ID."""
 SHRINK_SHARE = 0.3
-ZONE_LOSS_S_MAX = 6.0
-CLEANUP_S_MAX = 60.0
+"""The share of the seeds in which nodes are removed after the faults."""
+CLIENT_PAUSE_RANGE_S = (0.0, 0.3)
 
 
 @contextmanager
@@ -66,6 +71,15 @@ async def _run(cluster: SimCluster, *clients: Callable[[Runtime], Coroutine[Any,
         raise InvariantViolation("invariants", "; ".join(cluster.broken))
 
 
+async def _write_at_random(world: World, client: SearchClient) -> str:
+    """Writes or deletes a random document, and returns its ID."""
+    name = world.random.choice(DOCUMENTS)
+    deletes = world.random.random() < DELETION_SHARE
+    refresh = world.random.random() < REFRESH_SHARE
+    await client.write(name, deletes=deletes, refresh=refresh)
+    return name
+
+
 async def run_with_all_faults(world: World, histories: HistoryCollection) -> None:
     """Runs two clients, each with its own index, under a seed-dependent mix of all faults."""
     cluster = SimCluster(world, {"search": 3}, ("client-1", "client-2"), {"search": SHORT_LOGS})
@@ -79,10 +93,12 @@ async def run_with_all_faults(world: World, histories: HistoryCollection) -> Non
         await client.write_all(DOCUMENTS[:4])
         started.set()
         while not healed.is_set():
-            name = random.choice(DOCUMENTS)
-            await client.write(name, deletes=random.random() < 0.2, refresh=random.random() < 0.5)
-            await (client.search() if random.random() < 0.7 else client.read(name))
-            await asyncio.sleep(random.uniform(0, 0.3))
+            name = await _write_at_random(world, client)
+            if random.random() < SEARCH_SHARE:
+                await client.search()
+            else:
+                await client.read(name)
+            await asyncio.sleep(random.uniform(*CLIENT_PAUSE_RANGE_S))
         await client.audit()
 
     async def inject_faults() -> None:
@@ -116,17 +132,19 @@ async def run_replica_recovery(world: World, histories: HistoryCollection) -> No
         await client.check_version_conflict("a")
         await client.audit()
 
+        # The victim misses writes until the others have dropped them from their logs, so it needs a snapshot.
         (key,) = cluster.services[other.name].feeder.headers()
         group = FIRST_DOCUMENT_GROUP + group_of(key)
-        needed = cluster.services[victim.name].host.raft.groups[group].core.last_index + 1
+        first_missed = cluster.services[victim.name].host.raft.groups[group].core.last_index + 1
         victim.crash()
         others = [cluster.services[host.name] for host in cluster.members if host is not victim]
-        while any(each.host.raft.groups[group].core.first_index <= needed for each in others):
+        while any(service.host.raft.groups[group].core.first_index <= first_missed for service in others):
             await client.write_all(DOCUMENTS, node=other.name)
         cluster.boot(victim)
         await asyncio.gather(client.search_completely(victim.name), poll_until(partial(client.read, "h", victim.name)))
 
-        # The refreshed versions no longer exist, so the first batch of the rebuild already passes the last refresh.
+        # The victim loses its index. The refreshed versions no longer exist, so the first batch of the rebuild
+        # already passes the last refresh.
         await client.write_all(DOCUMENTS, refresh=False)
         victim.kill()
         await SimulatedIndexes(victim.disk).remove(LocalShard(key).directory)
@@ -135,6 +153,7 @@ async def run_replica_recovery(world: World, histories: HistoryCollection) -> No
         await client.audit()
         await poll_until(partial(has_local_index, key))
 
+        # The victim misses deletions until their tombstones are purged.
         victim.crash()
         sequence = cluster.services[other.name].feeder.headers()[key].sequence
         await client.write_all("abc", deletes=True, node=other.name)
@@ -146,10 +165,15 @@ async def run_replica_recovery(world: World, histories: HistoryCollection) -> No
 
 
 async def _add_fields_concurrently(cluster: SimCluster, client: SearchClient) -> None:
-    updates = {node: {"properties": {node: {"type": "long"}}} for node in cluster.nodes}
-    await asyncio.gather(*(client.call_until_answered("PUT", "/_mapping", *each[::-1]) for each in updates.items()))
+    """Adds one field through each node at the same time, and checks that none is lost."""
+
+    async def add_field(node: str) -> None:
+        await client.call_until_answered("PUT", "/_mapping", {"properties": {node: {"type": "long"}}}, node)
+
+    await asyncio.gather(*map(add_field, cluster.nodes))
     _, body = await client.call_until_answered("GET", "/_mapping")
-    if missing := updates.keys() - body[client.index]["mappings"]["properties"].keys():
+    fields = body[client.index]["mappings"]["properties"]
+    if missing := set(cluster.nodes) - fields.keys():
         raise GuaranteeViolation(f"the acknowledged fields {sorted(missing)} are not in the mapping")
 
 
@@ -175,14 +199,16 @@ async def _search_unavailable_shard(cluster: SimCluster, client: SearchClient) -
     """Puts a file in the place of one shard's index directory on every node, and removes it later."""
     await client.create(shards=2)
     _, body = await client.call_until_answered("GET", "/_settings")
-    path = LocalShard(shard_key(int(body[client.index]["settings"]["index"]["uuid"], 16), 1)).directory
+    index_id = int(body[client.index]["settings"]["index"]["uuid"], 16)
+    path = LocalShard(shard_key(index_id, 1)).directory
     for host in cluster.members:
         host.disk.put_file(path, b"")
     await client.write_all(DOCUMENTS)
     shards = await poll_until(client.search)
     if 1 not in [failure["shard"] for failure in shards.get("failures", [])]:
         raise GuaranteeViolation(f"a search does not report the unavailable shard: {shards}")
-    if (await client.call("GET", "/_search?allow_partial_search_results=false&timeout=1s"))[0] == 200:
+    status, _ = await client.call("GET", "/_search?allow_partial_search_results=false&timeout=1s")
+    if status == 200:
         raise GuaranteeViolation("a search returned partial results to a client that does not accept them")
     last, *others = cluster.members
     for host in others:
@@ -197,7 +223,9 @@ async def run_catalog_changes(world: World, histories: HistoryCollection) -> Non
     cluster = SimCluster(world, {"search": 3}, ("client",))
 
     async def run_client(runtime: Runtime) -> None:
-        old, new, damaged = (SearchClient(cluster, runtime, name) for name in ("old", "new", "damaged"))
+        old = SearchClient(cluster, runtime, "old")
+        new = SearchClient(cluster, runtime, "new")
+        damaged = SearchClient(cluster, runtime, "damaged")
         await old.create(shards=1)
         await old.write_all("a")
         await old.audit()
@@ -227,7 +255,7 @@ class MovingCluster(SimCluster):
             if await collector.Collector(service.catalog, service.groups).unknown_shards(keys, fresh=False):
                 return False
             directories = [f"{DIRECTORY}/{name}" for name in await host.disk.list(DIRECTORY)]
-            indexes = {each for each in directories if await host.disk.list(each)}
+            indexes = {directory for directory in directories if await host.disk.list(directory)}
             if indexes != {LocalShard(key).directory for key in keys}:
                 return False
         return True
@@ -235,7 +263,7 @@ class MovingCluster(SimCluster):
 
 @contextmanager
 def _shorten_intervals_of_moves() -> Iterator[None]:
-    with _shorten_intervals(1.0), fast_moves():
+    with _shorten_intervals(tombstone_retention_s=1.0), fast_moves():
         yield
 
 
@@ -253,16 +281,17 @@ async def run_moves(world: World, histories: HistoryCollection) -> None:
         await client.write_all(DOCUMENTS)
         started.set()
         while not healed.is_set():
-            name = random.choice(DOCUMENTS)
-            await client.write(name, deletes=random.random() < 0.2, refresh=random.random() < 0.5)
-            await random.choice((client.search, client.search, client.scroll, partial(client.read, name)))()
-            await asyncio.sleep(random.uniform(0, 0.3))
+            name = await _write_at_random(world, client)
+            check = random.choice((client.search, client.search, client.scroll, partial(client.read, name)))
+            await check()
+            await asyncio.sleep(random.uniform(*CLIENT_PAUSE_RANGE_S))
         await client.audit()
 
     async def replace_indexes(runtime: Runtime) -> None:
         number = 0
         while not healed.is_set():
-            client = SearchClient(cluster, runtime, f"logs-{(number := number + 1)}")
+            number += 1
+            client = SearchClient(cluster, runtime, f"logs-{number}")
             await client.create(shards=2)
             await client.write_all(DOCUMENTS[:3])
             await client.scroll()
@@ -277,7 +306,7 @@ async def run_moves(world: World, histories: HistoryCollection) -> None:
                 inject_swarm_faults(cluster, faults, for_s=FAULTS_S),
                 moves.drain_at_random(FAULTS_S),
                 moves.lose_disk(random.uniform(0, FAULTS_S)),
-                moves.lose_zone(random.uniform(0, FAULTS_S), random.uniform(0, ZONE_LOSS_S_MAX)),
+                moves.lose_zone(random.uniform(0, FAULTS_S), random.uniform(0, FAULTS_S / 2)),
             )
             cluster.heal()
             if random.random() < SHRINK_SHARE:
@@ -286,14 +315,14 @@ async def run_moves(world: World, histories: HistoryCollection) -> None:
         healed.set()
 
     await asyncio.gather(inject_faults(), _run(cluster, write_and_search, replace_indexes))
-    async with liveness_deadline(world, CLEANUP_S_MAX, "a node lacks an index, or keeps one that it does not need"):
+    async with liveness_deadline(world, RUN_S_MAX, "a node lacks an index, or keeps one that it does not need"):
         await poll_until(cluster.has_only_needed_data)
 
 
 SETTINGS = {
     "search": ScenarioConfig(run_with_all_faults, LIMITS, SAFEGUARDS, always=_shorten_intervals),
     "search-replicas": ScenarioConfig(
-        run_replica_recovery, LIMITS, SAFEGUARDS, always=partial(_shorten_intervals, 1.0)
+        run_replica_recovery, LIMITS, SAFEGUARDS, always=partial(_shorten_intervals, tombstone_retention_s=1.0)
     ),
     "search-catalog": ScenarioConfig(run_catalog_changes, LIMITS, SAFEGUARDS, always=_shorten_intervals),
     "search-moves": ScenarioConfig(run_moves, LIMITS, SAFEGUARDS, always=_shorten_intervals_of_moves),

@@ -16,10 +16,10 @@ from lab.sim.scenario_config import GuaranteeViolation, poll_until
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime import Runtime
+from services.search.indexing.registry import COMMIT_INTERVAL_S
 
 FIELDS = 12
 REQUEST_S_MAX = 20.0
-PAGE_INTERVAL_S_MAX = 1.0
 RETRYABLE = (0, 429, 503, 504)
 """The statuses of requests that can fail because of a fault. 0 means that there was no response."""
 _ANY_FIELD = [{"range": {f"field{number}": {"gt": 0}}} for number in range(FIELDS)]
@@ -50,7 +50,9 @@ class SearchClient:
         return await self._send(method, f"/{self.index}{path}", body, node)
 
     async def _send(self, method: str, path: str, body: Any = None, node: str = "") -> tuple[int, Any]:
-        address = self._cluster.address(node or self._cluster.world.random.choice([*self._cluster.nodes]))
+        if not node:
+            node = self._cluster.world.random.choice(list(self._cluster.nodes))
+        address = self._cluster.address(node)
         data = b"" if body is None else json.dumps(body).encode()
         request = prepare_request(parse_url(f"http://{address}{path}"), method, body=data)
         try:
@@ -63,8 +65,8 @@ class SearchClient:
 
     async def call_until_answered(self, method: str, path: str, body: Any = None, node: str = "") -> tuple[int, Any]:
         async def attempt() -> tuple[int, Any] | None:
-            response = await self.call(method, path, body, node)
-            return None if response[0] in RETRYABLE else response
+            status, response = await self.call(method, path, body, node)
+            return None if status in RETRYABLE else (status, response)
 
         return await poll_until(attempt)
 
@@ -74,12 +76,14 @@ class SearchClient:
     async def write(self, name: str, *, deletes: bool = False, refresh: bool = True, node: str = "") -> bool:
         """Writes or deletes a document once. Returns whether the write was acknowledged."""
         versions = self.documents[name]
-        versions.sent = version = versions.sent + 1
+        versions.sent += 1
+        version = versions.sent
+        path = f"/_doc/{name}?version_type=external&version={version}&refresh={str(refresh).lower()}"
         if deletes:
             versions.deletions.add(version)
-        path = f"/_doc/{name}?version_type=external&version={version}&refresh={str(refresh).lower()}"
-        source = None if deletes else {f"field{version % FIELDS}": version}
-        status, body = await self.call("DELETE" if deletes else "PUT", path, source, node)
+            status, body = await self.call("DELETE", path, node=node)
+        else:
+            status, body = await self.call("PUT", path, {f"field{version % FIELDS}": version}, node)
         if status in RETRYABLE:
             return False
         if "result" not in body:
@@ -97,16 +101,18 @@ class SearchClient:
     async def check_version_conflict(self, name: str) -> None:
         """Checks that a write with an outdated version is rejected."""
         path = f"/_doc/{name}?version_type=external&version={self.documents[name].acknowledged}"
-        if (status := (await self.call_until_answered("PUT", path, {}))[0]) != 409:
+        status, _ = await self.call_until_answered("PUT", path, {})
+        if status != 409:
             raise GuaranteeViolation(f"an outdated write of {name} has the status {status}")
 
     async def read(self, name: str, node: str = "") -> bool:
         """Checks that a read by ID includes the last acknowledged write. Returns whether the node responded."""
         lowest = self.documents[name].acknowledged
         status, body = await self.call("GET", f"/_doc/{name}", node=node)
-        if status not in RETRYABLE:
-            self._check(f"a read on {node or 'a node'}", name, body.get("_version"), lowest)
-        return status not in RETRYABLE
+        if status in RETRYABLE:
+            return False
+        self._check(f"a read on {node or 'a node'}", name, body.get("_version"), lowest)
+        return True
 
     async def search(self, node: str = "") -> dict[str, Any] | None:
         """Checks that a search includes all refreshed writes or reports a failed shard. Returns its `_shards`."""
@@ -117,7 +123,8 @@ class SearchClient:
         if status != 200:
             raise GuaranteeViolation(f"a search was rejected: {body}")
         shards: dict[str, Any] = body["_shards"]
-        self._check_hits(f"a search on {node or 'a node'}", body["hits"]["hits"], lowest, bool(shards["failed"]))
+        operation = f"a search on {node or 'a node'}"
+        self._check_hits(operation, body["hits"]["hits"], lowest, is_partial=shards["failed"] > 0)
         return shards
 
     async def scroll(self) -> None:
@@ -128,19 +135,20 @@ class SearchClient:
         status, body = await self.call("POST", path, _SEARCH | {"size": 2, "timeout": "1s"})
         while status == 200 and body["hits"]["hits"]:
             hits += body["hits"]["hits"]
-            await asyncio.sleep(self._cluster.world.random.uniform(0, PAGE_INTERVAL_S_MAX))
+            # Commits must happen between some of the pages.
+            await asyncio.sleep(self._cluster.world.random.uniform(0, COMMIT_INTERVAL_S))
             status, body = await self._send("POST", "/_search/scroll", {"scroll_id": body["_scroll_id"]})
         if status not in (200, 404, *RETRYABLE):
             raise GuaranteeViolation(f"a scroll was rejected: {body}")
-        self._check_hits("a scroll", hits, lowest, status != 200)
+        self._check_hits("a scroll", hits, lowest, is_partial=status != 200)
 
-    def _check_hits(self, operation: str, hits: list[Any], lowest: dict[str, int], is_partial: bool) -> None:
-        found = {hit["_id"]: hit["_version"] for hit in hits}
-        if len(found) != len(hits):
+    def _check_hits(self, operation: str, hits: list[Any], lowest: dict[str, int], *, is_partial: bool) -> None:
+        returned = {hit["_id"]: hit["_version"] for hit in hits}
+        if len(returned) != len(hits):
             raise GuaranteeViolation(f"{operation} returned a document twice")
         for name, version in lowest.items():
-            if name in found or not is_partial:
-                self._check(operation, name, found.get(name), version)
+            if name in returned or not is_partial:
+                self._check(operation, name, returned.get(name), version)
 
     async def search_completely(self, node: str) -> None:
         """Repeats a search until no shard fails."""
@@ -162,9 +170,14 @@ class SearchClient:
                 await poll_until(partial(self.read, name, node))
 
     def _check(self, operation: str, name: str, version: int | None, lowest: int) -> None:
+        """Checks that a result reflects a write from version `lowest` on. None stands for a missing document."""
         versions = self.documents[name]
-        allowed = {None if each in versions.deletions else each for each in range(lowest, versions.sent + 1)}
-        if version not in allowed:
+        candidates = set(range(lowest, versions.sent + 1))
+        if version is None:
+            is_allowed = not candidates.isdisjoint(versions.deletions)
+        else:
+            is_allowed = version in candidates - versions.deletions
+        if not is_allowed:
             raise GuaranteeViolation(
                 f"{operation} returned version {version} of {self.index}/{name}, but version {lowest} is required"
             )

@@ -25,10 +25,12 @@ class Collector:
         while True:
             await asyncio.sleep(COLLECT_INTERVAL_S)
             with suppress(ReplicaError):
-                if suspects := await self.unknown_shards([*group.state.headers()], fresh=False):
-                    # An index is created before its first record, so a later linearizable read proves its deletion.
-                    for key in await self.unknown_shards(suspects, fresh=True):
-                        await self._groups.propose(DropShard(key))
+                suspects = await self.unknown_shards(list(group.state.headers()), fresh=False)
+                if not suspects:
+                    continue
+                # An index is created before its first record, so a later linearizable read proves its deletion.
+                for key in await self.unknown_shards(suspects, fresh=True):
+                    await self._groups.propose(DropShard(key))
 
     async def purge_tombstones(self, group: Shard[Records]) -> None:
         """Purges tombstones older than `TOMBSTONE_RETENTION_S`. It runs on a group's leader until it is cancelled."""
@@ -37,10 +39,11 @@ class Collector:
             await asyncio.sleep(TOMBSTONE_RETENTION_S)
             with suppress(ReplicaError):
                 for key, header in headers.items():
-                    while group.state.tombstones(key, header.sequence, 1):
+                    while group.state.tombstones(key, before=header.sequence, count_max=1):
                         await self._groups.propose(PurgeTombstones(key, header.sequence))
 
     async def unknown_shards(self, keys: list[bytes], *, fresh: bool) -> list[bytes]:
         """Returns the shards that belong to no index of the catalog."""
-        known = {index.id for index in (await self._catalog.read(fresh=fresh)).indexes.values()}
-        return [key for key in keys if index_id_of(key) not in known]
+        catalog = await self._catalog.read(fresh=fresh)
+        index_ids = {index.id for index in catalog.indexes.values()}
+        return [key for key in keys if index_id_of(key) not in index_ids]

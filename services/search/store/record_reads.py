@@ -5,19 +5,31 @@ from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
+from typing import TypeAlias
 
 from cluster.replica import ReplicaError
 from cluster.replica.fixed_shards import FixedShards
 from cluster.replica.shards import Shard
-from services.search.store.records import ID_BYTES_MAX, Change, Header, ReadDocuments, ReadHeaders, Records, group_of
+from services.search.store.records import (
+    DOCUMENTS_PER_MESSAGE_MAX,
+    ID_BYTES_MAX,
+    Change,
+    Header,
+    ReadDocuments,
+    ReadHeaders,
+    Records,
+    group_of,
+)
 
-FETCHED_DOCUMENTS_MAX = 500
-"""The number of documents that a node requests from another node at a time."""
 ESTIMATE_TIMEOUT_S = 3.0
+"""The time for which a request for statistics waits for the headers of a group."""
+
+_Address: TypeAlias = tuple[bytes, str]
+"""The shard key and the ID of a document."""
 
 
 def _by_group(keys: Iterable[bytes]) -> list[list[bytes]]:
-    groups = defaultdict[int, list[bytes]](list)
+    groups: dict[int, list[bytes]] = defaultdict(list)
     for key in keys:
         groups[group_of(key)].append(key)
     return [groups[number] for number in sorted(groups)]
@@ -53,26 +65,28 @@ class RecordReads:
 
     async def headers(self, keys: Iterable[bytes]) -> dict[bytes, Header]:
         """Returns the headers of shards, which include every acknowledged write."""
-        found: dict[bytes, Header] = {}
-        for own in _by_group(keys):
-            query = ReadHeaders(own)
-            replica = await self.read_barrier(own[0])
-            found.update(
-                zip(own, query.answer(replica.state) if replica else await self.groups.query(query), strict=True)
-            )
-        return found
+        headers: dict[bytes, Header] = {}
+        for group_keys in _by_group(keys):
+            query = ReadHeaders(group_keys)
+            if (replica := await self.read_barrier(group_keys[0])) is not None:
+                group_headers = query.answer(replica.state)
+            else:
+                group_headers = await self.groups.query(query)
+            headers.update(zip(group_keys, group_headers, strict=True))
+        return headers
 
     async def available_headers(self, keys: Iterable[bytes]) -> dict[bytes, Header]:
         """Returns headers that can be stale. It omits the shards for which no node responds in time."""
-        found: dict[bytes, Header] = {}
+        headers: dict[bytes, Header] = {}
 
-        async def read(own: list[bytes]) -> None:
+        async def read_group(group_keys: list[bytes]) -> None:
             with suppress(ReplicaError, TimeoutError):
                 async with asyncio.timeout(ESTIMATE_TIMEOUT_S):
-                    found.update(zip(own, await self.groups.query(ReadHeaders(own), fresh=False), strict=True))
+                    group_headers = await self.groups.query(ReadHeaders(group_keys), fresh=False)
+                headers.update(zip(group_keys, group_headers, strict=True))
 
-        await asyncio.gather(*map(read, _by_group(keys)))
-        return found
+        await asyncio.gather(*map(read_group, _by_group(keys)))
+        return headers
 
 
 class DocumentReader:
@@ -82,10 +96,12 @@ class DocumentReader:
         self._reads = reads
         self._current: dict[int, Shard[Records] | None] = {}
         """The local replica of each group whose read barrier the request has passed."""
-        self._expected: dict[int, dict[tuple[bytes, str], None]] = {}
-        self._fetched: dict[int, dict[tuple[bytes, str], Change | None]] = {}
+        self._expected: dict[int, dict[_Address, None]] = {}
+        """The announced documents of each group that have not been fetched, as an ordered set."""
+        self._fetched: dict[int, dict[_Address, Change | None]] = {}
         """The last response for each group."""
         self._refreshed: dict[bytes, int] = {}
+        """The sequence number of each remote shard's last refresh."""
 
     @property
     def fetches_ahead(self) -> bool:
@@ -95,34 +111,41 @@ class DocumentReader:
     def expect(self, key: bytes, document_id: str) -> None:
         """Announces a later `read`. Call it in the order of the reads."""
         if _can_exist(document_id):
-            self._expected.setdefault(group_of(key), {})[key, document_id] = None
+            expected = self._expected.setdefault(group_of(key), {})
+            expected[key, document_id] = None
 
     async def read(self, key: bytes, document_id: str) -> Change | None:
         """Returns a document, or None if it does not exist. Raises ReplicaError."""
         number = group_of(key)
-        if (replica := self._reads.local(key)) is not None and self._current.get(number) is not replica:
-            replica = self._current[number] = await self._reads.read_barrier(key)
+        replica = self._reads.local(key)
+        if replica is not None and self._current.get(number) is not replica:
+            replica = await self._reads.read_barrier(key)
+            self._current[number] = replica
         if replica is not None:
             return replica.state.document(key, document_id)
         if not _can_exist(document_id):
             return None
-        if (address := (key, document_id)) not in self._fetched.get(number, ()):
+        address = (key, document_id)
+        if address not in self._fetched.get(number, ()):
             await self._fetch(number, address)
         return self._fetched[number][address]
 
-    async def _fetch(self, number: int, first: tuple[bytes, str]) -> None:
+    async def _fetch(self, number: int, first: _Address) -> None:
+        """Requests a document from another node, together with the next announced ones of its group."""
         expected = self._expected.get(number, {})
         expected.pop(first, None)
-        addresses = [first, *islice(expected, FETCHED_DOCUMENTS_MAX - 1)]
+        addresses = [first, *islice(expected, DOCUMENTS_PER_MESSAGE_MAX - 1)]
         documents = await self._reads.groups.query(ReadDocuments(addresses))
-        self._fetched[number] = fetched = dict(zip(addresses, documents, strict=False))
-        for address in fetched:
+        self._fetched[number] = dict(zip(addresses, documents, strict=False))  # The response can end early.
+        for address in self._fetched[number]:
             expected.pop(address, None)
 
     async def is_refreshed(self, key: bytes, document: Change) -> bool:
         """Returns whether an explicit refresh has followed the write of a document. Raises ReplicaError."""
-        if (replica := self._reads.local(key)) is not None and self._current.get(group_of(key)) is replica:
+        replica = self._reads.local(key)
+        if replica is not None and self._current.get(group_of(key)) is replica:
             return document.sequence <= replica.state.header(key).refreshed
         if key not in self._refreshed:
-            self._refreshed[key] = (await self._reads.headers([key]))[key].refreshed
+            headers = await self._reads.headers([key])
+            self._refreshed[key] = headers[key].refreshed
         return document.sequence <= self._refreshed[key]

@@ -25,10 +25,12 @@ GROUPS = 4
 FORMAT = 1
 ID_BYTES_MAX = 512
 VERSION_MAX = 2**63 - 1
-PURGE_BATCH_MAX = 1000
+DOCUMENTS_PER_MESSAGE_MAX = 1000
+"""The documents of one command or query. It determines the effect of `PurgeTombstones`, so it must never change."""
 READ_BYTES_MAX = 1 << 20
 """The size of the sources at which `ReadDocuments` ends its result."""
 _END = b"\xff"
+"""A suffix that sorts after every sequence number and every UTF-8 text."""
 
 
 class Header(Struct, array_like=True):
@@ -100,7 +102,9 @@ def index_id_of(key: bytes) -> int:
 
 def group_of(key: bytes) -> int:
     """Returns the number of the group that holds a shard. Consecutive shards are in different groups."""
-    return (key[7] + key[8]) % GROUPS
+    lowest_id_byte = key[7]
+    shard_number = key[8]
+    return (lowest_id_byte + shard_number) % GROUPS
 
 
 class Records(RecordState):
@@ -119,24 +123,32 @@ class Records(RecordState):
     def document(self, key: bytes, document_id: str) -> Change | None:
         """Returns a document, or None if it does not exist."""
         stored = self.get(b"d" + key + document_id.encode())
-        if stored is None or not (version := _decode_version(stored)).size_bytes:
+        if stored is None:
             return None
-        return _decode_change(self.get(b"s" + key + version.sequence.to_bytes(8, "big")) or b"")
+        version = _decode_version(stored)
+        if not version.size_bytes:
+            return None
+        return _decode_change(self.get(b"s" + key + _pack_sequence(version.sequence)) or b"")
 
     def changes(self, key: bytes, after: int, count_max: int, bytes_max: int) -> list[Change]:
         """Returns the first changes whose sequence numbers are above `after`."""
-        found = []
-        for _, value in self.scan(b"s" + key + (after + 1).to_bytes(8, "big"), b"s" + key + _END):
-            found.append(_decode_change(value))
-            bytes_max -= len(value)
-            if len(found) == count_max or bytes_max <= 0:
+        changes = []
+        size_bytes = 0
+        for _, value in self.scan(b"s" + key + _pack_sequence(after + 1), b"s" + key + _END):
+            changes.append(_decode_change(value))
+            size_bytes += len(value)
+            if len(changes) == count_max or size_bytes >= bytes_max:
                 break
-        return found
+        return changes
 
     def tombstones(self, key: bytes, before: int, count_max: int) -> list[tuple[int, bytes]]:
         """Returns the sequence numbers and document IDs of the first tombstones below the sequence number `before`."""
-        found = islice(self.scan(b"t" + key, b"t" + key + before.to_bytes(8, "big")), count_max)
-        return [(int.from_bytes(record[-8:], "big"), document_id) for record, document_id in found]
+        prefix = b"t" + key
+        tombstones = []
+        for record_key, document_id in islice(self.scan(prefix, prefix + _pack_sequence(before)), count_max):
+            sequence = int.from_bytes(record_key.removeprefix(prefix), "big")
+            tombstones.append((sequence, document_id))
+        return tombstones
 
 
 class ReadHeaders(Query[Records, list[Header]], tag="ReadHeaders"):
@@ -157,16 +169,20 @@ class ReadDocuments(Query[Records, list[Change | None]], tag="ReadDocuments"):
     addresses: list[tuple[bytes, str]]
 
     def shard(self, shards: int) -> int:
-        return group_of(self.addresses[0][0])
+        key, _ = self.addresses[0]
+        return group_of(key)
 
     def answer(self, state: Records) -> list[Change | None]:
-        found = []
-        size = 0
+        documents = []
+        size_bytes = 0
         for key, document_id in self.addresses:
-            found.append(document := state.document(key, document_id))
-            if (size := size + len(document.source if document else b"")) >= READ_BYTES_MAX:
+            document = state.document(key, document_id)
+            documents.append(document)
+            if document is not None:
+                size_bytes += len(document.source)
+            if size_bytes >= READ_BYTES_MAX:
                 break
-        return found
+        return documents
 
 
 def has_conflict(write: Write, current: Version) -> bool:
@@ -175,9 +191,11 @@ def has_conflict(write: Write, current: Version) -> bool:
         return True
     if write.if_sequence is not None:
         return not current.size_bytes or current.sequence != write.if_sequence
-    if write.external_version is not None:
-        return current.sequence > 0 and write.external_version + write.allows_equal_version <= current.version
-    return False
+    if write.external_version is None or not current.sequence:
+        return False
+    if write.allows_equal_version:
+        return write.external_version < current.version
+    return write.external_version <= current.version
 
 
 class WriteDocuments(Command[Records, list[Outcome]], tag="WriteDocuments"):
@@ -193,42 +211,51 @@ class WriteDocuments(Command[Records, list[Outcome]], tag="WriteDocuments"):
 
     def apply(self, state: Records) -> list[Outcome]:
         header = state.header(self.key)
-        versions = b"d" + self.key
-        changes = b"s" + self.key
-        tombstones = b"t" + self.key
+        version_prefix = b"d" + self.key
+        change_prefix = b"s" + self.key
+        tombstone_prefix = b"t" + self.key
         written: dict[str, Version] = {}
         outcomes: list[Outcome] = []
         sequence = header.sequence
+        # The loop runs for each document on every replica, so it avoids calls and attribute lookups.
         get = state.get
         put = state.put
         for write in self.writes:
-            key = versions + write.id.encode()
-            size = len(write.source)
-            if (old := written.get(write.id)) is None:
-                old = _ABSENT if (stored := get(key)) is None else _decode_version(stored)
+            version_key = version_prefix + write.id.encode()
+            old = written.get(write.id)
+            if old is None:
+                stored = get(version_key)
+                old = _ABSENT if stored is None else _decode_version(stored)
             if has_conflict(write, old):
                 outcomes.append(("conflict", old.version, old.sequence))
                 continue
+
             sequence += 1
-            if (version := write.external_version) is None:
+            version = write.external_version
+            if version is None:
                 version = old.version + 1 if old.version < VERSION_MAX else VERSION_MAX
-            written[write.id] = new = Version(FORMAT, version, sequence, size)
+            size = len(write.source)
+            new = Version(FORMAT, version, sequence, size)
+            written[write.id] = new
+
             if old.sequence:
-                state.delete(changes + _pack_sequence(old.sequence))
+                state.delete(change_prefix + _pack_sequence(old.sequence))
                 if old.size_bytes:
                     header.documents -= 1
                 else:
-                    state.delete(tombstones + _pack_sequence(old.sequence))
+                    state.delete(tombstone_prefix + _pack_sequence(old.sequence))
             if size:
                 header.documents += 1
-                outcomes.append(("updated" if old.size_bytes else "created", version, sequence))
+                result = "updated" if old.size_bytes else "created"
             else:
-                put(tombstones + _pack_sequence(sequence), write.id.encode())
-                outcomes.append(("deleted" if old.size_bytes else "not_found", version, sequence))
-            put(key, _encode(new))
+                put(tombstone_prefix + _pack_sequence(sequence), write.id.encode())
+                result = "deleted" if old.size_bytes else "not_found"
+            put(version_key, _encode(new))
             change = Change(FORMAT, write.id, version, sequence, write.routing, write.source)
-            put(changes + _pack_sequence(sequence), _encode(change))
+            put(change_prefix + _pack_sequence(sequence), _encode(change))
             header.size_bytes += size - old.size_bytes
+            outcomes.append((result, version, sequence))
+
         header.sequence = sequence
         if self.writes:
             header.mapping_version = max(header.mapping_version, self.mapping_version)
@@ -250,10 +277,11 @@ class PurgeTombstones(Command[Records, None], tag="PurgeTombstones"):
 
     def apply(self, state: Records) -> None:
         header = state.header(self.key)
-        for sequence, document_id in state.tombstones(self.key, min(self.before, header.sequence), PURGE_BATCH_MAX):
+        before = min(self.before, header.sequence)
+        for sequence, document_id in state.tombstones(self.key, before, DOCUMENTS_PER_MESSAGE_MAX):
             state.delete(b"d" + self.key + document_id)
             for prefix in (b"s", b"t"):
-                state.delete(prefix + self.key + sequence.to_bytes(8, "big"))
+                state.delete(prefix + self.key + _pack_sequence(sequence))
             header.purged = sequence
             state.put(b"h" + self.key, _encode(header))
 

@@ -9,10 +9,9 @@ from msgspec.structs import replace
 
 from cluster.replica.batching import split_batches
 from services.search.errors import SearchError
-from services.search.store.records import Change, Outcome, Write
+from services.search.store.records import DOCUMENTS_PER_MESSAGE_MAX, Change, Outcome, Write
 from structures.json_values import decode_json_value
 
-COMMAND_WRITES_MAX = 1000
 CONFLICT = "version_conflict_engine_exception"
 
 
@@ -39,7 +38,9 @@ class Operation(msgspec.Struct):
     update: Update | None = None
     outcome: Outcome | None = None
     error: SearchError | None = None
+    """A finished operation has either an outcome or an error."""
     key: bytes = b""
+    """The key of the shard, once the index is known."""
     source: bytes = b""
     """The source that is written, which for an update is the merged document. It is kept only if it is returned."""
     stored_routing: str | None = None
@@ -51,11 +52,14 @@ class Operation(msgspec.Struct):
     requires_alias: bool = False
     if_primary_term: int | None = None
     primary_term: int = 1
+    """The primary term of the index, which the response reports."""
 
     @property
     def creates_index(self) -> bool:
         """Whether a missing index is created. A deletion with an external version must leave a tombstone there."""
-        return self.index_id is None and (self.action != "delete" or self.write.external_version is not None)
+        if self.index_id is not None:
+            return False
+        return self.action != "delete" or self.write.external_version is not None
 
 
 def _merged(old: Any, new: Any) -> Any:
@@ -66,25 +70,30 @@ def _merged(old: Any, new: Any) -> Any:
 
 def independent_runs(operations: list[Operation]) -> Iterator[list[Operation]]:
     """Splits the operations so that an update is the only operation on its ID within a run."""
-    if not any(each.update for each in operations):
+    if not any(operation.update for operation in operations):
         yield operations
         return
     run: list[Operation] = []
-    seen: dict[str, bool] = {}
-    for each in operations:
-        is_update = each.update is not None
-        if each.write.id in seen and (is_update or seen[each.write.id]):
+    used_ids: set[str] = set()
+    updated_ids: set[str] = set()
+    for operation in operations:
+        document_id = operation.write.id
+        is_update = operation.update is not None
+        if document_id in updated_ids or (is_update and document_id in used_ids):
             yield run
             run = []
-            seen = {}
-        run.append(each)
-        seen[each.write.id] = is_update
+            used_ids.clear()
+            updated_ids.clear()
+        run.append(operation)
+        used_ids.add(document_id)
+        if is_update:
+            updated_ids.add(document_id)
     yield run
 
 
 def command_batches(operations: list[Operation]) -> Iterator[list[Operation]]:
     """Splits the operations on one shard into the batches of its commands."""
-    return split_batches(operations, items_max=COMMAND_WRITES_MAX, size=lambda each: len(each.source))
+    return split_batches(operations, items_max=DOCUMENTS_PER_MESSAGE_MAX, size=lambda operation: len(operation.source))
 
 
 def conditional_write(operation: Operation) -> Write:
@@ -92,16 +101,18 @@ def conditional_write(operation: Operation) -> Write:
     if operation.update is None:
         return operation.write
     write = operation.write
-    sequence = operation.read_sequence
     routing = write.routing or operation.stored_routing
-    return replace(
-        write, source=operation.source, routing=routing, must_create=not sequence, if_sequence=sequence or None
-    )
+    if operation.read_sequence:
+        return replace(
+            write, source=operation.source, routing=routing, must_create=False, if_sequence=operation.read_sequence
+        )
+    return replace(write, source=operation.source, routing=routing, must_create=True, if_sequence=None)
 
 
 def conflict_error(operation: Operation, version: int, sequence: int) -> SearchError:
     """Returns the error of an operation whose condition the current version and sequence number violate."""
     write = conditional_write(operation)
+    # OpenSearch's sequence numbers start at 0, and those of the records at 1.
     if write.must_create:
         detail = f"document already exists (current version [{version}])"
     elif operation.if_primary_term is not None and not sequence:
@@ -121,12 +132,14 @@ def prepare_update(operation: Operation, current: Change | None) -> None:
     update = operation.update
     write = operation.write
     assert update is not None
-    operation.read_sequence, operation.stored_routing = (current.sequence, current.routing) if current else (0, None)
+    current_sequence = current.sequence if current else 0
+    operation.read_sequence = current_sequence
+    operation.stored_routing = current.routing if current else None
     if current is None and update.upsert is None:
         operation.error = SearchError("document_missing_exception", f"[{write.id}]: document missing", 404)
-    elif write.if_sequence not in (None, operation.read_sequence):
-        found, operation.read_sequence = operation.read_sequence, write.if_sequence
-        operation.error = conflict_error(operation, 0, found)
+    elif write.if_sequence not in (None, current_sequence):
+        operation.read_sequence = write.if_sequence  # The error names it as the required sequence number.
+        operation.error = conflict_error(operation, 0, current_sequence)
     elif current is None:
         operation.source = msgspec.json.encode(update.upsert)
     else:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from cluster.replica.fixed_shards import FixedShards
 from services.search.store.documents import DocumentStore
 from services.search.store.records import WriteDocuments
+from services.search.store.validation import DocumentValidator
 from tests.sim.services.search.test_api import succeed
 from tests.sim.services.search.test_requests import run_client
 
@@ -17,7 +18,7 @@ from tests.sim.services.search.test_requests import run_client
     [("validation", 0.2, 201), ("validation", 5, 403), ("commit", 0.8, 201), ("commit", 5, 503)],
 )
 def test_a_write_in_progress_is_visible_after_the_block_or_fails(monkeypatch, slow_step, delay_s, status):
-    owner, name = (DocumentStore, "_map_fields") if slow_step == "validation" else (FixedShards, "propose")
+    owner, name = (DocumentValidator, "map_fields") if slow_step == "validation" else (FixedShards, "propose")
     original = getattr(owner, name)
 
     async def delayed(self, first, *arguments):
@@ -39,7 +40,7 @@ def test_a_write_in_progress_is_visible_after_the_block_or_fails(monkeypatch, sl
 
 @pytest.mark.parametrize("delay_s", [0.2, 0.5, 1, 1.3, 5])
 def test_a_write_in_progress_adds_no_field_to_a_blocked_index(monkeypatch, delay_s):
-    validate = DocumentStore._validate_documents
+    validate = DocumentValidator._validate
 
     async def delayed(*arguments):
         await asyncio.sleep(delays_s.pop() if delays_s else 0)
@@ -54,7 +55,7 @@ def test_a_write_in_progress_adds_no_field_to_a_blocked_index(monkeypatch, delay
         assert not (await succeed(call, "GET", "/a/_mapping"))["a"]["mappings"]
 
     delays_s = [delay_s]
-    monkeypatch.setattr(DocumentStore, "_validate_documents", delayed)
+    monkeypatch.setattr(DocumentValidator, "_validate", delayed)
     run_client(steps)
 
 

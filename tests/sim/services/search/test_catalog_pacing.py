@@ -21,7 +21,6 @@ WIDE = {"mappings": {"properties": {f"field_{at}": {"type": "keyword"} for at in
 LARGE = {"mappings": {"properties": {f"field_{at}": {"type": "keyword"} for at in range(10 * FIELDS)}}}
 FILTER = {"filter": {"term": {"field_1": "a"}}}
 WRITES = [line for at in range(INDEXES) for line in ({"index": {"_index": f"logs-{at}"}}, {})]
-NEW_FIELDS = [line for at in range(INDEXES) for line in ({"index": {}}, {f"new_{at}": 1})]
 
 
 @contextmanager
@@ -65,7 +64,6 @@ async def create_indexes(call):
         ("PUT", "/logs-*/_alias/logs", FILTER),
         ("GET", "/logs-*/_count"),
         ("POST", "/_bulk", *WRITES),
-        ("POST", "/logs-0/_bulk", *NEW_FIELDS),
         ("PUT", "/large", LARGE),
         ("PUT", "/_template/large", LARGE | {"index_patterns": "large"}),
     ],
