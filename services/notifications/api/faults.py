@@ -11,11 +11,24 @@ from cluster.pipeline.faults.http import HttpFaultSupport
 from cluster.pipeline.faults.rule import DROP_REQUEST, DUPLICATE, ERROR, ERROR_AFTER, PARTIAL, FaultKind
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.outcomes import OK
+from cluster.pipeline.permissions import Resource
 from services.notifications.api import sns_mobile
 from services.notifications.permissions import INBOX, TOPIC
 
 _ERRORS = {"Throttling": ("Rate exceeded", 400), "InternalError": ("An internal error occurred.", 500)}
 _DIVISIBLE = ("PublishBatch", "ListTopics", "ListSubscriptions", "ListSubscriptionsByTopic")
+
+
+def _sufficient_actions(operation: Operation) -> tuple[str, ...]:
+    """Returns the actions on a topic of which an operation needs one."""
+    if operation.name.startswith("Publish"):
+        return ("write",)
+    if operation.name == "Unsubscribe":
+        return ("read", "admin")
+    is_about_subscription = "subscri" in operation.name.lower()
+    if is_about_subscription or not operation.is_write:
+        return ("read",)
+    return ("admin",)
 
 
 class SnsFaultSupport(HttpFaultSupport):
@@ -32,20 +45,28 @@ class SnsFaultSupport(HttpFaultSupport):
     def kinds(self, operation: Operation) -> frozenset[FaultKind]:
         if operation is self._deliver:
             return frozenset({DUPLICATE})
-        return super().kinds(operation) | ({PARTIAL} if operation.name in _DIVISIBLE else set())
+        if operation.name in _DIVISIBLE:
+            return super().kinds(operation) | {PARTIAL}
+        return super().kinds(operation)
 
     def error_codes(self, operation: Operation, kind: FaultKind) -> Sequence[str]:
-        return () if operation is self._deliver else tuple(_ERRORS) if kind == ERROR else ("InternalError",)
+        if operation is self._deliver:
+            return ()
+        if kind == ERROR:
+            return tuple(_ERRORS)
+        return ("InternalError",)
 
     def applies(self, request: ClientRequest, kind: FaultKind) -> bool:
         """Excludes the requests that will be denied, because the actions check their grants only as they execute."""
-        name = request.operation.name
-        if name in sns_mobile.ACTIONS:
-            return request.allows("write" if request.operation.is_write else "read", None, INBOX)
-        is_read = not request.operation.is_write or "ubscri" in name
-        action = "write" if name.startswith("Publish") else "read" if is_read else "admin"
-        actions = (action, "admin") if name == "Unsubscribe" else (action,)
-        return all(any(request.allows(own, each, TOPIC) for own in actions) for each in request.resources)
+        if request.operation.name in sns_mobile.ACTIONS:
+            action = "write" if request.operation.is_write else "read"
+            return request.allows(action, None, INBOX)
+        actions = _sufficient_actions(request.operation)
+
+        def is_allowed(topic: Resource) -> bool:
+            return any(request.allows(action, topic, TOPIC) for action in actions)
+
+        return all(map(is_allowed, request.resources))
 
     def is_worth_exploring(self, request: ClientRequest, kind: FaultKind) -> bool:
         if kind == PARTIAL:
@@ -55,7 +76,7 @@ class SnsFaultSupport(HttpFaultSupport):
         return super().is_worth_exploring(request, kind)
 
     def is_idempotent(self, request: ClientRequest) -> bool:
-        is_fifo = any(isinstance(each, str) and each.endswith(".fifo") for each in request.resources)
+        is_fifo = any(isinstance(topic, str) and topic.endswith(".fifo") for topic in request.resources)
         return is_fifo or not request.operation.name.startswith("Publish")
 
     def error(self, request: HttpRequest, fault: Fault) -> Exception:

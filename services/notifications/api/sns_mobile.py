@@ -39,28 +39,40 @@ _SMS_PATTERNS = {
 _SMS_DEFAULTS = Resource("sms", "", {"MonthlySpendLimit": "1"})
 _APPLICATION = "PlatformApplication"
 _ENDPOINT = "Endpoint"
+_PATH_PATTERNS = {_APPLICATION: "app(/[^/]+){2}", _ENDPOINT: "endpoint(/[^/]+){3}"}
+NAME_CHARACTERS_MAX = 256
 
 
 async def _resources(call: Call) -> dict[str, Resource]:
     call.request.require("write" if call.request.operation.is_write else "read", None, INBOX)
-    return (await call.store.read_for_listing()).resources
+    state = await call.store.read_for_listing()
+    return state.resources
 
 
 def _path(call: Call, kind: str) -> str:
     path = ":".join(call.input.arn(f"{kind}Arn"))
-    if not re.fullmatch("app(/[^/]+){2}" if kind == _APPLICATION else "endpoint(/[^/]+){3}", path):
+    if not re.fullmatch(_PATH_PATTERNS[kind], path):
         raise invalid(f"{kind}Arn Reason: Wrong number of slashes in relative portion of the ARN.")
     return path
 
 
 def _kind(call: Call) -> str:
-    return _APPLICATION if call.request.operation.name.endswith((_APPLICATION, "ApplicationAttributes")) else _ENDPOINT
+    """Returns the kind of resource that an action such as `GetEndpointAttributes` or `DeleteEndpoint` names."""
+    if call.request.operation.name.endswith((_APPLICATION, "ApplicationAttributes")):
+        return _APPLICATION
+    return _ENDPOINT
+
+
+async def _find(call: Call, kind: str) -> Resource | None:
+    resources = await _resources(call)
+    return resources.get(_path(call, kind))
 
 
 async def _require(call: Call, kind: str) -> Resource:
-    if (found := (await _resources(call)).get(_path(call, kind))) is None:
+    resource = await _find(call, kind)
+    if resource is None:
         raise AwsError("NotFound", f"{kind} does not exist", 404)
-    return found
+    return resource
 
 
 def _required_attributes(call: Call, parameter: str = "Attributes") -> dict[str, str]:
@@ -82,7 +94,9 @@ def _changed(old: Resource, changes: dict[str, str]) -> Resource:
         subject = f"Attributes Reason: Invalid value for attribute: {name}"
         if len(value.encode()) > VALUE_BYTES_MAX:
             raise invalid(f"{subject}: must be at most {VALUE_BYTES_MAX} bytes long in UTF-8 encoding")
-        if (name == "Enabled" and value.lower() not in ("true", "false")) or (name, value) == ("Token", ""):
+        if name == "Enabled" and value.lower() not in ("true", "false"):
+            raise invalid(subject)
+        if name == "Token" and not value:
             raise invalid(subject)
         attributes[name] = value.lower() if name == "Enabled" else value
     return Resource(old.path, old.arn, {name: value for name, value in attributes.items() if value})
@@ -102,16 +116,22 @@ async def _create_application(call: Call) -> Result:
     name = call.input.text("Name")
     platform = call.input.text("Platform")
     attributes = _required_attributes(call)
-    if not 0 < len(name) <= 256:
-        raise invalid(f"{name} Reason: {'must be at most 256 characters long' if name else 'cannot be empty'}")
+    if not name:
+        raise invalid(f"{name} Reason: cannot be empty")
+    if len(name) > NAME_CHARACTERS_MAX:
+        raise invalid(f"{name} Reason: must be at most {NAME_CHARACTERS_MAX} characters long")
     if not re.fullmatch(r"[A-Za-z0-9._-]+", name):
         raise invalid(f"{name} Reason: must contain only characters 'a'-'z', 'A'-'Z', '0'-'9', '_', '-', and '.'")
     if platform not in _PLATFORMS:
         raise invalid(f"Platform Reason: {platform} is not supported")
-    for given, other in (_CREDENTIALS, _CREDENTIALS[::-1]):
-        if given in attributes and other not in attributes and (platform, other) != ("GCM", "PlatformPrincipal"):
-            raise invalid(f"Attributes Reason: {given} attribute provided without {other}")
-    old = resources.get(path := f"app/{platform}/{name}")
+    has_principal = "PlatformPrincipal" in attributes
+    has_credential = "PlatformCredential" in attributes
+    if has_principal and not has_credential:
+        raise invalid("Attributes Reason: PlatformPrincipal attribute provided without PlatformCredential")
+    if has_credential and not has_principal and platform != "GCM":
+        raise invalid("Attributes Reason: PlatformCredential attribute provided without PlatformPrincipal")
+    path = f"app/{platform}/{name}"
+    old = resources.get(path)
     new = _changed(old or _new(call, path), attributes)
     if old is None:
         await _save(call, None, new)
@@ -126,15 +146,18 @@ async def _create_endpoint(call: Call) -> Result:
     attributes = {name: call.input.text(name) for name in ("Token", "CustomUserData")}
     path = f"endpoint{application.path.removeprefix('app')}/{new_id(call.store.random)}"
     new = _changed(_new(call, path), attributes | call.input.mapping("Attributes"))
-    if (old := next(filter(new.has_same_token, resources.values()), None)) is None:
+    old = next(filter(new.has_same_token, resources.values()), None)
+    if old is None:
         await _save(call, None, new)
-    elif new.attributes != old.attributes:
+        return [("EndpointArn", new.arn)]
+    if new.attributes != old.attributes:
         raise invalid(f"Token Reason: Endpoint {old.arn} already exists with the same Token, but different attributes.")
-    return [("EndpointArn", (old or new).arn)]
+    return [("EndpointArn", old.arn)]
 
 
 async def _get_attributes(call: Call) -> Result:
-    return attributes_result((await _require(call, _kind(call))).attributes)
+    resource = await _require(call, _kind(call))
+    return attributes_result(resource.attributes)
 
 
 async def _set_attributes(call: Call) -> Result:
@@ -146,7 +169,7 @@ async def _set_attributes(call: Call) -> Result:
 
 
 async def _delete(call: Call) -> Result:
-    if old := (await _resources(call)).get(_path(call, _kind(call))):
+    if old := await _find(call, _kind(call)):
         await call.store.shard.propose(PutResource(old.path, old, None))
     return None
 
@@ -160,7 +183,7 @@ async def _list(call: Call) -> Result:
         parent = await _require(call, _APPLICATION)
         resources = call.store.shard.state.resources
         kind = _ENDPOINT
-        paths = [path for path, each in resources.items() if each.application == parent.path]
+        paths = [path for path, resource in resources.items() if resource.application == parent.path]
 
     def render(path: str) -> Content:
         return [(f"{kind}Arn", resources[path].arn), *attributes_result(resources[path].attributes)]
@@ -169,29 +192,37 @@ async def _list(call: Call) -> Result:
 
 
 async def _get_sms_attributes(call: Call) -> Result:
-    stored = (await _resources(call)).get("sms", _SMS_DEFAULTS).attributes
-    names = call.input.texts("attributes")
-    return attributes_result({name: stored[name] for name in names or stored if stored.get(name)}, "attributes")
+    resources = await _resources(call)
+    stored = resources.get("sms", _SMS_DEFAULTS).attributes
+    names = call.input.texts("attributes") or list(stored)
+    return attributes_result({name: stored[name] for name in names if stored.get(name)}, "attributes")
 
 
 async def _set_sms_attributes(call: Call) -> Result:
-    old = (await _resources(call)).get("sms")
+    resources = await _resources(call)
+    old = resources.get("sms")
     changes = _required_attributes(call, "attributes")
     for name, value in changes.items():
-        if name not in _SMS_PATTERNS or not re.fullmatch(_SMS_PATTERNS[name], value):
-            raise ValueError(f"{name} is {'invalid' if name in _SMS_PATTERNS else 'not a valid attribute'}")
-    await _save(call, old, Resource("sms", "", (old or _SMS_DEFAULTS).attributes | changes))
+        if name not in _SMS_PATTERNS:
+            raise ValueError(f"{name} is not a valid attribute")
+        if not re.fullmatch(_SMS_PATTERNS[name], value):
+            raise ValueError(f"{name} is invalid")
+    current = old or _SMS_DEFAULTS
+    await _save(call, old, Resource("sms", "", current.attributes | changes))
     return []
 
 
 async def _query_opt_outs(call: Call) -> Result:
     """A number opts out by replying to an SMS. The inbox cannot reply, so no number has opted out."""
     await _resources(call)
-    if (action := call.request.operation.name) == "ListPhoneNumbersOptedOut":
+    action = call.request.operation.name
+    if action == "ListPhoneNumbersOptedOut":
         return [("phoneNumbers", [])]
     if not phone_number(call.input.text("phoneNumber")):
         raise invalid("PhoneNumber Reason: input incorrectly formatted")
-    return [] if action == "OptInPhoneNumber" else [("isOptedOut", False)]
+    if action == "OptInPhoneNumber":
+        return []
+    return [("isOptedOut", False)]
 
 
 ACTIONS: dict[str, Action] = {

@@ -1,6 +1,7 @@
 """The SNS actions that publish messages."""
 
 import re
+from collections.abc import Sequence
 
 from cluster.aws.protocols import AwsError
 from cluster.aws.short_pages import shortened_page_length
@@ -22,24 +23,20 @@ _is_trace_header = re.compile(r"[ -~]{1,256}").fullmatch
 
 
 def _parse_message(call: Call, entry: Parameters, position: int | None = None) -> Message:
+    """Returns the message of a request, or of the batch entry at `position`, which counts from 1."""
     text = entry.text("Message")
-    texts = {}
+    texts: dict[str, str] = {}
     if "Subject" in entry.values and not entry.text("Subject"):
         raise invalid("Subject")
     if len(text) > MESSAGE_BYTES_MAX:
         raise invalid("Message too long")
     if entry.text("MessageStructure") == "json" and text:
-        try:
-            structure = parse_object("Message", text)
-        except ValueError as error:
-            raise invalid("Message Structure - JSON message body failed to parse") from error
-        texts = {name: value for name in _PROTOCOLS if isinstance(value := structure.get(name), str) and value}
-        platform = entry.text("TargetArn").partition(":endpoint/")[2].partition("/")[0] if position is None else ""
-        if not isinstance(default := structure.get(platform if platform and platform in structure else "default"), str):
-            raise invalid("Message Structure - No default entry in JSON message body")
-        text = default
+        platform = _target_platform(entry) if position is None else ""
+        text, texts = _parse_structure(text, platform)
     named = Parameters(entry.get("MessageAttributes", dict))
     trace_header = call.request.http.headers.get("x-amzn-trace-id", "")
+    if not _is_trace_header(trace_header):
+        trace_header = ""
     return call.store.new_message(
         text,
         texts=texts,
@@ -47,45 +44,114 @@ def _parse_message(call: Call, entry: Parameters, position: int | None = None) -
         attributes=parse_attributes({name: named.mapping(name) for name in named.values}, position),
         group=entry.text("MessageGroupId"),
         deduplication_id=entry.text("MessageDeduplicationId"),
-        trace_header=trace_header if _is_trace_header(trace_header) else "",
+        trace_header=trace_header,
     )
 
 
+def _target_platform(entry: Parameters) -> str:
+    """Returns the platform of a `TargetArn` that ends in `endpoint/PLATFORM/APPLICATION/ID`, or an empty string."""
+    _, _, path = entry.text("TargetArn").partition(":endpoint/")
+    return path.partition("/")[0]
+
+
+def _parse_structure(text: str, platform: str) -> tuple[str, dict[str, str]]:
+    """Returns the platform's or the default text of a JSON message, and the texts by protocol."""
+    try:
+        structure = parse_object("Message", text)
+    except ValueError as error:
+        raise invalid("Message Structure - JSON message body failed to parse") from error
+    texts = {}
+    for protocol in _PROTOCOLS:
+        value = structure.get(protocol)
+        if isinstance(value, str) and value:
+            texts[protocol] = value
+    default = structure.get("default")
+    if platform and platform in structure:
+        default = structure[platform]
+    if not isinstance(default, str):
+        raise invalid("Message Structure - No default entry in JSON message body")
+    return default, texts
+
+
 def _render_receipt(topic: str, receipt: Receipt) -> list[tuple[str, Content]]:
-    number = [("SequenceNumber", sequence_number(receipt.sequence))] if topic.endswith(".fifo") else []
-    return [("MessageId", receipt.message_id), *number]
+    fields: list[tuple[str, Content]] = [("MessageId", receipt.message_id)]
+    if topic.endswith(".fifo"):
+        fields.append(("SequenceNumber", sequence_number(receipt.sequence)))
+    return fields
 
 
 async def _publish(call: Call) -> Result:
     message = _parse_message(call, call.input)
     parameters = call.input.values
-    if len({*filter(None, map(call.input.text, ("TopicArn", "TargetArn", "PhoneNumber")))}) > 1:
+    targets = {call.input.text(name) for name in ("TopicArn", "TargetArn", "PhoneNumber")}
+    targets.discard("")
+    if len(targets) > 1:
         raise invalid("TopicArn Reason: only one of TopicArn, TargetArn and PhoneNumber can be set")
     if "PhoneNumber" in parameters:
-        call.request.require("write", None, INBOX)
-        if not (number := phone_number(text := call.input.text("PhoneNumber"))):
-            raise invalid(f"PhoneNumber Reason: {text[:100]} is not valid to publish to")
-        await call.store.store_mail(message.id, number, message.subject, message.texts.get("sms", message.text))
-        return [("MessageId", message.id)]
-    if not parameters.keys() & {"TopicArn", "TargetArn"}:
+        return await _publish_to_phone(call, message)
+    if "TopicArn" in parameters:
+        return await _publish_to_topic(call, "TopicArn", message)
+    if "TargetArn" not in parameters:
         raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
-    if "TopicArn" not in parameters and (path := call.input.arn("TargetArn")[0]).startswith("endpoint/"):
+    path = call.input.arn("TargetArn")[0]
+    if path.startswith("endpoint/"):
         return await _publish_to_endpoint(call, path, message)
-    name = call.topic_name("write", "TopicArn" if "TopicArn" in parameters else "TargetArn")
-    return _render_receipt(name, *await call.store.publish(name, [message]))
+    return await _publish_to_topic(call, "TargetArn", message)
+
+
+async def _publish_to_topic(call: Call, parameter: str, message: Message) -> Result:
+    """Publishes to the topic whose ARN is in `parameter`."""
+    name = call.topic_name("write", parameter)
+    [receipt] = await call.store.publish(name, [message])
+    return _render_receipt(name, receipt)
+
+
+async def _publish_to_phone(call: Call, message: Message) -> Result:
+    """Stores a text message in the inbox, addressed to the phone number."""
+    call.request.require("write", None, INBOX)
+    text = call.input.text("PhoneNumber")
+    number = phone_number(text)
+    if not number:
+        raise invalid(f"PhoneNumber Reason: {text[:100]} is not valid to publish to")
+    await call.store.store_mail(message.id, number, message.subject, message.texts.get("sms", message.text))
+    return [("MessageId", message.id)]
 
 
 async def _publish_to_endpoint(call: Call, path: str, message: Message) -> Result:
     """Stores a push notification in the inbox, addressed to ENDPOINT_ID@push.invalid."""
     call.request.require("write", None, INBOX)
-    if (endpoint := (resources := (await call.store.shard.read()).resources).get(path)) is None:
+    state = await call.store.shard.read()
+    endpoint = state.resources.get(path)
+    if endpoint is None:
         raise invalid("TargetArn Reason: No endpoint found for the target arn specified")
-    if resources[endpoint.application].attributes["Enabled"] == "false":
+    if state.resources[endpoint.application].attributes["Enabled"] == "false":
         raise AwsError("PlatformApplicationDisabled", "Platform application is disabled")
     if endpoint.attributes["Enabled"] == "false":
         raise AwsError("EndpointDisabled", "Endpoint is disabled")
-    await call.store.store_mail(message.id, f"{path.rpartition('/')[2]}@push.invalid", message.subject, message.text)
+    endpoint_id = path.rpartition("/")[2]
+    await call.store.store_mail(message.id, f"{endpoint_id}@push.invalid", message.subject, message.text)
     return [("MessageId", message.id)]
+
+
+def _entry_ids(entries: Sequence[Parameters]) -> list[str]:
+    """Returns the IDs of a batch's entries. Raises AwsError if they or their number are invalid."""
+    if not entries:
+        raise AwsError("EmptyBatchRequest", "The batch request doesn't contain any entries.")
+    if len(entries) > BATCH_ENTRIES_MAX:
+        raise AwsError("TooManyEntriesInBatchRequest", "The batch request contains more entries than permissible.")
+    ids = [entry.text("Id") for entry in entries]
+    if len(set(ids)) < len(ids):
+        raise AwsError("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
+    for entry_id in ids:
+        if not _is_entry_id(entry_id):
+            raise _invalid_entry_id(entry_id, "contains an impermissible character")
+        if len(entry_id) > ENTRY_ID_CHARACTERS_MAX:
+            raise _invalid_entry_id(entry_id, "is too long")
+    return ids
+
+
+def _invalid_entry_id(entry_id: str, reason: str) -> AwsError:
+    return AwsError("InvalidBatchEntryId", f"The Id of a batch entry in the batch request {reason}: {entry_id[:200]}")
 
 
 async def _publish_batch(call: Call) -> Result:
@@ -93,28 +159,20 @@ async def _publish_batch(call: Call) -> Result:
     entries = call.input.members("PublishBatchRequestEntries")
     if name not in call.store.shard.state.topics:  # A missing topic takes precedence over invalid entries.
         await call.topic("write")
-    if not entries:
-        raise AwsError("EmptyBatchRequest", "The batch request doesn't contain any entries.")
-    if len(entries) > BATCH_ENTRIES_MAX:
-        raise AwsError("TooManyEntriesInBatchRequest", "The batch request contains more entries than permissible.")
-    if len({*(ids := [each.text("Id") for each in entries])}) < len(entries):
-        raise AwsError("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
-    for each in ids:
-        if not _is_entry_id(each) or len(each) > ENTRY_ID_CHARACTERS_MAX:
-            reason = "is too long" if _is_entry_id(each) else "contains an impermissible character"
-            raise AwsError(
-                "InvalidBatchEntryId", f"The Id of a batch entry in the batch request {reason}: {each[:200]}"
-            )
-    messages = [_parse_message(call, each, position) for position, each in enumerate(entries, 1)]
+    ids = _entry_ids(entries)
+    messages = [_parse_message(call, entry, position) for position, entry in enumerate(entries, 1)]
     accepted = shortened_page_length(call.request, len(messages), may_be_empty=True)  # The fault `partial`.
     try:
         receipts = await call.store.publish(name, messages[:accepted])
     except MessagesTooLong:
         reason = "The length of all the messages put together is more than the limit."
         raise AwsError("BatchRequestTooLong", reason) from None
-    successful = [("member", [("Id", each), *_render_receipt(name, done)]) for each, done in zip(ids, receipts)]  # noqa: B905
+    successful = []
+    for entry_id, receipt in zip(ids, receipts, strict=False):
+        successful.append(("member", [("Id", entry_id), *_render_receipt(name, receipt)]))
     failure: list[tuple[str, Content]] = [("Code", "InternalError"), ("Message", "Try again."), ("SenderFault", False)]
-    if failed := [("member", [("Id", each), *failure]) for each in ids[len(receipts) :]]:
+    failed = [("member", [("Id", entry_id), *failure]) for entry_id in ids[len(receipts) :]]
+    if failed:
         call.request.set_error("InternalError")
     return [("Successful", successful), ("Failed", failed)]
 

@@ -2,6 +2,7 @@
 
 import re
 from hmac import compare_digest
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -16,10 +17,13 @@ from services.notifications.sns import settings
 from services.notifications.sns.commands import PutSubscription
 from services.notifications.sns.grants import may_read, user_denial
 from services.notifications.sns.records import Message, MessageType, Subscriber, Subscription, Topic, new_id
+from services.notifications.sns.state import SnsState
 from services.notifications.sns.store import invalid
 
 ENDPOINT_CHARACTERS_MAX = 2048
 SUBSCRIBERS_MAX = 16
+PHONE_NUMBER_CHARACTERS_MAX = 32
+_E164_DIGITS = range(2, 16)
 _is_address = re.compile(r"[^\s@<>,;\x00-\x1f\x7f]{1,64}@[\w.-]{1,253}").fullmatch
 _is_phone_number = re.compile(r"\+?[0-9]+(?:[./-][0-9]+)*").fullmatch
 _is_host = re.compile(r"[A-Za-z0-9._:\[\]-]{1,260}").fullmatch
@@ -29,8 +33,10 @@ _is_id = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 
 def phone_number(text: str) -> str:
     """Returns a phone number in the E.164 format, or an empty string if it is invalid."""
-    digits = re.sub(r"[+./-]", "", text) if len(text) <= 32 and _is_phone_number(text) else ""
-    return f"+{digits}" if 2 <= len(digits) <= 15 else ""
+    if len(text) > PHONE_NUMBER_CHARACTERS_MAX or not _is_phone_number(text):
+        return ""
+    digits = re.sub(r"[+./-]", "", text)
+    return f"+{digits}" if len(digits) in _E164_DIGITS else ""
 
 
 def _checked_endpoint(topic: Topic, protocol: str, endpoint: str) -> str:
@@ -72,7 +78,10 @@ def _subscriber(call: Call) -> Subscriber | None:
 
 
 def _is_same(one: Subscriber | None, other: Subscriber | None) -> bool:
-    return replace(one, generation=0) == replace(other, generation=0) if one and other else one is other
+    """Returns whether two stored users are equal, apart from a change of password. None stands for the root key."""
+    if one is None or other is None:
+        return one is other
+    return replace(one, generation=0) == replace(other, generation=0)
 
 
 def _is_caller(call: Call, stored: Subscriber | None) -> bool:
@@ -84,22 +93,35 @@ def _add_caller(call: Call, subscription: Subscription, *, is_dead_letter: bool)
     if denial := user_denial(call.store.access, _subscriber(call), subscription, is_dead_letter=is_dead_letter):
         call.request.denial = denial  # The check has written the audit entry.
         raise AwsError("AuthorizationError", denial, 403)
-    field = "redrivers" if is_dead_letter else "subscribers"
-    others = [each for each in getattr(subscription, field) if not _is_caller(call, each)]
-    # Later users displace first those who were removed or lost their access, and never the owner or the root key.
-    others.sort(key=lambda each: not may_read(call.store.access, subscription, each))
+    if is_dead_letter:
+        return replace(subscription, redrivers=_with_caller(call, subscription, is_dead_letter=True))
+    return replace(subscription, subscribers=_with_caller(call, subscription, is_dead_letter=False))
+
+
+def _with_caller(call: Call, subscription: Subscription, *, is_dead_letter: bool) -> tuple[Subscriber | None, ...]:
+    """Returns the caller, followed by the users whose grants the deliveries have used so far.
+
+    Beyond SUBSCRIBERS_MAX, those who were removed or lost their access leave first. The owner and the root key stay.
+    """
+    access = call.store.access
+    users = subscription.redrivers if is_dead_letter else subscription.subscribers
+    others = [user for user in users if not _is_caller(call, user)]
+    others.sort(key=lambda user: not may_read(access, subscription, user))
     if len(others) >= SUBSCRIBERS_MAX:  # This check writes audit entries, so it runs only if a user must leave.
-        access = call.store.access
-        others.sort(key=lambda each: bool(user_denial(access, each, subscription, is_dead_letter=is_dead_letter)))
-    pinned = [each for each in others[SUBSCRIBERS_MAX - 1 :] if _is_same(each, subscription.owner) or each is None]
-    return replace(subscription, **{field: (_subscriber(call), *others[: SUBSCRIBERS_MAX - 1], *pinned)})
+        others.sort(key=lambda user: bool(user_denial(access, user, subscription, is_dead_letter=is_dead_letter)))
+    staying = others[: SUBSCRIBERS_MAX - 1]
+    displaced = others[SUBSCRIBERS_MAX - 1 :]
+    pinned = [user for user in displaced if user is None or _is_same(user, subscription.owner)]
+    return (_subscriber(call), *staying, *pinned)
 
 
 def _with_changes(call: Call, old: Subscription, changes: dict[str, str], *, is_creation: bool) -> Subscription:
     new = replace(old, attributes=settings.subscription_attributes(old, changes, is_creation=is_creation))
     if new.dead_letter_queue != old.dead_letter_queue:
         new = replace(new, redrivers=())
-    return _add_caller(call, new, is_dead_letter=True) if new.dead_letter_queue and "RedrivePolicy" in changes else new
+    if new.dead_letter_queue and "RedrivePolicy" in changes:
+        return _add_caller(call, new, is_dead_letter=True)
+    return new
 
 
 async def _save(call: Call, subscription: Subscription, confirmation: Message | None = None) -> None:
@@ -113,35 +135,48 @@ def _confirmation(call: Call, topic: Topic, kind: MessageType, text: str) -> Mes
     return call.store.new_message(text, type=kind, signature_version=version)
 
 
-async def _subscribe(call: Call) -> Result:
-    topic, state = await call.topic("read")
+def _new_subscription(call: Call, topic: Topic, state: SnsState) -> Subscription:
+    """Returns the subscription that a Subscribe request describes, without its attributes."""
     protocol = call.input.text("Protocol").lower()
     endpoint = _checked_endpoint(topic, protocol, call.input.text("Endpoint"))
     host = call.request.http.headers.get("host", "")
-    base_url = f"{call.store.scheme}{host if _is_host(host) else 'localhost'}"
-    identity = new_id(call.store.random), topic.arn, protocol, endpoint, call.store.random.bytes(32).hex(), base_url
-    new = Subscription(*identity, _subscriber(call))
+    if not _is_host(host):
+        host = "localhost"
+    subscription_id = new_id(call.store.random)
+    token = call.store.random.bytes(32).hex()
+    base_url = call.store.scheme + host
+    new = Subscription(subscription_id, topic.arn, protocol, endpoint, token, base_url, _subscriber(call))
     if protocol in ("sqs", "sms"):
         new = replace(new, state="confirmed", is_authenticated=True)
-    if endpoint.endswith(".fifo") and protocol == "sqs":
-        deleted = (each for each in state.subscriptions.values() if each.state == "deleted")
-        earlier = (each.id for each in deleted if (each.topic, each.destination) == (topic.name, new.destination))
-        new = replace(new, predecessors=tuple(sorted(earlier)))
-    existing = state.by_topic[topic.name].values()
-    old = next((each for each in existing if each.destination == new.destination), new)
-    changed = _with_changes(call, old, call.input.mapping("Attributes"), is_creation=True)
-    if old is not new:
-        if settings.normalized_attributes(changed) != settings.normalized_attributes(old):
+    if protocol == "sqs" and endpoint.endswith(".fifo"):
+        deleted = [other for other in state.subscriptions.values() if other.state == "deleted"]
+        of_topic = [other for other in deleted if other.topic == topic.name]
+        predecessors = [other.id for other in of_topic if other.destination == new.destination]
+        new = replace(new, predecessors=tuple(sorted(predecessors)))
+    return new
+
+
+async def _subscribe(call: Call) -> Result:
+    topic, state = await call.topic("read")
+    requested = _new_subscription(call, topic, state)
+    others = state.by_topic[topic.name].values()
+    existing = next((other for other in others if other.destination == requested.destination), None)
+    subscription = _with_changes(call, existing or requested, call.input.mapping("Attributes"), is_creation=True)
+    if existing is not None:
+        if settings.normalized_attributes(subscription) != settings.normalized_attributes(existing):
             raise invalid("Attributes Reason: Subscription already exists with different attributes")
-        changed = replace(changed, attributes=old.attributes)
-    new = _add_caller(call, changed, is_dead_letter=False)
-    if _is_caller(call, new.owner):
-        new = replace(new, base_url=base_url)
+        subscription = replace(subscription, attributes=existing.attributes)
+    subscription = _add_caller(call, subscription, is_dead_letter=False)
+    if _is_caller(call, subscription.owner):
+        subscription = replace(subscription, base_url=requested.base_url)
+    if subscription.state != "pending":
+        await _save(call, subscription)
+        return [("SubscriptionArn", subscription.arn)]
     text = f"subscribe to the topic {topic.arn}.\nTo confirm the subscription"
-    is_pending = new.state == "pending"
-    await _save(call, new, _confirmation(call, topic, "SubscriptionConfirmation", text) if is_pending else None)
-    is_hidden = is_pending and call.input.text("ReturnSubscriptionArn").lower() != "true"
-    return [("SubscriptionArn", "pending confirmation" if is_hidden else new.arn)]
+    await _save(call, subscription, _confirmation(call, topic, "SubscriptionConfirmation", text))
+    if call.input.text("ReturnSubscriptionArn").lower() == "true":
+        return [("SubscriptionArn", subscription.arn)]
+    return [("SubscriptionArn", "pending confirmation")]
 
 
 def _has_token(call: Call, subscription: Subscription) -> bool:
@@ -152,16 +187,20 @@ async def _confirm_subscription(call: Call) -> Result:
     name = ":".join(call.input.arn("TopicArn"))
     state = await call.store.shard.read()
     if not _is_token(call.input.text("Token")):
-        raise invalid("Token") if call.request.is_link or name not in state.topics else ValueError("Invalid token")
+        if call.request.is_link or name not in state.topics:
+            raise invalid("Token")
+        raise ValueError("Invalid token")
     if name not in state.topics:
         raise invalid("Topic" if call.request.is_link else "Token")
-    if (found := next((each for each in state.by_topic[name].values() if _has_token(call, each)), None)) is None:
+    candidates = state.by_topic[name].values()
+    subscription = next((candidate for candidate in candidates if _has_token(call, candidate)), None)
+    if subscription is None:
         raise invalid("Token")
-    if found.state == "pending":
+    if subscription.state == "pending":
         is_authenticated = not call.request.is_link and call.input.text("AuthenticateOnUnsubscribe").lower() == "true"
-        confirmed = replace(found, state="confirmed", is_authenticated=is_authenticated)
+        confirmed = replace(subscription, state="confirmed", is_authenticated=is_authenticated)
         await call.store.shard.propose(PutSubscription(confirmed))
-    return [("SubscriptionArn", found.arn)]
+    return [("SubscriptionArn", subscription.arn)]
 
 
 async def _find(call: Call, *, is_change: bool) -> tuple[Topic, Subscription] | None:
@@ -170,12 +209,16 @@ async def _find(call: Call, *, is_change: bool) -> tuple[Topic, Subscription] | 
     if len(rest) != 1 or not _is_id(rest[0]):
         raise invalid("SubscriptionId")
     state = await call.store.shard.read()
-    found = state.by_topic.get(name, {}).get(rest[0])
-    needs_admin = (
-        is_change and found and not (_is_caller(call, found.owner) and call.request.allows("read", name, TOPIC))
-    )
-    call.request.require("admin" if needs_admin else "read", name, TOPIC)
-    return None if found is None else (state.topics[name], found)
+    subscription = state.by_topic.get(name, {}).get(rest[0])
+    action = "read"
+    if is_change and subscription is not None:
+        acts_as_owner = _is_caller(call, subscription.owner) and call.request.allows("read", name, TOPIC)
+        if not acts_as_owner:
+            action = "admin"
+    call.request.require(action, name, TOPIC)
+    if subscription is None:
+        return None
+    return state.topics[name], subscription
 
 
 async def _require(call: Call, *, is_change: bool) -> tuple[Topic, Subscription]:
@@ -184,19 +227,23 @@ async def _require(call: Call, *, is_change: bool) -> tuple[Topic, Subscription]
     return found
 
 
+def _may_unsubscribe_by_link(call: Call, subscription: Subscription) -> bool:
+    access = call.store.access
+    if access is not None:  # The link acts as the owner.
+        if not _has_token(call, subscription):
+            return False
+        if user_denial(access, subscription.owner, subscription, is_dead_letter=False):
+            return False
+    return not subscription.is_authenticated or subscription.protocol in ("sqs", "sms")
+
+
 async def _unsubscribe(call: Call) -> Result:
     if (found := await _find(call, is_change=True)) is None:
         return None
     topic, subscription = found
     confirmation = None
     if call.request.is_link:
-        needs_signature = subscription.is_authenticated and subscription.protocol not in ("sqs", "sms")
-        if (access := call.store.access) is not None:  # The link acts as the owner.
-            is_valid = _has_token(call, subscription)
-            needs_signature |= not is_valid or bool(
-                user_denial(access, subscription.owner, subscription, is_dead_letter=False)
-            )
-        if needs_signature:
+        if not _may_unsubscribe_by_link(call, subscription):
             call.request.deny("Unsubscribe needs a signature")
             raise AwsError("AuthorizationError", "Only a signed request can delete this subscription.", 403)
         if subscription.is_http:
@@ -252,10 +299,13 @@ async def _list_subscriptions(call: Call) -> Result:
 
     def render(subscription_id: str) -> Content:
         subscription = state.subscriptions[subscription_id]
-        pending = {"SubscriptionArn": "PendingConfirmation"} if subscription.state == "pending" else {}
-        return [*(_summary(subscription) | pending).items()]
+        summary = _summary(subscription)
+        if subscription.state == "pending":
+            summary["SubscriptionArn"] = "PendingConfirmation"
+        return list(summary.items())
 
-    return call.page("Subscriptions", (each for name in names for each in state.by_topic[name]), render)
+    subscription_ids = chain.from_iterable(state.by_topic[name] for name in names)
+    return call.page("Subscriptions", subscription_ids, render)
 
 
 ACTIONS: dict[str, Action] = {

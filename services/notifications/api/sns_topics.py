@@ -25,12 +25,14 @@ _is_topic_name = re.compile(r"[A-Za-z0-9_-]{1,256}|[A-Za-z0-9_-]{1,251}\.fifo").
 
 def _tags(call: Call, old: dict[str, str]) -> dict[str, str]:
     """Returns the tags after the request's have been added."""
-    pairs = [(each.text("Key"), each.text("Value")) for each in call.input.members("Tags")]
+    pairs = [(tag.text("Key"), tag.text("Value")) for tag in call.input.members("Tags")]
     if len(dict(pairs)) < len(pairs):
         raise invalid("Duplicated keys are not allowed.")
-    if any(not 0 < len(key) <= TAG_KEY_CHARACTERS_MAX or len(value) > TAG_VALUE_CHARACTERS_MAX for key, value in pairs):
-        raise invalid("Tags Reason: a key has 1 to 128 characters, and a value at most 256")
-    if len(tags := old | dict(pairs)) > TAGS_MAX:
+    for key, value in pairs:
+        if not key or len(key) > TAG_KEY_CHARACTERS_MAX or len(value) > TAG_VALUE_CHARACTERS_MAX:
+            raise invalid("Tags Reason: a key has 1 to 128 characters, and a value at most 256")
+    tags = old | dict(pairs)
+    if len(tags) > TAGS_MAX:
         raise AwsError("TagLimitExceeded", "Could not complete request: tag quota of per resource exceeded")
     return tags
 
@@ -44,7 +46,8 @@ async def _create_topic(call: Call) -> Result:
     name = call.input.text("Name")
     changes = call.input.mapping("Attributes")
     call.request.require("admin", name, TOPIC)
-    if not _is_topic_name(name) or name.endswith(".fifo") != (changes.get("FifoTopic", "").lower() == "true"):
+    is_fifo = changes.get("FifoTopic", "").lower() == "true"
+    if not _is_topic_name(name) or name.endswith(".fifo") != is_fifo:
         raise invalid("Topic Name")
     if policy := call.input.text("DataProtectionPolicy"):
         changes["DataProtectionPolicy"] = policy
@@ -52,7 +55,8 @@ async def _create_topic(call: Call) -> Result:
     new = Topic(
         name, signing_region(call.request.http), new_id(call.store.random), tags=_tags(call, {}), creator=creator
     )
-    topic = (await call.store.shard.read()).topics.get(name, new)
+    state = await call.store.shard.read()
+    topic = state.topics.get(name, new)
     changed = replace(topic, attributes=settings.topic_attributes(topic, changes, is_creation=True))
     if topic is new:
         await _save(call, changed)
@@ -69,19 +73,23 @@ async def _delete_topic(call: Call) -> Result:
 
 
 async def _list_topics(call: Call) -> Result:
-    topics = (await call.store.read_for_listing()).topics
-    allows = call.request.allows
-    names = (name for name in topics if any(allows(action, name, TOPIC) for action in ("read", "write", "admin")))
-    return call.page("Topics", names, lambda name: [("TopicArn", topics[name].arn)])
+    state = await call.store.read_for_listing()
+
+    def is_visible(name: str) -> bool:
+        return any(call.request.allows(action, name, TOPIC) for action in ("read", "write", "admin"))
+
+    return call.page("Topics", filter(is_visible, state.topics), lambda name: [("TopicArn", state.topics[name].arn)])
 
 
 async def _get_topic_attributes(call: Call) -> Result:
     topic, state = await call.topic("read")
-    states = [each.state for each in state.by_topic[topic.name].values()]
+    states = [subscription.state for subscription in state.by_topic[topic.name].values()]
+    defaults = {"DisplayName": ""}
+    if topic.is_fifo:
+        defaults["ContentBasedDeduplication"] = "false"
     return attributes_result(
         {
-            "DisplayName": "",
-            **({"ContentBasedDeduplication": "false"} if topic.is_fifo else {}),
+            **defaults,
             **topic.attributes,
             "Policy": settings.access_policy(topic),
             "EffectiveDeliveryPolicy": effective_topic_policy(topic.attributes.get("DeliveryPolicy", "")),
@@ -108,18 +116,34 @@ async def _change_permission(call: Call) -> Result:
     topic, _ = await call.topic("admin")
     label = call.input.text("Label")
     policy = settings.parse_object("Policy", settings.access_policy(topic))
-    old = statements if isinstance(statements := policy.get("Statement", []), list) else [statements]
-    policy["Statement"] = [each for each in old if not isinstance(each, dict) or each.get("Sid") != label]
+    old = policy.get("Statement", [])
+    if not isinstance(old, list):
+        old = [old]
+    statements = [statement for statement in old if not _has_label(statement, label)]
     if call.request.operation.name == "AddPermission":
-        if len(policy["Statement"]) < len(old):
+        if len(statements) < len(old):
             raise invalid("Statement already exists")
-        if not {*(actions := call.input.texts("ActionName"))} <= {*settings.DEFAULT_ACTIONS, "Receive"}:
-            raise invalid("Policy statement action out of service scope!")
-        accounts = _one_or_list([f"arn:aws:iam::{each}:root" for each in call.input.texts("AWSAccountId")])
-        statement = {"Sid": label, "Effect": "Allow", "Principal": {"AWS": accounts}}
-        action = _one_or_list([f"SNS:{each}" for each in actions])
-        policy["Statement"].append({**statement, "Action": action, "Resource": topic.arn})
+        statements.append(_new_statement(call, topic, label))
+    policy["Statement"] = statements
     return await _set_attribute(call, topic, "Policy", msgspec.json.encode(policy).decode())
+
+
+def _has_label(statement: object, label: str) -> bool:
+    return isinstance(statement, dict) and statement.get("Sid") == label
+
+
+def _new_statement(call: Call, topic: Topic, label: str) -> dict[str, object]:
+    actions = call.input.texts("ActionName")
+    if not set(actions) <= {*settings.DEFAULT_ACTIONS, "Receive"}:
+        raise invalid("Policy statement action out of service scope!")
+    accounts = [f"arn:aws:iam::{account}:root" for account in call.input.texts("AWSAccountId")]
+    return {
+        "Sid": label,
+        "Effect": "Allow",
+        "Principal": {"AWS": _one_or_list(accounts)},
+        "Action": _one_or_list([f"SNS:{action}" for action in actions]),
+        "Resource": topic.arn,
+    }
 
 
 def _one_or_list(values: list[str]) -> Any:

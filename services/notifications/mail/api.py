@@ -79,7 +79,8 @@ class MailpitApi(RestDispatcher):
         self._budget = budget
         self._is_ready = is_ready
         self._statistics = statistics
-        read, write = (each.on(lambda _: None, INBOX) for each in (READ, READ_WRITE))
+        read = READ.on(lambda _: None, INBOX)
+        write = READ_WRITE.on(lambda _: None, INBOX)
         routes: list[tuple[str, str, RouteHandler]] = [
             ("GET /api/v1/messages", "GetMessages", partial(self._list, is_search=False)),
             ("PUT /api/v1/messages", "SetReadStatus", self._set_read),
@@ -112,7 +113,8 @@ class MailpitApi(RestDispatcher):
         return replace(response, headers=(*response.headers, *SANDBOX_HEADERS))
 
     async def _health(self, request: HttpRequest) -> Response:
-        return Response(200 if request.http.path == "/livez" or self._is_ready() else 503)
+        is_healthy = request.http.path == "/livez" or self._is_ready()
+        return Response(200 if is_healthy else 503)
 
     async def _tags(self) -> Counter[str]:
         await CooperativeYielder(self._inbox.turns).wait_for_turn()
@@ -146,7 +148,10 @@ class MailpitApi(RestDispatcher):
             "MessageID": summary.message_id,
             "Read": entry.is_read,
             "From": next(iter(summary.addresses["from"]), Address("", "")),
-            **{name.title().replace("-", ""): summary.addresses[name] for name in ("to", "cc", "bcc", "reply-to")},
+            "To": summary.addresses["to"],
+            "Cc": summary.addresses["cc"],
+            "Bcc": summary.addresses["bcc"],
+            "ReplyTo": summary.addresses["reply-to"],
             "Subject": summary.subject,
             "Created": _EPOCH + timedelta(milliseconds=summary.created_ms),
             "Username": summary.user,
@@ -163,14 +168,20 @@ class MailpitApi(RestDispatcher):
         terms = _terms(query, query.get("query", "")) if is_search else []
         if before := query.get("before"):
             terms += _terms(query, f'before:"{before}"')
-        found = await self._inbox.search(terms)
+        matches = await self._inbox.search(terms)
         tags = sorted(await self._tags(), key=str.lower)
         entries = self._inbox.shard.state.entries
-        counted = found if is_search else entries
-        head = {"total": len(entries), "unread": self._count_unread(entries), "messages_count": len(counted)}
-        head |= {"messages_unread": self._count_unread(counted), "start": start}
-        page = found[start : start + limit if limit else None]
-        chunk = bytearray(msgspec.json.encode({**head, "tags": tags})[:-1] + b',"messages":[')
+        counted = matches if is_search else entries
+        head = {
+            "total": len(entries),
+            "unread": self._count_unread(entries),
+            "messages_count": len(counted),
+            "messages_unread": self._count_unread(counted),
+            "start": start,
+            "tags": tags,
+        }
+        page = matches[start : start + limit] if limit else matches[start:]
+        chunk = bytearray(msgspec.json.encode(head).removesuffix(b"}") + b',"messages":[')
         return Response(200, self._list_chunks(chunk, page), "application/json")
 
     async def _list_chunks(self, chunk: bytearray, mail_ids: Sequence[str]) -> AsyncIterator[bytes]:
@@ -180,7 +191,9 @@ class MailpitApi(RestDispatcher):
         for mail_id in mail_ids:
             if mail_id in self._inbox.shard.state.entries:
                 encoded = msgspec.json.encode(self._summary(mail_id))
-                chunk += b"," * bool(count) + encoded
+                if count:
+                    chunk += b","
+                chunk += encoded
                 count += 1
                 await yielder.record_work(100 + len(encoded) // 20)
             if len(chunk) >= LIST_CHUNK_BYTES:
@@ -192,18 +205,26 @@ class MailpitApi(RestDispatcher):
     async def _select(self, request: HttpRequest, selection: _Selection) -> Sequence[str]:
         if selection.ids and selection.search:
             raise HttpError(400, "specify either IDs or a search query, not both")
-        return selection.ids or await self._inbox.search(
-            _terms(_query(request), selection.search) if selection.search else ()
-        )
+        if selection.ids:
+            return selection.ids
+        return await self._search(_query(request), selection.search)
+
+    async def _search(self, query: Mapping[str, str], search: str | None) -> Sequence[str]:
+        """Returns the IDs of the messages that match a search, or of all messages without one."""
+        terms = _terms(query, search) if search else []
+        return await self._inbox.search(terms)
 
     async def _send(self, request: HttpRequest) -> Response:
         from cluster.users.authenticator import parse_basic
         from services.notifications.mail.send import Message, send  # Imported lazily, to keep an idle node small.
 
         basic = parse_basic(request.http.headers.get("authorization", ""))
-        user = request.user or (basic[0][:256] if basic else "")  # Without users, any name is accepted, as in SMTP.
+        user = request.user
+        if not user and basic:  # Without users, any name is accepted, as in SMTP.
+            user = basic[0][:256]
         try:
-            return _json({"ID": await send(self._inbox, _decode(request.http.body, Message), user)})
+            message = _decode(request.http.body, Message)
+            return _json({"ID": await send(self._inbox, message, user)})
         except (ValueError, *DECODE_ERRORS) as error:
             return replace(_json({"Error": str(error)[:500].replace("RawContent", "Content")}), status=400)
 
@@ -213,12 +234,14 @@ class MailpitApi(RestDispatcher):
         return _OK
 
     async def _delete(self, request: HttpRequest) -> Response:
-        await self._inbox.delete(await self._select(request, _decode_selection(request.http.body.strip() or b"{}")))
+        selection = _decode_selection(request.http.body.strip() or b"{}")
+        await self._inbox.delete(await self._select(request, selection))
         return _OK
 
     async def _delete_found(self, request: HttpRequest) -> Response:
         query = _query(request)
-        await self._inbox.delete(await self._inbox.search(_terms(query, query.get("query", ""))))
+        terms = _terms(query, query.get("query", ""))
+        await self._inbox.delete(await self._inbox.search(terms))
         return _OK
 
     def _view(self, request: HttpRequest, name: str) -> Awaitable[Response]:
@@ -231,14 +254,16 @@ class MailpitApi(RestDispatcher):
         query = _query(request)
         mail_id = name
         if name == "latest":
-            found = await self._inbox.search(_terms(query, query["query"]) if query.get("query") else ())
-            mail_id = found[0] if found else ""
+            matches = await self._search(query, query.get("query"))
+            mail_id = matches[0] if matches else ""
         else:
             await self._inbox.shard.read()
         if (entry := self._inbox.shard.state.entries.get(mail_id)) is None:
             raise HttpError(404, "message not found")
         request.add_resource(mail_id)
-        if view in ("message", "html", "txt", "") and not entry.is_read and query.get("peek") not in ("1", "true"):
+        shows_body = view in ("message", "html", "txt", "")
+        is_peek = query.get("peek") in ("1", "true")
+        if shows_body and not is_peek and not entry.is_read:
             try:
                 await self._inbox.set_read([mail_id], is_read=True)
             except ReplicaError:
@@ -272,13 +297,18 @@ class MailpitApi(RestDispatcher):
         if view == "part":
             return await content.part_response(mail, part_id)
         if view == "html" or (not view and await mail.body("text/html")):
-            if not image_bytes and (needed := await content.embedded_size_max(mail)) > 2 * len(raw):
-                raise _ReservationTooSmall(needed)
+            if not image_bytes:
+                needed_bytes = await content.embedded_size_max(mail)
+                if needed_bytes > (READ_COPIES - 1) * len(raw):
+                    raise _ReservationTooSmall(needed_bytes)
             return await content.html_response(mail)
         if view in ("txt", ""):
-            return Response(200, (await content.text_of(mail)).encode())
+            text = await content.text_of(mail)
+            return Response(200, text.encode())
         del fields["Read"], fields["Snippet"]
-        return _json({"Date": fields.pop("Created"), **fields, "ReturnPath": sender, **await content.details_of(mail)})
+        created = fields.pop("Created")  # The details replace it if the header has a valid date.
+        details = await content.details_of(mail)
+        return _json({"Date": created, **fields, "ReturnPath": sender, **details})
 
 
 def _json(value: object) -> Response:
@@ -290,7 +320,8 @@ def _query(request: HttpRequest) -> dict[str, str]:
 
 
 def _number(query: Mapping[str, str], name: str, default: int) -> int:
-    if not (text := query.get(name, str(default))).isdecimal() or len(text) > 18:
+    text = query.get(name, str(default))
+    if not text.isdecimal() or len(text) > 18:
         raise HttpError(400, f"{name} must be a non-negative integer")
     return int(text)
 
@@ -307,7 +338,9 @@ def _terms(query: Mapping[str, str], search: str) -> list[Term]:
 
 def _decode(body: bytes, shape: type[T]) -> T:
     """Decodes a request body. As in Mailpit, field names are case-insensitive, and null is the same as absent."""
-    if (body.count(b'"') - body.count(b'\\"')) // 2 + body.count(b"{") > JSON_ITEMS_MAX:
+    strings = (body.count(b'"') - body.count(b'\\"')) // 2
+    objects = body.count(b"{")
+    if strings + objects > JSON_ITEMS_MAX:
         raise msgspec.DecodeError(f"a request can have at most {JSON_ITEMS_MAX} strings and objects")
     fields = msgspec.json.decode(body, type=_Fields | None) or {}
     folded = {name.lower(): value for name, value in fields.items() if bytes(value) != b"null"}

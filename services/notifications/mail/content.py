@@ -66,15 +66,15 @@ async def _describe_part(mail: Mail, part: Part) -> dict[str, object]:
     hashes = {name: hashlib.new(name, usedforsecurity=False) for name in ("md5", "sha1", "sha256")}
     async for piece in mail.slices(part):
         size += len(piece)
-        for each in hashes.values():
-            each.update(piece)
+        for checksum in hashes.values():
+            checksum.update(piece)
     return {
         "PartID": part.part_id,
         "FileName": part.file_name or part.content_id,
         "ContentType": part.content_type,
         "ContentID": part.content_id,
         "Size": size,
-        "Checksums": {name.upper(): each.hexdigest() for name, each in hashes.items()},
+        "Checksums": {name.upper(): checksum.hexdigest() for name, checksum in hashes.items()},
     }
 
 
@@ -96,9 +96,11 @@ def _media_type(part: Part) -> str:
 
 async def part_response(mail: Mail, part_id: str) -> Response:
     """Returns a part as a download, because HTML and SVG can contain `_CONNECTING_TAG`. Raises HttpError."""
-    if (part := next((each for each in mail.parts if each.part_id == part_id), None)) is None:
+    part = next((part for part in mail.parts if part.part_id == part_id), None)
+    if part is None:
         raise HttpError(404, "the message has no such part")
-    disposition = f'attachment; filename="{quote((part.file_name or part.content_id)[:255], safe="")}"'
+    name = part.file_name or part.content_id
+    disposition = f'attachment; filename="{quote(name[:255], safe="")}"'
     return Response(200, await _decode_part(mail, part), _media_type(part), (("content-disposition", disposition),))
 
 
@@ -107,16 +109,20 @@ def _reference_finder(mail: Mail) -> Callable[[str], tuple[Part | None, str]]:
     parts = dict[str, Part]()
     left = EMBEDDED_BYTES_MAX
     for part in mail.parts:
-        if part.content_id and (size := part.end - part.start) <= left:
+        size = part.end - part.start
+        if part.content_id and size <= left:
             left -= size
             parts[part.content_id] = part
     lowercase = {name.lower(): part for name, part in parts.items() if len(name) <= _REFERENCE_LENGTH_MAX}
 
     def find(reference: str) -> tuple[Part | None, str]:
         name = reference[len("cid:") :]
-        for own in dict.fromkeys((name, name.partition(" ")[0])):  # In `srcset`, a size follows the URL.
-            if part := parts.get(decoded := unquote(own)) or parts.get(own) or lowercase.get(decoded.lower()):
-                return part, name[len(own) :]
+        first_word = name.partition(" ")[0]  # In `srcset`, a size follows the URL.
+        for candidate in dict.fromkeys((name, first_word)):
+            decoded = unquote(candidate)
+            part = parts.get(decoded) or parts.get(candidate) or lowercase.get(decoded.lower())
+            if part is not None:
+                return part, name[len(candidate) :]
         return None, ""
 
     return find
@@ -135,8 +141,11 @@ async def embedded_size_max(mail: Mail) -> int:
     find = _reference_finder(mail)
     size = 0
     async for piece in _html_slices(mail, await mail.body("text/html")):
-        parts = (find(reference)[0] for reference in _CONTENT_ID.findall(piece))
-        size += sum((part.end - part.start) * 4 // 3 + _URL_PREFIX_BYTES_MAX for part in parts if part)
+        for reference in _CONTENT_ID.findall(piece):
+            part, _ = find(reference)
+            if part is not None:
+                base64_bytes = (part.end - part.start) * 4 // 3
+                size += _URL_PREFIX_BYTES_MAX + base64_bytes
     return min(size, 2 * EMBEDDED_BYTES_MAX)
 
 
@@ -154,10 +163,12 @@ async def html_response(mail: Mail) -> Response:
             part, rest = find(reference[0])
             if part is None:
                 continue
-            if (url := urls.get(id(part))) is None:
+            if id(part) not in urls:
                 data = b64encode(await _decode_part(mail, part))
-                url = urls[id(part)] = b"data:%b;base64,%b" % (_media_type(part).encode(), data)
-            if (left := left - len(url)) >= 0:
+                urls[id(part)] = b"data:%b;base64,%b" % (_media_type(part).encode(), data)
+            url = urls[id(part)]
+            left -= len(url)
+            if left >= 0:
                 page.writelines((piece[written : reference.start()].encode(), url, rest.encode()))
                 written = reference.end()
                 await mail.pace(len(url) // 1024)

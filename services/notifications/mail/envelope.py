@@ -27,11 +27,14 @@ def parse_path(argument: str) -> tuple[str, str] | None:
     """Returns the address and the parameters, or None if the address is malformed. The null path is `<>`."""
     if not (path := _PATH.match(argument)):
         return None
-    local = path["local"] or ("<>" if path["bracket"] else "")
+    local = path["local"] or ""
+    domain = path["domain"] or ""  # It includes the `@`.
+    if not local and path["bracket"]:
+        local = "<>"
     if _ENCODED_WORDS.fullmatch(local):
         local = f'"{quote(decode_words(local))}"'
     if local.startswith('"') and _ATOMS.fullmatch(local[1:-1]):
         local = local[1:-1]
-    if local == '""' or _find_control(local + (path["domain"] or "")):
+    if local == '""' or _find_control(local + domain):
         return None
-    return local + (path["domain"] or ""), argument[path.end() :]
+    return local + domain, argument[path.end() :]

@@ -21,10 +21,15 @@ _FIELD_START = r"([!-9;-~]++)[ \t]*+:"
 _LINE = rf"(?:{_FIELD_START}|[ \t]|From )[^\n]*\n?"
 _UNINDENTED_LINES = rf"(?:(?<=;\n)|(?<=;\r\n))[^\r\n]+\r*\n?|(?:[^\r\n]{{1,998}}+\r?\n){{1,4}}?(?={_FIELD_START})"
 """Continuation lines without the leading space: they follow a semicolon, or another field follows them."""
-_HEADER, _STRICT_HEADER = (
-    re.compile(rf"(?:\xef\xbb\xbf)?((?:{_LINE}(?:{line}){{0,1999}})?)(?P<empty_line>\r*\n)?".encode())
-    for line in (f"{_LINE}|{_UNINDENTED_LINES}", _LINE)
-)
+
+
+def _header_pattern(later_line: str) -> re.Pattern[bytes]:
+    """Returns the pattern of a byte order mark, up to 2,000 lines in group 1, and an empty line. All are optional."""
+    return re.compile(rf"(?:\xef\xbb\xbf)?((?:{_LINE}(?:{later_line}){{0,1999}})?)(?P<empty_line>\r*\n)?".encode())
+
+
+_HEADER = _header_pattern(f"{_LINE}|{_UNINDENTED_LINES}")
+_STRICT_HEADER = _header_pattern(_LINE)
 _FIELD = re.compile(rf"(?<![^\n]){_FIELD_START}")
 _ENCODED_WORD = re.compile(r"=\?[^?\s]+\?[qQbB]\?[ ->@-~]*\?=")
 _ENCODED_WORDS = re.compile(rf"{_ENCODED_WORD.pattern}(?:[ \t]*{_ENCODED_WORD.pattern})*")
@@ -77,13 +82,19 @@ def choose_codec(data: bytes, charset: str) -> str:
     """Returns the codec for text in `charset`. If that is unknown or ASCII, it is UTF-8 or else Windows-1252."""
     if data[:2] in (b"\xff\xfe", b"\xfe\xff") and charset.lower() == "utf-16":
         return "utf_16"
-    codec = _CODECS.get(_LABEL_NOISE.sub("", _LABEL_SUFFIX.sub("", charset[:40]).lower()))
-    if codec and (codec != "utf_7" or len(data) <= HEADER_BYTES_MAX):  # Its incremental decoder takes quadratic time.
+    label = _LABEL_SUFFIX.sub("", charset[:40]).lower()
+    codec = _CODECS.get(_LABEL_NOISE.sub("", label))
+    is_long = len(data) > HEADER_BYTES_MAX
+    if codec == "utf_7" and is_long:  # Its incremental decoder takes quadratic time.
+        codec = None
+    if codec:
         return codec
     try:
         data.decode()
     except UnicodeDecodeError as error:
-        return "utf_8" if error.reason == "unexpected end of data" and len(data) > HEADER_BYTES_MAX else "cp1252"
+        is_truncated = is_long and error.reason == "unexpected end of data"
+        if not is_truncated:
+            return "cp1252"
     return "utf_8"
 
 
@@ -120,14 +131,44 @@ def _decode_whole(value: str, required: str = "") -> str:
 
     The field stays encoded unless its text contains `required`.
     """
-    is_encoded = len(value) <= FIELD_CHARS_MAX and _ENCODED_WORDS.fullmatch(value)
-    return " ".join(text.splitlines()) if is_encoded and required in (text := decode_words(value)) else value
+    if len(value) > FIELD_CHARS_MAX or not _ENCODED_WORDS.fullmatch(value):
+        return value
+    text = decode_words(value)
+    if required not in text:
+        return value
+    return " ".join(text.splitlines())
 
 
 def _has_only(mailbox: str, address: str) -> bool:
     """Returns whether `address` is the only address of a mailbox, apart from closed quoted strings and comments."""
-    words = _ADDRESS_DELIMITER.split(_QUOTED_OR_COMMENT.sub(lambda each: " " if each.lastindex else " @ ", mailbox))
-    return {each for each in words if "@" in each} == {address}
+
+    def blank_out(quoted: re.Match[str]) -> str:
+        is_closed = quoted.lastindex is not None
+        return " " if is_closed else " @ "  # An unclosed one may hide an address.
+
+    words = _ADDRESS_DELIMITER.split(_QUOTED_OR_COMMENT.sub(blank_out, mailbox))
+    return {word for word in words if "@" in word} == {address}
+
+
+def _clean_content_field(value: str) -> str:
+    """Returns a Content-Type or Content-Disposition within the limits, and without comments in its first word."""
+    kind, *parameters = _decode_whole(value[:PARAMETER_CHARS_MAX]).split(";")
+    without_comments = _COMMENT.sub("", kind)
+    if "=" not in without_comments:  # Otherwise it is a parameter, whose value may contain parentheses.
+        kind = without_comments
+    return ";".join([kind, *parameters[:PARAMETERS_MAX]])
+
+
+def _split_mailbox(mailbox: str) -> tuple[str, str]:
+    """Returns the display name and the address of `NAME <ADDRESS>`, `ADDRESS (NAME)` or an encoded name."""
+    if _ENCODED_WORDS.fullmatch(mailbox):
+        return mailbox, ""
+    display_name, bracket, rest = mailbox.rpartition("<")
+    address, _, after_address = rest.partition(">")
+    is_in_comment = after_address.strip().startswith(")")
+    if bracket and not is_in_comment:
+        return display_name, address
+    return " ".join(_COMMENT.findall(mailbox)), _COMMENT.sub("", mailbox)
 
 
 class Header:
@@ -145,14 +186,12 @@ class Header:
         """The unfolded values by lowercase name."""
         pieces = _FIELD.split(decode_text(match[1].replace(b"\r", b"")))
         for name, value in zip(pieces[1::2], pieces[2::2], strict=True):
-            self.fields.setdefault(name.lower(), []).append(" ".join(map(str.strip, value.split("\n"))).strip())
+            unfolded = " ".join(map(str.strip, value.split("\n")))
+            self.fields.setdefault(name.lower(), []).append(unfolded.strip())
         self._message = Message()
         for name in ("content-type", "content-disposition"):
             if name in self.fields:
-                kind, *parameters = _decode_whole(self.get(name)[:PARAMETER_CHARS_MAX]).split(";")
-                self._message[name] = ";".join(
-                    [kind if "=" in (bare := _COMMENT.sub("", kind)) else bare, *parameters[:PARAMETERS_MAX]]
-                )
+                self._message[name] = _clean_content_field(self.get(name))
         self.content_type = self._message.get_content_type()
         self.disposition = self._message.get_content_disposition()
 
@@ -161,33 +200,32 @@ class Header:
 
     def parameter(self, name: str, field: str = "content-type") -> str:
         try:
-            values = [value for key, value in self._message.get_params([], field) if key.lower() == name]
+            values: list[Any] = [value for key, value in self._message.get_params([], field) if key.lower() == name]
         except (TypeError, ValueError):  # The library fails on some malformed continuations of RFC 2231.
             return ""
-        value: Any = min(values, key=lambda each: isinstance(each, str), default="")  # `name*` overrides `name`.
-        return value if isinstance(value, str) else decode_text(value[2].encode("latin-1", "replace"), value[0] or "")
+        for value in values:
+            if isinstance(value, tuple):  # `name*` overrides `name`.
+                charset, _, text = value
+                return decode_text(text.encode("latin-1", "replace"), charset or "")
+        return str(values[0]) if values else ""
 
     def addresses(self, name: str, *, is_strict: bool = False) -> list[Address]:
         """Returns the addresses of a field. `getaddresses` returns none if any of them is malformed.
 
         With `is_strict`, it raises ValueError for an item that has no address, or that may have more than one.
         """
-        whole = ", ".join(_decode_whole(each, "@") for each in self.fields.get(name, ()))
-        found = list[Address]()
+        whole = ", ".join(_decode_whole(value, "@") for value in self.fields.get(name, ()))
         whole = _NAME_WITH_COMMA.sub(lambda word: word[0].replace(",", "=2C").replace(";", "=3B"), whole)
-        mailboxes = [*filter(str.strip, _MAILBOX.findall(whole, 0, FIELD_CHARS_MAX))]
-        if len(whole) > FIELD_CHARS_MAX:
-            mailboxes = mailboxes[:-1] or mailboxes  # The last address may be incomplete.
-        for mailbox in (_decode_whole(each.strip(), "@") for each in mailboxes[:ADDRESSES_MAX]):
-            display_name, bracket, rest = mailbox.rpartition("<")
-            address, _, rest = rest.partition(">")
-            if _ENCODED_WORDS.fullmatch(mailbox):
-                display_name = mailbox
-                address = ""
-            elif not bracket or rest.strip()[:1] == ")":
-                display_name = " ".join(_COMMENT.findall(mailbox))
-                address = _COMMENT.sub("", mailbox)
-            if is_strict and not _has_only(mailbox, address.strip()):
+        items = [item for item in _MAILBOX.findall(whole, 0, FIELD_CHARS_MAX) if item.strip()]
+        if len(whole) > FIELD_CHARS_MAX and len(items) > 1:
+            items.pop()  # The last address may be incomplete.
+        addresses = []
+        for item in items[:ADDRESSES_MAX]:
+            mailbox = _decode_whole(item.strip(), "@")
+            display_name, address = _split_mailbox(mailbox)
+            address = address.strip()
+            if is_strict and not _has_only(mailbox, address):
                 raise ValueError(f"Illegal address {mailbox[:100]!a} in the header {name.title()!a}.")
-            found.append(Address(decode_words(_QUOTING.sub(r"\1", display_name.strip())), address.strip()))
-        return found
+            unquoted = _QUOTING.sub(r"\1", display_name.strip())
+            addresses.append(Address(decode_words(unquoted), address))
+        return addresses

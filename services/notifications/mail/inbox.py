@@ -51,7 +51,7 @@ class Inbox:
         config: MailSection,
         clock: Clock,
         random: Randomness,
-        reject_reason: Callable[[], str] = str,
+        reject_reason: Callable[[], str] = lambda: "",
     ) -> None:
         """Creates the inbox. `reject_reason` returns a message while the disks are too full for new mail."""
         self.shard = shard
@@ -106,7 +106,8 @@ class Inbox:
         if not (subject.isascii() and subject.isprintable()) or "=?" in subject:
             subject = f"=?utf-8?b?{b64encode(subject.encode(errors='replace')).decode()}?="
         lines = [f"From: {NOTIFICATION_SENDER}", f"To: {recipient}", f"Subject: {subject}", "MIME-Version: 1.0"]
-        lines += ["X-Tags: sms"] * ("@" not in recipient)
+        if "@" not in recipient:
+            lines.append("X-Tags: sms")
         lines += ["Content-Type: text/plain; charset=utf-8", "Content-Transfer-Encoding: 8bit", "", text]
         raw = "\r\n".join(lines).encode(errors="replace")
         await self.add(raw, NOTIFICATION_SENDER, [recipient], message_id=f"{message_id} {recipient}")

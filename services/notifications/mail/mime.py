@@ -10,11 +10,11 @@ import codecs
 import re
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from html import unescape
-from html.entities import html5
+from itertools import chain
 
 from runtime.pacing import SLICE_US, CooperativeYielder
 from services.notifications.mail.headers import Header, choose_codec, decode_words, valid_text
+from services.notifications.mail.html_text import visible_text
 from services.notifications.mail.search import ADDRESS_FIELDS, normalize
 from services.notifications.mail.state import Address, Summary
 
@@ -28,26 +28,16 @@ TEXT_BYTES_MAX = 4 << 20
 """The length at which the text and the HTML of a message are truncated for display."""
 SEARCH_CHARS_MAX = 256 << 10
 SNIPPET_CHARS = 200
+HTML_CHARS_MAX = 2 * SEARCH_CHARS_MAX
+"""The length of the HTML that is converted to text."""
 TAGS_MAX = 10
+TAG_CHARS_MAX = 100
+META_SEARCH_BYTES = 4096
+"""The part of an HTML document in which a `<meta>` element can name the character set."""
 
 _NOT_BASE64 = bytes(byte for byte in range(256) if not (bytes([byte]).isalnum() or byte in b"+/="))
-_BOUNDARY_END = re.compile(rb"(--)?[ \t\r]{0,100}(?:\n|\Z)")
-_HTML_TOKEN = re.compile(
-    r"<(script|style|title)\b(?>[^<]+|<(?!/\1))*+|<!--(?>[^-]+|-(?!->))*+(?:-->)?"
-    r"""|<(?P<tag>[/!?]?[a-z]\w{0,15}+)(?P<rest>(?>[^>=]+|=\s*(?:"[^"]*"?|'[^']*'?)?){0,1000}+)>?"""
-    r"|(?P<text>&#?\w{1,32};|.[^<&]{0,4096})",
-    re.DOTALL | re.IGNORECASE,
-)
-"""An unclosed element, comment or tag extends to the end, as in a browser, so no text is scanned twice."""
-_HREF = re.compile(r"""(?<![\w-])href\s*+=\s*+(?:"([^"]{0,4096})|'([^']{0,4096})|(\S{0,4096}))""", re.IGNORECASE)
-_NAMED_REFERENCE = re.compile(r"&([A-Za-z0-9]{1,32}[;=]?)")
+_BOUNDARY_END = re.compile(rb"(?P<closing>--)?[ \t\r]{0,100}(?:\n|\Z)")
 _META_CHARSET = re.compile(rb"""<meta\s[^<>]*?charset ?= ?["']?(?!utf-16)([\w-]{1,40})""", re.IGNORECASE)
-_BLOCK_TAG = re.compile(r"br|/?(?:p|div|tr|li|h\d|table|blockquote)")
-
-
-def _unescape_attribute(value: str) -> str:
-    """Expands character references, but not names such as those in `?a&copy=1&region` (HTML, section 13.2.5.73)."""
-    return unescape(_NAMED_REFERENCE.sub(lambda name: name[0] if name[1] in html5 else f"&amp;{name[1]}", value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +69,7 @@ class Mail:
         self.is_truncated = False
         """Whether `body` or `html_as_text` has omitted the end of a text."""
         self.pace = CooperativeYielder(turns).record_work
+        """Records the approximate CPU time of a step in microseconds, and lets other tasks run when that is due."""
         self._parts_left = PARTS_MAX
         self._matches_left = BOUNDARY_MATCHES_MAX
 
@@ -100,22 +91,32 @@ class Mail:
 
     async def _add_parts(self, header: Header, start: int, end: int, path: tuple[int, ...]) -> None:
         await self.pace(200 + 2 * (header.end - start))
-        kind = header.content_type
-        if kind.startswith("multipart/"):
-            boundary = header.parameter("boundary").rstrip().encode()
-            spans = await self._split(boundary, header.end, end) if boundary and len(path) < DEPTH_MAX else []
-            for number, span in enumerate(spans, 1):
-                if self._parts_left:
-                    self._parts_left -= 1
-                    await self._add_parts(Header(self.raw, *span), *span, (*path, number))
-            if spans or not self._parts_left:
+        if not header.content_type.startswith("multipart/"):
+            self._add_leaf(header, header.content_type, end, path)
+            return
+        boundary = header.parameter("boundary").rstrip().encode()
+        spans = []
+        if boundary and len(path) < DEPTH_MAX:
+            spans = await self._split(boundary, header.end, end)
+        if not spans and self._parts_left:  # A multipart that cannot be split is shown as text.
+            self._add_leaf(header, "text/plain", end, path)
+        for number, (child_start, child_end) in enumerate(spans, 1):
+            if not self._parts_left:
                 return
-            kind = "text/plain"
+            self._parts_left -= 1
+            child = Header(self.raw, child_start, child_end)
+            await self._add_parts(child, child_start, child_end, (*path, number))
+
+    def _add_leaf(self, header: Header, kind: str, end: int, path: tuple[int, ...]) -> None:
         name = decode_words(header.parameter("filename", "content-disposition") or header.parameter("name"))
         content_id = decode_words(header.get("content-id")).strip("<>")
         encoding = header.get("content-transfer-encoding").lower()
-        is_file = bool(name) or kind == "application/octet-stream" or not (path or kind.startswith("text/"))
-        is_attachment = header.disposition == "attachment" or (is_file and not header.disposition and not content_id)
+        if header.disposition:
+            is_attachment = header.disposition == "attachment"
+        else:
+            is_binary_message = not path and not kind.startswith("text/")
+            is_file = bool(name) or kind == "application/octet-stream" or is_binary_message
+            is_attachment = is_file and not content_id
         part_id = ".".join(map(str, path)) or "0"
         charset = header.parameter("charset")
         self.parts.append(Part(part_id, header.end, end, kind, charset, encoding, name, content_id, is_attachment))
@@ -124,125 +125,187 @@ class Mail:
         """Returns the spans of the children of a multipart body. The closing delimiter may be missing."""
         raw = self.raw
         delimiter = b"\n--" + boundary
-        position = start - 1
+        position = start - 1  # The first delimiter starts with the header's last line feed.
         spans = list[tuple[int, int]]()
-        child = None
+        child_start = None
         while position < end and len(spans) < self._parts_left and self._matches_left:
-            found = raw.find(delimiter, position, min(end, position + SLICE_BYTES + len(delimiter)))
+            delimiter_start = raw.find(delimiter, position, min(end, position + SLICE_BYTES + len(delimiter)))
             await self.pace(100)
-            position = position + SLICE_BYTES if found < 0 else found + 1
-            self._matches_left -= found >= 0
-            if found < 0 or not (line_end := _BOUNDARY_END.match(raw, found + len(delimiter), end)):
+            if delimiter_start < 0:
+                position += SLICE_BYTES
                 continue
-            if child is not None:
-                spans.append((child, max(child, found - (raw[found - 1 : found] == b"\r"))))
-            if line_end[1]:
+            position = delimiter_start + 1
+            self._matches_left -= 1
+            line_end = _BOUNDARY_END.match(raw, delimiter_start + len(delimiter), end)
+            if line_end is None:
+                continue
+            if child_start is not None:
+                child_end = delimiter_start
+                if raw.endswith(b"\r", 0, child_end):
+                    child_end -= 1
+                spans.append((child_start, max(child_start, child_end)))
+            if line_end["closing"]:
                 return spans
-            child = line_end.end()
-        return spans if child is None else [*spans, (child, end)]
+            child_start = line_end.end()
+        if child_start is not None:
+            spans.append((child_start, end))
+        return spans
 
     async def slices(self, part: Part) -> AsyncIterator[bytes]:
         """Yields the content of a part without its transfer encoding."""
         rest = b""
         for start in range(part.start, part.end, SLICE_BYTES):
             end = min(start + SLICE_BYTES, part.end)
+            is_last = end == part.end
             data = rest + self.raw[start:end]
             if part.encoding == "base64":
-                *blocks, last = data.translate(None, _NOT_BASE64).split(b"=")  # More data can follow the padding.
-                cut = len(last) if end == part.end else len(last) // 4 * 4
-                blocks = [*filter(None, blocks), last[:cut]]
-                rest = last[cut:]
-                data = b"".join(
-                    binascii.a2b_base64(each[: len(each) - (len(each) % 4 == 1)] + b"==") for each in blocks
-                )
+                blocks, rest = _split_base64(data, is_last=is_last)
+                data = b"".join(map(_decode_base64, blocks))
                 await self.pace(len(blocks))
             elif part.encoding == "quoted-printable":
-                escape = data.find(b"=", -2) if end < part.end else -1
-                cut = len(data) if escape < 0 else escape
-                data, rest = binascii.a2b_qp(data[:cut]), data[cut:]
+                complete, rest = _split_quoted_printable(data, is_last=is_last)
+                data = binascii.a2b_qp(complete)
             yield data
             await self.pace(500)
 
     async def body(self, content_type: str) -> str:
         """Returns the text of the unnamed parts that have this type, or else of the first inline file that has it."""
+        candidates = [part for part in self.parts if part.is_body and part.content_type == content_type]
+        unnamed = [part for part in candidates if not part.file_name]
         pieces = list[str]()
-        left = TEXT_BYTES_MAX
-        parts = [part for part in self.parts if part.is_body and part.content_type == content_type]
-        for part in [part for part in parts if not part.file_name] or parts[:1]:
-            if left <= 0:
+        bytes_left = TEXT_BYTES_MAX
+        for part in unnamed or candidates[:1]:
+            if bytes_left <= 0:
                 self.is_truncated = True
                 break
-            data = bytearray()
-            async for piece in self.slices(part):
-                self.is_truncated |= len(piece) > left - len(data)
-                data += piece[: left - len(data)]
-            left -= len(data)
-            pieces += ["\n"] * bool(pieces)
-            meta = _META_CHARSET.search(data, 0, 4096) if content_type == "text/html" else None
-            codec = choose_codec(bytes(data), part.charset or (meta[1].decode() if meta else ""))
-            decoder = codecs.getincrementaldecoder(codec)("replace")
-            for start in range(0, len(data), SLICE_BYTES):
-                encoded = bytes(data[start : start + SLICE_BYTES])
-                try:
-                    pieces.append(valid_text(decoder.decode(encoded, start + SLICE_BYTES >= len(data))))
-                except (UnicodeError, RuntimeError):  # The ISO 2022 codecs raise them for some escape sequences.
-                    pieces.append(encoded.decode("cp1252", "replace"))
-                await self.pace(len(encoded) // 8)
+            data = await self._read_head(part, bytes_left)
+            bytes_left -= len(data)
+            if pieces:
+                pieces.append("\n")
+            pieces += await self._decode_text(part, data)
         return "".join(pieces)
 
+    async def _read_head(self, part: Part, bytes_max: int) -> bytes:
+        data = bytearray()
+        async for piece in self.slices(part):
+            room = bytes_max - len(data)
+            if len(piece) > room:
+                self.is_truncated = True
+            data += piece[:room]
+        return bytes(data)
+
+    async def _decode_text(self, part: Part, data: bytes) -> list[str]:
+        """Returns the text of each slice of a part's content."""
+        charset = part.charset
+        if not charset and part.content_type == "text/html":
+            meta = _META_CHARSET.search(data, 0, META_SEARCH_BYTES)
+            charset = meta[1].decode() if meta else ""
+        decoder = codecs.getincrementaldecoder(choose_codec(data, charset))("replace")
+        pieces = []
+        for start in range(0, len(data), SLICE_BYTES):
+            encoded = data[start : start + SLICE_BYTES]
+            is_last = start + SLICE_BYTES >= len(data)
+            try:
+                pieces.append(valid_text(decoder.decode(encoded, is_last)))
+            except (UnicodeError, RuntimeError):  # The ISO 2022 codecs raise them for some escape sequences.
+                pieces.append(encoded.decode("cp1252", "replace"))
+            await self.pace(len(encoded) // 8)
+        return pieces
+
     async def html_as_text(self, html: str) -> str:
-        """Returns the visible text of the start of an HTML document, with the address of each link after its text."""
-        lines = [list[str]()]
-        link = ""
-        self.is_truncated |= len(html) > 2 * SEARCH_CHARS_MAX
-        for token in _HTML_TOKEN.finditer(html, 0, 2 * SEARCH_CHARS_MAX):
-            await self.pace(5 + len(token[0]) // 8 + token[0].count("&"))
-            tag = (token["tag"] or "").lower()
-            if text := token["text"]:
-                lines[-1].append(unescape(text))
-            elif tag == "a":
-                link = "".join(href.groups("")).strip() if (href := _HREF.search(token["rest"])) else ""
-            elif tag == "/a" and link:
-                lines[-1].append(f" ( {_unescape_attribute(link)} )")
-                link = ""
-            elif tag == "td":
-                lines[-1].append(" ")
-            elif lines[-1] and _BLOCK_TAG.fullmatch(tag):
-                lines[-1:] = [[" ".join("".join(lines[-1]).split())], []]
-        lines[-1] = [" ".join("".join(lines[-1]).split())]
-        return "\n".join([text for (text,) in lines if text])
+        """Returns the visible text of the start of an HTML document."""
+        if len(html) > HTML_CHARS_MAX:
+            self.is_truncated = True
+        return await visible_text(html[:HTML_CHARS_MAX], self.pace)
 
     async def summarize(
         self, sender: str, recipients: Sequence[str], user: str, created_ms: int
     ) -> tuple[Summary, str, tuple[str, ...]]:
         """Returns the summary, the search text and the tags."""
-        header = self.header
-        addresses = dict[str, list[Address]]()
-        for name in ADDRESS_FIELDS:
-            addresses[name] = header.addresses(name)
-            if len(header.get(name)) > 1000 or len(header.fields.get(name, ())) > 1:
-                await self.pace(SLICE_US)
-        named = {each.address.lower() for name in ("to", "cc", "bcc") for each in addresses[name]}
-        hidden = (valid_text(each) for each in dict.fromkeys(recipients) if each.lower() not in named)
-        addresses["bcc"] += [Address("", each) for each in hidden]
-        subject = decode_words(header.get("subject"))
+        addresses = await self._addresses(recipients)
+        subject = decode_words(self.header.get("subject"))
         sender = valid_text(sender)
         html = await self.html_as_text(await self.body("text/html"))
-        text = (await self.body("text/plain"))[:SEARCH_CHARS_MAX]
-        snippet = " ".join((html or text).split(maxsplit=SNIPPET_CHARS)[:SNIPPET_CHARS])
-        snippet = snippet[:SNIPPET_CHARS] + "..." * (len(snippet) > SNIPPET_CHARS)
-        message_id = decode_words(header.get("message-id")).strip("<>")
-        counts = len(self.attachments), len(self.inline)
-        summary = Summary(sender, valid_text(user), created_ms, message_id, subject, addresses, snippet, *counts)
-        everyone = [each for found in addresses.values() for each in found]
-        words = [subject, sender, *(f"{each.name} {each.address}" for each in everyone)]
-        words += [*(part.file_name for part in self.attachments), html, text]
-        tags = decode_words(header.get("x-tags")).split(",")
-        tags += [tag for each in everyone for tag in each.address.rpartition("@")[0].split("+")[1:]]
-        tags = [" ".join(re.findall(r"[\w.@-]+", tag[:100], re.ASCII)) for tag in tags[: 10 * TAGS_MAX]]
-        unique = {tag.lower(): tag for tag in tags if tag}
-        return (
-            summary,
-            normalize(" ".join(words)[:SEARCH_CHARS_MAX]),
-            tuple(sorted(unique.values(), key=str.lower)[:TAGS_MAX]),
+        text = await self.body("text/plain")
+        text = text[:SEARCH_CHARS_MAX]
+        message_id = decode_words(self.header.get("message-id")).strip("<>")
+        snippet = _snippet(html or text)
+        attachments = self.attachments
+        summary = Summary(
+            sender,
+            valid_text(user),
+            created_ms,
+            message_id,
+            subject,
+            addresses,
+            snippet,
+            len(attachments),
+            len(self.inline),
         )
+        mailboxes = list(chain.from_iterable(addresses.values()))
+        words = [subject, sender]
+        words += [f"{mailbox.name} {mailbox.address}" for mailbox in mailboxes]
+        words += [part.file_name for part in attachments]
+        words += [html, text]
+        search_text = normalize(" ".join(words)[:SEARCH_CHARS_MAX])
+        return summary, search_text, _tags(self.header, mailboxes)
+
+    async def _addresses(self, recipients: Sequence[str]) -> dict[str, list[Address]]:
+        """Returns the mailboxes of each address field. The recipients that the header does not name count as `bcc`."""
+        header = self.header
+        addresses = dict[str, list[Address]]()
+        for field in ADDRESS_FIELDS:
+            addresses[field] = header.addresses(field)
+            is_slow = len(header.get(field)) > 1000 or len(header.fields.get(field, ())) > 1
+            if is_slow:
+                await self.pace(SLICE_US)
+        named = {mailbox.address.lower() for mailbox in addresses["to"] + addresses["cc"] + addresses["bcc"]}
+        for recipient in dict.fromkeys(recipients):
+            if recipient.lower() not in named:
+                addresses["bcc"].append(Address("", valid_text(recipient)))
+        return addresses
+
+
+def _split_base64(data: bytes, *, is_last: bool) -> tuple[list[bytes], bytes]:
+    """Returns the blocks between padding, and the incomplete group of four that belongs to the next slice."""
+    *padded, last = data.translate(None, _NOT_BASE64).split(b"=")  # More data can follow the padding.
+    complete = len(last) if is_last else len(last) // 4 * 4
+    blocks = [block for block in padded if block]
+    blocks.append(last[:complete])
+    return blocks, last[complete:]
+
+
+def _decode_base64(block: bytes) -> bytes:
+    if len(block) % 4 == 1:  # A single character has too few bits for a byte.
+        block = block[:-1]
+    return binascii.a2b_base64(block + b"==")
+
+
+def _split_quoted_printable(data: bytes, *, is_last: bool) -> tuple[bytes, bytes]:
+    """Returns the part that can be decoded, and the incomplete escape sequence that belongs to the next slice."""
+    escape = data.find(b"=", -2)
+    if is_last or escape < 0:
+        return data, b""
+    return data[:escape], data[escape:]
+
+
+def _snippet(text: str) -> str:
+    words = text.split(maxsplit=SNIPPET_CHARS)
+    snippet = " ".join(words[:SNIPPET_CHARS])
+    if len(snippet) > SNIPPET_CHARS:
+        return snippet[:SNIPPET_CHARS] + "..."
+    return snippet
+
+
+def _tags(header: Header, mailboxes: Sequence[Address]) -> tuple[str, ...]:
+    """Returns the tags in `X-Tags`, and in addresses of the form `name+tag@host`."""
+    candidates = decode_words(header.get("x-tags")).split(",")
+    for mailbox in mailboxes:
+        local_part = mailbox.address.rpartition("@")[0]
+        candidates += local_part.split("+")[1:]
+    tags = {}
+    for candidate in candidates[: 10 * TAGS_MAX]:  # Some are empty or repeated.
+        words = re.findall(r"[\w.@-]+", candidate[:TAG_CHARS_MAX], re.ASCII)
+        if tag := " ".join(words):
+            tags[tag.lower()] = tag
+    return tuple(sorted(tags.values(), key=str.lower)[:TAGS_MAX])

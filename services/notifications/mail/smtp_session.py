@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 RECIPIENTS_MAX = 1000
 RECIPIENT_CHARACTERS_MAX = 128_000
+REPLY_CHARACTERS_MAX = 500
 COMMAND_BYTES_MAX = 1000
 AUTH_BYTES_MAX = 12_288
 """The length of a line that RFC 4954 considers sufficient for authentication."""
@@ -67,7 +68,9 @@ class SmtpSession(SMTP):
 
     line_length_limit = AUTH_BYTES_MAX
     command_size_limit = COMMAND_BYTES_MAX
-    AuthLoginUsernameChallenge, AuthLoginPasswordChallenge = "Username:", "Password:"  # Some clients compare them.
+    # Some clients compare these challenges.
+    AuthLoginUsernameChallenge = "Username:"
+    AuthLoginPasswordChallenge = "Password:"
     session: Session
     envelope: Envelope
     transport: asyncio.Transport | None
@@ -119,19 +122,26 @@ class SmtpSession(SMTP):
         self._close_if_idle()
 
     def _close_if_idle(self) -> None:
-        is_closable = self._close_reason and self._request is None and self.transport is not None
-        if is_closable and not (self._finishes_transaction and self.envelope.mail_from):
+        if not self._close_reason or self._request is not None or self.transport is None:
+            return
+        awaits_transaction = self._finishes_transaction and self.envelope.mail_from
+        if not awaits_transaction:
             self._close(f"421 4.3.2 {self._close_reason}; connect again\r\n")
 
     def abort(self) -> None:
         # A TLS transport cannot be aborted after the library has closed it twice.
-        if (transport := self._original_transport or self.transport) is not None:
+        transport = self._original_transport or self.transport
+        if transport is not None:
             cast(asyncio.Transport, transport).abort()
 
     def _close(self, reply: str = "") -> None:
-        if self.transport is not None and not self.transport.is_closing():
-            self.transport.write(reply.encode())
-            (self.transport.abort if self.transport.get_write_buffer_size() else self.transport.close)()
+        if self.transport is None or self.transport.is_closing():
+            return
+        self.transport.write(reply.encode())
+        if self.transport.get_write_buffer_size():  # `close` would wait for a client that does not read.
+            self.transport.abort()
+        else:
+            self.transport.close()
 
     def _timeout_cb(self) -> None:
         self._close("421 4.4.2 Timeout exceeded\r\n")
@@ -142,8 +152,9 @@ class SmtpSession(SMTP):
         if self.transport is None or self.transport.is_closing():
             raise asyncio.CancelledError
         reply = status if isinstance(status, str) else status.decode()
-        self._reply = " ".join(reply.encode(errors="replace").decode().splitlines())[:500]
-        if self._request is None and reply[0] in "45":
+        lines = reply.encode(errors="replace").decode().splitlines()
+        self._reply = " ".join(lines)[:REPLY_CHARACTERS_MAX]
+        if self._request is None and reply.startswith(("4", "5")):
             self._finish(ClientRequest(self._port.operations[UNKNOWN], self._peer()))
         await super().push(self._reply)
         if reply.startswith("421"):
@@ -176,16 +187,19 @@ class SmtpSession(SMTP):
             await self.push("503 5.5.1 TLS is already active")
 
     def _peer(self) -> str:
-        return join_address(*cast("tuple[str, int]", self.session.peer)[:2]) if self.session.peer else ""
+        if not self.session.peer:
+            return ""
+        host, port = cast("tuple[str, int]", self.session.peer)[:2]
+        return join_address(host, port)
 
     # Requests
 
     def _as_request(self, name: str, method: Callable[[str], Awaitable[None]]) -> Callable[[str], Awaitable[None]]:
         @wraps(method)
         async def run(argument: str) -> None:
-            request = self._request = ClientRequest(
-                self._port.operations.get(name) or self._port.operations[UNKNOWN], self._peer()
-            )
+            operation = self._port.operations.get(name) or self._port.operations[UNKNOWN]
+            request = ClientRequest(operation, self._peer())
+            self._request = request
             self._reply = ""
             if self._login.principal is not None:
                 request.identify(self._login.principal)
@@ -200,11 +214,19 @@ class SmtpSession(SMTP):
 
     def _finish(self, request: ClientRequest) -> None:
         code = self._reply[:3]
-        if code[:1] not in ("4", "5"):
-            request.finish(OK if code[:1] == "2" else CANCELLED)
+        if code.startswith("2"):
+            request.finish(OK)
+            return
+        if not code.startswith(("4", "5")):  # The command ended without its final reply.
+            request.finish(CANCELLED)
+            return
+        request.set_error(code, self._reply[4:])
+        if request.denial:
+            request.finish(DENIED)
+        elif code.startswith("4"):
+            request.finish(FAILED)
         else:
-            request.set_error(code, self._reply[4:])
-            request.finish(DENIED if request.denial else FAILED if code[0] == "4" else REJECTED)
+            request.finish(REJECTED)
 
     async def _serve(self, addresses: Sequence[str], execute: Callable[[], Awaitable[str]]) -> str:
         """Authorizes a command of a mail transaction, executes it with its fault, and returns the reply."""
@@ -223,14 +245,18 @@ class SmtpSession(SMTP):
             if pipeline.authenticator is not None and request.principal is None:
                 await pipeline.authenticator.identify(request, "", peer_common_name(self.transport))
             request.admit_again()
-            if pipeline.fault_injector is None or (fault := await pipeline.fault_injector.choose(request)) is None:
+            fault = None
+            if pipeline.fault_injector is not None:
+                fault = await pipeline.fault_injector.choose(request)
+            if fault is None:
                 return await execute()
             if fault.kind == ERROR:
                 return FAULT_REPLIES[fault.code]
             if fault.kind == DELAY:
                 return await fault.run_late(authorize_and_execute, self._held_bytes)
         except AccessDenied as denial:
-            return f"{550 if denial.reason is DenialReason.MISSING_GRANT else 530} 5.7.0 {str(denial).capitalize()}"
+            code = 550 if denial.reason is DenialReason.MISSING_GRANT else 530
+            return f"{code} 5.7.0 {str(denial).capitalize()}"
         if fault.kind != DROP_REQUEST:
             self._reply = await execute()
             fault.is_applied = self._reply.startswith("2")
@@ -282,7 +308,7 @@ class SmtpSession(SMTP):
         return parse_path(arg[:COMMAND_BYTES_MAX].encode(errors="replace").decode()) or (None, None)
 
     def _getparams(self, params: Sequence[str]) -> dict[str, str | bool] | None:
-        params = [each for each in params if not each.startswith(_IGNORED_PARAMETERS)]
+        params = [parameter for parameter in params if not parameter.startswith(_IGNORED_PARAMETERS)]
         return super()._getparams(params) if all(map(str.isascii, params)) else None  # It fails on sizes such as "²".
 
     async def handle_MAIL(self, _: SMTP, session: Session, envelope: Envelope, address: str, options: object) -> str:
@@ -308,8 +334,11 @@ class SmtpSession(SMTP):
     @syntax("DATA")
     async def smtp_DATA(self, arg: str) -> None:
         envelope = self.envelope
-        if arg or not envelope.rcpt_tos:
-            await self.push("501 5.5.4 Syntax: DATA" if arg else "503 5.5.1 Need RCPT command")
+        if arg:
+            await self.push("501 5.5.4 Syntax: DATA")
+            return
+        if not envelope.rcpt_tos:
+            await self.push("503 5.5.1 Need RCPT command")
             return
         await self.push("354 End data with <CR><LF>.<CR><LF>")
         try:
@@ -321,20 +350,20 @@ class SmtpSession(SMTP):
         finally:
             self._hold(0)
         self.envelope = Envelope()
-        self._port.counts["SMTPRejected"] += not reply.startswith("2")
+        if not reply.startswith("2"):
+            self._port.counts["SMTPRejected"] += 1
         await self.push(reply)
 
     def _hold(self, size: int) -> None:
         """Sets the number of bytes that the session takes from the memory budget."""
-        held, self._held_bytes = self._held_bytes, size
         self._port.budget.charge(size)
-        self._port.budget.release(held)
+        self._port.budget.release(self._held_bytes)
+        self._held_bytes = size
 
     async def _read_message(self, content: BytesIO) -> bytes | str:
         """Reads up to the end of the data. Returns the message without dot-stuffing, or the reply that rejects it."""
         tail = b"\r\n"
         rejection = ""
-        budget = self._port.budget
         yielder = CooperativeYielder()
         while tail != b"\r\n.\r\n":
             try:
@@ -342,14 +371,11 @@ class SmtpSession(SMTP):
             except asyncio.LimitOverrunError as overrun:
                 piece = await self._reader.read(overrun.consumed)
             if not rejection:
-                content.write(_STUFFED_PERIOD.sub(b"", tail + piece)[len(_STUFFED_PERIOD.sub(b"", tail)) :])
+                # The tail shows whether the piece starts a line. It has already been written.
+                written = len(_STUFFED_PERIOD.sub(b"", tail))
+                content.write(_STUFFED_PERIOD.sub(b"", tail + piece)[written:])
                 self._hold(content.tell())
-                if self._held_bytes > MESSAGE_BYTES_MAX + 2:
-                    rejection = f"552 5.3.4 Message size exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
-                elif self._held_bytes > SMALL_RESPONSE_BYTES and budget.held > max(
-                    budget.bytes_max // 2, MESSAGE_BYTES_MAX + 2
-                ):
-                    rejection = "452 4.3.1 The server is handling too many large messages; try again later"
+                rejection = self._size_rejection()
                 if rejection:
                     content.close()
                     self._hold(0)
@@ -360,16 +386,32 @@ class SmtpSession(SMTP):
         content.truncate(content.tell() - 2)
         return content.getvalue()
 
+    def _size_rejection(self) -> str:
+        """Returns the reply that rejects the data read so far, or an empty string."""
+        data_bytes_max = MESSAGE_BYTES_MAX + 2  # The data ends with two bytes that are not part of the message.
+        if self._held_bytes > data_bytes_max:
+            return f"552 5.3.4 Message size exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
+        budget = self._port.budget
+        is_memory_low = budget.held > max(budget.bytes_max // 2, data_bytes_max)
+        if is_memory_low and self._held_bytes > SMALL_RESPONSE_BYTES:
+            return "452 4.3.1 The server is handling too many large messages; try again later"
+        return ""
+
     async def _store(self, request: ClientRequest | None, envelope: Envelope, raw: bytes) -> str:
-        sender = "" if envelope.mail_from == "<>" else envelope.mail_from or ""
-        user = self._login.name or (request.user if request else "")  # A certificate identifies a user without a login.
+        sender = envelope.mail_from or ""
+        if sender == "<>":
+            sender = ""
+        user = self._login.name
+        if not user and request is not None:  # A certificate identifies a user without a login.
+            user = request.user
         try:
             mail_id = await self._port.inbox.add(raw, sender, envelope.rcpt_tos, user=user)
         except DiskFull as error:
             return f"452 4.3.1 The message was not stored: {error}"
         except ReplicaError as error:
             if error.definite:  # After 451, a client would take the closing 421 for the reply to its RSET.
-                return f"{421 if self._close_reason else 451} 4.3.0 The message was not stored: {error}"
+                code = 421 if self._close_reason else 451
+                return f"{code} 4.3.0 The message was not stored: {error}"
             return f"421 4.3.0 The message may or may not have been stored: {error}"
         self._port.counts.update(SMTPAccepted=1, SMTPAcceptedSize=len(raw))
         return f"250 2.0.0 Ok: queued as {mail_id}"  # PHPMailer finds the ID only in this spelling.

@@ -3,9 +3,9 @@
 import asyncio
 import re
 from base64 import b64encode
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from hashlib import sha256
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -30,6 +30,7 @@ SMALL_REQUESTS_MAX = 64
 SMALL_REQUEST_BYTES = 1 << 20
 """The requests that a node decodes and stores at a time. One with a template is large: it can hold 25 MiB of mail."""
 _ESCAPED_LETTER = re.compile(rb"\\u00[4-7]")
+"""A JSON escape sequence that could spell a letter of `TemplateContent`."""
 _QUOTA = {"Max24HourSend": 1e9, "MaxSendRate": 1e4, "SentLast24Hours": 0.0}
 """Neither limit is enforced. django-ses throttles itself to a fraction of the rate."""
 _ACCOUNT = {"EnforcementStatus": "HEALTHY", "ProductionAccessEnabled": True, "SendingEnabled": True}
@@ -38,14 +39,24 @@ _Messages: TypeAlias = list[Mail | str]
 """The messages of a request. A string is the reason why an entry of a bulk request is invalid."""
 
 
-def _token(domain: str) -> list[tuple[str, str]]:
-    return [] if "@" in domain else [("VerificationToken", b64encode(sha256(domain.encode()).digest()).decode())]
+def _token(identity: str) -> list[tuple[str, str]]:
+    """Returns the field with a domain's verification token. An email address has none."""
+    if "@" in identity:
+        return []
+    digest = sha256(identity.encode()).digest()
+    return [("VerificationToken", b64encode(digest).decode())]
 
 
 def _verification_attributes(shape: shapes.Identities) -> list[Any]:
-    status = "VerificationStatus", "Success"
-    entries = [[("key", name), ("value", [status, *_token(name)])] for name in shape.identities]
-    return [("VerificationAttributes", [("entry", entry) for entry in entries])]
+    entries = []
+    for name in shape.identities:
+        attributes = [("VerificationStatus", "Success"), *_token(name)]
+        entries.append(("entry", [("key", name), ("value", attributes)]))
+    return [("VerificationAttributes", entries)]
+
+
+def _total_bytes(messages: _Messages) -> int:
+    return sum(len(message.raw) for message in messages if isinstance(message, Mail))
 
 
 def _identity(shape: shapes.CreateIdentity) -> dict[str, Any]:
@@ -53,17 +64,26 @@ def _identity(shape: shapes.CreateIdentity) -> dict[str, Any]:
     return {"IdentityType": kind, "VerifiedForSendingStatus": True}
 
 
-_STATELESS: dict[str, tuple[str, type[shapes.Shape], Callable[[Any], Any]]] = {
-    "GetSendQuota": ("", shapes.Shape, lambda _: [(name, str(value)) for name, value in _QUOTA.items()]),
-    "VerifyEmailIdentity": ("", shapes.VerifyEmail, lambda _: []),
-    "VerifyEmailAddress": ("", shapes.VerifyEmail, lambda _: None),
-    "VerifyDomainIdentity": ("", shapes.VerifyDomain, lambda shape: _token(shape.domain)),
-    "GetIdentityVerificationAttributes": ("", shapes.Identities, _verification_attributes),
-    "ListIdentities": ("", shapes.ListIdentities, lambda _: [("Identities", [])]),
-    "GET account": ("GetAccount", shapes.Shape, lambda _: {**_ACCOUNT, "SendQuota": _QUOTA}),
-    "POST identities": ("CreateEmailIdentity", shapes.CreateIdentity, _identity),
+class _Route(NamedTuple):
+    """An operation. The key of a route is its action in version 1, and its method and path in version 2."""
+
+    shape: type[shapes.Shape]
+    handler: Callable[[Any], Any]
+    name: str = ""
+    """The operation's name, if it differs from the key."""
+
+
+_STATELESS = {
+    "GetSendQuota": _Route(shapes.Shape, lambda _: [(name, str(value)) for name, value in _QUOTA.items()]),
+    "VerifyEmailIdentity": _Route(shapes.VerifyEmail, lambda _: []),
+    "VerifyEmailAddress": _Route(shapes.VerifyEmail, lambda _: None),
+    "VerifyDomainIdentity": _Route(shapes.VerifyDomain, lambda shape: _token(shape.domain)),
+    "GetIdentityVerificationAttributes": _Route(shapes.Identities, _verification_attributes),
+    "ListIdentities": _Route(shapes.ListIdentities, lambda _: [("Identities", [])]),
+    "GET account": _Route(shapes.Shape, lambda _: {**_ACCOUNT, "SendQuota": _QUOTA}, "GetAccount"),
+    "POST identities": _Route(shapes.CreateIdentity, _identity, "CreateEmailIdentity"),
 }
-"""The operations whose output depends only on their input, by route: the name if it differs, the input, the output."""
+"""The operations whose output depends only on their input. Their handlers return the output."""
 
 
 class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
@@ -78,19 +98,20 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         self._inbox = inbox
         self._random = random
         self._clock = clock
-        self._large_slots, self._small_slots = map(asyncio.Semaphore, (LARGE_REQUESTS_MAX, SMALL_REQUESTS_MAX))
+        self._large_slots = asyncio.Semaphore(LARGE_REQUESTS_MAX)
+        self._small_slots = asyncio.Semaphore(SMALL_REQUESTS_MAX)
         self._delayed: set[AwsRequest] = set()
         self.protocol.fault_support = SesFaultSupport()
-        senders: dict[str, tuple[str, type[shapes.Shape], Callable[[Any], Awaitable[_Messages]]]] = {
-            "SendEmail": ("", shapes.SendEmailV1, self._simple_v1),
-            "SendRawEmail": ("", shapes.SendRawEmail, self._raw_v1),
-            "POST outbound-emails": ("SendEmail", shapes.SendEmail, self._single),
-            "POST outbound-bulk-emails": ("SendBulkEmail", shapes.SendBulkEmail, self._bulk),
+        senders = {
+            "SendEmail": _Route(shapes.SendEmailV1, self._simple_v1),
+            "SendRawEmail": _Route(shapes.SendRawEmail, self._raw_v1),
+            "POST outbound-emails": _Route(shapes.SendEmail, self._single, "SendEmail"),
+            "POST outbound-bulk-emails": _Route(shapes.SendBulkEmail, self._bulk, "SendBulkEmail"),
         }
-        self._handlers = {
-            self.add_operation(route, name or route, is_write=route in senders): (shape, handler)
-            for route, (name, shape, handler) in (senders | _STATELESS).items()
-        }
+        self._routes_by_operation = {}
+        for key, route in (senders | _STATELESS).items():
+            operation = self.add_operation(key, route.name or key, is_write=key in senders)
+            self._routes_by_operation[operation] = route
 
     def route(self, request: AwsRequest) -> str:
         http = request.http
@@ -113,22 +134,29 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
 
     async def decode(self, request: AwsRequest) -> tuple[_Messages, Any]:
         """Returns the messages of a send operation, or the output of another operation."""
-        is_v2 = request.envelope is _V2
         if request.operation is self.unknown:
-            route = self.route(request)
-            advice = NO_STORED_TEMPLATES if "template" in route.lower() else "Orrery implements the send operations."
-            code, status = ("UnknownOperationException", 404) if is_v2 else ("InvalidAction", 400)
-            raise AwsError(code, f"The SES operation {route[:100]!a} is not supported. {advice}", status)
-        await (yielder := CooperativeYielder(self._inbox.turns)).wait_for_turn()
+            raise self._unsupported(request)
+        yielder = CooperativeYielder(self._inbox.turns)
+        await yielder.wait_for_turn()
         request.require("write", None, "inbox")
-        shape, handler = self._handlers[request.operation]
-        http = request.http
-        decoded = await (shapes.decode_json(http, shape) if is_v2 else shapes.decode_form(http, shape, yielder))
+        shape, handler, _ = self._routes_by_operation[request.operation]
+        if request.envelope is _V2:
+            decoded = await shapes.decode_json(request.http, shape)
+        else:
+            decoded = await shapes.decode_form(request.http, shape, yielder)
         if not request.operation.is_write:
             return [], handler(decoded)
         messages: _Messages = await handler(decoded)
-        request.decoded_bytes = sum(len(each.raw) for each in messages if isinstance(each, Mail))
+        request.decoded_bytes = _total_bytes(messages)
         return messages, None
+
+    def _unsupported(self, request: AwsRequest) -> AwsError:
+        route = self.route(request)
+        advice = NO_STORED_TEMPLATES if "template" in route.lower() else "Orrery implements the send operations."
+        message = f"The SES operation {route[:100]!a} is not supported. {advice}"
+        if request.envelope is _V2:
+            return AwsError("UnknownOperationException", message, 404)
+        return AwsError("InvalidAction", message, 400)
 
     async def execute(self, request: AwsRequest, decoded: tuple[_Messages, Any]) -> Response:
         messages, output = decoded
@@ -136,8 +164,8 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
         if request.operation.name == "SendBulkEmail":
             output = {"BulkEmailEntryResults": results}
         elif results:
-            identity = "MessageId", results[0]["MessageId"]
-            output = dict([identity]) if request.envelope is _V2 else [identity]
+            message_id = results[0]["MessageId"]
+            output = {"MessageId": message_id} if request.envelope is _V2 else [("MessageId", message_id)]
         if request.envelope is _V2:
             return _V2.json_response(msgspec.json.encode(output), request.request_id)
         return self.envelope.query_response(request.operation.name, output, request.request_id)
@@ -182,11 +210,13 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
             case None, shapes.Raw(data), None:
                 return [raw_mail(data, origin.return_path or origin.source, to.addresses, self._new_id())]
             case None, None, shapes.Template() as template:
-                return [await self._compose(origin, to, await render(template, "{}", []))]
+                content = await render(template, "{}", [])
+                return [await self._compose(origin, to, content)]
         raise ValueError("Content must have exactly one of Simple, Raw and Template.")
 
     async def _bulk(self, shape: shapes.SendBulkEmail) -> _Messages:
-        if (template := shape.default_content.get("Template")) is None or template.template_content is None:
+        template = shape.default_content.get("Template")
+        if template is None or template.template_content is None:
             raise ValueError(NO_STORED_TEMPLATES)
         messages: _Messages = []
         for entry in shape.bulk_email_entries:
@@ -196,7 +226,7 @@ class SesApi(AwsHandler[AwsRequest, tuple[_Messages, Any]]):
                 messages.append(await self._compose(_origin(shape), entry.destination, content))
             except (ValueError, msgspec.DecodeError) as error:
                 messages.append(str(error))
-            if sum(len(each.raw) for each in messages if isinstance(each, Mail)) > MESSAGE_BYTES_MAX:
+            if _total_bytes(messages) > MESSAGE_BYTES_MAX:
                 raise MessageTooLarge(f"The messages of a request exceed {MESSAGE_BYTES_MAX >> 20} MiB in total.")
         return messages
 

@@ -16,6 +16,8 @@ from structures.json_values import decode_json_object
 RECIPIENTS_MAX = 50
 ADDRESS_BYTES_MAX = 500
 HEADER_CHARACTERS_MAX = 2000
+LINE_CHARACTERS_MAX = 998
+"""The limit of RFC 5322."""
 COMPOSED_HEADER_BYTES_MAX = 120 << 10
 COMPOSED_HEADER_LINES_MAX = 1900
 """They leave room for the fields of the content within the header that the inbox reads."""
@@ -55,20 +57,34 @@ class Origin(NamedTuple):
 
 def parse_address(text: str) -> tuple[str, str]:
     """Returns the display name and the address of `ADDRESS` or `NAME <ADDRESS>`."""
-    if len(text) <= ADDRESS_BYTES_MAX and len(text.encode()) <= ADDRESS_BYTES_MAX and not _CONTROL.search(text):
-        text = _LAST_COMMENT.sub("", text.strip()).rstrip()
-        name, _, address = text[:-1].rpartition("<") if text.endswith(">") and "<" in text else ("", "", text)
-        unquoted = "".join(name.replace('\\"', "").split('"')[::2])
-        is_list = not {",", ";", ">"}.isdisjoint(unquoted.partition("@")[2])
-        if _ADDRESS.fullmatch(address) and not is_list:
-            return unquote(name.strip()), address
-    raise ValueError(f"Illegal address {text[:100]!a}: expected ADDRESS or NAME <ADDRESS> with an ASCII address.")
+    is_too_long = len(text) > ADDRESS_BYTES_MAX or len(text.encode()) > ADDRESS_BYTES_MAX
+    if is_too_long or _CONTROL.search(text):
+        raise _illegal_address(text)
+    text = _LAST_COMMENT.sub("", text.strip()).rstrip()
+    name = ""
+    address = text
+    if text.endswith(">") and "<" in text:
+        name, _, address = text[:-1].rpartition("<")
+    if not _ADDRESS.fullmatch(address) or _has_another_address(name):
+        raise _illegal_address(text)
+    return unquote(name.strip()), address
+
+
+def _has_another_address(name: str) -> bool:
+    """Returns whether a display name has an `@` and then a separator outside its quoted strings, as a list does."""
+    outside_quotes = "".join(name.replace('\\"', "").split('"')[::2])
+    after_at_sign = outside_quotes.partition("@")[2]
+    return any(separator in after_at_sign for separator in ",;>")
+
+
+def _illegal_address(text: str) -> ValueError:
+    return ValueError(f"Illegal address {text[:100]!a}: expected ADDRESS or NAME <ADDRESS> with an ASCII address.")
 
 
 def _recipients(addresses: list[str]) -> list[str]:
     if not 1 <= len(addresses) <= RECIPIENTS_MAX:
         raise ValueError(f"A message must have 1 to {RECIPIENTS_MAX} recipients.")
-    return list(dict.fromkeys(parse_address(each)[1] for each in addresses))
+    return list(dict.fromkeys(parse_address(text)[1] for text in addresses))
 
 
 def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) -> Mail:
@@ -80,9 +96,13 @@ def raw_mail(raw: bytes, source: str, destinations: list[str], message_id: str) 
     def addresses(*names: str, is_strict: bool = False) -> list[str]:
         if sum(len(value) for name in names for value in header.fields.get(name, ())) > RAW_ADDRESS_CHARACTERS_MAX:
             raise ValueError(f"The addresses in the headers exceed {RAW_ADDRESS_CHARACTERS_MAX} characters.")
-        return [each.address for name in names for each in header.addresses(name, is_strict=is_strict) if each.address]
+        mailboxes = []
+        for name in names:
+            mailboxes += header.addresses(name, is_strict=is_strict)
+        return [mailbox.address for mailbox in mailboxes if mailbox.address]
 
-    if not (senders := [source] if source else addresses("from")):
+    senders = [source] if source else addresses("from")
+    if not senders:
         raise ValueError("Missing required header 'From'.")
     if not (destinations or header.is_complete):
         raise ValueError(f"Illegal header at byte {header.end}: the line is malformed, or the header is too long.")
@@ -100,14 +120,14 @@ async def compose(
     reserved: re.Pattern[str] = _RESERVED_HEADERS,
 ) -> Mail:
     """Returns a new message. `message_id` is random, so that no content contains the boundaries derived from it."""
-    to = destination.to_addresses
-    cc = destination.cc_addresses
     recipients = _recipients(destination.addresses)
-    lines = [
-        f"{name}: " + ",\r\n ".join(formataddr(parse_address(each)) for each in addresses) + "\r\n"
-        for name, addresses in (("From", [origin.source]), ("To", to), ("Cc", cc), ("Reply-To", origin.reply_to))
-        if addresses
-    ]
+    address_fields = {
+        "From": [origin.source],
+        "To": destination.to_addresses,
+        "Cc": destination.cc_addresses,
+        "Reply-To": origin.reply_to,
+    }
+    lines = [_address_header(name, addresses) for name, addresses in address_fields.items() if addresses]
     lines += [
         _header("Subject", content.subject.data),
         _header("Date", formatdate(now_s, usegmt=True)),
@@ -118,38 +138,55 @@ async def compose(
         if not _HEADER_NAME.fullmatch(header.name) or reserved.fullmatch(header.name.lower()):
             raise ValueError(f"The header name {header.name[:130]!a} is invalid or reserved.")
         lines.append(_header(header.name, header.value))
-    if (
-        len(head := "".join(lines).encode()) > COMPOSED_HEADER_BYTES_MAX
-        or head.count(b"\n") > COMPOSED_HEADER_LINES_MAX
-    ):
+    head = "".join(lines).encode()
+    if len(head) > COMPOSED_HEADER_BYTES_MAX or head.count(b"\n") > COMPOSED_HEADER_LINES_MAX:
         raise ValueError(
             f"The encoded headers exceed {COMPOSED_HEADER_BYTES_MAX} bytes or {COMPOSED_HEADER_LINES_MAX} lines."
         )
     # All validation precedes the encoding, because a bulk request does not count the size of a failed entry.
     sender = parse_address(origin.return_path or origin.source)[1]
-    attachments = [(each, _attachment_headers(each)) for each in content.attachments]
-    texts = [(kind, text.data) for kind, text in (("plain", content.body.text), ("html", content.body.html)) if text]
-    parts = [
-        await _part(f"Content-Type: text/{kind}; charset=UTF-8\r\n", text.encode())
-        for kind, text in texts or [("plain", "")]
-    ]
-    body = _multipart("alternative", parts, message_id)
-    for subtype, disposition in (("related", "INLINE"), ("mixed", "ATTACHMENT")):
-        parts = [
-            await _part(headers, each.raw_content)
-            for each, headers in attachments
-            if each.content_disposition == disposition
-        ]
-        body = _multipart(subtype, [body, *parts], message_id)
+    body = await _compose_body(content, message_id)
     return Mail(b"".join([head, *body]), sender, recipients, message_id)
+
+
+async def _compose_body(content: Simple, message_id: str) -> list[bytes]:
+    """Returns the chunks of `mixed(related(alternative(texts), inline files), attachments)`.
+
+    A multipart with one part is replaced by that part. The attachments are validated before anything is encoded.
+    """
+    attachments = [(attachment, _attachment_headers(attachment)) for attachment in content.attachments]
+    texts = []
+    if content.body.text:
+        texts.append(await _text_part("plain", content.body.text.data))
+    if content.body.html:
+        texts.append(await _text_part("html", content.body.html.data))
+    if not texts:
+        texts.append(await _text_part("plain", ""))
+    body = _multipart("alternative", texts, message_id)
+    for subtype, disposition in (("related", "INLINE"), ("mixed", "ATTACHMENT")):
+        parts = [body]
+        for attachment, headers in attachments:
+            if attachment.content_disposition == disposition:
+                parts.append(await _part(headers, attachment.raw_content))
+        body = _multipart(subtype, parts, message_id)
+    return body
+
+
+async def _text_part(subtype: str, text: str) -> list[bytes]:
+    return await _part(f"Content-Type: text/{subtype}; charset=UTF-8\r\n", text.encode())
+
+
+def _address_header(name: str, addresses: list[str]) -> str:
+    value = ",\r\n ".join(formataddr(parse_address(address)) for address in addresses)
+    return f"{name}: {value}\r\n"
 
 
 def _header(name: str, value: str) -> str:
     """Returns a header line. Text that is not ASCII or does not fit in a line becomes encoded words (RFC 2047)."""
     if len(value) > HEADER_CHARACTERS_MAX or _CONTROL.search(value):
         raise ValueError(f"Illegal header {name!a}: it has a control character or exceeds the maximum length.")
-    if not value.isascii() or len(name) + len(value) > 996:
-        words = (b64encode(each).decode() for each in _ENCODED_WORD_TEXT.findall(value.encode()))
+    if not value.isascii() or len(f"{name}: {value}") > LINE_CHARACTERS_MAX:
+        words = (b64encode(chunk).decode() for chunk in _ENCODED_WORD_TEXT.findall(value.encode()))
         value = "\r\n ".join(f"=?UTF-8?B?{word}?=" for word in words)
     return f"{name}: {value}\r\n"
 
@@ -169,12 +206,11 @@ def _attachment_headers(attachment: Attachment) -> str:
     is_plain = name.isascii() and name.isprintable()
     parameter = f'filename="{quote(name)}"' if is_plain else f"filename*={encode_rfc2231(name, 'UTF-8')}"
     guessed = _CONTENT_TYPES.get("." + name.rpartition(".")[2].lower(), "application/octet-stream")
-    optional = {
-        "Content-Type": attachment.content_type or guessed,
-        "Content-ID": attachment.content_id and f"<{attachment.content_id.strip('<>')}>",
-        "Content-Description": attachment.content_description,
-    }
-    headers = "".join(_header(name, value) for name, value in optional.items() if value)
+    headers = _header("Content-Type", attachment.content_type or guessed)
+    if attachment.content_id:
+        headers += _header("Content-ID", f"<{attachment.content_id.strip('<>')}>")
+    if attachment.content_description:
+        headers += _header("Content-Description", attachment.content_description)
     return f"{headers}Content-Disposition: {attachment.content_disposition.lower()}; {parameter}\r\n"
 
 
@@ -203,7 +239,9 @@ async def render(template: Template, replacement_data: str, replacement_headers:
     data: dict[str, Any] = {}
     for document in (template.template_data, replacement_data):
         data |= decode_json_object(document)
-    subject, text, html = [await _substitute(each, data) for each in (content.subject, content.text, content.html)]
+    subject = await _substitute(content.subject, data)
+    text = await _substitute(content.text, data)
+    html = await _substitute(content.html, data)
     replaced = {header.name.lower() for header in replacement_headers}
     headers = [header for header in template.headers if header.name.lower() not in replaced] + replacement_headers
     body = Body(Text(text) if text else None, Text(html) if html else None)
@@ -217,14 +255,29 @@ async def _substitute(text: str, data: dict[str, Any]) -> str:
     pieces = _PLACEHOLDER.split(text)
     scalars: dict[int, str] = {}  # By identity. Converting a long integer takes quadratic time.
     for index in range(1, len(pieces), 2):
-        value: Any = data
-        for key in pieces[index].strip("{}").strip().split("."):
-            value = value.get(key, ...) if isinstance(value, dict) else ...
-        if value is ... or isinstance(value, dict | list):
-            raise ValueError(f"The template data has no text for {pieces[index]!a}. Only substitutions are supported.")
-        if not isinstance(value, str) and id(value) not in scalars:
+        value = _look_up(pieces[index], data)
+        if isinstance(value, str):
+            pieces[index] = value
+            continue
+        if id(value) not in scalars:
             scalars[id(value)] = "" if value is None else str(value).lower()
-        pieces[index] = value if isinstance(value, str) else scalars[id(value)]
+        pieces[index] = scalars[id(value)]
     if sum(map(len, pieces)) > RENDERED_CHARACTERS_MAX:
         raise ValueError(f"A rendered part of a template has at most {RENDERED_CHARACTERS_MAX} characters.")
     return "".join(pieces)
+
+
+def _look_up(placeholder: str, data: dict[str, Any]) -> object:
+    """Returns the scalar at a placeholder's dot-separated path. Raises ValueError if there is none."""
+    value: Any = data
+    for key in placeholder.strip("{}").strip().split("."):
+        if not isinstance(value, dict) or key not in value:
+            raise _no_text(placeholder)
+        value = value[key]
+    if isinstance(value, dict | list):
+        raise _no_text(placeholder)
+    return value
+
+
+def _no_text(placeholder: str) -> ValueError:
+    return ValueError(f"The template data has no text for {placeholder!a}. Only substitutions are supported.")

@@ -56,7 +56,8 @@ class Client(NamedTuple):
         host = self._address("broker.sqs" if service == "sqs" else "notifications.sns")
         body = urlencode({"Action": action, **parameters}).encode()
         headers = {"content-type": "application/x-www-form-urlencoded", "host": host}
-        headers["x-amz-content-sha256"], now_s = sha256(body).hexdigest(), self.runtime.clock.wall_s()
+        headers["x-amz-content-sha256"] = sha256(body).hexdigest()
+        now_s = self.runtime.clock.wall_s()
         headers |= signing_headers(self.key, AWS_REGION, "POST", "/", {}, headers, now_s, service=service)
         return await self._fetch(host, "POST", "/", headers, body)
 
@@ -73,7 +74,8 @@ class Client(NamedTuple):
     async def send_mail(self, text: str) -> Outcome:
         """Makes one attempt through SES or, in a cluster without TLS and users, possibly through SMTP."""
         raw = f"From: {ADDRESS}\r\nTo: {ADDRESS}\r\n\r\n{text}"
-        if self.grpc_net is not self.runtime.net or default_headers(self.grpc_net) or self.runtime.random.integer(0, 2):
+        is_secured = self.grpc_net is not self.runtime.net or bool(default_headers(self.grpc_net))
+        if is_secured or self.runtime.random.integer(0, 2):
             response = await self.attempt("SendRawEmail", {"RawMessage.Data": b64encode(raw.encode()).decode()}, "ses")
             return "ok" if _is_success("SendRawEmail", *response) else "info"
         reader = asyncio.StreamReader()
@@ -89,7 +91,9 @@ class Client(NamedTuple):
                     code = (await reader.readline())[:3]
                     if code.startswith(b"5"):
                         raise GuaranteeViolation(f"valid mail was rejected with the reply {code.decode()}")
-                    return "ok" if code == b"250" else "info" if code in (b"", b"421") else "fail"
+                    if code == b"250":
+                        return "ok"
+                    return "info" if code in (b"", b"421") else "fail"
         return "info"
 
     async def read_inbox(self, prefix: str) -> list[str]:

@@ -115,9 +115,13 @@ class NotificationsWorkload:
                 fields |= {"2.Id": "2", "2.Message": text, "2.MessageDeduplicationId": text}
             parameters = {"TopicArn": self._topic, **{f"{entry}.{name}": value for name, value in fields.items()}}
             status, body = await client.attempt("PublishBatch", parameters)
-            if status < 500 and (status == 200) == (kind == "invalid"):
+            if status >= 500:
+                return "info"
+            is_accepted = status == 200
+            is_valid = kind != "invalid"
+            if is_accepted != is_valid:
                 raise GuaranteeViolation(f"the batch of {text} got the status {status}: {body[:300]!r}")
-            return "ok" if status == 200 else "fail" if status < 500 else "info"
+            return "ok" if is_accepted else "fail"
 
         return await self._write(client, kind, send)
 
@@ -130,8 +134,9 @@ class NotificationsWorkload:
     async def _publish_fifo(self, client: Client) -> None:
         async def send(text: str) -> Outcome:
             fields = {"TopicArn": self._fifo_topic, "MessageGroupId": group, "MessageDeduplicationId": text}
-            repeats = range(1 + (client.runtime.random.random() < 0.2))
-            if len({await client.call("Publish", {}, Message=text, **fields) for _ in repeats}) > 1:
+            attempts = 2 if client.runtime.random.random() < 0.2 else 1
+            responses = {await client.call("Publish", {}, Message=text, **fields) for _ in range(attempts)}
+            if len(responses) > 1:
                 raise GuaranteeViolation(f"the FIFO topic accepted {text} twice")
             return "ok"
 

@@ -21,21 +21,22 @@ def parse_attributes(entries: Mapping[str, Mapping[str, str] | str], position: i
     attributes: Attributes = {}
     for name, entry in entries.items():
         _check_name(name)
-        if not isinstance(entry, Mapping) or not isinstance(data_type := entry.get("DataType"), str):
-            batch = f"publishBatchRequestEntries.{position}.member." if position else ""
-            raise AwsError(
-                "ValidationError",
-                f"1 validation error detected: Value null at '{batch}messageAttributes.{name}.member.dataType' "
-                "failed to satisfy constraint: Member must not be null",
-            )
+        if not isinstance(entry, Mapping):
+            raise _missing_data_type(name, position)
+        data_type = entry.get("DataType")
+        if not isinstance(data_type, str):
+            raise _missing_data_type(name, position)
         attributes[name] = data_type, _parse_value(name, data_type, entry)
     return attributes
 
 
 def attributes_size(attributes: Attributes) -> int:
     """Returns the bytes that count towards the size of a message: those of the names, data types and values."""
-    parts = (part for name, attribute in attributes.items() for part in (name, *attribute))
-    return sum(len(part.encode() if isinstance(part, str) else part) for part in parts)
+    size = 0
+    for name, (data_type, value) in attributes.items():
+        data = value.encode() if isinstance(value, str) else value
+        size += len(name.encode()) + len(data_type.encode()) + len(data)
+    return size
 
 
 def _check_name(name: str) -> None:
@@ -43,12 +44,13 @@ def _check_name(name: str) -> None:
         raise _invalid("The message attribute name must not be empty.")
     if len(name) > NAME_CHARACTERS_MAX:
         raise _invalid(f"Length of message attribute name must be less than {NAME_CHARACTERS_MAX} bytes.")
-    if "." in (name[0], name[-1]):
-        place = "starting" if name[0] == "." else "ending"
-        raise _invalid(f"Invalid message attribute name {place} with character '.' was found.")
-    if found := _INVALID_NAME_CHARACTER.search(name):
+    if name.startswith("."):
+        raise _invalid("Invalid message attribute name starting with character '.' was found.")
+    if name.endswith("."):
+        raise _invalid("Invalid message attribute name ending with character '.' was found.")
+    if character := _INVALID_NAME_CHARACTER.search(name):
         raise _invalid(
-            f"Invalid non-alphanumeric character '#x{ord(found[0]):X}' was found in the message attribute name. "
+            f"Invalid non-alphanumeric character '#x{ord(character[0]):X}' was found in the message attribute name. "
             "Can only include alphanumeric characters, hyphens, underscores, or dots."
         )
     if ".." in name:
@@ -57,24 +59,42 @@ def _check_name(name: str) -> None:
 
 def _parse_value(name: str, data_type: str, entry: Mapping[str, str]) -> str | bytes:
     subject = f"The message attribute '{name}'"
-    if not (found := _DATA_TYPE.fullmatch(data_type)):
+    if not _DATA_TYPE.fullmatch(data_type):
         raise _invalid(
             f"{subject} has an invalid message attribute type, "
             "the set of supported type prefixes is Binary, Number, and String."
         )
-    field, other = ("Binary", "String") if found[1] == "Binary" else ("String", "Binary")
+    base_type = data_type.partition(".")[0]
+    if base_type == "Binary":
+        field = "Binary"
+        other = "String"
+    else:
+        field = "String"
+        other = "Binary"
     if entry.get(f"{other}Value"):
         raise _invalid(f"{subject} with type '{data_type}' must use field '{field}'.")
-    if not (value := entry.get(f"{field}Value")) or not isinstance(value, str):
+    value = entry.get(f"{field}Value")
+    if not value or not isinstance(value, str):
         raise _invalid(
             f"{subject} must contain non-empty message attribute value for message attribute type '{data_type}'."
         )
-    if found[1] == "Number" and not _NUMBER.fullmatch(value):
+    if base_type == "Number" and not _NUMBER.fullmatch(value):
         raise _invalid(f"Could not cast message attribute '{name}' value to number.")
+    if base_type != "Binary":
+        return value
     try:
-        return b64decode(value, validate=True) if field == "Binary" else value
+        return b64decode(value, validate=True)
     except ValueError:
         raise _invalid(f"{subject} has a value that is not valid Base64.") from None
+
+
+def _missing_data_type(name: str, position: int | None) -> AwsError:
+    batch = f"publishBatchRequestEntries.{position}.member." if position else ""
+    return AwsError(
+        "ValidationError",
+        f"1 validation error detected: Value null at '{batch}messageAttributes.{name}.member.dataType' "
+        "failed to satisfy constraint: Member must not be null",
+    )
 
 
 def _invalid(message: str) -> AwsError:

@@ -203,15 +203,23 @@ class RecordAttempts(Command[SnsState, None], tag="RecordAttempts"):
     def apply(self, state: SnsState) -> None:
         if (backlog := state.backlogs.get(self.subscription_id)) is None:
             return
-        if not all(each.delivery.due_ms for each in self.attempts):
+        # Only a retry has a due time.
+        has_first_attempt = any(not attempt.delivery.due_ms for attempt in self.attempts)
+        has_retry = any(attempt.delivery.due_ms for attempt in self.attempts)
+        if has_first_attempt:
             oldest = next(state.first_attempts(self.subscription_id), None)
             backlog.first_sequence = oldest.sequence if oldest else state.last_sequence
-        if any(each.delivery.due_ms for each in self.attempts):
-            backlog.first_due_ms = next((each.due_ms for each in state.retries(self.subscription_id)), 1)
-        for each in self.attempts:
-            if state.replace_delivery(self.subscription_id, each.delivery, each.retry):
-                backlog.discarded += each.is_discarded
-        backlog.error = self.error or (backlog.error if backlog.discarded or backlog.pending else "")
+        if has_retry:
+            earliest = next(state.retries(self.subscription_id), None)
+            backlog.first_due_ms = earliest.due_ms if earliest else 1
+        for attempt in self.attempts:
+            was_pending = state.replace_delivery(self.subscription_id, attempt.delivery, attempt.retry)
+            if was_pending and attempt.is_discarded:
+                backlog.discarded += 1
+        if self.error:
+            backlog.error = self.error
+        elif not backlog.discarded and not backlog.pending:
+            backlog.error = ""
         state.save_backlog(self.subscription_id)
 
 

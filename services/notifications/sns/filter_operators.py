@@ -13,7 +13,13 @@ from services.notifications.sns.filter_documents import Scalar, rounded
 WILDCARDS_MAX = 3
 _NUMBER_TYPES = (int, float)
 """The exact types of numbers. `isinstance` would also accept a Boolean."""
-_COMPARISONS = {"<": operator.lt, "<=": operator.le, "=": operator.eq, ">=": operator.ge, ">": operator.gt}
+_COMPARISONS: dict[str, Callable[[Any, float], bool]] = {
+    "<": operator.lt,
+    "<=": operator.le,
+    "=": operator.eq,
+    ">=": operator.ge,
+    ">": operator.gt,
+}
 _resembles_address = re.compile(r"(?:[0-9]{1,3}\.){3}[0-9]{1,3}|(?:[0-9A-Fa-f]{0,4}:){2,8}[0-9A-Fa-f.]{0,15}").fullmatch
 
 Predicate: TypeAlias = Callable[[Scalar], bool]

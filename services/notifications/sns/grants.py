@@ -14,7 +14,9 @@ if TYPE_CHECKING:
 
 def may_read(access: "AccessControl | None", subscription: Subscription, stored: Subscriber | None) -> bool:
     """Returns whether a stored user still exists and may read the topic. None stands for the root key."""
-    return access is None or stored is None or _principal(access, stored).allows("read", subscription.topic, TOPIC)
+    if access is None or stored is None:
+        return True
+    return _principal(access, stored).allows("read", subscription.topic, TOPIC)
 
 
 def delivery_denial(
@@ -24,10 +26,12 @@ def delivery_denial(
     is_reader = partial(may_read, access, subscription)
     if not any(map(is_reader, subscription.subscribers)):  # A dead letter must not bypass a revocation.
         return user_denial(access, subscription.subscribers[0], subscription, is_dead_letter=False, audits=audits)
+    users = subscription.redrivers if is_dead_letter else subscription.subscribers
     reason = "no user who has set the dead-letter queue may read the topic"
-    for each in filter(is_reader, subscription.redrivers if is_dead_letter else subscription.subscribers):
-        if not (reason := user_denial(access, each, subscription, is_dead_letter=is_dead_letter, audits=audits)):
-            break
+    for user in filter(is_reader, users):
+        reason = user_denial(access, user, subscription, is_dead_letter=is_dead_letter, audits=audits)
+        if not reason:
+            return ""
     return reason
 
 
@@ -35,8 +39,12 @@ def _principal(access: "AccessControl", stored: Subscriber) -> "Principal":
     """Returns a stored user as it is now. A changed password does not end a subscription."""
     from cluster.users.access import Principal
 
-    user = access.find_user(stored.name) if stored.user_id else None
-    principal = Principal(access, stored.name, stored.user_id, user.generation if user else stored.generation)
+    generation = stored.generation
+    if stored.user_id:
+        user = access.find_user(stored.name)
+        if user is not None:
+            generation = user.generation
+    principal = Principal(access, stored.name, stored.user_id, generation)
     principal.role = stored.role
     return principal
 
@@ -55,13 +63,17 @@ def user_denial(
     if access is None or stored is None:
         return ""
     principal = _principal(access, stored)
-    queue = arn_resource(subscription.endpoint) if subscription.protocol == "sqs" else ""
-    queue = subscription.dead_letter_queue if is_dead_letter else queue
+    queue = ""
+    if is_dead_letter:
+        queue = subscription.dead_letter_queue
+    elif subscription.protocol == "sqs":
+        queue = arn_resource(subscription.endpoint)
     allows = principal.authorize if audits else principal.allows
     if not allows("read", subscription.topic, TOPIC):
         return f"user {stored.name} may not read topic {subscription.topic}"
     if queue and not may_send(access, principal, QueueTarget(queue), audits=audits):
         return f"user {stored.name} may not write to queue {queue}"
-    if not (queue or subscription.is_http or allows("write", None, INBOX)):
+    goes_to_inbox = not queue and not subscription.is_http
+    if goes_to_inbox and not allows("write", None, INBOX):
         return f"user {stored.name} may not write to the inbox"
     return ""

@@ -11,8 +11,10 @@ from services.notifications.sns.records import Message, Subscription, sequence_n
 if TYPE_CHECKING:
     from services.notifications.sns.signing import Signer
 
-_RESERVED = ("aws.", "amazon.")
-"""The prefixes of attributes such as `AWS.SNS.SMS.SMSType`, which SQS rejects."""
+
+def _is_reserved(name: str) -> bool:
+    """Returns whether an attribute is one such as `AWS.SNS.SMS.SMSType`, which SQS rejects."""
+    return name.lower().startswith(("aws.", "amazon."))
 
 
 class Rendering(NamedTuple):
@@ -27,8 +29,10 @@ class Rendering(NamedTuple):
 
     @property
     def subscribe_url(self) -> str:
-        each = self.subscription
-        return f"{self.base_url}/?Action=ConfirmSubscription&TopicArn={each.topic_arn}&Token={each.token}"
+        subscription = self.subscription
+        return (
+            f"{self.base_url}/?Action=ConfirmSubscription&TopicArn={subscription.topic_arn}&Token={subscription.token}"
+        )
 
     @property
     def unsubscribe_url(self) -> str:
@@ -45,19 +49,26 @@ class Rendering(NamedTuple):
             return f"{text}\n{footer}\n"
         if subscription.protocol == "sms" or (subscription.is_raw and is_notification):
             return text
+        encoded = msgspec.json.encode(self._document(message, text, sequence)).decode()
+        # SQS rejects these two characters unless they are escaped.
+        return encoded.replace("\ufffe", r"\ufffe").replace("\uffff", r"\uffff")
+
+    def _document(self, message: Message, text: str, sequence: int) -> dict[str, object]:
+        """Returns the JSON document that wraps a message. Its fields are in the order that AWS uses."""
+        is_notification = message.type == "Notification"
         time = datetime.fromtimestamp(message.time_ms // 1000, UTC)
-        fields: dict[str, object] = {
-            "Type": message.type,
-            "MessageId": message.id,
-            "Token": not is_notification and subscription.token,
-            "SequenceNumber": message.deduplication_id and sequence_number(sequence),
-            "TopicArn": subscription.topic_arn,
-            "Subject": message.subject,
-            "Message": text,
-            "SubscribeURL": not is_notification and self.subscribe_url,
-            "Timestamp": f"{time:%Y-%m-%dT%H:%M:%S}.{message.time_ms % 1000:03}Z",
-        }
-        document = {name: value for name, value in fields.items() if value}
+        document: dict[str, object] = {"Type": message.type, "MessageId": message.id}
+        if not is_notification:
+            document["Token"] = self.subscription.token
+        if message.deduplication_id:  # Only a message of a FIFO topic has one.
+            document["SequenceNumber"] = sequence_number(sequence)
+        document["TopicArn"] = self.subscription.topic_arn
+        if message.subject:
+            document["Subject"] = message.subject
+        document["Message"] = text
+        if not is_notification:
+            document["SubscribeURL"] = self.subscribe_url
+        document["Timestamp"] = f"{time:%Y-%m-%dT%H:%M:%S}.{message.time_ms % 1000:03}Z"
         if self.signer is not None:
             document["SignatureVersion"] = message.signature_version
             document["Signature"] = self.signer.sign(document, message.signature_version)
@@ -68,15 +79,17 @@ class Rendering(NamedTuple):
             document["MessageAttributes"] = {
                 name: {"Type": kind, "Value": value} for name, (kind, value) in message.attributes.items()
             }
-        # SQS rejects these two characters unless they are escaped.
-        return msgspec.json.encode(document).decode().replace("\ufffe", r"\ufffe").replace("\uffff", r"\uffff")
+        return document
 
     def sqs_message(self, message: Message, body: str) -> SqsMessage:
         """Returns the message for the subscribed queue or the dead-letter queue."""
-        names = message.attributes if self.subscription.is_raw else ()
-        attributes = {name: message.attributes[name] for name in names if not name.lower().startswith(_RESERVED)}
+        attributes = {}
+        if self.subscription.is_raw:
+            attributes = {name: value for name, value in message.attributes.items() if not _is_reserved(name)}
         # A standard queue gets the group of a standard topic's message, but not that of a FIFO topic's.
-        group = "" if message.deduplication_id and not self.subscription.endpoint.endswith(".fifo") else message.group
+        group = message.group
+        if message.deduplication_id and not self.subscription.endpoint.endswith(".fifo"):
+            group = ""
         # The queue must keep a message whose deduplication ID had expired at the topic, however late both arrive.
         delivery_id = f"{message.id}.{self.subscription.id}"
         return SqsMessage(body, attributes, group, message.deduplication_id, message.trace_header, delivery_id)

@@ -20,6 +20,9 @@ from structures.json_values import decode_json_object
 
 ATTRIBUTE_CHARACTERS_MAX = 30_720
 ARN_CHARACTERS_MAX = 2048
+DISPLAY_NAME_CHARACTERS_MAX = 100
+MESSAGE_SIZE_BYTES_MIN = 1024
+"""The lowest value of `MaximumMessageSize`."""
 _PREFIX = "Invalid parameter: "
 _BOOLEAN = ("true", "false")
 _TOPIC_CHOICES = {
@@ -66,7 +69,7 @@ def access_policy(topic: Topic) -> str:
         "Sid": "__default_statement_ID",
         "Effect": "Allow",
         "Principal": {"AWS": "*"},
-        "Action": [f"SNS:{each}" for each in DEFAULT_ACTIONS],
+        "Action": [f"SNS:{action}" for action in DEFAULT_ACTIONS],
         "Resource": topic.arn,
         "Condition": {"StringEquals": {"AWS:SourceOwner": ACCOUNT_ID}},
     }
@@ -77,8 +80,9 @@ def access_policy(topic: Topic) -> str:
 def topic_attributes(topic: Topic, changes: Mapping[str, str], *, is_creation: bool = False) -> dict[str, str]:
     """Returns the topic's attributes after changes. An empty value removes an attribute."""
     attributes = dict(topic.attributes)
-    for name, value in changes.items():
-        value = value.lower() if _TOPIC_CHOICES.get(name) is _BOOLEAN else value  # noqa: PLW2901
+    for name, text in changes.items():
+        is_boolean = _TOPIC_CHOICES.get(name) is _BOOLEAN
+        value = text.lower() if is_boolean else text
         try:
             _check_topic_attribute(topic, name, value, is_creation=is_creation)
             attributes[name] = check_topic_policy(value) if name == "DeliveryPolicy" else value
@@ -88,14 +92,28 @@ def topic_attributes(topic: Topic, changes: Mapping[str, str], *, is_creation: b
 
 
 def _characters_max(name: str) -> int:
-    return 100 if name == "DisplayName" else ARN_CHARACTERS_MAX if name.endswith("Arn") else ATTRIBUTE_CHARACTERS_MAX
+    if name == "DisplayName":
+        return DISPLAY_NAME_CHARACTERS_MAX
+    if name.endswith("Arn"):
+        return ARN_CHARACTERS_MAX
+    return ATTRIBUTE_CHARACTERS_MAX
+
+
+def _is_settable(name: str, *, is_creation: bool) -> bool:
+    if name == "FifoTopic":
+        return is_creation
+    return name in _TOPIC_CHOICES or _is_topic_text(name) is not None
+
+
+def _is_message_size(value: str) -> bool:
+    return _is_size(value) is not None and MESSAGE_SIZE_BYTES_MIN <= int(value) <= MESSAGE_BYTES_MAX
 
 
 def _check_topic_attribute(topic: Topic, name: str, value: str, *, is_creation: bool) -> None:
     if name in _UNSUPPORTED_POLICIES:
         if value and parse_object(name, value):
             raise ValueError(f"{name} is not supported")
-    elif not (name in _TOPIC_CHOICES or _is_topic_text(name)) or (name == "FifoTopic" and not is_creation):
+    elif not _is_settable(name, is_creation=is_creation):
         raise ValueError(f"Unknown attribute {name[:100]}" if is_creation else "AttributeName")
     if len(value) > _characters_max(name):
         raise ValueError(f"{name}: the value is too long")
@@ -103,8 +121,8 @@ def _check_topic_attribute(topic: Topic, name: str, value: str, *, is_creation: 
         raise ValueError(f"{name}: Invalid value [{value[:100]}]. Must be {' or '.join(_TOPIC_CHOICES[name])}.")
     if name in _FIFO_ATTRIBUTES and value != "false" and not topic.is_fifo:
         raise ValueError(f"{name} is only valid for FIFO topics")
-    if name == "MaximumMessageSize" and value and not (_is_size(value) and 1024 <= int(value) <= MESSAGE_BYTES_MAX):
-        raise ValueError(f"{name} must be from 1024 to {MESSAGE_BYTES_MAX}")
+    if name == "MaximumMessageSize" and value and not _is_message_size(value):
+        raise ValueError(f"{name} must be from {MESSAGE_SIZE_BYTES_MIN} to {MESSAGE_BYTES_MAX}")
     if name == "Policy" and value:
         parse_object(name, value)
 
@@ -131,12 +149,18 @@ def subscription_attributes(
 
 def normalized_attributes(owner: Topic | Subscription) -> dict[str, str | bytes]:
     """Returns the attributes in a form that does not depend on defaults, or on a policy's white space and key order."""
-    defaults = _TOPIC_DEFAULTS | {"Policy": access_policy(owner)} if isinstance(owner, Topic) else {}
-    return {
-        name: msgspec.json.encode(parse_object(name, value), order="sorted") if name.endswith("Policy") else value
-        for name, value in (defaults | owner.attributes).items()
-        if name not in _UNSUPPORTED_POLICIES
-    }
+    attributes = owner.attributes
+    if isinstance(owner, Topic):
+        attributes = _TOPIC_DEFAULTS | {"Policy": access_policy(owner)} | attributes
+    normalized: dict[str, str | bytes] = {}
+    for name, value in attributes.items():
+        if name in _UNSUPPORTED_POLICIES:
+            continue
+        if name.endswith("Policy"):
+            normalized[name] = msgspec.json.encode(parse_object(name, value), order="sorted")
+        else:
+            normalized[name] = value
+    return normalized
 
 
 def _check_subscription_attribute(subscription: Subscription, name: str, value: str) -> bool:
@@ -157,23 +181,32 @@ def _check_subscription_attribute(subscription: Subscription, name: str, value: 
             return value == "MessageBody"
         case "FilterPolicy":
             return "".join(value.split()) not in ("", "{}")
-        case "RedrivePolicy" if value and (policy := parse_object(name, value)):
-            if not is_queue_arn(arn := str(policy.get("deadLetterTargetArn"))):
-                raise ValueError("RedrivePolicy: deadLetterTargetArn is an invalid arn")
-            is_fifo = arn_resource(arn).endswith(".fifo")
-            if is_fifo != (subscription.protocol == "sqs" and subscription.endpoint.endswith(".fifo")):
-                if is_fifo:
-                    raise ValueError("RedrivePolicy: must use a standard queue as DLQ for a standard subscription.")
-                raise ValueError("RedrivePolicy: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")
-            return True
         case "RedrivePolicy":
-            return False
+            policy = parse_object(name, value) if value else {}
+            if policy:
+                _check_redrive_policy(subscription, policy)
+            return bool(policy)
         case "DeliveryPolicy" | "SubscriptionRoleArn":
-            pass
-        case _ if name != "ReplayPolicy" or value:
-            raise ValueError("AttributeName")
-    return bool(value)
+            return bool(value)
+        case "ReplayPolicy" if not value:
+            return False
+    raise ValueError("AttributeName")
+
+
+def _check_redrive_policy(subscription: Subscription, policy: dict[str, Any]) -> None:
+    arn = str(policy.get("deadLetterTargetArn"))
+    if not is_queue_arn(arn):
+        raise ValueError("RedrivePolicy: deadLetterTargetArn is an invalid arn")
+    is_fifo = arn_resource(arn).endswith(".fifo")
+    needs_fifo = subscription.protocol == "sqs" and subscription.endpoint.endswith(".fifo")
+    if is_fifo and not needs_fifo:
+        raise ValueError("RedrivePolicy: must use a standard queue as DLQ for a standard subscription.")
+    if needs_fifo and not is_fifo:
+        raise ValueError("RedrivePolicy: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")
 
 
 def _prefixed(error: ValueError, *, is_creation: bool) -> ValueError:
-    return ValueError(f"{_PREFIX}{'Attributes Reason: ' if is_creation else ''}{str(error).removeprefix(_PREFIX)}")
+    reason = str(error).removeprefix(_PREFIX)
+    if is_creation:
+        reason = f"Attributes Reason: {reason}"
+    return ValueError(_PREFIX + reason)

@@ -84,8 +84,14 @@ def _share(record: _Definition) -> str:
     """Returns the description of the share in which a record counts, or an empty string."""
     if isinstance(record, Resource):
         return "platform applications and endpoints"
-    user = record.creator if isinstance(record, Topic) else record.owner.name if record.owner else ""
-    return user and f"topics and subscriptions of the user {user}"
+    user = ""
+    if isinstance(record, Topic):
+        user = record.creator
+    elif record.owner is not None:
+        user = record.owner.name
+    if not user:
+        return ""
+    return f"topics and subscriptions of the user {user}"
 
 
 def _delivery_key(subscription_id: str, due_ms: int, sequence: int) -> bytes:
