@@ -3,6 +3,7 @@
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from typing import Literal
 
 from cluster.deployment.topology import Address, Node
 from net.http import HttpClient
@@ -95,13 +96,18 @@ class _DiscoveredServiceApi(ServiceApiClient):
 
 def _status_row(node: Node) -> tuple[StatusRow, ProcessInfo]:
     info = fetch_process_info(node)
-    answers = info.pid is not None
-    problem = (unready_reason(node) or "") if answers else f"{node.address('admin')} does not respond"
+    state: Literal["away", "unready", "running"]
+    if info.pid is None:
+        problem = f"{node.address('admin')} does not respond"
+        state = "away"
+    else:
+        problem = unready_reason(node) or ""
+        state = "unready" if problem else "running"
     row = StatusRow(
         service=node.service.name,
         node=node.name,
         pid=info.pid,
-        state="away" if not answers else "unready" if problem else "running",
+        state=state,
         role=info.role,
         endpoints=dict(node.endpoints),
         data_dir=info.data_dir,

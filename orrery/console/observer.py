@@ -65,8 +65,10 @@ class ClusterObserver:
         if not self._changes:
             return 0
         latest = self._changes[-1]
-        is_unready = any(each.node == node and each.state != "running" for each in latest.processes)
-        return is_unready + sum(node in link for link in latest.cuts)
+        count = sum(1 for link in latest.cuts if node in link)
+        if any(process.node == node and process.state != "running" for process in latest.processes):
+            count += 1
+        return count
 
     async def record_history(self) -> None:
         while True:

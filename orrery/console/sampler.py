@@ -31,34 +31,45 @@ class HistorySampler:
 
     def record_sample(self) -> None:
         """Appends a cluster sample to the history. Raises OSError, or ValueError or KeyError on version skew."""
-        state, asks = (json.loads(path.read_bytes()) for path in (self._state, self._asks))
+        state = json.loads(self._state.read_bytes())
+        asks = json.loads(self._asks.read_bytes())
         files = asks["certificate"]
         tls = cast("ClientCertificate", SimpleNamespace(**files)) if files else None
-        condition = []
+        processes = []
         samples = {}
         measured = []
-        for name, known in state["nodes"].items():
-            pid = known["pid"] if is_alive(known["pid"], known["start"]) else None
-            shown = "crashed" if known["desired"] == "running" else known["desired"]
+        for name, node in state["nodes"].items():
+            pid = node["pid"]
             role = ""
-            if pid is not None and is_process_suspended(pid):
-                shown = "paused"
-            elif pid is not None:
+            if not is_alive(pid, node["start"]):
+                pid = None
+            if pid is None:
+                condition = "crashed" if node["desired"] == "running" else node["desired"]
+            elif is_process_suspended(pid):
+                condition = "paused"
+            else:
                 host, port = asks["nodes"][name]
-                shown = "unready"
-                with suppress(Unreachable, ValueError):
-                    role = json.loads(admin_request(host, port, "/info", ANSWER_S_MAX, tls=tls).body)["role"]
-                    if admin_request(host, port, "/readyz", ANSWER_S_MAX, tls=tls).status == 200:
-                        shown = "running"
-                sample = scrape_metrics(host, port, tls)
-                if sample is not None:
+                condition, role = _probe(host, port, tls)
+                if (sample := scrape_metrics(host, port, tls)) is not None:
                     samples[name] = sample
-                    found = compute_rates(self._samples[name], sample) if name in self._samples else None
-                    if found is not None:
-                        measured.append((known["service"], found))
-            condition.append({"node": name, "state": shown, "pid": pid, "role": role})
+            if name in samples and name in self._samples:
+                rates = compute_rates(self._samples[name], samples[name])
+                if rates is not None:
+                    measured.append((node["service"], rates))
+            processes.append({"node": name, "state": condition, "pid": pid, "role": role})
         self._samples = samples
         self._history.append(
             {"at_s": time.time(), **aggregate_by_service(measured)},
-            {"processes": condition, "cuts": state.get("cuts", []), "lacks": {}},
+            {"processes": processes, "cuts": state.get("cuts", []), "lacks": {}},
         )
+
+
+def _probe(host: str, port: int, tls: "ClientCertificate | None") -> tuple[str, str]:
+    """Returns `running` or `unready` for a live process, and its role, which is empty if it does not respond."""
+    role = ""
+    with suppress(Unreachable, ValueError):
+        info = admin_request(host, port, "/info", ANSWER_S_MAX, tls=tls)
+        role = json.loads(info.body)["role"]
+        if admin_request(host, port, "/readyz", ANSWER_S_MAX, tls=tls).status == 200:
+            return "running", role
+    return "unready", role

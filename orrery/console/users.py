@@ -62,7 +62,9 @@ class ConsoleUsers:
         self._access.subscribe(self._loaded.set)
         # Browsers send cookies to all ports of a host. The gateway strips those with this prefix.
         self._cookie = f"{COOKIE_PREFIX}user-{sha256(cluster.encode()).hexdigest()[:12]}"
-        self._cookie_attributes = "Path=/; HttpOnly; SameSite=Strict" + "; Secure" * has_tls
+        self._cookie_attributes = "Path=/; HttpOnly; SameSite=Strict"
+        if has_tls:
+            self._cookie_attributes += "; Secure"
 
     @staticmethod
     def for_local_cluster(directory: ClusterDirectory, state: ClusterState) -> "ConsoleUsers":

@@ -33,12 +33,18 @@ class DroppedDataReport:
         """Returns the totals of all members, with a warning for each that does not respond."""
         queries = [_query(name, channel) for name, channel in self._members().items() if channel is not None]
         reports = [*await asyncio.gather(*queries), self._local()]
+        entries: list[pb.DroppedData] = []
+        warnings: list[str] = []
+        for report in reports:
+            entries += report.dropped
+            warnings += report.warnings
+        # The newest entry for each kind and reason remains, with the sum of the counts.
         totals: dict[tuple[str, str], pb.DroppedData] = {}
-        for entry in sorted((each for report in reports for each in report.dropped), key=lambda e: e.last_time_ns):
-            if earlier := totals.get(key := (entry.kind, entry.reason)):
-                entry.count += earlier.count
+        for entry in sorted(entries, key=lambda entry: entry.last_time_ns):
+            key = (entry.kind, entry.reason)
+            if key in totals:
+                entry.count += totals[key].count
             totals[key] = entry
-        warnings = [warning for report in reports for warning in report.warnings]
         return pb.ListDroppedResponse(dropped=[totals[key] for key in sorted(totals)], warnings=warnings)
 
     def _local(self) -> pb.ListDroppedResponse:

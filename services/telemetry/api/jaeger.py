@@ -122,12 +122,19 @@ class JaegerApi:
             async with self._traces.query() as scanner:
                 result = await handler(scanner, parameters, **path)
         except (InvalidQuery, QueryTimeout, HttpError) as error:
-            status = error.status if isinstance(error, HttpError) else 400 if isinstance(error, InvalidQuery) else 503
+            if isinstance(error, HttpError):
+                status = error.status
+            elif isinstance(error, InvalidQuery):
+                status = 400
+            else:
+                status = 503
             request.set_error("", str(error))
             if is_v3:
                 return _json_response({"error": {"httpCode": status, "message": str(error)}}, status)
             return _json_response(_classic_api_response(None, [{"code": status, "msg": str(error)}]), status)
-        return _json_response(result if is_v3 else _classic_api_response(result, None), 200, scanner.warnings)
+        if not is_v3:
+            result = _classic_api_response(result, None)
+        return _json_response(result, 200, scanner.warnings)
 
     async def _services(self, scanner: BatchScanner, _: _Parameters) -> list[str]:
         return list(dict.fromkeys(operation[0] for operation in await scanner.operations()))

@@ -178,7 +178,8 @@ async def _encode_message(document: object, kind: Descriptor, depth: int, pacer:
         tag, is_repeated, message, encode = field
         if is_repeated and not isinstance(value, list):
             raise InvalidPayload(f"{kind.name}.{name} must be a JSON array")
-        for item in value if is_repeated else (value,):
+        items = value if is_repeated else (value,)
+        for item in items:
             if is_repeated:
                 await pacer.record_work(8)
             content = item if message is None else await _encode_message(item, message, depth - 1, pacer)
@@ -205,5 +206,7 @@ def _json_value(field: FieldDescriptor, value: Any) -> object:
     if isinstance(value, bytes):
         return value.hex() if field.name in _ID_FIELDS else base64.b64encode(value).decode()
     if isinstance(value, float) and not math.isfinite(value):
-        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
+        if math.isnan(value):
+            return "NaN"
+        return "Infinity" if value > 0 else "-Infinity"
     return str(value) if field.type in _INT64_TYPES else value

@@ -212,15 +212,17 @@ class PrometheusApi:
             raise
         value = result.value
         warnings = [*barrier_warnings, *result.warnings]
-        items: list[Any] = (
-            value.samples if isinstance(value, Vector) else value.series if isinstance(value, Matrix) else []
-        )
-        samples = len(items) * _SAMPLES_PER_SERIES
+        items: list[Any] = []
+        samples = 0
+        histogram_bytes = 0
         if isinstance(value, Matrix):
-            samples += sum([len(series.values) for series in value.series])
-            samples += sum([each.size_bytes for series in value.series for _, each in series.histograms]) // 8
+            items = value.series
+            samples = sum([len(series.values) for series in value.series])
+            histogram_bytes = sum([point.size_bytes for series in value.series for _, point in series.histograms])
         elif isinstance(value, Vector):
-            samples += sum([each.size_bytes for _, each in value.samples if isinstance(each, Histogram)]) // 8
+            items = value.samples
+            histogram_bytes = sum([point.size_bytes for _, point in value.samples if isinstance(point, Histogram)])
+        samples += len(items) * _SAMPLES_PER_SERIES + histogram_bytes // 8
         if 0 < limit < len(items):
             del items[limit:]
             warnings.append(_TRUNCATED)

@@ -151,10 +151,16 @@ class RulesApi:
 def _rule_json(rule: RecordingRule | AlertingRule, group: RuleGroupStatus, *, with_alerts: bool) -> dict[str, object]:
     status = group.rules.get(rule.key, RuleStatus())
     is_evaluated = rule.key in group.rules
+    if status.error:
+        health = "err"
+    elif is_evaluated:
+        health = "ok"
+    else:
+        health = "unknown"
     fields: dict[str, object] = {
         "name": rule.name,
         "query": rule.query,
-        "health": "err" if status.error else "ok" if is_evaluated else "unknown",
+        "health": health,
         "evaluationTime": status.duration_s,
         "lastEvaluation": format_time(group.time_ms if is_evaluated else None),
     }
@@ -162,15 +168,20 @@ def _rule_json(rule: RecordingRule | AlertingRule, group: RuleGroupStatus, *, wi
         fields["lastError"] = status.error
     if isinstance(rule, RecordingRule):
         return fields | {"type": "recording", "labels": rule.labels}
-    states = {alert.state for alert in status.alerts}
+    if any(alert.state == "firing" for alert in status.alerts):
+        state = "firing"
+    elif status.alerts:
+        state = "pending"
+    else:
+        state = "inactive"
     return fields | {
         "type": "alerting",
-        "state": "firing" if "firing" in states else "pending" if states else "inactive",
+        "state": state,
         "duration": rule.for_ms / 1000,
         "keepFiringFor": rule.keep_firing_for_ms / 1000,
         "labels": {name: template.source for name, template in rule.labels.items()},
         "annotations": {name: template.source for name, template in rule.annotations.items()},
-        "alerts": [_alert_json(alert) for alert in status.alerts if with_alerts],
+        "alerts": [_alert_json(alert) for alert in status.alerts] if with_alerts else [],
     }
 
 

@@ -42,7 +42,7 @@ class TargetsApi:
         if parameters.get("state") != "dropped":
             for pairs, url, error in self._store.state.targets:
                 labels = dict(pairs)
-                if parameters.get("scrapePool", labels.get("job")) != labels.get("job"):
+                if "scrapePool" in parameters and parameters["scrapePool"] != labels.get("job"):
                     continue
                 time_ms, up = latest.get(make_labels([*pairs, (NAME_LABEL, "up")]), (0, None))
                 _, duration_s = latest.get(make_labels([*pairs, (NAME_LABEL, "scrape_duration_seconds")]), (0, 0.0))
@@ -56,12 +56,19 @@ class TargetsApi:
                         "lastError": error,
                         "lastScrape": datetime.fromtimestamp(time_ms / 1000, UTC),
                         "lastScrapeDuration": duration_s,
-                        "health": "unknown" if up is None else "up" if up else "down",
+                        "health": _health(up),
                         "scrapeInterval": f"{interval_s}s",
                         "scrapeTimeout": f"{round(interval_s * TIMEOUT_SHARE * 1000)}ms",
                     }
                 )
-        body = {"status": "success", "data": {"activeTargets": active, "droppedTargets": []}}
-        return Response(
-            200, msgspec.json.encode(body | ({"warnings": warnings} if warnings else {})), "application/json"
-        )
+        body: dict[str, object] = {"status": "success", "data": {"activeTargets": active, "droppedTargets": []}}
+        if warnings:
+            body["warnings"] = warnings
+        return Response(200, msgspec.json.encode(body), "application/json")
+
+
+def _health(up: object) -> str:
+    """Returns a target's health for its latest sample of `up`, which is None before the first scrape."""
+    if up is None:
+        return "unknown"
+    return "up" if up else "down"

@@ -34,55 +34,79 @@ def run(
     delete: str | None = None,
 ) -> int:
     """Runs the rule subcommand `action`, one of `ACTIONS`, and returns its exit code. Raises OperatorError."""
-    from plugin.service_api import request_blocking
-
-    def call_rule_file_api(name: str, method: str, body: object = None) -> Any:
-        target = f"/v1/telemetry/rule-files/{quote(name.removeprefix('api:'), safe='')}"
-        return request_blocking("telemetry", data_dir, target, body, method)
-
     if load is not None:
-        try:
-            text = Path(load).read_text("utf-8")
-        except (OSError, UnicodeError) as error:
-            raise OperatorError(f"cannot read {load}: {error}") from error
-        name = call_rule_file_api(Path(load).name, "PUT", {"text": text})["name"]
+        name = _call_rule_file_api(data_dir, Path(load).name, "PUT", {"text": _read_file(load)})["name"]
         print(dumps({"loaded": name}) if json else f"loaded {name}")
     elif delete is not None:
-        call_rule_file_api(delete, "DELETE")
+        _call_rule_file_api(data_dir, delete, "DELETE")
         print(dumps({"deleted": delete}) if json else f"deleted {delete}")
     elif show is not None:
-        file = call_rule_file_api(show, "GET")
-        print(dumps(file) if json else "\n".join(map(escape_unprintable, file["text"].splitlines())))
+        file = _call_rule_file_api(data_dir, show, "GET")
+        lines = map(escape_unprintable, file["text"].splitlines())
+        print(dumps(file) if json else "\n".join(lines))
     else:
-        response = request_blocking("telemetry", data_dir, f"/api/v1/{action}")
-        for warning in response.get("warnings", ()):
-            print_error(f"warning: {warning}")
-        items = response["data"]["groups" if action == "rules" else "alerts"]
-        if json:
-            print(dumps(items))
-        elif items:
-            rows = _rule_rows(items) if action == "rules" else _alert_rows(items)
-            print_rows([{name: escape_unprintable(text) for name, text in row.items()} for row in rows], as_json=False)
-        else:
-            print("no rules are loaded" if action == "rules" else "no alerts are pending or firing")
+        _list(action, data_dir, json=json)
     return 0
 
 
-def _rule_rows(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, str]]:
-    return [
-        {
-            "file": group["file"],
-            "group": group["name"],
-            "rule": rule["name"],
-            "state": rule.get("state", "recording"),
-            "health": rule.get("lastError", rule["health"]),
-        }
-        for group in groups
-        for rule in group["rules"]
-    ]
+def _read_file(path: str) -> str:
+    try:
+        return Path(path).read_text("utf-8")
+    except (OSError, UnicodeError) as error:
+        raise OperatorError(f"cannot read {path}: {error}") from error
 
 
-def _alert_rows(alerts: Sequence[Mapping[str, Any]]) -> list[dict[str, str]]:
+def _call_rule_file_api(data_dir: str, name: str, method: str, body: object = None) -> Any:
+    from plugin.service_api import request_blocking
+
+    target = f"/v1/telemetry/rule-files/{quote(name.removeprefix('api:'), safe='')}"
+    return request_blocking("telemetry", data_dir, target, body, method)
+
+
+def _list(action: str, data_dir: str, *, json: bool) -> None:
+    from plugin.service_api import request_blocking
+
+    response = request_blocking("telemetry", data_dir, f"/api/v1/{action}")
+    for warning in response.get("warnings", ()):
+        print_error(f"warning: {warning}")
+    if action == "rules":
+        items = response["data"]["groups"]
+        to_rows = _rule_rows
+        empty_message = "no rules are loaded"
+    else:
+        items = response["data"]["alerts"]
+        to_rows = _alert_rows
+        empty_message = "no alerts are pending or firing"
+    if json:
+        print(dumps(items))
+    elif items:
+        print_rows([_escaped(row) for row in to_rows(items)], as_json=False)
+    else:
+        print(empty_message)
+
+
+def _escaped(row: Mapping[str, str]) -> dict[str, str]:
+    return {name: escape_unprintable(text) for name, text in row.items()}
+
+
+def _rule_rows(items: Sequence[Mapping[str, Any]]) -> list[dict[str, str]]:
+    rows = []
+    for group in items:
+        rows += [_rule_row(group, rule) for rule in group["rules"]]
+    return rows
+
+
+def _rule_row(group: Mapping[str, Any], rule: Mapping[str, Any]) -> dict[str, str]:
+    return {
+        "file": group["file"],
+        "group": group["name"],
+        "rule": rule["name"],
+        "state": rule.get("state", "recording"),
+        "health": rule.get("lastError", rule["health"]),
+    }
+
+
+def _alert_rows(items: Sequence[Mapping[str, Any]]) -> list[dict[str, str]]:
     return [
         {
             "alert": alert["labels"]["alertname"],
@@ -92,5 +116,5 @@ def _alert_rows(alerts: Sequence[Mapping[str, Any]]) -> list[dict[str, str]]:
             "labels": " ".join(f"{name}={value}" for name, value in alert["labels"].items() if name != "alertname"),
             "summary": alert["annotations"].get("summary", ""),
         }
-        for alert in alerts
+        for alert in items
     ]

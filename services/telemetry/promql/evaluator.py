@@ -277,9 +277,12 @@ class Evaluator:
     def _window_ends(self, node: _Windowed, times_ms: Integers) -> Integers:
         if node.at is None:
             return times_ms - node.offset_ms
-        at_ms = (
-            node.at if isinstance(node.at, int) else self._span.start_ms if node.at == "start" else self._span.end_ms
-        )
+        if isinstance(node.at, int):
+            at_ms = node.at
+        elif node.at == "start":
+            at_ms = self._span.start_ms
+        else:
+            at_ms = self._span.end_ms
         return np.full(len(times_ms), at_ms - node.offset_ms)
 
     async def _apply_over_windows(self, node: _Windowed, name: str, times_ms: Integers, *parameters: Floats) -> Table:
@@ -347,7 +350,8 @@ class Evaluator:
             numbers.append(-1 if histogram is None else execution.hold_histogram(histogram))
         values = block.values.copy()
         is_expired = np.zeros(len(block.values), np.bool_)
-        values[positions[order]], is_expired[positions[order]] = to_references(numbers), np.less(numbers, 0)
+        values[positions[order]] = to_references(numbers)
+        is_expired[positions[order]] = np.less(numbers, 0)
         return _remove_samples(block._replace(values=values), is_expired)
 
     def _without_histograms(self, block: SeriesBlock) -> SeriesBlock:

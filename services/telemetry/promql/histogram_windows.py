@@ -27,8 +27,12 @@ class _Samples(NamedTuple):
     histograms: dict[int, Histogram]
 
     async def compare_neighbors(self, compare: Callable[[Histogram, Histogram], bool], of_floats: Mask) -> Mask:
-        """Returns whether each sample compares true with the next one, which it always does if their types differ."""
-        mask: Mask = of_floats | (self.is_histogram[1:] != self.is_histogram[:-1])
+        """Returns the result of comparing each sample with the next one.
+
+        `compare` decides for two histograms, and `of_floats` has the results for two floats. A change of type is true.
+        """
+        changes_type = self.is_histogram[1:] != self.is_histogram[:-1]
+        mask: Mask = of_floats | changes_type
         for (position, first), (following, second) in pairwise(self.histograms.items()):
             if following == position + 1:
                 await self.execution.yield_if_due()
@@ -36,31 +40,39 @@ class _Samples(NamedTuple):
         return mask
 
     async def find_resets(self) -> Mask:
-        return await self.compare_neighbors(is_reset, self.windows.values[1:] < self.windows.values[:-1])
+        """Returns whether a counter reset follows each sample."""
+        values = self.windows.values
+        return await self.compare_neighbors(is_reset, values[1:] < values[:-1])
 
     def select_windows(self, is_defined: Mask, samples_max: int | None = None) -> list[tuple[int, int, int]]:
-        """Returns the index and the first and last position of each window that has only histograms in its last
-        `samples_max` samples. It removes the windows that have both types from `is_defined`.
+        """Returns the index and the first and last position of each window that has only histograms.
+
+        Only the last `samples_max` samples of a window count. A window with both types is removed from `is_defined`.
         """
         first = self.windows.first
         last = self.windows.last
-        first = first if samples_max is None else last - samples_max + 1
-        totals = np.append(0, self.is_histogram.cumsum())
-        counts = totals[last + 1] - totals[first]
-        if (is_mixed := (counts > 0) & (counts <= last - first)).any():
+        if samples_max is not None:
+            first = last - samples_max + 1
+        histograms_before = np.append(0, self.is_histogram.cumsum())
+        histogram_counts = histograms_before[last + 1] - histograms_before[first]
+        has_only_histograms = histogram_counts > last - first
+        is_mixed = (histogram_counts > 0) & ~has_only_histograms
+        if is_mixed.any():
             is_defined &= ~is_mixed
             self.execution.add_warning("encountered a mix of histograms and floats in a range")
-        (indexes,) = (counts > last - first).nonzero()
-        return [*zip(indexes.tolist(), first[indexes].tolist(), last[indexes].tolist(), strict=True)]
+        indexes = np.flatnonzero(has_only_histograms)
+        return list(zip(indexes.tolist(), first[indexes].tolist(), last[indexes].tolist(), strict=True))
 
 
 async def _extrapolate(
     samples: _Samples, results: Floats, is_defined: Mask, *, is_counter: bool, per_second: bool
 ) -> None:
+    """Computes `rate`, `increase` and `delta`."""
     execution = samples.execution
     windows = samples.windows
-    histograms = samples.histograms
-    resets = np.flatnonzero(await samples.find_resets() if is_counter else [])
+    resets = np.empty(0, np.intp)
+    if is_counter:
+        resets = np.flatnonzero(await samples.find_resets())
     first_resets = resets.searchsorted(windows.first).tolist()
     end_resets = resets.searchsorted(windows.last).tolist()
     first_counts = np.zeros(len(results))
@@ -69,36 +81,53 @@ async def _extrapolate(
     for index, first, last in samples.select_windows(is_defined):
         await execution.yield_if_due()
         before_resets = resets[first_resets[index] : end_resets[index]].tolist()
-        # A first sample that a reset follows cancels out, and must not lower the resolution of the result.
-        is_cancelled = before_resets[:1] == [first]
-        total = histograms[last]
-        if terms := [histograms[position] for position in before_resets[is_cancelled:]]:
-            total = await add_histograms(execution, [total, *terms], is_mean=False)
-        change = total if is_cancelled else add([total], histograms[first])
-        first_counts[index] = histograms[first].count
+        change = await _window_change(samples, first, last, before_resets)
+        first_counts[index] = samples.histograms[first].count
         count_changes[index] = change.count
         changes[index] = execution.hold_histogram(change)
     factors = extrapolation_factors(windows, first_counts, count_changes, is_counter=is_counter, per_second=per_second)
     for index, number in changes.items():
         await execution.yield_if_due()
-        results[index] = execution.refer_to(multiply(execution.release_histogram(number), float(factors[index])))
+        change = execution.release_histogram(number)
+        results[index] = execution.refer_to(multiply(change, float(factors[index])))
+
+
+async def _window_change(samples: _Samples, first: int, last: int, before_resets: list[int]) -> Histogram:
+    """Returns the last sample minus the first, plus the samples at the positions `before_resets`."""
+    histograms = samples.histograms
+    # A first sample that a reset follows cancels out, and must not lower the resolution of the result.
+    first_cancels_out = before_resets[:1] == [first]
+    if first_cancels_out:
+        before_resets = before_resets[1:]
+    total = histograms[last]
+    if before_resets:
+        terms = [histograms[position] for position in before_resets]
+        total = await add_histograms(samples.execution, [total, *terms], is_mean=False)
+    if first_cancels_out:
+        return total
+    return add([total], histograms[first])
 
 
 async def _last_change(samples: _Samples, results: Floats, is_defined: Mask, *, is_rate: bool) -> None:
+    """Computes `irate` and `idelta`."""
     times_ms = samples.windows.times_ms
-    for index, first, last in samples.select_windows(is_defined, 2):
+    for index, first, last in samples.select_windows(is_defined, samples_max=2):
         await samples.execution.yield_if_due()
         previous = samples.histograms[first]
         current = samples.histograms[last]
-        change = current if is_rate and is_reset(previous, current) else add([current], previous)
-        interval_s = float(times_ms[last] - times_ms[first]) / 1e3
-        results[index] = samples.execution.refer_to(divide(change, interval_s) if is_rate else change)
+        has_reset = is_rate and is_reset(previous, current)
+        change = current if has_reset else add([current], previous)
+        if is_rate:
+            interval_s = float(times_ms[last] - times_ms[first]) / 1e3
+            change = divide(change, interval_s)
+        results[index] = samples.execution.refer_to(change)
 
 
 async def _add_over_time(samples: _Samples, results: Floats, is_defined: Mask, *, is_mean: bool) -> None:
     for index, first, last in samples.select_windows(is_defined):
-        terms = [*map(samples.histograms.__getitem__, range(first, last + 1))]
-        results[index] = samples.execution.refer_to(await add_histograms(samples.execution, terms, is_mean=is_mean))
+        terms = [samples.histograms[position] for position in range(first, last + 1)]
+        total = await add_histograms(samples.execution, terms, is_mean=is_mean)
+        results[index] = samples.execution.refer_to(total)
 
 
 async def _resets(samples: _Samples, results: Floats, _: Mask) -> None:
@@ -132,8 +161,8 @@ async def compute_histogram_windows(execution: QueryExecution, name: str, window
     is_defined = np.ones(len(results), np.bool_)
     is_histogram = is_reference(windows.values)
     if is_histogram.any():
-        found = zip(
-            is_histogram.nonzero()[0].tolist(), execution.histograms_at(windows.values[is_histogram]), strict=True
-        )
-        await HISTOGRAM_FUNCTIONS[name](_Samples(execution, windows, is_histogram, dict(found)), results, is_defined)
+        positions = np.flatnonzero(is_histogram).tolist()
+        histograms = execution.histograms_at(windows.values[is_histogram])
+        samples = _Samples(execution, windows, is_histogram, dict(zip(positions, histograms, strict=True)))
+        await HISTOGRAM_FUNCTIONS[name](samples, results, is_defined)
     return is_defined

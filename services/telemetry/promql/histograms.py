@@ -160,7 +160,9 @@ async def _evaluate_classic_histograms(
     """
 
     def bound_of(labels: Labels) -> float:
-        if math.isnan(bound := _parse_bound(text := label_value(labels, "le"))):
+        text = label_value(labels, "le")
+        bound = _parse_bound(text)
+        if math.isnan(bound):
             name = label_value(labels, NAME_LABEL)
             suffix = f" for metric name {quote(name)}" if name else ""
             execution.add_warning(f'bucket label "le" is missing or has a malformed value of {quote(text)}{suffix}')

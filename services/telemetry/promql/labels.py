@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from services.telemetry.promql.errors import QueryError
 from services.telemetry.promql.execution import QueryExecution, Table
@@ -33,18 +33,28 @@ async def label_replace(execution: QueryExecution, table: Table, arguments: Sequ
         raise QueryError("execution", f"invalid regular expression in label_replace(): {quote(expression)}") from None
     check_label_name(target, "invalid destination label name in label_replace(): {}")
     groups = {str(number): number for number in range(pattern.groups + 1)} | dict(pattern.groupindex)
-    parts: list[str | int] = []
-    for index, text in enumerate(_REFERENCE.split(template)):
-        parts.append(text if index % 2 == 0 or text == "$" else groups.get(text.strip("{}"), ""))
+    parts = _parse_replacement(template, groups)
 
     def expand(labels: Labels) -> list[str] | None:
-        found = pattern.fullmatch(label_value(labels, source))
-        if found is None:
+        match = pattern.fullmatch(label_value(labels, source))
+        if match is None:
             return None
-        captured = {part: found.group(part) or "" for part in set(parts) if isinstance(part, int)}
+        captured = {part: match.group(part) or "" for part in set(parts) if isinstance(part, int)}
         return [part if isinstance(part, str) else captured[part] for part in parts]
 
     return await _set_label(execution, table, target, "", expand)
+
+
+def _parse_replacement(template: str, groups: Mapping[str, int]) -> list[str | int]:
+    """Returns the literal texts and the group numbers of a replacement. An unknown group is an empty text."""
+    parts: list[str | int] = []
+    for index, text in enumerate(_REFERENCE.split(template)):
+        is_reference = index % 2 == 1 and text != "$"  # `$$` is a dollar sign.
+        if is_reference:
+            parts.append(groups.get(text.strip("{}"), ""))
+        else:
+            parts.append(text)
+    return parts
 
 
 async def label_join(execution: QueryExecution, table: Table, arguments: Sequence[str]) -> Table:
@@ -73,7 +83,8 @@ async def _set_label(
         if length > VALUE_CHARACTERS_MAX:
             raise QueryError("execution", f"label {quote(name)} would exceed {VALUE_CHARACTERS_MAX} characters")
         execution.reserve_until_range_ends(length // 8)
-        if not is_utf8(value := separator.join(parts)):
+        value = separator.join(parts)
+        if not is_utf8(value):
             raise QueryError("execution", f"invalid label value {quote(value)}")
         table.labels[row] = with_label(labels, name, value)
     return await merge_equal_rows(execution, table)
@@ -86,14 +97,20 @@ async def natural_sort_order(execution: QueryExecution, table: Table, names: Seq
     for labels in table.labels:
         await execution.yield_if_due()
         values = dict(labels)
-        keys.append(([_natural_key(values[name]) if name in values else "" for name in distinct], labels))
+        natural_keys = [_natural_key(values[name]) if name in values else "" for name in distinct]
+        keys.append((natural_keys, labels))
         execution.reserve_samples(len(distinct))
     return await execution.sort_order(keys)
 
 
 def _natural_key(value: str) -> str:
     """Returns a natural sort key: each number is prefixed with its length, so that it sorts numerically."""
-    return _DIGITS.sub(lambda found: f"{len(digits := found[0].lstrip('0')):05}{digits}", value)
+    return _DIGITS.sub(_prefix_with_length, value)
+
+
+def _prefix_with_length(number: re.Match[str]) -> str:
+    digits = number[0].lstrip("0")
+    return f"{len(digits):05}{digits}"
 
 
 def absent_labels(node: Expression) -> Labels:
@@ -101,5 +118,9 @@ def absent_labels(node: Expression) -> Labels:
     if not isinstance(node, VectorSelector | RangeSelector):
         return ()
     counts = Counter(matcher.name for matcher in node.matchers)
-    fixed = [each for each in node.matchers if each.operator == "=" and counts[each.name] == 1]
-    return tuple(sorted((each.name, each.value) for each in fixed if each.value and each.name != NAME_LABEL))
+    labels = []
+    for matcher in node.matchers:
+        is_fixed = matcher.operator == "=" and counts[matcher.name] == 1
+        if is_fixed and matcher.value and matcher.name != NAME_LABEL:
+            labels.append((matcher.name, matcher.value))
+    return tuple(sorted(labels))

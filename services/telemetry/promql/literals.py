@@ -84,7 +84,9 @@ def format_labels(labels: Labels) -> str:
 def format_value(value: float) -> str:
     """Returns the shortest decimal representation of a sample value, without an exponent."""
     if not math.isfinite(value):
-        return "NaN" if math.isnan(value) else "+Inf" if value > 0 else "-Inf"
+        if math.isnan(value):
+            return "NaN"
+        return "+Inf" if value > 0 else "-Inf"
     text = repr(value)
     return np.format_float_positional(value, trim="-") if "e" in text else text.removesuffix(".0")
 

@@ -20,8 +20,10 @@ def _mean(histogram: Histogram) -> float:
 def _variance(histogram: Histogram) -> float:
     """Estimates the variance, with each observation at the geometric mean of its bucket's bounds."""
     lower, upper, counts = histogram.buckets()
-    middles = np.where((lower <= 0) & (upper >= 0), 0.0, np.sign(upper) * np.sqrt(lower * upper))
-    return float((counts * (middles - _mean(histogram)) ** 2).sum() / histogram.count)
+    contains_zero = (lower <= 0) & (upper >= 0)
+    middles = np.where(contains_zero, 0.0, np.sign(upper) * np.sqrt(lower * upper))
+    squared_deviations = (middles - _mean(histogram)) ** 2
+    return float((counts * squared_deviations).sum() / histogram.count)
 
 
 HISTOGRAM_STATISTICS: dict[str, Callable[[Histogram], float]] = {
@@ -36,7 +38,8 @@ HISTOGRAM_STATISTICS: dict[str, Callable[[Histogram], float]] = {
 def _interpolated_buckets(histogram: Histogram) -> tuple[Floats, Floats, Floats]:
     """Returns the buckets. The zero bucket ends at 0 if all other buckets are on one side of it."""
     lower, upper, counts = histogram.buckets()
-    if histogram.zero_count and len(keys := histogram.keys):
+    keys = histogram.keys
+    if histogram.zero_count and len(keys):
         if keys[0] > 0:
             lower[0] = 0
         elif keys[-1] < 0:
@@ -53,16 +56,20 @@ def estimate_quantile(histogram: Histogram, quantile: float) -> float:
         return math.nan
     # Observations of NaN are in no bucket, and rank above all others. Otherwise the search starts at the nearer end.
     is_reversed = quantile >= 0.5 and not math.isnan(histogram.sum)
-    order = slice(None, None, -1 if is_reversed else 1)
-    rank = (1 - quantile if is_reversed else quantile) * histogram.count
-    totals = counts[order].cumsum()
-    if not (is_reached := totals >= rank).any():
-        return math.nan if math.isnan(histogram.sum) else float(uppers[order][-1])
-    at = is_reached.argmax()
-    lower = lowers[order][at]
-    upper = uppers[order][at]
-    count = counts[order][at]
-    excess = (min(totals[at], histogram.count) - rank) / count
+    rank = quantile * histogram.count
+    if is_reversed:
+        rank = (1 - quantile) * histogram.count
+        lowers = lowers[::-1]
+        uppers = uppers[::-1]
+        counts = counts[::-1]
+    totals = counts.cumsum()
+    is_reached = totals >= rank
+    if not is_reached.any():
+        return math.nan if math.isnan(histogram.sum) else float(uppers[-1])
+    bucket = is_reached.argmax()
+    lower = lowers[bucket]
+    upper = uppers[bucket]
+    excess = (min(totals[bucket], histogram.count) - rank) / counts[bucket]
     share = excess if is_reversed else 1 - excess
     if lower <= 0 <= upper:
         return float(lower + (upper - lower) * share)
@@ -80,15 +87,18 @@ def estimate_fraction(histogram: Histogram, low: float, high: float) -> float:
     total = float(counts.sum()) if math.isnan(histogram.sum) else histogram.count
 
     def rank(value: float) -> float:
-        at = int(((upper <= value) & (lower < value)).sum())
-        if at == len(counts):
+        bucket = int(((upper <= value) & (lower < value)).sum())
+        if bucket == len(counts):
             return total
         share = 0.0
-        if lower[at] < value:
-            points = np.array([lower[at], value, upper[at]])
-            start, middle, end = points if lower[at] <= 0 <= upper[at] else np.log2(np.abs(points))
+        if lower[bucket] < value:
+            points = np.array([lower[bucket], value, upper[bucket]])
+            is_zero_bucket = lower[bucket] <= 0 <= upper[bucket]
+            if not is_zero_bucket:
+                points = np.log2(np.abs(points))
+            start, middle, end = points
             share = (middle - start) / (end - start)
-        return min(total, float(counts[:at].sum() + counts[at] * share))
+        return min(total, float(counts[:bucket].sum() + counts[bucket] * share))
 
     return (rank(high) - rank(low)) / histogram.count
 
@@ -98,28 +108,35 @@ async def map_histograms(
 ) -> Table:
     """Returns a new table with only the value `function(histogram, *parameters)` for each histogram sample."""
     result = execution.allocate_table([*table.labels], table.values.shape[1])
-    if execution.histograms:
-        for rows in row_slices(*table.values.shape):
+    if not execution.histograms:
+        return result
+    for rows in row_slices(*table.values.shape):
+        await execution.yield_if_due()
+        mask = table.present[rows] & is_reference(table.values[rows])
+        result.present[rows] = mask
+        _, steps = mask.nonzero()
+        arguments = [parameter[steps].tolist() for parameter in parameters]
+        histograms = execution.histograms_at(table.values[rows][mask])
+        values = []
+        for histogram, *scalars in zip(histograms, *arguments, strict=True):
             await execution.yield_if_due()
-            mask = result.present[rows] = table.present[rows] & is_reference(table.values[rows])
-            arguments = [each[mask.nonzero()[1]].tolist() for each in parameters]
-            values = []
-            for histogram, *scalars in zip(execution.histograms_at(table.values[rows][mask]), *arguments, strict=True):
-                await execution.yield_if_due()
-                values.append(function(histogram, *scalars))
-            result.values[rows][mask] = values
+            values.append(function(histogram, *scalars))
+        result.values[rows][mask] = values
     return result
 
 
 async def remove_histograms(execution: QueryExecution, table: Table, aggregation: str = "") -> None:
     """Removes the histogram samples from the operand of a function, or of an aggregation, that takes only floats."""
-    if execution.histograms:
-        for rows in row_slices(*table.values.shape):
-            await execution.yield_if_due()
-            if (mask := table.present[rows] & is_reference(table.values[rows])).any():
-                table.present[rows] &= ~mask
-                if aggregation:
-                    execution.add_info_annotation(f"ignored histogram in {aggregation} aggregation")
+    if not execution.histograms:
+        return
+    for rows in row_slices(*table.values.shape):
+        await execution.yield_if_due()
+        mask = table.present[rows] & is_reference(table.values[rows])
+        if not mask.any():
+            continue
+        table.present[rows] &= ~mask
+        if aggregation:
+            execution.add_info_annotation(f"ignored histogram in {aggregation} aggregation")
 
 
 async def add_histograms(execution: QueryExecution, histograms: Sequence[Histogram], *, is_mean: bool) -> Histogram:
@@ -145,7 +162,8 @@ async def aggregate_histograms(
             execution.add_warning("encountered a mix of histograms and floats for aggregation")
         else:
             histograms = execution.histograms_at(segments.values[start : start + counts[index]])
-            result.values[cell] = execution.refer_to(await add_histograms(execution, histograms, is_mean=is_mean))
+            total = await add_histograms(execution, histograms, is_mean=is_mean)
+            result.values[cell] = execution.refer_to(total)
 
 
 async def combine_histograms(
@@ -163,13 +181,21 @@ async def combine_histograms(
         result = _apply_operator(operator, first, second)
         is_defined.append(result is not None)
         if result is None:
-            kinds = ["histogram" if isinstance(each, Histogram) else "float" for each in (first, second)]
+            expression = f"{_sample_type(first)} {operator} {_sample_type(second)}"
             execution.add_info_annotation(
-                f'incompatible sample types encountered for binary operator "{operator}": {f" {operator} ".join(kinds)}'
+                f'incompatible sample types encountered for binary operator "{operator}": {expression}'
             )
-        results.append(execution.refer_to(result) if isinstance(result, Histogram) else float(result or 0))
+            results.append(0.0)
+        elif isinstance(result, Histogram):
+            results.append(execution.refer_to(result))
+        else:
+            results.append(float(result))
     present[mask] = is_defined
     return mask, np.array(results, np.float64)
+
+
+def _sample_type(sample: Histogram | float) -> str:
+    return "histogram" if isinstance(sample, Histogram) else "float"
 
 
 def _operands(execution: QueryExecution, values: Floats) -> list[Histogram | float]:
@@ -179,10 +205,14 @@ def _operands(execution: QueryExecution, values: Floats) -> list[Histogram | flo
 
 def _apply_operator(operator: str, left: Histogram | float, right: Histogram | float) -> Histogram | bool | None:
     match left, operator, right:
-        case Histogram() as first, "+" | "-", Histogram() as second:
-            return add([first, second]) if operator == "+" else add([first], second)
-        case Histogram(), "==" | "!=", Histogram():
-            return (left == right) == (operator == "==")
+        case Histogram() as first, "+", Histogram() as second:
+            return add([first, second])
+        case Histogram() as first, "-", Histogram() as second:
+            return add([first], second)
+        case Histogram(), "==", Histogram():
+            return left == right
+        case Histogram(), "!=", Histogram():
+            return left != right
         case (Histogram() as histogram, "*", float() as factor) | (float() as factor, "*", Histogram() as histogram):
             return multiply(histogram, factor)
         case Histogram() as histogram, "/", float() as divisor:

@@ -43,13 +43,22 @@ async def evaluate_in_ranges(
         await _collect(execution, table, range_ms, pieces, usage.computed_labels)
         del table
         start += len(range_ms)
-        width *= 2 if usage.has_room else 1
+        if usage.has_room:
+            width *= 2
     series = []
     for labels, parts in pieces.items():
         await execution.yield_if_due()
-        series.append(Series(labels, *(parts[0] if len(parts) == 1 else map(np.concatenate, zip(*parts, strict=True)))))
+        series.append(Series(labels, *_join_parts(parts)))
         parts.clear()
     return series
+
+
+def _join_parts(parts: list[tuple[Integers, Floats]]) -> tuple[Integers, Floats]:
+    """Returns the times and the values of a series' parts. A single part is not copied."""
+    if len(parts) == 1:
+        return parts[0]
+    times_ms, values = zip(*parts, strict=True)
+    return np.concatenate(times_ms), np.concatenate(values)
 
 
 async def _collect(
@@ -69,10 +78,12 @@ async def _collect(
                 continue
             labels = table.labels[row]
             present = table.present[row]
-            if parts := pieces.setdefault(labels, []):
+            parts = pieces.setdefault(labels, [])
+            if parts:
                 execution.reserve_samples(min(count, SAMPLES_PER_LABEL_SET))
             elif computed_labels:
                 size = min(computed_labels, sum([len(value) for _, value in labels]) // 8)
                 execution.reserve_until_range_ends(size)
                 computed_labels -= size
-            parts.append((times_ms if count == len(times_ms) else times_ms[present], table.values[row, present]))
+            sample_times_ms = times_ms if count == len(times_ms) else times_ms[present]  # Full series share one array.
+            parts.append((sample_times_ms, table.values[row, present]))

@@ -119,6 +119,9 @@ def find_selectors(node: Expression | None) -> Iterator[tuple[Matcher, ...]]:
         case Aggregation():
             yield from find_selectors(node.operand)
             yield from find_selectors(node.parameter)
-        case Call() | Binary():
-            for operand in node.arguments if isinstance(node, Call) else (node.left, node.right):
-                yield from find_selectors(operand)
+        case Call():
+            for argument in node.arguments:
+                yield from find_selectors(argument)
+        case Binary():
+            yield from find_selectors(node.left)
+            yield from find_selectors(node.right)

@@ -1,6 +1,6 @@
 """Scans a store for the records that match a filter. Commands may be applied between the steps of a scan."""
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
 from typing import NamedTuple
 
@@ -11,7 +11,7 @@ from cluster.replica.command_machine import CommandStateMachine
 from runtime.pacing import CooperativeYielder
 from services.telemetry.records.batch import Batch, Header, Operation, ResourceAndScope
 from services.telemetry.records.filters import TIME_NS_MAX, ContentMatcher, Filter, InvalidQuery, SearchableContent
-from services.telemetry.records.state import BatchStoreState
+from services.telemetry.records.state import BatchStoreState, Segment
 
 ROW_BITS = 20
 """The number of low bits of a record's position that hold its row number. The rest hold the batch number."""
@@ -73,31 +73,40 @@ class BatchScanner:
         """Returns the time of the record at a position, or None if there is no such record."""
         state = self._machine.state
         sequence, row = divmod(position, 1 << ROW_BITS)
-        header = state.header(sequence) if position <= self.last_position else None
-        batch = state.batch(sequence, header) if header and row < header.count else None
-        return None if batch is None else int(batch.rows["time_ns"][row])
+        if position > self.last_position:
+            return None
+        header = state.header(sequence)
+        if header is None or row >= header.count:
+            return None
+        batch = state.batch(sequence, header)
+        if batch is None:
+            return None
+        return int(batch.rows["time_ns"][row])
 
     async def operations(self) -> list[Operation]:
         """Returns the distinct operations of the stored spans, sorted."""
-        found: set[Operation] = set()
+        listed: set[Operation] = set()
         services: set[str] = set()
+        for summary in self._summaries():
+            operations = summary.operations if summary else []
+            for operation in operations:
+                service = operation[0]
+                admits_service = service not in services and len(services) < SERVICES_MAX
+                if len(listed) < OPERATIONS_MAX or admits_service:
+                    listed.add(operation)
+                    services.add(service)
+                elif operation not in listed:
+                    self.add_warning(f"only the newest {OPERATIONS_MAX} operations are listed")
+            await self.pacer.record_work(30 + len(operations))
+        return sorted(listed)
+
+    def _summaries(self) -> Iterator[Header | Segment | None]:
+        """Yields the unsealed batches' headers and then the segments, newest first. A removed one is None."""
         totals = self._totals
-        for is_segment, numbers in (
-            (False, range(totals.first_unsealed_batch, totals.next_batch)),
-            (True, range(totals.first_segment, totals.next_segment)),
-        ):
-            for number in reversed(numbers):
-                state = self._machine.state
-                summary = state.segment(number) if is_segment else state.header(number)
-                operations = summary.operations if summary else []
-                for operation in operations:
-                    if len(found) < OPERATIONS_MAX or (operation[0] not in services and len(services) < SERVICES_MAX):
-                        found.add(operation)
-                        services.add(operation[0])
-                    elif operation not in found:
-                        self.add_warning(f"only the newest {OPERATIONS_MAX} operations are listed")
-                await self.pacer.record_work(30 + len(operations))
-        return sorted(found)
+        for number in reversed(range(totals.first_unsealed_batch, totals.next_batch)):
+            yield self._machine.state.header(number)
+        for number in reversed(range(totals.first_segment, totals.next_segment)):
+            yield self._machine.state.segment(number)
 
     async def batches(
         self, where: Filter, after: int | None = None, before: int | None = None
@@ -110,19 +119,22 @@ class BatchScanner:
         step = -1 if after is None else 1
         runs = await self._candidate_batch_ranges(where, low >> ROW_BITS, (high >> ROW_BITS) + 1)
         for run, max_time_ns in runs[::step]:
-            if max_time_ns >= self.oldest_ns:
-                for sequence in run[::step]:
-                    header = self._machine.state.header(sequence)
-                    await self.pacer.record_work(30 + _header_scan_time_us(header))
-                    if not header or header.max_time_ns < self.oldest_ns or not where.may_match(header):
-                        continue
-                    if batch := self._machine.state.batch(sequence, header):
-                        rows = where.match_columns(batch)
-                        base = sequence << ROW_BITS
-                        rows = rows[(rows >= low - base) & (rows <= high - base)]
-                        await self.pacer.record_work(200 + header.data_bytes // 100)
-                        if len(rows):
-                            yield batch, rows[::step]
+            if max_time_ns < self.oldest_ns:
+                continue
+            for sequence in run[::step]:
+                header = self._machine.state.header(sequence)
+                await self.pacer.record_work(30 + _header_scan_time_us(header))
+                if not header or header.max_time_ns < self.oldest_ns or not where.may_match(header):
+                    continue
+                batch = self._machine.state.batch(sequence, header)
+                if not batch:
+                    continue
+                rows = where.match_columns(batch)
+                base = sequence << ROW_BITS
+                rows = rows[(rows >= low - base) & (rows <= high - base)]
+                await self.pacer.record_work(200 + header.data_bytes // 100)
+                if len(rows):
+                    yield batch, rows[::step]
 
     async def _candidate_batch_ranges(self, where: Filter, first: int, end: int) -> list[tuple[range, int]]:
         """Returns the ranges of batch numbers in [first, end) that may contain matching records, oldest first, each
@@ -149,12 +161,17 @@ class BatchScanner:
         self, where: Filter, after: int | None = None, before: int | None = None, *, with_data: bool
     ) -> AsyncGenerator[Record, None]:
         """Yields the records that match `where`, batch by batch, within the positions `after` and `before`."""
-        trace_ids = {int.from_bytes(each, "big") for each in where.trace_ids}
+        trace_ids = {int.from_bytes(wanted, "big") for wanted in where.trace_ids}
         matcher = ContentMatcher(where, self._parse, self.pacer) if where.needs_content else None
         async with aclosing(self.batches(where, after, before)) as batches:
             async for batch, selected in batches:
-                origins, data = batch.payload if with_data or matcher else ([], b"")
-                rows = await matcher.select_candidates(batch, selected) if matcher else selected
+                origins: Sequence[ResourceAndScope] = ()
+                data = b""
+                if with_data or matcher:
+                    origins, data = batch.payload
+                rows = selected
+                if matcher:
+                    rows = await matcher.select_candidates(batch, selected)
                 await self.pacer.record_work(len(data) // 300 + len(rows))
                 for row, columns in zip(rows.tolist(), batch.rows[rows].tolist(), strict=True):
                     high, low, span_id, parent_id, time_ns, duration_ns, start, size, operation, origin, level = columns
@@ -175,4 +192,6 @@ NO_ORIGIN = ResourceAndScope(b"", b"")
 
 
 def _header_scan_time_us(header: Header | None) -> int:
-    return len(header.operations) + len(header.trace_hashes) // 100 if header else 0
+    if header is None:
+        return 0
+    return len(header.operations) + len(header.trace_hashes) // 100

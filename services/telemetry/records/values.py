@@ -15,7 +15,7 @@ KINDS = ("unspecified", "internal", "server", "client", "producer", "consumer")
 
 def span_kind_name(kind: int) -> str:
     """Returns the name of a span kind."""
-    return KINDS[kind if 0 <= kind < len(KINDS) else 0]
+    return KINDS[kind] if 0 <= kind < len(KINDS) else "unspecified"
 
 
 def to_json_value(value: AnyValue) -> object:
@@ -24,9 +24,9 @@ def to_json_value(value: AnyValue) -> object:
         case None:
             return None
         case "array_value":
-            return [to_json_value(each) for each in value.array_value.values]
+            return [to_json_value(item) for item in value.array_value.values]
         case "kvlist_value":
-            return {each.key: to_json_value(each.value) for each in value.kvlist_value.values}
+            return {item.key: to_json_value(item.value) for item in value.kvlist_value.values}
         case "bytes_value":
             return base64.b64encode(value.bytes_value).decode()
         case name:
@@ -45,4 +45,4 @@ def format_value(value: AnyValue) -> str:
 
 def format_attributes(attributes: Iterable[KeyValue]) -> dict[str, str]:
     """Returns the text form of each OTLP attribute value, by attribute key."""
-    return {each.key: format_value(each.value) for each in attributes}
+    return {attribute.key: format_value(attribute.value) for attribute in attributes}

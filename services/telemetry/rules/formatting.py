@@ -2,6 +2,7 @@
 
 import math
 import re
+from collections import deque
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -24,7 +25,12 @@ Value: TypeAlias = str | int | float | bool | Mapping[str, "Value"] | list[Struc
 
 _NESTING_MAX = 8
 _TYPE_NAMES = {str: "string", int: "int", float: "float64", bool: "bool"}
-_VERB = re.compile(r"%([-+ 0]{0,4})([1-9][0-9]?)?(?:\.([0-9]{0,2}))?(.?)", re.DOTALL)
+_VERB = re.compile(
+    r"%(?P<flags>[-+ 0]{0,4})(?P<width>[1-9][0-9]?)?(?:\.(?P<precision>[0-9]{0,2}))?(?P<verb>.?)", re.DOTALL
+)
+_INTEGER_VERBS = "dxXo"
+_FLOAT_VERBS = "vfFeEgG"
+_DEFAULT_PRECISION = 6
 _SMALL_PREFIXES = ("m", "u", "n", "p", "f", "a", "z", "y")
 
 
@@ -49,21 +55,27 @@ def _text_parts(value: Value, depth: int) -> Iterator[str]:
         return
     if depth == _NESTING_MAX:
         raise ValueError(f"a value is nested more than {_NESTING_MAX} levels deep")
-    items: list[tuple[str, Value]]
     if isinstance(value, Mapping):
-        opening = "map["
-        items = [(f"{name}:", value[name]) for name in sorted(value)]
+        yield "map["
+        yield from _item_parts([(f"{name}:", value[name]) for name in sorted(value)], depth)
+        yield "]"
     elif isinstance(value, list):
-        opening = "["
-        items = [("", each) for each in value]
+        yield "["
+        yield from _item_parts([("", item) for item in value], depth)
+        yield "]"
     else:
-        opening = "{"
-        items = [("", each) for each in value.fields.values()]
-    yield opening
-    for index, (prefix, each) in enumerate(items):
-        yield " " * (index > 0) + prefix
-        yield from _text_parts(each, depth + 1)
-    yield "}" if opening == "{" else "]"
+        yield "{"
+        yield from _item_parts([("", field) for field in value.fields.values()], depth)
+        yield "}"
+
+
+def _item_parts(items: list[tuple[str, Value]], depth: int) -> Iterator[str]:
+    """Yields the text of a collection's items, each of which has a prefix."""
+    separator = ""
+    for prefix, item in items:
+        yield separator + prefix
+        yield from _text_parts(item, depth + 1)
+        separator = " "
 
 
 def _scalar_text(value: str | float | None) -> str:
@@ -71,7 +83,9 @@ def _scalar_text(value: str | float | None) -> str:
         return "<no value>"
     if isinstance(value, bool):
         return str(value).lower()
-    return format_shortest(value) if isinstance(value, float) else str(value)
+    if isinstance(value, float):
+        return format_shortest(value)
+    return str(value)
 
 
 def to_number(value: Value) -> float:
@@ -86,37 +100,64 @@ def to_number(value: Value) -> float:
 
 def printf_verbs(layout: str) -> list[str]:
     """Returns the verbs of a format, each of which takes one argument."""
-    return [found[4] for found in _VERB.finditer(layout) if found[0] != "%%"]
+    return [directive["verb"] for directive in _VERB.finditer(layout) if directive[0] != "%%"]
 
 
 def printf(layout: Value, *arguments: Value) -> str:
     """Formats arguments as Go does, including its notes about those that are missing, extra or of the wrong type."""
-    remaining = [*reversed(arguments)]
+    remaining = deque(arguments)
 
-    def replace(found: re.Match[str]) -> str:
-        flags, width, precision, verb = found.groups()
-        if verb in ("%", ""):
-            return verb or "%!(NOVERB)"
+    def replace(directive: re.Match[str]) -> str:
+        verb = directive["verb"]
+        if verb == "%":
+            return "%"
+        if not verb:
+            return "%!(NOVERB)"
         if not remaining:
             return f"%!{verb}(MISSING)"
-        value = remaining.pop()
-        digits = None if precision is None else int(precision or 0)
-        if isinstance(value, int | float) and not isinstance(value, bool):
-            if isinstance(value, int) and verb in "dxXo":
-                return f"%{flags}{width or ''}{verb}" % value
-            if verb not in "vfFeEgG":
-                return f"%!{verb}({_describe(value)})"
-            if math.isfinite(value) and (verb in "fFeE" or digits is not None):
-                return f"%{flags}{width or ''}.{6 if digits is None else digits}{verb.replace('v', 'g')}" % value
-            text = to_text(value)
-        elif verb in ("tv" if isinstance(value, bool) else "sqv"):
-            text = quote(to_text(value)[:digits]) if verb == "q" else to_text(value)[:digits]
-        else:
-            return f"%!{verb}({_describe(value)})"
-        return text.ljust(int(width or 0)) if "-" in flags else text.rjust(int(width or 0))
+        return _format_argument(remaining.popleft(), directive)
 
     text = _VERB.sub(replace, to_text(layout))
-    return text + (f"%!(EXTRA {', '.join(map(_describe, reversed(remaining)))})" if remaining else "")
+    if remaining:
+        text += f"%!(EXTRA {', '.join(map(_describe, remaining))})"
+    return text
+
+
+def _format_argument(value: Value, directive: re.Match[str]) -> str:
+    verb = directive["verb"]
+    flags = directive["flags"]
+    width = directive["width"] or ""
+    precision = None
+    if directive["precision"] is not None:
+        precision = int(directive["precision"] or 0)
+    if verb not in _accepted_verbs(value):
+        return f"%!{verb}({_describe(value)})"
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        if verb in _INTEGER_VERBS:
+            return f"%{flags}{width}{verb}" % value
+        if precision is None and verb in "fFeE":
+            precision = _DEFAULT_PRECISION
+        if precision is not None and math.isfinite(value):
+            conversion = "g" if verb == "v" else verb
+            return f"%{flags}{width}.{precision}{conversion}" % value
+        text = to_text(value)
+    else:
+        text = to_text(value)[:precision]
+        if verb == "q":
+            text = quote(text)
+    if "-" in flags:
+        return text.ljust(int(width or 0))
+    return text.rjust(int(width or 0))
+
+
+def _accepted_verbs(value: Value) -> str:
+    if isinstance(value, bool):
+        return "tv"
+    if isinstance(value, int):
+        return _INTEGER_VERBS + _FLOAT_VERBS
+    if isinstance(value, float):
+        return _FLOAT_VERBS
+    return "sqv"
 
 
 def _describe(value: Value) -> str:
@@ -134,7 +175,7 @@ def humanize(value: Value) -> str:
     if number != 0 and abs(number) < 1:
         for candidate in _SMALL_PREFIXES:
             if abs(number) < 1:
-                number = number * 1000
+                number *= 1000
                 prefix = candidate
         return _format_four_digits(number) + prefix
     return _scale_to_unit_prefix(number, 1000, ("k", "M", "G", "T", "P", "E", "Z", "Y"))
@@ -148,8 +189,8 @@ def humanize_1024(value: Value) -> str:
 def _scale_to_unit_prefix(number: float, base: int, prefixes: tuple[str, ...]) -> str:
     prefix = ""
     for candidate in prefixes:
-        if base <= abs(number) < math.inf:
-            number = number / base
+        if math.isfinite(number) and abs(number) >= base:
+            number /= base
             prefix = candidate
     return _format_four_digits(number) + prefix
 
@@ -161,10 +202,15 @@ def humanize_duration(value: Value) -> str:
         return format_value(number)
     if abs(number) < 60:
         return humanize(number) + "s"
-    whole = int(abs(number))
-    parts = [f"{whole // 86_400}d", f"{whole // 3600 % 24}h", f"{whole // 60 % 60}m", f"{whole % 60}s"]
-    first = 0 if whole >= 86_400 else 1 if whole >= 3600 else 2
-    return ("-" if number < 0 else "") + " ".join(parts[first:])
+    minutes, seconds = divmod(int(abs(number)), 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    sign = "-" if number < 0 else ""
+    if days:
+        return f"{sign}{days}d {hours}h {minutes}m {seconds}s"
+    if hours:
+        return f"{sign}{hours}h {minutes}m {seconds}s"
+    return f"{sign}{minutes}m {seconds}s"
 
 
 def humanize_percentage(value: Value) -> str:
@@ -177,7 +223,7 @@ def humanize_timestamp(value: Value) -> str:
     number = to_number(value)
     if not math.isfinite(number):
         return format_value(number)
-    if abs(number) * 1e9 >= 2**63:
+    if abs(number) * 1e9 >= 2**63:  # Go stores a time as 64-bit nanoseconds.
         raise ValueError(f"the timestamp {to_text(number)} is out of range")
     time = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=int(number * 1e9 / 1e6))
     return f"{time:%Y-%m-%d %H:%M:%S.%f}".rstrip("0").removesuffix(".") + " +0000 UTC"

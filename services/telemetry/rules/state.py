@@ -39,7 +39,9 @@ class Alert(Struct, frozen=True, omit_defaults=True):
 
     @property
     def state(self) -> Literal["pending", "firing", "resolved"]:
-        return "pending" if self.fired_at_ms is None else "firing" if self.resolved_at_ms is None else "resolved"
+        if self.fired_at_ms is None:
+            return "pending"
+        return "firing" if self.resolved_at_ms is None else "resolved"
 
     @property
     def size_bytes(self) -> int:
@@ -108,11 +110,12 @@ class RulesState(Struct):
     def trim_queue(self) -> None:
         """Removes the notifications that all receivers have accepted, and the oldest ones while the queue is full."""
         end = self.queue_start + len(self.queue)
-        accepted = min((each.position for each in self.deliveries.values()), default=end) - self.queue_start
+        accepted = min((delivery.position for delivery in self.deliveries.values()), default=end) - self.queue_start
         count = 0
         while count < len(self.queue) and (count < accepted or self.queue_bytes > QUEUE_BYTES_MAX):
             self.queue_bytes -= self.queue[count].size_bytes
-            self.dropped += count >= accepted
+            if count >= accepted:
+                self.dropped += 1
             count += 1
         del self.queue[:count]
         self.queue_start += count

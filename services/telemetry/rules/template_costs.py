@@ -26,31 +26,33 @@ def size_steps(value: Value) -> int:
     steps = 0
     pending = [value]
     while pending and steps < _VALUE_STEPS_MAX:
-        each = pending.pop()
-        if isinstance(each, str):
-            steps += len(each) // _CHARACTERS_PER_STEP
-        elif isinstance(each, Struct):
-            pending.append(each.fields)
-        elif isinstance(each, Mapping | list):
-            steps += len(each)
-            pending += each.values() if isinstance(each, Mapping) else each
+        item = pending.pop()
+        if isinstance(item, str):
+            steps += len(item) // _CHARACTERS_PER_STEP
+        elif isinstance(item, Struct):
+            pending.append(item.fields)
+        elif isinstance(item, Mapping):
+            steps += len(item)
+            pending += item.values()
+        elif isinstance(item, list):
+            steps += len(item)
+            pending += item
     return min(steps, _VALUE_STEPS_MAX)
 
 
 def call_steps(name: str, arguments: Sequence[Value]) -> Iterator[int]:
     """Yields the steps of each part of a call. Raises ValueError if its arguments exceed ARGUMENT_STEPS_MAX."""
-    if (
-        name == "sortByLabel"
-        and len(arguments) == 2
-        and isinstance(arguments[0], str)
-        and isinstance(arguments[1], list)
-    ):
-        yield size_steps(arguments[0]) + len(arguments[1]) // _SORTED_SAMPLES_PER_STEP
-        return
+    match name, arguments:
+        case "sortByLabel", [str() as label, list() as samples]:
+            yield size_steps(label) + len(samples) // _SORTED_SAMPLES_PER_STEP
+            return
+    counted = arguments[1:] if name in _ACCESSORS else arguments
     total = 0
-    for each in arguments[1:] if name in _ACCESSORS else arguments:
-        yield (steps := size_steps(each))
-        if (total := total + steps) > ARGUMENT_STEPS_MAX:
+    for argument in counted:
+        steps = size_steps(argument)
+        yield steps
+        total += steps
+        if total > ARGUMENT_STEPS_MAX:
             raise ValueError(f"the arguments of {name} are too large")
     match name, arguments:
         case "match", [str() as expression, str() as text]:

@@ -95,10 +95,14 @@ def _compare(compare: Callable[[Any, Any], bool], left: Value, right: Value) -> 
 
 def _print(*values: Value) -> str:
     """Joins values, with a space between two of them if neither is a string."""
-    parts = [
-        " " * (index > 0 and not isinstance(value, str) and not isinstance(values[index - 1], str)) + to_text(value)
-        for index, value in enumerate(values)
-    ]
+    parts = []
+    follows_non_string = False
+    for value in values:
+        is_string = isinstance(value, str)
+        if follows_non_string and not is_string:
+            parts.append(" ")
+        parts.append(to_text(value))
+        follows_non_string = not is_string
     return "".join(parts)
 
 

@@ -27,6 +27,7 @@ _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
 _FLOAT = re.compile(r"[-+]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?")
 _BASIC_NUMBER = re.compile(r"[-+]?[0-9]++(?:\.[0-9]++)?(?:e[-+]?[0-9]++)?")
 _PATH = re.compile(r"(\$\w*+|\))?((?>\.[^\W\d]\w*+)*+)")
+_VARIABLE = re.compile(r"\$\w*+")
 _CONSTANTS = {"true": True, "false": False, "nil": None}
 
 
@@ -100,7 +101,7 @@ class TemplateParser:
     def parse(self) -> list[Node]:
         nodes, end = self._parse_list()
         if end:
-            raise ValueError(f"unexpected {{{{{end[0]}}}}}")
+            raise ValueError(f"unexpected {_as_action(end[0])}")
         return nodes
 
     def _parse_list(self) -> tuple[list[Node], deque[str]]:
@@ -109,19 +110,19 @@ class TemplateParser:
         for item in self._items:
             if isinstance(item, str):
                 nodes.append(Constant(item))
-            elif item and item[0] in ("else", "end"):
+            elif _peek(item) in ("else", "end"):
                 return nodes, item
             elif (node := self._parse_action(item)) is not None:
                 nodes.append(node)
         return nodes, deque()
 
     def _parse_action(self, tokens: deque[str]) -> Node | None:
-        match tokens[0] if tokens else "":
+        match _peek(tokens):
             case "if" | "with" | "range":
                 return self._parse_control(tokens)
             case "break" | "continue" as keyword:
                 if len(tokens) > 1 or "range" not in self._keywords:
-                    raise ValueError(f"{{{{{keyword}}}}} must be inside {{{{range}}}}, and takes no value")
+                    raise ValueError(f"{_as_action(keyword)} must be inside {_as_action('range')}, and takes no value")
                 return Jump(keyword)
             case "define" | "template" | "block":
                 return self._parse_named_template(tokens)
@@ -139,7 +140,7 @@ class TemplateParser:
             end.popleft()
             otherwise = [self._parse_control(end)]
         else:
-            if [*end] == ["else"]:
+            if list(end) == ["else"]:
                 otherwise, end = self._parse_list()
             _require_end(keyword, end)
         self._keywords.pop()
@@ -148,20 +149,30 @@ class TemplateParser:
 
     def _parse_named_template(self, tokens: deque[str]) -> Include | None:
         keyword = tokens.popleft()
-        name = _parse_literal(tokens.popleft() if tokens else "")
-        if name is None or not isinstance(name.value, str) or (keyword == "define" and tokens):
-            raise ValueError(f"{{{{{keyword}}}}} needs the name of a template as a string literal")
-        include = Include(name.value, self._parse_whole_pipeline(tokens) if tokens else None)
+        name = _parse_literal(tokens.popleft()) if tokens else None
+        has_surplus_tokens = keyword == "define" and len(tokens) > 0
+        if name is None or not isinstance(name.value, str) or has_surplus_tokens:
+            raise ValueError(f"{_as_action(keyword)} needs the name of a template as a string literal")
+        pipeline = self._parse_whole_pipeline(tokens) if tokens else None
         if keyword != "template":
-            self._enter(keyword)
-            outer = self._variables, self._keywords
-            self._variables = ["$"]
-            self._keywords = [keyword] * len(self._keywords)
-            self.definitions[name.value], end = self._parse_list()
-            _require_end(keyword, end)
-            self._variables, self._keywords = outer
-            self._keywords.pop()
-        return None if keyword == "define" else include
+            self.definitions[name.value] = self._parse_definition(keyword)
+        if keyword == "define":
+            return None
+        return Include(name.value, pipeline)
+
+    def _parse_definition(self, keyword: str) -> list[Node]:
+        """Parses the body of `define` or `block`, which sees neither the outer variables nor an outer `range`."""
+        self._enter(keyword)
+        outer_variables = self._variables
+        outer_keywords = self._keywords
+        self._variables = ["$"]
+        self._keywords = [keyword] * len(outer_keywords)  # The outer levels still count as nesting.
+        body, end = self._parse_list()
+        _require_end(keyword, end)
+        self._variables = outer_variables
+        self._keywords = outer_keywords
+        self._keywords.pop()
+        return body
 
     def _enter(self, keyword: str) -> None:
         self._keywords.append(keyword)
@@ -169,35 +180,41 @@ class TemplateParser:
             raise ValueError(f"a template is nested more than {NESTING_MAX} levels deep")
 
     def _parse_whole_pipeline(self, tokens: deque[str], variables_max: int = 1) -> Pipeline:
-        variables: tuple[str, ...] = ()
-        declares = False
-        head = [*tokens][: 2 * variables_max]
-        if operator := next((each for each in head if each in (":=", "=")), ""):
-            names = head[: head.index(operator)]
-            variables = tuple(names[::2])
-            declares = operator == ":="
-            are_valid = all(re.fullmatch(r"\$\w*+", name) for name in variables)
-            if not are_valid or len(names) % 2 == 0 or names[1:2] not in ([], [","]):
-                raise ValueError(f"expected a variable before {quote(operator)}")
-            if not declares:
-                for name in variables:
-                    self._require_variable(name)
-            tokens = deque([*tokens][len(names) + 1 :])
+        variables, declares = self._parse_assignment(tokens, variables_max)
         value = self._parse_commands(tokens)
         if tokens:
             raise ValueError('unexpected ")" in a template action')
-        self._variables += variables if declares else ()
+        if declares:
+            self._variables += variables
         return Pipeline(value, variables, declares)
+
+    def _parse_assignment(self, tokens: deque[str], variables_max: int) -> tuple[tuple[str, ...], bool]:
+        """Removes a leading `$a :=`, `$a =` or `$a, $b :=`. Returns its variables, and whether it declares them."""
+        head = list(tokens)[: 2 * variables_max]
+        operator = next((token for token in head if token in (":=", "=")), None)
+        if operator is None:
+            return (), False
+        targets = [tokens.popleft() for _ in range(head.index(operator))]
+        tokens.popleft()
+        variables = tuple(targets[::2])
+        is_list = len(targets) == 1 or (len(targets) == 3 and targets[1] == ",")
+        if not is_list or not all(map(_VARIABLE.fullmatch, variables)):
+            raise ValueError(f"expected a variable before {quote(operator)}")
+        declares = operator == ":="
+        if not declares:
+            for name in variables:
+                self._require_variable(name)
+        return variables, declares
 
     def _parse_commands(self, tokens: deque[str]) -> Operand:
         result = self._parse_command(tokens, ())
-        while tokens and tokens[0] == "|":
+        while _peek(tokens) == "|":
             tokens.popleft()
             result = self._parse_command(tokens, (result,))
         return result
 
     def _parse_command(self, tokens: deque[str], piped: tuple[Operand, ...]) -> Operand:
-        name = tokens.popleft() if tokens and tokens[0] in self._functions else ""
+        name = tokens.popleft() if _peek(tokens) in self._functions else ""
         operands = []
         while tokens and tokens[0] != "|" and not tokens[0].startswith(")"):
             operands.append(self._parse_operand(tokens))
@@ -216,16 +233,21 @@ class TemplateParser:
                 raise ValueError('a template action has no closing ")"')
             text = tokens.popleft()
         if (literal := _parse_literal(text)) is not None:
-            self.has_extended_number |= isinstance(literal.value, float) and not _BASIC_NUMBER.fullmatch(text)
+            if isinstance(literal.value, float) and not _BASIC_NUMBER.fullmatch(text):
+                self.has_extended_number = True
             return literal
         if text in self._functions:
             return Call(text, ())
-        if (path := _PATH.fullmatch("" if text == "." else text)) is None:
+        if text == ".":
+            return Path(start, ())
+        path = _PATH.fullmatch(text)
+        if path is None:
             kind = "function" if text.isidentifier() else "value"
             raise ValueError(f"{quote(text[:64])} is not a {kind} that templates support")
-        if path[1] and path[1] != ")":
-            start = self._require_variable(path[1])
-        return Path(start, tuple(path[2].split(".")[1:]))
+        root, fields = path.groups("")
+        if root.startswith("$"):
+            start = self._require_variable(root)
+        return Path(start, tuple(fields.split(".")[1:]))
 
     def _require_variable(self, name: str) -> str:
         if name not in self._variables:
@@ -233,9 +255,17 @@ class TemplateParser:
         return name
 
 
+def _peek(tokens: deque[str]) -> str:
+    return tokens[0] if tokens else ""
+
+
+def _as_action(keyword: str) -> str:
+    return "{{" + keyword + "}}"
+
+
 def _require_end(keyword: str, tokens: deque[str]) -> None:
-    if [*tokens] != ["end"]:
-        raise ValueError(f"{{{{{keyword}}}}} has no matching {{{{end}}}}")
+    if list(tokens) != ["end"]:
+        raise ValueError(f"{_as_action(keyword)} has no matching {_as_action('end')}")
 
 
 def _parse_literal(text: str) -> Constant | None:
@@ -246,7 +276,8 @@ def _parse_literal(text: str) -> Constant | None:
     if len(text) < 2 or text[0] not in '"`':
         return None
     try:
-        if is_utf8(value := unquote(text)):
+        value = unquote(text)
+        if is_utf8(value):
             return Constant(value)
     except QueryError:
         pass
@@ -263,8 +294,11 @@ def _scan(source: str) -> Iterator[str | deque[str]]:
             rest = rest[2:]
         if text:
             yield text
-        if rest.startswith("/*") and (end := _COMMENT_END.search(rest, 2)):
-            rest = rest[end.end() :].lstrip(_WHITESPACE if end[1] else "")
+        comment_end = _COMMENT_END.search(rest, 2) if rest.startswith("/*") else None
+        if comment_end is not None:
+            rest = rest[comment_end.end() :]
+            if comment_end[0].endswith("-}}"):
+                rest = rest.lstrip(_WHITESPACE)
         elif opening:
             tokens, rest = _scan_action(rest)
             yield tokens
@@ -274,11 +308,14 @@ def _scan_action(text: str) -> tuple[deque[str], str]:
     """Returns the tokens of the action whose opening braces precede `text`, and the text after it."""
     tokens = deque[str]()
     position = 0
-    while found := _TOKEN.match(text, position):
-        position = found.end()
-        if found[1] in ("}}", "-}}"):
-            return tokens, text[position:].lstrip(_WHITESPACE if found[1] == "-}}" else "")
-        tokens.append(found[1])
+    while match := _TOKEN.match(text, position):
+        word = match[1]
+        position = match.end()
+        if word == "}}":
+            return tokens, text[position:]
+        if word == "-}}":
+            return tokens, text[position:].lstrip(_WHITESPACE)
+        tokens.append(word)
         if len(tokens) > TOKENS_MAX:
             raise ValueError(f"a template action has more than {TOKENS_MAX} tokens")
     raise ValueError('a template action has no closing "}}"')

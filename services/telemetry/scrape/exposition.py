@@ -26,7 +26,15 @@ _LABEL = re.compile(
 _END = re.compile(rb"[ \t]*+\}")
 _ESCAPE = re.compile(r'\\([\\"n])')
 _TYPES = frozenset({"counter", "gauge", "histogram", "gaugehistogram", "summary", "info", "stateset"})
-_DESCRIPTION_FIELDS = {b"TYPE": 0, b"HELP": 1, b"UNIT": 2}
+
+
+@dataclass(slots=True)
+class _Family:
+    """The metadata that the comments of a response give for a metric family."""
+
+    type: str = "unknown"
+    help: str = ""
+    unit: str = ""
 
 
 @dataclass(slots=True)
@@ -58,22 +66,28 @@ class ExpositionParser:
         result = Exposition()
         known = self._known
         seen = dict[bytes, Labels]()
-        families: dict[bytes, list[str]] = {}
-        start = number = 0
+        families: dict[bytes, _Family] = {}
+        start = 0
+        number = 0
         while start < len(body):
             end = body.find(b"\n", start + STEP_BYTES)
-            end = len(body) if end < 0 else end
+            if end < 0:
+                end = len(body)
             for line in body[start:end].split(b"\n"):
                 number += 1
                 key, _, text = line.rpartition(b" ")
+                labels = known.get(key)
                 try:
-                    if (labels := known.get(key)) is not None and text.strip() and b"\t" not in text:
+                    if labels is not None and text.strip() and b"\t" not in text:
                         value = float(text)
-                    elif (line := line.strip())[:1] in (b"", b"#"):
-                        _parse_comment(line, families)
-                        continue
                     else:
-                        key, labels, value = self._parse_sample(line, families, result, is_openmetrics=is_openmetrics)
+                        stripped = line.strip()
+                        if not stripped or stripped.startswith(b"#"):
+                            _parse_comment(stripped, families)
+                            continue
+                        key, labels, value = self._parse_sample(
+                            stripped, families, result, is_openmetrics=is_openmetrics
+                        )
                 except (ValueError, OverflowError):
                     raise ValueError(f"line {number} of the response is invalid or too long") from None
                 seen[key] = labels
@@ -84,11 +98,12 @@ class ExpositionParser:
             start = end + 1
             await asyncio.sleep(0)
         self._known = seen
-        result.descriptions = [(name.decode(errors="replace"), (a, b, c)) for name, (a, b, c) in families.items()]
+        for name, family in families.items():
+            result.descriptions.append((name.decode(errors="replace"), (family.type, family.help, family.unit)))
         return result
 
     def _parse_sample(
-        self, line: bytes, families: dict[bytes, list[str]], result: Exposition, *, is_openmetrics: bool
+        self, line: bytes, families: dict[bytes, _Family], result: Exposition, *, is_openmetrics: bool
     ) -> tuple[bytes, Labels, float]:
         """Parses a sample line into its series text, labels and value. Records any timestamp and exemplar."""
         if len(line) > LINE_BYTES_MAX:
@@ -106,11 +121,12 @@ class ExpositionParser:
             pairs[name] = value
         sample, _, exemplar = line[end:].partition(b" #")
         text, *timestamp = sample.split()
-        if len(timestamp) > 1 or not (line[end : end + 1].isspace() or line[end - 1 : end] == b"}"):
+        is_value_separated = line[end : end + 1].isspace() or line.endswith(b"}", 0, end)
+        if len(timestamp) > 1 or not is_value_separated:
             raise ValueError
         if timestamp:
             time_ms = round(float(timestamp[0]) * 1000) if is_openmetrics else int(timestamp[0])
-            result.times_ms[len(result.labels)] = max(-1, min(time_ms, TIME_MS_MAX))
+            result.times_ms[len(result.labels)] = _clamp_time(time_ms)
         labels = make_labels(pairs.items())
         if exemplar:
             try:
@@ -124,27 +140,40 @@ def _parse_series(line: bytes) -> tuple[dict[str, str], int]:
     """Returns the labels at the start of a line, and the position after them. Raises ValueError."""
     start = _NAME.match(line)
     assert start is not None
-    pairs = {NAME_LABEL: start[1].decode()} if start[1] else {}
+    metric_name, brace = start.groups()
+    pairs = {NAME_LABEL: metric_name.decode()} if metric_name else {}
     position = start.end()
-    if start[2]:
-        while (end := _END.match(line, position)) is None:
-            label = _LABEL.match(line, position)
-            if label is None or (label[1] and label[3] is None):
-                raise ValueError
-            # A quoted string without a value is the metric name.
-            name, value = (NAME_LABEL.encode(), label[2]) if label[3] is None else (label[1] or label[2], label[3])
-            if (key := _unescape(name)) in pairs or len(pairs) >= LABELS_MAX:
-                raise ValueError
-            pairs[key], position = _unescape(value), label.end()
-        position = end.end()
-    return pairs, position
+    if not brace:
+        return pairs, position
+    while (end := _END.match(line, position)) is None:
+        label = _LABEL.match(line, position)
+        if label is None:
+            raise ValueError
+        plain_name, quoted_name, value = label.groups()
+        if value is not None:
+            name = _unescape(plain_name or quoted_name)
+        elif plain_name:
+            raise ValueError
+        else:  # A quoted string without a value is the metric name.
+            name = NAME_LABEL
+            value = quoted_name
+        if name in pairs or len(pairs) >= LABELS_MAX:
+            raise ValueError
+        pairs[name] = _unescape(value)
+        position = label.end()
+    return pairs, end.end()
 
 
-def _normalize_bound(pairs: dict[str, str], families: dict[bytes, list[str]]) -> None:
+def _clamp_time(time_ms: int) -> int:
+    """Limits a timestamp to a range that fits into 64 bits."""
+    return max(-1, min(time_ms, TIME_MS_MAX))
+
+
+def _normalize_bound(pairs: dict[str, str], families: dict[bytes, _Family]) -> None:
     """Normalizes the `le` of a histogram or the `quantile` of a summary."""
     name = pairs[NAME_LABEL].encode()
     family = families.get(name) or families.get(name.removesuffix(b"_bucket"))
-    label = BOUND_LABELS.get(family[0]) if family else None
+    label = BOUND_LABELS.get(family.type) if family else None
     if label is not None and label in pairs:
         pairs[label] = normalize_bound(pairs[label])
 
@@ -155,18 +184,27 @@ def _parse_exemplar(text: bytes) -> Exemplar:
     value, *timestamp = text[end:].split()
     if NAME_LABEL in pairs or len(timestamp) > 1 or not text[:end].endswith(b"}"):
         raise ValueError
-    time_ms = max(-1, min(round(float(timestamp[0]) * 1000), TIME_MS_MAX)) if timestamp else 0
+    time_ms = _clamp_time(round(float(timestamp[0]) * 1000)) if timestamp else 0
     return Exemplar(time_ms, float(value), make_labels(pairs.items()))
 
 
-def _parse_comment(line: bytes, families: dict[bytes, list[str]]) -> None:
+def _parse_comment(line: bytes, families: dict[bytes, _Family]) -> None:
     words = line[:LINE_BYTES_MAX].split(None, 3)
-    if len(words) == 4 and (position := _DESCRIPTION_FIELDS.get(words[1])) is not None:
-        text = _unescape(words[3], "replace")
-        if position or text in _TYPES:
-            families.setdefault(words[2].strip(b'"'), ["unknown", "", ""])[position] = text
+    if len(words) != 4:
+        return
+    _, keyword, quoted_name, escaped = words
+    name = quoted_name.strip(b'"')
+    text = _unescape(escaped, "replace")
+    if keyword == b"TYPE" and text in _TYPES:
+        families.setdefault(name, _Family()).type = text
+    elif keyword == b"HELP":
+        families.setdefault(name, _Family()).help = text
+    elif keyword == b"UNIT":
+        families.setdefault(name, _Family()).unit = text
 
 
 def _unescape(data: bytes, errors: str = "strict") -> str:
     text = data.decode(errors=errors)
-    return _ESCAPE.sub(lambda found: "\n" if found[1] == "n" else found[1], text) if "\\" in text else text
+    if "\\" not in text:
+        return text
+    return _ESCAPE.sub(lambda escape: "\n" if escape[1] == "n" else escape[1], text)

@@ -265,7 +265,8 @@ class Scraper:
                 exposition = await self._fetch(target, deadline_s - started_s)
                 target.error = ""
             except (FetchFailed, ValueError) as error:
-                exposition, target.error = Exposition(), str(error)[:ERROR_CHARACTERS_MAX]
+                exposition = Exposition()
+                target.error = str(error)[:ERROR_CHARACTERS_MAX]
             target.duration_s = round(self._clock.monotonic_s() - started_s, 6)
         return exposition, time_ms
 

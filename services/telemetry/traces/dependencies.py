@@ -50,9 +50,8 @@ async def find_dependencies(
     `with_backends` adds the calls of databases and queues. A consumer is then the child of its queue only.
     """
     services: dict[str, int] = {}
-    spans = await _load_spans(
-        scanner, Filter(start_ns=start_ns, end_ns=end_ns), services, PARSED_SPANS_MAX * with_backends
-    )
+    parsed_spans_max = PARSED_SPANS_MAX if with_backends else 0
+    spans = await _load_spans(scanner, Filter(start_ns=start_ns, end_ns=end_ns), services, parsed_spans_max)
     calls = Counter[int]()
     errors = Counter[int]()
     partitions = len(spans) // PARTITION_SPANS + 1
@@ -60,14 +59,15 @@ async def find_dependencies(
     for partition in range(partitions):
         part = _sort_distinct_spans(spans[partition_numbers == partition])
         parents, is_call = _find_parent_spans(part)
+        # An edge has the parent's service in its upper 32 bits, and the child's in its lower ones.
         edges = part["service"][parents].astype(np.int64) << 32 | part["service"]
-        own = part["service"].astype(np.int64)
+        span_services = part["service"].astype(np.int64)
         backends = part["backend"].astype(np.int64)
         is_inbound = part["is_from_backend"]
-        backend_edges = np.where(is_inbound, backends << 32 | own, own << 32 | backends)
-        for found, exists in ((edges, is_call & ~is_inbound), (backend_edges, backends != _NO_BACKEND)):
-            calls.update(found[exists].tolist())
-            errors.update(found[exists & part["is_error"]].tolist())
+        backend_edges = np.where(is_inbound, backends << 32 | span_services, span_services << 32 | backends)
+        for candidates, exists in ((edges, is_call & ~is_inbound), (backend_edges, backends != _NO_BACKEND)):
+            calls.update(candidates[exists].tolist())
+            errors.update(candidates[exists & part["is_error"]].tolist())
         await scanner.pacer.record_work(len(part))
         if len(calls) > DEPENDENCIES_MAX:
             scanner.add_warning(
@@ -129,10 +129,11 @@ async def _load_spans(scanner: BatchScanner, where: Filter, services: dict[str, 
             rows = batch.rows[numbers]
             part = spans[count : count + len(numbers)]
             hashes = hash_rows(rows)
-            table = np.array([services.setdefault(each[0], len(services)) for each in batch.header.operations])
+            table = np.array([services.setdefault(service, len(services)) for service, _, _ in batch.header.operations])
             part["key"] = hashes ^ rows["span_id"]
             part["parent_key"] = hashes ^ rows["parent_id"]
-            part["service"], part["partition"] = table[rows["operation"]], hashes >> np.uint64(56)
+            part["service"] = table[rows["operation"]]
+            part["partition"] = hashes >> np.uint64(56)
             sides = np.array([_SIDES.get(kind, _NO_SIDE) for _, _, kind in batch.header.operations])
             part["side"] = sides[rows["operation"]]
             part["time_ns"] = rows["time_ns"]

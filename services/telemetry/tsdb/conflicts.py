@@ -27,19 +27,25 @@ async def count_conflicts(state: TsdbState, reader: SeriesReader, batch: SampleB
         ids = look_up_series_ids(state, [batch.labels[position] for position in part.tolist()])
         times_ms = batch.times_ms[part]
         async for run in reader.read_series(ids, int(times_ms.min()), int(times_ms.max())):
-            if len(run.keys):
-                own = np.isin(ids, run.ids)
-                order = np.argsort(run.ids)
-                keys = order[np.searchsorted(run.ids, ids[own], sorter=order)] << TIME_BITS | times_ms[own]
-                found = np.searchsorted(run.keys, keys).clip(max=len(run.keys) - 1)
-                differs = (run.keys[found] == keys) & (run.bits[found] != bits[part][own])
-                count += int(differs.sum())
-                stored = run.bits[found].view(np.float64)
-                differs &= is_reference(stored)
-                pairs = zip(to_numbers(stored[differs]).tolist(), part[own][differs].tolist(), strict=True)
-                if batch.histograms:
-                    for number, position in sorted(pairs):
-                        await pacer.record_work(_HISTOGRAM_COST_US)
-                        # The texts are compared, because a sum can be NaN.
-                        count -= repr(reader.read_histogram(number)) == repr(batch.histograms.get(position, ()))
+            if not len(run.keys):
+                continue
+            is_in_run = np.isin(ids, run.ids)
+            positions = part[is_in_run]
+            order = np.argsort(run.ids)
+            rows = order[np.searchsorted(run.ids, ids[is_in_run], sorter=order)]
+            keys = rows << TIME_BITS | times_ms[is_in_run]
+            nearest = np.searchsorted(run.keys, keys).clip(max=len(run.keys) - 1)
+            differs = (run.keys[nearest] == keys) & (run.bits[nearest] != bits[positions])
+            count += int(differs.sum())
+            if not batch.histograms:
+                continue
+            # The bits of a histogram are a reference, so they differ even if its content is the same.
+            stored = run.bits[nearest].view(np.float64)
+            differs &= is_reference(stored)
+            pairs = zip(to_numbers(stored[differs]).tolist(), positions[differs].tolist(), strict=True)
+            for number, position in sorted(pairs):
+                await pacer.record_work(_HISTOGRAM_COST_US)
+                # The texts are compared, because a sum can be NaN.
+                if repr(reader.read_histogram(number)) == repr(batch.histograms.get(position, ())):
+                    count -= 1
     return count

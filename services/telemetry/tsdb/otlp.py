@@ -18,7 +18,7 @@ A parsed message can be 60 times larger than its encoding, so a request is parse
 import asyncio
 import math
 from bisect import bisect_left
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Any
 
@@ -127,7 +127,10 @@ class OtlpConverter:
             origin = Origin(identity, _parse_scope(header), blake2b(digest + header).digest())
             yield len(header) // 10
             for metric in metrics:
-                for piece in [metric] if len(metric) <= PIECE_BYTES_MAX else (yield from self._split_metric(metric)):
+                pieces: Iterable[bytes] = [metric]
+                if len(metric) > PIECE_BYTES_MAX:
+                    pieces = yield from self._split_metric(metric)
+                for piece in pieces:
                     yield len(piece) // 100
                     yield from self._convert_metric(piece, origin)
         if len(self.labels) == first:
@@ -176,7 +179,9 @@ class OtlpConverter:
         if field is None:
             return
         data = getattr(metric, field)
-        kind = ("counter" if data.is_monotonic else "gauge") if field == "sum" else field
+        kind: str = field
+        if field == "sum":
+            kind = "counter" if data.is_monotonic else "gauge"
         is_short = len(metric.name) + len(metric.unit) <= LABEL_BYTES_MAX
         name = translate_metric_name(metric.name, metric.unit, kind) if is_short else ""
         if not name:

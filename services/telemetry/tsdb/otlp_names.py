@@ -38,10 +38,20 @@ _PER_UNITS = {"s": "second", "m": "minute", "h": "hour", "d": "day", "w": "week"
 
 def unit_suffixes(unit: str) -> list[str]:
     """Returns the name suffixes of a UCUM unit: `bytes` and `per_second` for `By/s`. Annotations are dropped."""
-    main, _, per = (part.strip() for part in unit.partition("/"))
-    main = "" if "{" in main else "_".join(_split_words(_UNITS.get(main, main)))
-    per = "" if "{" in per else "_".join(_split_words(_PER_UNITS.get(per, per)))
-    return [*filter(None, (main, per and f"per_{per}"))]
+    main, _, per = unit.partition("/")
+    suffixes = []
+    if main_name := _unit_name(main, _UNITS):
+        suffixes.append(main_name)
+    if per_name := _unit_name(per, _PER_UNITS):
+        suffixes.append(f"per_{per_name}")
+    return suffixes
+
+
+def _unit_name(unit: str, names: dict[str, str]) -> str:
+    if "{" in unit:  # An annotation, such as `{requests}`.
+        return ""
+    unit = unit.strip()
+    return "_".join(_split_words(names.get(unit, unit)))
 
 
 def translate_metric_name(name: str, unit: str, kind: str) -> str:
@@ -49,10 +59,20 @@ def translate_metric_name(name: str, unit: str, kind: str) -> str:
     words = _split_words(name)
     if not words:
         return ""
-    words += [suffix for suffix in unit_suffixes(unit) if f"_{suffix}_" not in f"_{'_'.join(words)}_"]
-    if last := "total" if kind == "counter" else "ratio" if kind == "gauge" and unit == "1" else "":
-        words = [*(word for word in words if word != last), last]
-    return "_" * words[0][0].isdigit() + "_".join(words)
+    delimited = f"_{'_'.join(words)}_"
+    words += [suffix for suffix in unit_suffixes(unit) if f"_{suffix}_" not in delimited]
+    if kind == "counter":
+        words = _ending_with(words, "total")
+    elif kind == "gauge" and unit == "1":
+        words = _ending_with(words, "ratio")
+    translated = "_".join(words)
+    return f"_{translated}" if translated[0].isdigit() else translated
+
+
+def _ending_with(words: list[str], last: str) -> list[str]:
+    """Returns the words with `last` at the end, and nowhere else."""
+    others = [word for word in words if word != last]
+    return [*others, last]
 
 
 @lru_cache(maxsize=1024)
@@ -63,4 +83,4 @@ def translate_label_name(key: str) -> str:
 
 
 def _split_words(text: str) -> list[str]:
-    return [*filter(None, _NOT_IN_METRIC_NAMES.split(text))]
+    return [word for word in _NOT_IN_METRIC_NAMES.split(text) if word]

@@ -51,7 +51,9 @@ class RecordQueue(Generic[ItemT]):
         self._decode_item = msgspec.msgpack.Decoder(item_type).decode
         stored = state.get(prefix)
         self.totals = msgspec.msgpack.decode(strip_version(stored), type=QueueTotals) if stored else QueueTotals()
-        self._cached: tuple[int, list[msgspec.Raw]] = (-1, [])
+        self._cached_number = -1
+        self._cached_items: list[msgspec.Raw] = []
+        """The encoded items of the record `_cached_number`, which may have been dropped since it was read."""
 
     def append(self, items: Sequence[ItemT], received_ms: int) -> list[int]:
         """Adds items in a command, and returns their numbers."""
@@ -59,9 +61,11 @@ class RecordQueue(Generic[ItemT]):
         totals = self.totals
         encoded = [msgspec.Raw(msgspec.msgpack.encode(item)) for item in items]
         for part in split_batches(encoded, items_max=1 << POSITION_BITS, bytes_max=RECORD_BYTES_MAX, size=len):
-            value = VERSION + msgspec.msgpack.encode(_Record(received_ms, _compress(msgspec.msgpack.encode(part))))
+            record = _Record(received_ms, _compress(msgspec.msgpack.encode(part)))
+            value = VERSION + msgspec.msgpack.encode(record)
             self._state.put(self._key(totals.next), value)
-            numbers += range(totals.next << POSITION_BITS, (totals.next << POSITION_BITS) + len(part))
+            first_number = totals.next << POSITION_BITS
+            numbers += range(first_number, first_number + len(part))
             totals.next += 1
             totals.size_bytes += len(value) + _RECORD_OVERHEAD_BYTES
             self._save_totals()
@@ -74,7 +78,10 @@ class RecordQueue(Generic[ItemT]):
         """
         number = self.totals.first
         size_bytes = self.totals.size_bytes
-        while number < self.totals.first + DROP_RECORDS_MAX and (record := self._read(number)):
+        while number < self.totals.first + DROP_RECORDS_MAX:
+            record = self._read(number)
+            if record is None:
+                break
             if record.received_ms >= received_before_ms and size_bytes <= bytes_max:
                 break
             size_bytes -= self._size_bytes(number)
@@ -93,22 +100,26 @@ class RecordQueue(Generic[ItemT]):
     def read_item(self, number: int) -> ItemT | None:
         """Returns an item, or None if it does not exist. The most recently used record stays decompressed."""
         record_number, position = divmod(number, 1 << POSITION_BITS)
-        if self._cached[0] != record_number or record_number < self.totals.first:
+        if self._cached_number != record_number or record_number < self.totals.first:
             if (record := self._read(record_number)) is None:
                 return None
-            self._cached = record_number, _split_items(_decompress(record.items))
-        items = self._cached[1]
-        return self._decode_item(items[position]) if position < len(items) else None
+            self._cached_items = _split_items(_decompress(record.items))
+            self._cached_number = record_number
+        if position >= len(self._cached_items):
+            return None
+        return self._decode_item(self._cached_items[position])
 
     def read_record(self, record_number: int) -> tuple[int, list[ItemT]] | None:
         """Returns the time at which a record was received and its items, or None if it does not exist."""
         if (record := self._read(record_number)) is None:
             return None
-        return record.received_ms, [*map(self._decode_item, _split_items(_decompress(record.items)))]
+        encoded = _split_items(_decompress(record.items))
+        return record.received_ms, list(map(self._decode_item, encoded))
 
     def _read(self, record_number: int) -> _Record | None:
-        is_stored = self.totals.first <= record_number < self.totals.next
-        value = self._state.get(self._key(record_number)) if is_stored else None
+        if not self.totals.first <= record_number < self.totals.next:
+            return None
+        value = self._state.get(self._key(record_number))
         return None if value is None else _decode_record(strip_version(value))
 
     def _size_bytes(self, record_number: int) -> int:

@@ -234,7 +234,10 @@ class TsdbState(RecordState):
         head.size += max(BATCH_SIZE_MIN, len(ids) + len(batch.totals))
         if batch.assigned_ids:
             ids[ids < 0] = np.array(batch.assigned_ids)[~ids[ids < 0]]
-            ids, times_ms, bits = ids[ids > 0], times_ms[ids > 0], bits[ids > 0]
+            has_series = ids > 0
+            ids = ids[has_series]
+            times_ms = times_ms[has_series]
+            bits = bits[has_series]
         if batch.totals:
             total_ids, total_times_ms, totals = zip(*batch.totals, strict=True)
             ids = np.append(ids, total_ids)
