@@ -44,6 +44,8 @@ SEARCH_IDLE_S = 30.0
 """The time without a search after which a bulk load commits only every `DEFERRED_COMMIT_S`."""
 DEFERRED_COMMIT_S = 10.0
 RETRY_PAUSE_S = 2.0
+FULL_DISK_RETRY_PAUSE_S = 30.0
+"""The pause after a failure on a full disk. Each attempt can take the space that deletions need."""
 SCRUB_INTERVAL_S = 3600.0
 
 _log = logging.getLogger(__name__)
@@ -161,7 +163,8 @@ class Feeder(ShardRegistry):
 
     async def _abort(self, shard: LocalShard) -> None:
         """Closes a shard. The next attempt starts from the last commit, or repeats a rebuild beside the snapshot."""
-        shard.retry_s = self._now_s() + RETRY_PAUSE_S
+        pause_s = FULL_DISK_RETRY_PAUSE_S if self._free_space.reject_reason else RETRY_PAUSE_S
+        shard.retry_s = self._now_s() + pause_s
         await shard.close()
         if shard.snapshot is not None and not shard.stored_watermark:
             shard.must_rebuild = True

@@ -115,7 +115,13 @@ class Writers:
         if not shard.has_writer:
             return
         assert not shard.is_buffering
-        await index.close()
+        try:
+            await index.close()
+        except OSError as error:
+            # Only a merge is lost. Reopening the index would also discard its flushed changes, and on a full disk
+            # the feeder would then repeat the same changes and the same merge forever.
+            self._metrics.index_errors.inc()
+            _log.warning("failed to merge an index", extra={"index": shard.directory, "error": str(error)})
         shard.enter(IndexState.READ_ONLY)
         if shard.stored_watermark and not shard.is_dirty:
             shard.publish(index.snapshot)  # It no longer holds the inputs of finished merges.

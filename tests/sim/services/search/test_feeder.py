@@ -247,6 +247,45 @@ def test_a_low_disk_closes_a_writer_that_seems_to_merge(monkeypatch):
     run_books(steps)
 
 
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
+def test_a_merge_that_fails_during_a_pause_discards_no_progress(monkeypatch):
+    write = SimulatedIndex.write
+
+    async def steps(books):
+        free_space = books.cluster.services["search-1"].free_space
+
+        async def write_and_fill_disk(index, changes):
+            await write(index, changes)
+            monkeypatch.setattr(free_space, "has_space_for", lambda *_, **__: False)
+
+        await books.add(1, "?refresh")
+        assert await books.count() == 1
+        monkeypatch.setattr(SimulatedIndex, "write", write_and_fill_disk)
+        monkeypatch.setattr(SimulatedIndex, "close", AsyncMock(side_effect=OSError("No space left on device")))
+        await books.add(20)
+        await asyncio.sleep(5)
+        assert (books.shard().state, books.shard().position) == (IndexState.PAUSED, 5)
+
+    run_books(steps)
+
+
+def test_a_failed_commit_is_rarely_repeated_on_a_full_disk():
+    async def steps(books):
+        await books.add(1, "?refresh")
+        assert await books.count() == 1
+        await books.add(1)
+        with (
+            patch.object(books.cluster.services["search-1"].free_space, "reject_reason", "the disk is full"),
+            patch.object(SimulatedIndex, "commit", AsyncMock(side_effect=OSError("No space left on device"))) as commit,
+        ):
+            await asyncio.sleep(20)
+            assert (commit.call_count, await books.count()) == (1, 1)
+        await asyncio.sleep(feeder.FULL_DISK_RETRY_PAUSE_S)
+        assert await books.count() == 2
+
+    run_books(steps)
+
+
 def test_the_snapshot_serves_while_a_failed_rebuild_is_repeated():
     async def steps(books):
         await books.add(3, "?refresh")
