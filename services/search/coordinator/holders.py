@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 
 from cluster.replica.fixed_shards import FixedShards
 from cluster.replica.remote import RemoteUnreachable
@@ -13,6 +14,14 @@ from services.search.errors import QUERY_SHARD, IndexBehind, SearchError
 from services.search.peers import PeerResponse, Peers, Request
 from services.search.store.documents import UNAVAILABLE
 from services.search.store.records import Records, group_of
+
+
+def _may_succeed_elsewhere(error: SearchError) -> bool:
+    """Returns whether another holder could execute a request that has failed."""
+    if error.status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
+        return True
+    # A damaged index reports the same type of error as a query that is too complex.
+    return error.error_type == QUERY_SHARD
 
 
 class Holders:
@@ -35,12 +44,15 @@ class Holders:
         do not alternate between indexes with different watermarks. The caller has already tried this node.
         """
         group = self._groups.group_ids[group_of(key)]
-        own = self.peers.identity.member.id
-        joining = placement.joining if (placement := self._groups.placement(group)) else 0
-        return sorted(
-            self._groups.holders(group),
-            key=lambda member: (member == own, self._router.is_suspect(member), member == joining, member ^ own),
-        )
+        local_member = self.peers.identity.member.id
+        placement = self._groups.placement(group)
+
+        def cost(member: int) -> tuple[bool, bool, bool, int]:
+            is_local = member == local_member
+            is_joining = placement is not None and member == placement.joining
+            return is_local, self._router.is_suspect(member), is_joining, member ^ local_member
+
+        return sorted(self._groups.holders(group), key=cost)
 
     async def call_member(self, member: int, request: Request, timeout_s: float) -> PeerResponse | None:
         """Returns a member's response, or None as soon as it stops responding to probes. Raises SearchError."""
@@ -63,22 +75,26 @@ class Holders:
         while True:
             errors = []
             for member in self.ordered(key):
-                if (response := await self.call_member(member, request(is_retry), timeout_s)) is None:
+                response = await self.call_member(member, request(is_retry), timeout_s)
+                if response is None:
                     continue
                 if response.error is None:
                     return response
-                errors.append(error := SearchError(*response.error))
-                # A damaged index reports the same type of error as a query that is too complex.
-                if error.status not in (429, 503) and error.error_type != QUERY_SHARD:
+                error = SearchError(*response.error)
+                if not _may_succeed_elsewhere(error):
                     raise error
+                # Each holder waits for a quorum, so trying all of them could take several times that long.
                 if error.error_type == UNAVAILABLE and now_s() - started_s >= 2 * QUERY_TIMEOUT_S:
                     raise error
-            if rejection := next((each for each in errors if each.status != 503), None):
-                raise rejection
-            if any(each.reason == IndexBehind.REASON for each in errors):
-                if is_retry and now_s() - started_s >= timeout_s:
-                    raise IndexBehind
-            elif now_s() - started_s >= QUERY_TIMEOUT_S:
+                errors.append(error)
+            for error in errors:
+                if error.status != HTTPStatus.SERVICE_UNAVAILABLE:
+                    raise error
+            elapsed_s = now_s() - started_s
+            is_behind = any(error.reason == IndexBehind.REASON for error in errors)
+            if is_behind and is_retry and elapsed_s >= timeout_s:
+                raise IndexBehind
+            if not is_behind and elapsed_s >= QUERY_TIMEOUT_S:
                 raise SearchError(UNAVAILABLE, "no node with a replica of the shard has a quorum", 503)
             await asyncio.sleep(RETRY_INTERVAL_S if is_retry else 0)
             is_retry = True

@@ -12,11 +12,13 @@ from cluster.replica.fixed_shards import FixedShards
 from cluster.service.members import ClusterIdentity, Member
 from runtime import Disk
 from services.search.catalog.model import Index
+from services.search.peers import member_prefix
 from services.search.store.records import Records, group_of
 
 SERVICE = "orrery.search.Nodes"
 PROBE_TIMEOUT_S = 2.0
 PROBE_REUSE_S = 0.25
+"""The time for which later requests get the result of a probe."""
 STATUSES = ("green", "yellow", "red")
 
 
@@ -34,7 +36,13 @@ class Node(NamedTuple):
 
     @property
     def id(self) -> str:
-        return f"{self.member.id:016x}"
+        return member_prefix(self.member.id)
+
+    def leader_term(self, group_number: int) -> int:
+        """Returns the term in which the member reports that it leads a group, or 0."""
+        if self.replicas is None:
+            return 0
+        return self.replicas.get(group_number, 0)
 
 
 class Health(NamedTuple):
@@ -42,7 +50,9 @@ class Health(NamedTuple):
 
     status: str
     primaries: int
+    """The shards that have a leader."""
     active: int
+    """The usable copies of those shards."""
     unassigned: int
     unassigned_primaries: int
     relocating: int = 0
@@ -56,6 +66,7 @@ class DiskSpace(msgspec.Struct, frozen=True):
 
 
 _decode_replicas = msgspec.msgpack.Decoder(tuple[str, dict[int, int]]).decode
+_decode_disk_space = msgspec.msgpack.Decoder(DiskSpace).decode
 
 
 class Nodes:
@@ -111,26 +122,32 @@ class Nodes:
 
     async def _probe(self, member: Member) -> Node | None:
         if member.id == self.identity.member.id:
-            return Node(member, self._address, self._local_replicas() if self._groups.is_sparse else None)
+            replicas = self._local_replicas() if self._groups.is_sparse else None
+            return Node(member, self._address, replicas)
         if (channel := self._channel(member.id)) is None:
             return None
         try:
             if self._groups.is_sparse:
                 list_replicas = channel.unary_unary(f"/{SERVICE}/Replicas", bytes, _decode_replicas)
-                return Node(member, *await list_replicas(b"", timeout=PROBE_TIMEOUT_S))
+                address, replicas = await list_replicas(b"", timeout=PROBE_TIMEOUT_S)
+                return Node(member, address, replicas)
             describe = channel.unary_unary(f"/{SERVICE}/Describe", bytes, bytes.decode)
             return Node(member, await describe(b"", timeout=PROBE_TIMEOUT_S))
         except grpc.aio.AioRpcError as error:
-            return Node(member, "") if error.code() is grpc.StatusCode.UNIMPLEMENTED else None
+            if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # The member runs an earlier release.
+                return Node(member, address="")
+            return None
 
     def _local_replicas(self) -> dict[int, int]:
         """Returns `Node.replicas`. A replica that is moving away counts until its successor has replaced it."""
-        replicas = {self._groups.group_ids.index(each.group): each.replica for each in self._groups.shards}
-        return {
-            number: each.leadership.term if each.leadership.is_self else 0
-            for number, each in replicas.items()
-            if each.member_id in each.configuration.voters and not each.recovery_status
-        }
+        terms = {}
+        for shard in self._groups.shards:
+            replica = shard.replica
+            is_voter = replica.member_id in replica.configuration.voters
+            if is_voter and not replica.recovery_status:
+                number = self._groups.group_ids.index(shard.group)
+                terms[number] = replica.leadership.term if replica.leadership.is_self else 0
+        return terms
 
     async def disk_space(self, member_id: int) -> DiskSpace | None:
         """Returns a member's disk space, or None if it does not respond or runs an earlier release."""
@@ -138,7 +155,7 @@ class Nodes:
             return DiskSpace(await self._disk.total_bytes("."), await self._disk.free_bytes("."))
         if (channel := self._channel(member_id)) is None:
             return None
-        measure = channel.unary_unary(f"/{SERVICE}/DiskSpace", bytes, msgspec.msgpack.Decoder(DiskSpace).decode)
+        measure = channel.unary_unary(f"/{SERVICE}/DiskSpace", bytes, _decode_disk_space)
         try:
             return await measure(b"", timeout=PROBE_TIMEOUT_S)
         except grpc.aio.AioRpcError:
@@ -147,27 +164,49 @@ class Nodes:
     def leader(self, key: bytes, live: list[Node]) -> int:
         """Returns the ID of the member that leads a shard's Raft group, or 0."""
         number = group_of(key)
-        if not any(node.replicas is not None for node in live):
+        if all(node.replicas is None for node in live):
             return self._groups.leader(self._groups.group_ids[number])
-        term, member = max(((node.replicas or {}).get(number, 0), node.member.id) for node in live)
+        # A deposed leader can still report its old term.
+        term, member = max((node.leader_term(number), node.member.id) for node in live)
         return member if term else 0
 
     def copies(self) -> int:
         """Returns the number of copies that each shard should have."""
-        placements = map(self._groups.placement, self._groups.group_ids)
-        return max(len(each.voters if each else self.identity.members) for each in placements)
+        counts = []
+        for group in self._groups.group_ids:
+            placement = self._groups.placement(group)
+            members = placement.voters if placement else self.identity.members
+            counts.append(len(members))
+        return max(counts)
 
     def shard_health(self, keys: list[bytes], live: list[Node]) -> Health:
         """Returns `red` if a shard has no leader that responds, and `yellow` if a copy is missing."""
-        ids = {node.member.id for node in live}
+        live_ids = {node.member.id for node in live}
         copies = self.copies()
-        led = [key for key in keys if self.leader(key, live) in ids]
-        active = sum(min(copies, sum(node.holds(key) for node in live)) for key in led)
+        primaries = 0
+        active = 0
+        relocating = 0
+        for key in keys:
+            if self.leader(key, live) in live_ids:
+                holders = [node for node in live if node.holds(key)]
+                primaries += 1
+                active += min(copies, len(holders))
+            placement = self._groups.placement(self._groups.group_ids[group_of(key)])
+            if placement is not None and placement.is_moving:
+                relocating += 1
         unassigned = len(keys) * copies - active
-        status = "red" if len(led) < len(keys) else "yellow" if unassigned or len(live) < copies else "green"
-        placements = (self._groups.placement(self._groups.group_ids[group_of(key)]) for key in keys)
-        relocating = sum(each is not None and each.is_moving for each in placements)
-        return Health(status, len(led), active, unassigned, len(keys) - len(led), relocating)
+        unassigned_primaries = len(keys) - primaries
+        if unassigned_primaries:
+            status = "red"
+        elif unassigned or len(live) < copies:
+            status = "yellow"
+        else:
+            status = "green"
+        return Health(status, primaries, active, unassigned, unassigned_primaries, relocating)
 
     def health(self, indexes: list[Index], live: list[Node]) -> Health:
-        return self.shard_health([key for index in indexes for key in index.shard_keys], live)
+        """Returns the health of all shards of some indexes."""
+        keys = []
+        for index in indexes:
+            keys += index.shard_keys
+        return self.shard_health(keys, live)

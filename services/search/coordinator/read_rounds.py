@@ -5,7 +5,7 @@ short search. A round runs these barriers concurrently, so that their messages t
 meanwhile share the next round. A search never joins a round that has started, because that round could miss a write
 that was acknowledged before the search began.
 
-The searches of a large round also advance together: all are compiled, then executed, then answered. The code of one
+The searches of a round also advance together: all are compiled, then executed, then answered. The code of one
 stage fits in the processor's caches, whereas that of a whole search does not.
 """
 
@@ -27,14 +27,17 @@ ROUND_INTERVAL_S_MAX = 0.05
 """The longest time for which a round or a backlog delays the next round."""
 BACKLOG_SEARCHES = 4
 """The number of searches that run on threads or wait for one, from which a new search would have to wait too."""
-STAGED_SEARCHES_MIN = 4
-"""The size from which a round runs in stages. Each of the two stage boundaries takes an iteration of the event loop."""
+_STAGE_BOUNDARIES = 2
+"""The iterations of the event loop that the stages add to a round."""
+_ARRIVAL_ITERATIONS = 2
+"""The iterations that the loop takes after a round to read the requests that have arrived and start their handlers."""
 
 
 class _SharedRead(Generic[ResultT]):
     """A read with any number of waiters. A cancelled waiter does not affect the others."""
 
     _result: ResultT
+    """Invariant: it is set if `done` is set and `_error` is None."""
 
     def __init__(self, read: Callable[[], Awaitable[ResultT]]) -> None:
         self.done = asyncio.Event()
@@ -66,11 +69,12 @@ class ReadRound:
         self.sequences: dict[bytes, int | None] = {}
         """The sequence number that the searches of this round must cover, by shard, once one of them has read it."""
         self.searches = 0
+        """The number of searches that have joined. It is final once the round has started."""
 
     @property
     def is_staged(self) -> bool:
         """Whether each search yields to the others before and after it searches the shards."""
-        return self.searches >= STAGED_SEARCHES_MIN
+        return self.searches > 1
 
 
 class ReadRounds:
@@ -88,6 +92,7 @@ class ReadRounds:
         self._last_catalog = Catalog()
         self._on_threads = 0
         self._has_no_backlog = asyncio.Event()
+        """Invariant: it is set exactly while `_on_threads < BACKLOG_SEARCHES`."""
         self._has_no_backlog.set()
 
     async def join(self, name: str) -> tuple[Catalog, ReadRound]:
@@ -100,22 +105,31 @@ class ReadRounds:
         if name not in self._names:
             self._names.add(name)
             self._is_wanted.set()
-            for target in self._last_catalog.named(name):
-                for key in target.entry.shard_keys:
-                    if group_of(key) not in joined.barriers:
-                        joined.barriers[group_of(key)] = _SharedRead(partial(self._read_barrier, key))
-        self._last_catalog = catalog = await joined.catalog.result()
+            self._add_barriers(joined, name)
+        catalog = await joined.catalog.result()
+        self._last_catalog = catalog
         return catalog, joined
+
+    def _add_barriers(self, joined: ReadRound, name: str) -> None:
+        for target in self._last_catalog.named(name):
+            for key in target.entry.shard_keys:
+                group = group_of(key)
+                if group not in joined.barriers:
+                    joined.barriers[group] = _SharedRead(partial(self._read_barrier, key))
 
     def barrier(self, key: bytes, joined: ReadRound | None) -> Awaitable[_Replica]:
         """Waits for the round's barrier on a shard, or for a new barrier if it has none. Raises ReplicaError."""
-        shared = joined and joined.barriers.get(group_of(key))
-        return shared.result() if shared else self._read_barrier(key)
+        if joined is not None:
+            shared = joined.barriers.get(group_of(key))
+            if shared is not None:
+                return shared.result()
+        return self._read_barrier(key)
 
     @contextmanager
     def on_thread(self) -> Iterator[None]:
-        """Counts a search that needs a thread. Such searches finish one by one, so their clients would otherwise
-        cause one round per search when the node is busiest.
+        """Counts a search that needs a thread. A backlog of such searches delays the next round.
+
+        They finish one by one, so their clients would otherwise cause one round per search when the node is busiest.
         """
         self._on_threads += 1
         if self._on_threads >= BACKLOG_SEARCHES:
@@ -144,10 +158,12 @@ class ReadRounds:
     async def _wait_for_next_round(self, started: ReadRound) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(ROUND_INTERVAL_S_MAX):
-                for done in (started.catalog.done, *(each.done for each in started.barriers.values())):
-                    await done.wait()
-                # After the searches of the round have run, the loop takes two iterations to read the requests that
-                # arrived meanwhile and to start their handlers.
-                for _ in range(4 if started.is_staged else 2):
+                await started.catalog.done.wait()
+                for barrier in started.barriers.values():
+                    await barrier.done.wait()
+                iterations = _ARRIVAL_ITERATIONS
+                if started.is_staged:
+                    iterations += _STAGE_BOUNDARIES
+                for _ in range(iterations):
                     await asyncio.sleep(0)
                 await self._has_no_backlog.wait()

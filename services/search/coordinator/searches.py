@@ -144,7 +144,10 @@ class Searches:
         The snapshots of a search that has run can contain documents that only those mappings describe.
         """
         # Another node can have indexed a change of the catalog that this node has not applied yet.
-        current = await self._catalog.read(fresh=any(map(_has_remote_result, search.cursors)))
+        has_remote_result = any(map(_has_remote_result, search.cursors))
+        if not has_remote_result and self._catalog.local_version <= catalog.version:
+            return []
+        current = await self._catalog.read(fresh=has_remote_result)
         if current.version <= catalog.version:
             return []
         remapped = []

@@ -9,6 +9,7 @@ import numpy as np
 
 from services.search.engine import query as q
 from services.search.engine.columns import Array, Column, Matches
+from services.search.engine.field_kinds import is_integer
 from services.search.engine.geo import distances_m
 from services.search.engine.interface import Address, Snapshot
 from services.search.execution.order import BY_NODE, BY_SCORE, Ranked, sentinel
@@ -21,47 +22,61 @@ _LONG = np.iinfo(np.int64)
 
 
 class _Key:
-    """The values of one sort key for some matches. The numbers in `order` ascend in sort order."""
+    """The values of one sort key for some matches."""
 
     def __init__(self, snapshot: Snapshot, key: SortKey, matches: Matches) -> None:
         self._key = key
         self._terms: list[str] | None = None
+        """The sorted terms of a keyword field, whose values are positions in this list."""
         if key.key == SCORE:
             values = matches.scores
-            present = np.ones(len(matches.rows), bool)
+            has_value = np.ones(len(matches.rows), bool)
         else:
             column = _sort_column(snapshot, key, matches.rows)
-            values, present = column.reduce(key.mode)
+            values, has_value = column.reduce(key.mode)
             self._terms = column.terms
         self._values = values
-        self._has_value = present
+        self._has_value = has_value
         if self._terms is not None:
-            values = values.astype(np.float64)
-        self._is_integer = values.dtype.kind == "i"
+            values = values.astype(np.float64)  # A keyword of the request can lie between two terms.
+        self._is_integer = np.issubdtype(values.dtype, np.signedinteger)
+
+        is_present = has_value
         if key.missing is not None:
-            values, present = np.where(present, values, self._number(key.missing)), np.ones(len(values), bool)
+            values = np.where(has_value, values, self._number(key.missing))
+            is_present = np.ones(len(values), bool)
         if (absent := sentinel(key)) is not None:
-            present = present & (values != absent)
-        self._is_present = present
-        ascending = values if not key.descending else ~values if self._is_integer else -values
-        self.order: Array = np.where(present, ascending, self.position(None))
+            is_present = is_present & (values != absent)
+        self._is_present = is_present
+        """Whether each match sorts by a value, which can be the key's substitute for a missing one."""
+        if key.descending:
+            values = ~values if self._is_integer else -values  # Negating the lowest integer would overflow.
+        self.order: Array = np.where(is_present, values, self.position(None))
+        """A number for each match. These numbers ascend in sort order."""
 
     def _number(self, value: Any) -> Any:
         """Returns a number as it is, and a keyword as its possibly fractional position among the terms."""
         if self._terms is None:
             return value
-        at = bisect_left(self._terms, value)
+        position = bisect_left(self._terms, value)
+        if position < len(self._terms) and self._terms[position] == value:
+            return position
+        # The substitute for missing values can lie between the same two terms. It takes the middle of the gap.
         missing = self._key.missing
-        if self._terms[at : at + 1] == [value]:
-            return at
-        return at - 0.5 + (0 if missing is None else (value > missing) - (value < missing)) / 4
+        if missing is None or value == missing:
+            return position - 0.5
+        return position - 0.25 if value > missing else position - 0.75
 
     def position(self, value: Any) -> Any:
         """Returns the number that a sort value has in `order`."""
+        if value is None and self._is_integer:
+            return _LONG.min if self._key.missing_first else _LONG.max
         if value is None:
-            first, last = (_LONG.min, _LONG.max) if self._is_integer else (-np.inf, np.inf)
-            return first if self._key.missing_first else last
-        return -self._number(value) - self._is_integer if self._key.descending else self._number(value)
+            return -np.inf if self._key.missing_first else np.inf
+        number = self._number(value)
+        if not self._key.descending:
+            return number
+        return -number - 1 if self._is_integer else -number
 
     def values(self, positions: Array) -> list[Any]:
         """Returns the sort values at some positions. None is a missing value."""
@@ -78,66 +93,86 @@ def _sort_column(snapshot: Snapshot, key: SortKey, rows: Array) -> Column:
     if key.nested is None:
         column = snapshot.column(key.key, rows)
     else:
-        column = _nested_column(snapshot, key.key, *key.nested, rows)
+        children, link = key.nested
+        column = _nested_column(snapshot, key.key, children, link, rows)
     if key.origins:
         return _distances(column, key)
-    if key.key[0] == "i" and key.scale != 1:
-        scaled = np.clip(column.values, 0, _LONG.max // key.scale) * key.scale if key.scale > 0 else None
-        return Column(column.offsets, column.values // -key.scale if scaled is None else scaled)
+    if is_integer(key.key) and key.scale != 1:
+        return Column(column.offsets, _scaled(column.values, key.scale))
     return column
+
+
+def _scaled(values: Array, scale: int) -> Array:
+    """Converts times to another unit, as `SortKey.scale` describes."""
+    if scale < 0:
+        return values // -scale
+    scaled: Array = np.clip(values, 0, _LONG.max // scale) * scale
+    return scaled
 
 
 def _distances(column: Column, key: SortKey) -> Column:
     """Returns the distances of points from the key's origins. Only a median needs all of them at once."""
-    count = len(key.origins)
-    each = (distances_m(column.values, *origin, is_plane=key.is_plane) / key.unit_m for origin in key.origins)
-    if key.mode != "median" or count == 1:
-        combined = reduce(_COMBINE.get(key.mode, np.add), each)
-        return column.mapped(combined / count if key.mode == "avg" else combined)
-    if count * len(column.values) * ITEM_BYTES > REQUEST_BYTES_MAX:
+    origins = len(key.origins)
+    by_origin = (distances_m(column.values, *origin, is_plane=key.is_plane) / key.unit_m for origin in key.origins)
+    if key.mode != "median" or origins == 1:
+        combined = reduce(_COMBINE.get(key.mode, np.add), by_origin)
+        if key.mode == "avg":
+            combined = combined / origins
+        return column.mapped(combined)
+    count = origins * len(column.values)
+    if count * ITEM_BYTES > REQUEST_BYTES_MAX:
         raise too_large("distances of a sort by the median", REQUEST_BYTES_MAX)
-    return Column(column.offsets * count, np.zeros(count * len(column.values))).mapped(np.ravel([*each], "F"))
+    by_point = np.ravel(list(by_origin), order="F")
+    return Column(column.offsets * origins, np.zeros(count)).mapped(by_point)
 
 
 def _nested_column(snapshot: Snapshot, field: str, children: q.Query, link: str, rows: Array) -> Column:
     """Returns, for each row, the values of its nested documents that match `children`."""
-    found = snapshot.matches(children).rows
-    column = snapshot.column(field, found)
+    child_rows = snapshot.matches(children).rows
+    column = snapshot.column(field, child_rows)
+    child_parents, _ = snapshot.column(link, child_rows).reduce()
+    value_parents = child_parents[column.owners]
+    by_parent = np.lexsort((column.values, value_parents))
+
+    # Cut the sorted values before and after each row's `NODE`. The odd parts are then the values of the rows, and the
+    # even parts are those before, between and after them.
     nodes = snapshot.column(NODE, rows).values
-    parents = snapshot.column(link, found).reduce()[0][column.owners]
-    order = np.lexsort((column.values, parents))
-    # Odd positions are the values of a row, and even positions those before, between and after the rows.
     by_node = np.argsort(nodes)
-    edges = np.searchsorted(parents[order], np.ravel([nodes[by_node], nodes[by_node] + 1], "F"))
-    grouped = Column(np.concatenate([[0], edges, [len(order)]]), column.values[order], column.terms)
-    return grouped.take(2 * np.argsort(by_node) + 1)
+    bounds = np.ravel([nodes[by_node], nodes[by_node] + 1], order="F")
+    cuts = np.searchsorted(value_parents[by_parent], bounds)
+    offsets = np.concatenate([[0], cuts, [len(by_parent)]])
+    parts = Column(offsets, column.values[by_parent], column.terms)
+    return parts.take(2 * np.argsort(by_node) + 1)
 
 
 def _following(snapshot: Snapshot, matches: Matches, keys: list[SortKey], after: list[Any]) -> Matches:
     """Returns the matches that sort after the given values."""
-    later = np.zeros(len(matches.rows), bool)
+    is_later = np.zeros(len(matches.rows), bool)
     tied = np.arange(len(matches.rows))
     for key, value in zip(keys, after, strict=True):
-        own = _Key(snapshot, key, matches.take(tied))
-        later[tied[own.order > own.position(value)]] = True
-        tied = tied[own.order == own.position(value)]
-    return matches.take(later)
+        column = _Key(snapshot, key, matches.take(tied))
+        boundary = column.position(value)
+        is_later[tied[column.order > boundary]] = True
+        tied = tied[column.order == boundary]
+    return matches.take(is_later)
 
 
 def _first(snapshot: Snapshot, matches: Matches, keys: list[SortKey], limit: int) -> Matches:
     """Returns the first `limit` matches in the order of their rows. The last key must be unique."""
-    chosen = np.zeros(len(matches.rows), bool)
+    is_chosen = np.zeros(len(matches.rows), bool)
     tied = np.arange(len(matches.rows))
+    wanted = limit
     for key in keys:
-        if len(tied) <= limit:
+        if len(tied) <= wanted:
             break
         order = _Key(snapshot, key, matches.take(tied)).order
-        last = np.partition(order, limit - 1)[limit - 1]
-        chosen[earlier := tied[order < last]] = True
-        tied = tied[order == last]
-        limit = limit - len(earlier)
-    chosen[tied[:limit]] = True
-    return matches.take(chosen)
+        boundary = np.partition(order, wanted - 1)[wanted - 1]
+        earlier = tied[order < boundary]
+        is_chosen[earlier] = True
+        wanted -= len(earlier)
+        tied = tied[order == boundary]
+    is_chosen[tied[:wanted]] = True
+    return matches.take(is_chosen)
 
 
 def rank_matches(snapshot: Snapshot, matches: Matches, page: Page, limit: int, collapse: str = "") -> list[Ranked]:
@@ -145,17 +180,19 @@ def rank_matches(snapshot: Snapshot, matches: Matches, page: Page, limit: int, c
 
     With `collapse`, it keeps only the first match of each value of that field, and the first one without a value.
     """
-    keys = [*(page.sort or [BY_SCORE]), BY_NODE]
+    requested_keys = page.sort or [BY_SCORE]
+    keys = [*requested_keys, BY_NODE]
     if page.after is not None:
-        matches = _following(snapshot, matches, keys[:-1], page.after)
-    if not limit or not len(matches.rows):
+        matches = _following(snapshot, matches, requested_keys, page.after)
+    if limit == 0 or len(matches.rows) == 0:
         return []
     if collapse:
         matches = _group_leaders(snapshot, matches, keys, collapse)
     matches = _first(snapshot, matches, keys, limit)
     columns = [_Key(snapshot, key, matches) for key in keys]
-    order = np.lexsort([each.order for each in reversed(columns)])
-    values = map(list, zip(*(each.values(order) for each in columns[:-1]), strict=True))
+    order = np.lexsort([column.order for column in reversed(columns)])
+    values_by_key = [column.values(order) for column in columns[: len(requested_keys)]]
+    values = map(list, zip(*values_by_key, strict=True))
     scores = matches.scores[order].tolist() if page.scores else [None] * len(order)
     return list(map(Ranked, values, scores, snapshot.addresses(matches.rows[order])))
 
@@ -164,13 +201,15 @@ def rank_hits(snapshot: Snapshot, hits: list[tuple[float, Address]], page: Page,
     """Returns the result of `rank_matches` for the hits of `Snapshot.top`."""
     rows = snapshot.rows(list(map(itemgetter(1), hits)))
     scores = np.array(list(map(itemgetter(0), hits)), float)
-    return rank_matches(snapshot, Matches(rows, scores).take(np.argsort(rows)), page, limit)
+    matches = Matches(rows, scores).take(np.argsort(rows))
+    return rank_matches(snapshot, matches, page, limit)
 
 
 def _group_leaders(snapshot: Snapshot, matches: Matches, keys: list[SortKey], field: str) -> Matches:
     """Returns the first match of each value of a field. The last key must be unique."""
-    values, present = snapshot.column(field, matches.rows).reduce()
-    groups = (np.unique(values, return_inverse=True)[1] + 1) * present
+    values, has_value = snapshot.column(field, matches.rows).reduce()
+    _, value_numbers = np.unique(values, return_inverse=True)
+    groups = np.where(has_value, value_numbers + 1, 0)  # Group 0 has the matches without a value.
     for key in keys:
         order = _Key(snapshot, key, matches).order
         best = np.full(groups.max() + 1, order.max())
@@ -183,5 +222,6 @@ def _group_leaders(snapshot: Snapshot, matches: Matches, keys: list[SortKey], fi
 
 def group_values(snapshot: Snapshot, field: str, ranked: list[Ranked]) -> list[Any]:
     """Returns the lowest value of a field for each match, or None if it has none."""
-    matches = Matches.unscored(snapshot.rows([each.address for each in ranked]))
-    return _Key(snapshot, SortKey(field, "", False), matches).values(np.arange(len(ranked)))
+    rows = snapshot.rows([match.address for match in ranked])
+    column = _Key(snapshot, SortKey(field, "", descending=False), Matches.unscored(rows))
+    return column.values(np.arange(len(ranked)))

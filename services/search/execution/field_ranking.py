@@ -3,10 +3,12 @@
 This costs much less than reading all matches, but it supports neither arrays nor computed sort values.
 """
 
+from operator import attrgetter
 from sys import getsizeof
 from typing import Any
 
 from services.search.engine import query as q
+from services.search.engine.field_kinds import is_keyword, is_numeric, is_text
 from services.search.engine.interface import COUNT_NONE, Address, Snapshot
 from services.search.execution.order import BY_NODE, Ranked, sentinel, sort_items
 from services.search.mapping.documents import decode_stored
@@ -16,8 +18,11 @@ from services.search.result_size import REQUEST_BYTES_MAX, ResultSize
 
 PROBES_MIN = 256
 PROBES_MAX = 4096
+"""The range of the number of matches that are read to resolve a tie of scores. Beyond it, columns are cheaper."""
 PROBE_FACTOR = 4
-"""The matches that are read to resolve a tie of scores. Beyond the maximum, columns are cheaper."""
+"""The growth of that number with each attempt."""
+_ID_KEY = "k:_id"
+_sort_values = attrgetter("values")
 
 
 class _ManyTies(Exception):
@@ -26,28 +31,42 @@ class _ManyTies(Exception):
 
 def rank_by_fields(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> list[Ranked] | None:
     """Returns the first `limit` matches that follow `page.after`, or None if the sort needs columns."""
-    if not all(_is_plain(key, page.after is not None) for key in page.sort):
+    if not all(_is_plain(key, has_after=page.after is not None) for key in page.sort):
         return None
     if page.scores and _has_sloppy_phrase(query):
         return None
-    arrays = q.Terms(MARKS, [f"many:{key.key}" for key in page.sort])
-    irregular = q.any_of([arrays, *(q.Terms(key.key, [value]) for key in page.sort if (value := sentinel(key)))])
-    if snapshot.cost(irregular) and snapshot.count(q.filtered(query, irregular)):
+    if _has_irregular_values(snapshot, query, page.sort):
         return None
     if page.after is not None:
         query = q.filtered(query, _following(page.sort, page.after))
     try:
-        found = _by_keys(snapshot, query, [*page.sort, BY_NODE], limit)
+        matches = _by_keys(snapshot, query, [*page.sort, BY_NODE], limit)
     except _ManyTies:
         return None
-    addresses = [each.address for each in found]
+    addresses = [match.address for match in matches]
     names = [key.key for key in page.sort]
-    scores: list[Any] = [None] * len(found)
+    scores: list[Any]
     if SCORE in names:
-        scores = [each.values[names.index(SCORE)] for each in found]
+        score_position = names.index(SCORE)
+        scores = [match.values[score_position] for match in matches]
     elif page.scores:
         scores = _scores(snapshot, query, addresses)
-    return list(map(Ranked, (each.values[: len(names)] for each in found), scores, addresses))
+    else:
+        scores = [None] * len(matches)
+    values = [match.values[: len(names)] for match in matches]  # The last value is the `NODE`.
+    return list(map(Ranked, values, scores, addresses))
+
+
+def _is_plain(key: SortKey, *, has_after: bool) -> bool:
+    """Returns whether the index can sort by a key. It has no cheap filter for a range of scores or keywords."""
+    if key.key == SCORE:
+        return key.descending and not has_after
+    is_computed = key.origins or key.nested or key.scale != 1
+    if is_computed or is_text(key.key):
+        return False
+    if has_after and is_keyword(key.key):
+        return False
+    return key.missing is None or key.missing != sentinel(key)
 
 
 def _has_sloppy_phrase(query: q.Query) -> bool:
@@ -57,13 +76,15 @@ def _has_sloppy_phrase(query: q.Query) -> bool:
     return any(map(_has_sloppy_phrase, q.clauses(query)))
 
 
-def _is_plain(key: SortKey, has_after: bool) -> bool:
-    """Returns whether the index can sort by a key. It has no cheap filter for a range of scores or keywords."""
-    if key.key == SCORE:
-        return key.descending and not has_after
-    if key.origins or key.nested or key.scale != 1 or key.key[0] == "t" or (has_after and key.key[0] == "k"):
-        return False
-    return key.missing is None or key.missing != sentinel(key)
+def _has_irregular_values(snapshot: Snapshot, query: q.Query, keys: list[SortKey]) -> bool:
+    """Returns whether a match has an array in a sorted field, or a value that sorts as if it were missing."""
+    clauses: list[q.Query] = [q.Terms(MARKS, [f"many:{key.key}" for key in keys])]
+    for key in keys:
+        value = sentinel(key)
+        if value is not None:
+            clauses.append(q.Terms(key.key, [value]))
+    irregular = q.any_of(clauses)
+    return snapshot.cost(irregular) > 0 and snapshot.count(q.filtered(query, irregular)) > 0
 
 
 def _absent(key: SortKey) -> q.Query:
@@ -74,48 +95,85 @@ def _following(keys: list[SortKey], after: list[Any]) -> q.Query:
     """Returns the query for the documents that sort after the given values."""
     query: q.Query = q.NOTHING
     for key, value in reversed(list(zip(keys, after, strict=True))):
-        equal: list[q.Query] = [] if value is None else [q.Terms(key.key, [value])]
-        if value == key.missing:
-            equal.append(_absent(key))
-        # A second use of `query` would double its size with each key.
-        later = [q.filtered(query, q.any_of(equal))] if equal else []
-        if value is not None:
-            lower, upper = (None, value) if key.descending else (value, None)
-            beyond = q.Range(key.key, lower, upper, False, False)
-            later.append(beyond)
-            if not key.missing_first if key.missing is None else beyond.contains(key.missing):
-                later.append(_absent(key))
-        elif key.missing_first:
-            later.append(q.Range(key.key))
-        query = q.any_of(later)
+        # A document follows if it ties in this key and follows in the later keys, or if it follows in this key.
+        # `query` is used only once, because a second use would double its size with each key.
+        clauses: list[q.Query] = []
+        if ties := _tie_clauses(key, value):
+            clauses.append(q.filtered(query, q.any_of(ties)))
+        clauses += _later_clauses(key, value)
+        query = q.any_of(clauses)
     return query
 
 
+def _tie_clauses(key: SortKey, value: Any) -> list[q.Query]:
+    """Returns the alternative conditions under which a document has this sort value."""
+    clauses: list[q.Query] = []
+    if value is not None:
+        clauses.append(q.Terms(key.key, [value]))
+    if value == key.missing:
+        clauses.append(_absent(key))
+    return clauses
+
+
+def _later_clauses(key: SortKey, value: Any) -> list[q.Query]:
+    """Returns the alternative conditions under which a document sorts after this value."""
+    if value is None:
+        return [q.Range(key.key)] if key.missing_first else []
+    if key.descending:
+        beyond = q.Range(key.key, None, value, False, False)
+    else:
+        beyond = q.Range(key.key, value, None, False, False)
+    is_absent_later = not key.missing_first if key.missing is None else beyond.contains(key.missing)
+    if is_absent_later:
+        return [beyond, _absent(key)]
+    return [beyond]
+
+
 def _by_keys(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: int) -> list[Ranked]:
-    """Sorts with the index's single sort key, and resolves the ties at the end of the page with the next keys."""
+    """Returns the first `limit` matches without scores. The last key must be `BY_NODE`."""
     key = keys[0]
     if key.key == SCORE:
         return _by_score(snapshot, query, keys, limit)
     if key.key == NODE:
-        return _with_values(snapshot, query, keys, snapshot.top_by(query, NODE, key.descending, limit, COUNT_NONE)[1])
+        _, pairs = snapshot.top_by(query, NODE, key.descending, limit, COUNT_NONE)
+        return _with_values(snapshot, query, keys, pairs)
+    return _by_field(snapshot, query, keys, limit)
 
-    def ties(value: Any, wanted: int) -> list[Ranked]:
-        equal = _absent(key) if value is None else q.Terms(key.key, [value])
-        own = _by_keys(snapshot, q.filtered(query, equal), keys[1:], wanted) if wanted else []
-        return [Ranked([key.missing if value is None else value, *each.values], None, each.address) for each in own]
 
-    has_absent_first = key.missing_first or key.missing is not None
-    found = ties(None, limit) if has_absent_first else []
-    if wanted := limit - (len(found) if key.missing is None else 0):
-        pairs = snapshot.top_by(query, key.key, key.descending, wanted + 1, COUNT_NONE)[1]
+def _by_field(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: int) -> list[Ranked]:
+    """Sorts by the first key in the index, and resolves the tie at the end of the page with the next keys."""
+    key = keys[0]
+    has_substitute = key.missing is not None
+    # With a substitute, the matches without a value can sort anywhere, so both kinds of matches could fill the page.
+    reads_absent_first = key.missing_first or has_substitute
+    matches = _tied_matches(snapshot, query, keys, None, limit) if reads_absent_first else []
+    wanted = limit if has_substitute else limit - len(matches)
+    if wanted > 0:
+        _, pairs = snapshot.top_by(query, key.key, key.descending, wanted + 1, COUNT_NONE)
         pairs = [pair for pair in pairs if pair[0] is not None]
-        boundary = pairs[-1][0] if len(pairs) > wanted else None
-        found += (complete := _with_values(snapshot, query, keys, [pair for pair in pairs if pair[0] != boundary]))
-        if boundary is not None or not has_absent_first:
-            found += ties(boundary, wanted - len(complete))
-    if key.missing is not None:
-        sort_items(found, keys, lambda each: each.values)
-    return found[:limit]
+        # The index can have omitted matches that have the last value. If the values ran out, that is the absent one.
+        last_value = pairs[-1][0] if len(pairs) > wanted else None
+        complete = [pair for pair in pairs if pair[0] != last_value]
+        matches += _with_values(snapshot, query, keys, complete)
+        if last_value is not None or not reads_absent_first:
+            matches += _tied_matches(snapshot, query, keys, last_value, wanted - len(complete))
+    if has_substitute:
+        sort_items(matches, keys, _sort_values)
+    return matches[:limit]
+
+
+def _tied_matches(snapshot: Snapshot, query: q.Query, keys: list[SortKey], value: Any, limit: int) -> list[Ranked]:
+    """Returns the first `limit` matches that have a value in the first key. None selects those without a value."""
+    if limit == 0:
+        return []
+    key = keys[0]
+    if value is None:
+        condition = _absent(key)
+        value = key.missing
+    else:
+        condition = q.Terms(key.key, [value])
+    matches = _by_keys(snapshot, q.filtered(query, condition), keys[1:], limit)
+    return [Ranked([value, *match.values], None, match.address) for match in matches]
 
 
 def _by_score(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: int) -> list[Ranked]:
@@ -124,16 +182,23 @@ def _by_score(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: in
     A small tie at the end of the page is read whole. A large one is frequent among all matches, so its first members
     are among the first matches in the order of the further keys. Both searches grow until one of them succeeds.
     """
-    rest = [key for key in keys if key.key != SCORE]
+    further_keys = [key for key in keys if key.key != SCORE]
     probes = PROBES_MIN
     while probes <= PROBES_MAX:
-        hits = snapshot.top(query, fetch := limit + PROBE_FACTOR * probes, COUNT_NONE)[1]
-        lowest = hits[:limit][-1][0] if hits else 0.0
-        if len(hits) < fetch or hits[-1][0] < lowest:
-            return _with_values(snapshot, query, keys, [hit for hit in hits if hit[0] >= lowest])[:limit]
+        fetch = limit + PROBE_FACTOR * probes
+        _, hits = snapshot.top(query, fetch, COUNT_NONE)
+        if not hits:
+            return []
+        lowest, _ = hits[:limit][-1]
+        has_whole_tie = len(hits) < fetch or hits[-1][0] < lowest
+        if has_whole_tie:
+            candidates = [hit for hit in hits if hit[0] >= lowest]
+            return _with_values(snapshot, query, keys, candidates)[:limit]
+
         higher = [hit for hit in hits if hit[0] > lowest]
-        addresses = [each.address for each in _by_keys(snapshot, query, rest, limit + probes)]
-        tied = [hit for hit in zip(_scores(snapshot, query, addresses), addresses, strict=True) if hit[0] == lowest]
+        addresses = [match.address for match in _by_keys(snapshot, query, further_keys, limit + probes)]
+        probed = zip(_scores(snapshot, query, addresses), addresses, strict=True)
+        tied = [hit for hit in probed if hit[0] == lowest]
         if len(higher) + len(tied) >= limit:
             return _with_values(snapshot, query, keys, (higher + tied)[:limit])
         probes *= PROBE_FACTOR
@@ -142,30 +207,38 @@ def _by_score(snapshot: Snapshot, query: q.Query, keys: list[SortKey], limit: in
 
 def _scores(snapshot: Snapshot, query: q.Query, addresses: list[Address]) -> list[float]:
     """Returns the scores of some matches."""
-    if not (nodes := snapshot.numbers(NODE, addresses)):
+    nodes = snapshot.numbers(NODE, addresses)
+    if not nodes:
         return []
-    scores, found = zip(*snapshot.top(q.filtered(query, q.Terms(NODE, nodes)), len(nodes), COUNT_NONE)[1], strict=True)
-    return list(map(dict(zip(snapshot.numbers(NODE, [*found]), scores, strict=True)).__getitem__, nodes))
+    _, hits = snapshot.top(q.filtered(query, q.Terms(NODE, nodes)), len(nodes), COUNT_NONE)
+    scores, hit_addresses = zip(*hits, strict=True)
+    hit_nodes = snapshot.numbers(NODE, list(hit_addresses))
+    score_by_node = dict(zip(hit_nodes, scores, strict=True))
+    return [score_by_node[node] for node in nodes]
 
 
 def _with_values(snapshot: Snapshot, query: q.Query, keys: list[SortKey], pairs: list[Any]) -> list[Ranked]:
     """Returns matches in sort order, given the value of the first key and the address of each."""
     addresses = [address for _, address in pairs]
-    columns = [[first for first, _ in pairs]]
+    columns = [[value for value, _ in pairs]]
     size = ResultSize("sort values", REQUEST_BYTES_MAX)
     for key in keys[1:]:
-        columns.append(values := _values(snapshot, query, key, addresses))
-        if key.key[0] == "k":
-            size.add(sum(map(getsizeof, values)))
-    found = [Ranked(own, None, address) for *own, address in zip(*columns, addresses, strict=True)]
-    sort_items(found, keys, lambda each: each.values)
-    return found
+        column = _column(snapshot, query, key, addresses)
+        if is_keyword(key.key):
+            size.add(sum(map(getsizeof, column)))
+        columns.append(column)
+    matches = [Ranked(values, None, address) for *values, address in zip(*columns, addresses, strict=True)]
+    sort_items(matches, keys, _sort_values)
+    return matches
 
 
-def _values(snapshot: Snapshot, query: q.Query, key: SortKey, addresses: list[Address]) -> list[Any]:
+def _column(snapshot: Snapshot, query: q.Query, key: SortKey, addresses: list[Address]) -> list[Any]:
+    """Returns the sort value of each match for one key."""
     if key.key == SCORE:
         return _scores(snapshot, query, addresses)
-    if key.key[0] in "if":
+    if is_numeric(key.key):
         return [key.missing if value is None else value for value in snapshot.numbers(key.key, addresses)]
-    stored = map(decode_stored, snapshot.stored(addresses))
-    return [each.document.id if key.key == "k:_id" else each.values.get(key.key, [key.missing])[0] for each in stored]
+    records = map(decode_stored, snapshot.stored(addresses))
+    if key.key == _ID_KEY:
+        return [stored.document.id for stored in records]
+    return [stored.values.get(key.key, [key.missing])[0] for stored in records]

@@ -9,12 +9,14 @@ from typing import Any
 import msgspec
 
 from services.search.engine import query as q
+from services.search.engine.field_kinds import is_float, is_integer, is_keyword
 from services.search.engine.interface import COUNT_ALL, Snapshot
 from services.search.execution.hits import merge_hits, merged_order, search_inner_hits
 from services.search.mapping.mapping import Mapping
 from services.search.plan import Hits, Plan, ShardResult
 from services.search.result_size import ResultSize
 
+_LONG_VALUES = range(-(2**63), 2**63)
 _decode_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -31,11 +33,14 @@ def _members(key: str, value: Any) -> q.Query:
     """Returns the query for the documents of a group, whose value can come from an index with another field type."""
     if value is None:
         return q.negated(q.Range(key))
-    if isinstance(value, str) != (key[0] == "k"):
+    if isinstance(value, str) != is_keyword(key):
         return q.NOTHING
-    if key[0] == "i":
-        return q.Terms(key, [int(value)] if value % 1 == 0 and -(2**63) <= value < 2**63 else [])
-    return q.Terms(key, [float(value) if key[0] == "f" else value])
+    if is_integer(key):
+        is_long = value % 1 == 0 and int(value) in _LONG_VALUES
+        return q.Terms(key, [int(value)] if is_long else [])
+    if is_float(key):
+        return q.Terms(key, [float(value)])
+    return q.Terms(key, [value])
 
 
 def search_groups(
@@ -44,24 +49,26 @@ def search_groups(
     """Returns one shard's inner hits for each group of the plan."""
     collapse = plan.page.collapse
     assert collapse is not None
-    found = []
-    names_bytes = sum(len(msgspec.json.encode(each.name)) for each in collapse.inner_hits)
+    names_bytes = sum(len(msgspec.json.encode(request.name)) for request in collapse.inner_hits)
+    pages = [request.page for request in collapse.inner_hits]
+    groups = []
     for value in plan.groups:
-        size.add(names_bytes)
-        own = q.filtered(query, _members(collapse.key, value))
-        pages = (each.page for each in collapse.inner_hits)
-        found.append((value, [search_inner_hits(snapshot, plan.index, mapping, page, own, size) for page in pages]))
-    return found
+        size.add(names_bytes)  # The response repeats the names in each group.
+        members = q.filtered(query, _members(collapse.key, value))
+        results = [search_inner_hits(snapshot, plan.index, mapping, page, members, size) for page in pages]
+        groups.append((value, results))
+    return groups
 
 
 def add_inner_hits(plan: Plan, results: list[ShardResult], hits: list[msgspec.Raw]) -> None:
     """Adds the merged inner hits of each group to the encoded hits of the page."""
     assert plan.page.collapse is not None
     shards = [dict(result.groups) for result in results]
-    for at, value in enumerate(groups_to_expand(plan, results)):
-        members: dict[str, Any] = _decode_members(hits[at])
-        inner: dict[str, Any] = _decode_members(members.get("inner_hits", b"{}"))
-        for number, each in enumerate(plan.page.collapse.inner_hits):
+    for position, value in enumerate(groups_to_expand(plan, results)):
+        hit: dict[str, Any] = _decode_members(hits[position])
+        inner_hits: dict[str, Any] = _decode_members(hit.get("inner_hits", b"{}"))
+        for number, request in enumerate(plan.page.collapse.inner_hits):
             parts = [shard[value][number] for shard in shards if value in shard]
-            inner[each.name] = {"hits": merge_hits(each.page, parts, COUNT_ALL)}
-        hits[at] = msgspec.Raw(msgspec.json.encode(members | {"inner_hits": inner}))
+            inner_hits[request.name] = {"hits": merge_hits(request.page, parts, COUNT_ALL)}
+        hit["inner_hits"] = inner_hits
+        hits[position] = msgspec.Raw(msgspec.json.encode(hit))

@@ -58,91 +58,14 @@ def new_hits_size(parent: ResultSize) -> ResultSize:
     return ResultSize("hits", HITS_BYTES_MAX, parent)
 
 
-def _encode_values(pairs: Iterable[tuple[str, list[Any]]], size: ResultSize) -> dict[str, msgspec.Raw] | None:
-    """Encodes the lists that are not empty. Each multi-field repeats its value, so the total is checked after each."""
-    found = {}
-    total = 0
-    for name, values in pairs:
-        if values:
-            found[name] = msgspec.Raw(_encode(values))
-            size.require_room(total := total + len(found[name]))
-    return found or None
-
-
-def _apply_options(
-    hit: _HitJson,
-    mapping: Mapping,
-    page: Page,
-    match: Ranked,
-    stored: Stored,
-    selection: SourceFilter | None,
-    *,
-    size: ResultSize,
-) -> None:
-    """Adds the optional parts of a hit, and filters its source."""
-    document = stored.document
-    if page.version:
-        hit._version = document.version
-    if page.seq_no:
-        hit._seq_no = document.seq_no
-        hit._primary_term = page.primary_term
-    outermost: dict[str, Any] = {}
-    level = outermost
-    parent = ""
-    for path, offset in stored.nested:
-        level["_nested"] = {"field": path.removeprefix(parent), "offset": offset}
-        level = level["_nested"]
-        parent = path + "."
-    hit._nested = outermost.get("_nested")
-    visible = document.source if page.whole_source else mapping.visible_source(document.source, parent)
-    if not page.source or visible is None:
-        hit._source = None
-    else:
-        hit._source = selection.apply(decode_json_value(visible), parent) if selection else msgspec.Raw(visible)
-    if not page.ids:
-        hit._id = msgspec.UNSET
-        hit._routing = None
-        hit._ignored = None
-    if page.explain:
-        hit._explanation = {"value": match.score, "description": "the score, without its derivation", "details": []}
-    if page.sort:
-        hit.sort = list(map(shown_sort_value, page.sort, match.values))
-    if not (page.fields or page.highlights):
-        return
-
-    @cache
-    def source(is_stored: bool) -> Any:
-        """Returns the decoded source. Only a stored field has the values that the mapping's `_source` omits."""
-        return decode_json_value(document.source if is_stored else visible or b"{}")
-
-    if page.fields:
-        hit.fields = _encode_values(returned_fields(mapping, page, stored, source, size), size)
-    if page.highlights:
-        fragments = ((each.field, highlight(mapping, source, parent[:-1], each, size)) for each in page.highlights)
-        hit.highlight = _encode_values(fragments, size)
-
-
-def _matched_queries(snapshot: Snapshot, page: Page, nodes: list[int]) -> dict[int, dict[str, float]]:
-    """Returns the names and scores of the named queries that each document matches, by its `NODE`."""
-    found: dict[int, dict[str, float]] = {}
-    for name, query in page.named.items():
-        own = q.filtered(query, q.Terms(NODE, [*nodes]))
-        if q.is_computed(query):  # The index would need a clause for each distinct score in the shard.
-            hits = [(each.values[0], each.address) for each in rank(snapshot, own, Page(), len(nodes), COUNT_NONE)[1]]
-        else:
-            hits = snapshot.top(own, len(nodes), COUNT_NONE)[1]
-        for node, (score, _) in zip(snapshot.numbers(NODE, [address for _, address in hits]), hits, strict=True):
-            found.setdefault(node, {})[name] = score
-    return found
-
-
 def rank_page(snapshot: Snapshot, query: q.Query, page: Page, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
     """Returns the number of matches, and the first `limit` matches or leaders of collapsed groups."""
     if page.rescore:
         return rank_rescored(snapshot, query, page, page.rescore, limit, count_max)
     if page.collapse is None or not limit:
         return rank(snapshot, query, page, limit, count_max)
-    return rank_collapsed(snapshot, query, page, page.collapse.key, limit, count_max)[:2]
+    total, leaders, _ = rank_collapsed(snapshot, query, page, page.collapse.key, limit, count_max)
+    return total, leaders
 
 
 def search_inner_hits(
@@ -167,52 +90,188 @@ def fetch_hits(
     """Reads and encodes the documents of the matches. It stops after the one that reaches `source_bytes_max`."""
     if not matches:
         return Hits(total, None, [])
+    options = None
+    if page != Page(page.start, page.size) or mapping.filters_source:
+        options = _HitOptions(snapshot, index, mapping, page, matches, size)
     hits: list[Hit] = []
-    has_options = page != Page(page.start, page.size) or mapping.filters_source
-    uncounted_bytes = 0
-    selection = SourceFilter(page.includes, page.excludes) if page.includes or page.excludes else None
-    nodes = snapshot.numbers(NODE, [*map(_address, matches)]) if page.named or page.inner_hits else []
-    matched = _matched_queries(snapshot, page, nodes) if nodes else {}
-    for match, stored in zip(matches, map(decode_stored, snapshot.stored(map(_address, matches))), strict=True):
+    uncounted_bytes = 0  # Hits without options are counted in batches, which saves a call for each.
+    records = map(decode_stored, snapshot.stored(map(_address, matches)))
+    for match, stored in zip(matches, records, strict=True):
         document = stored.document
         hit = _HitJson(index, document.id, match.score, document.routing, msgspec.Raw(document.source))
         if IGNORED in stored.values:
             hit._ignored = stored.values[IGNORED]
-        if has_options or stored.nested:
-            _apply_options(hit, mapping, page, match, stored, selection, size=size)
-        if nodes:
-            if names := matched.get(node := nodes[len(hits)]):
-                hit.matched_queries = names if page.named_scores else [*names]
-            uncounted_bytes += size.used_bytes  # The inner hits count themselves.
-            for each in page.inner_hits:
-                query = q.filtered(each.query or q.NOTHING, q.Terms(each.link, [node]))
-                inner = search_inner_hits(snapshot, index, mapping, each.page, query, size)
-                hit.inner_hits = (hit.inner_hits or {}) | {
-                    each.name: {"hits": merge_hits(each.page, [inner], COUNT_ALL)}
-                }
-            uncounted_bytes -= size.used_bytes
-        uncounted_bytes += len(encoded := _encode(hit))
-        if has_options or uncounted_bytes > NODE_CHECK_BYTES:
-            size.add(max(0, uncounted_bytes))
-            uncounted_bytes = 0
-        hits.append(Hit(match.values, encoded, page.collapse and stored.values.get(page.collapse.key, [None])[0]))
-        if (source_bytes_max := source_bytes_max - len(document.source)) <= 0:
+        if stored.nested:
+            hit._nested = _nested_identity(stored)
+        if options is not None:
+            hits.append(options.encode(hit, match, stored, position=len(hits)))
+        else:
+            encoded = _encode(hit)
+            hits.append(Hit(match.values, encoded))
+            uncounted_bytes += len(encoded)
+            if uncounted_bytes > NODE_CHECK_BYTES:
+                size.add(uncounted_bytes)
+                uncounted_bytes = 0
+        source_bytes_max -= len(document.source)
+        if source_bytes_max <= 0:
             break
     size.add(uncounted_bytes)
-    return Hits(total, max([match.score for match in matches if match.score is not None], default=None), hits)
+    scores = [match.score for match in matches if match.score is not None]
+    return Hits(total, max(scores) if scores else None, hits)
+
+
+def _nested_identity(stored: Stored) -> dict[str, Any]:
+    """Returns the `_nested` object of a hit, in which each level names its path relative to the enclosing level."""
+    root: dict[str, Any] = {}
+    level = root
+    prefix = ""
+    for path, offset in stored.nested:
+        level["_nested"] = {"field": path.removeprefix(prefix), "offset": offset}
+        level = level["_nested"]
+        prefix = path + "."
+    identity: dict[str, Any] = root["_nested"]
+    return identity
+
+
+class _HitOptions:
+    """Adds the optional parts to the hits of one page, and filters their sources."""
+
+    def __init__(
+        self, snapshot: Snapshot, index: str, mapping: Mapping, page: Page, matches: list[Ranked], size: ResultSize
+    ) -> None:
+        self._snapshot = snapshot
+        self._index = index
+        self._mapping = mapping
+        self._page = page
+        self._size = size
+        self._source_filter = None
+        if page.includes or page.excludes:
+            self._source_filter = SourceFilter(page.includes, page.excludes)
+        self._nodes: list[int] = []
+        """The `NODE` of each match, if the page has named queries or inner hits."""
+        self._matched_queries: dict[int, dict[str, float]] = {}
+        if page.named or page.inner_hits:
+            self._nodes = snapshot.numbers(NODE, [match.address for match in matches])
+            self._matched_queries = _matched_queries(snapshot, page, self._nodes)
+
+    def encode(self, hit: _HitJson, match: Ranked, stored: Stored, position: int) -> Hit:
+        """Completes, encodes and counts the hit for the match at `position`."""
+        page = self._page
+        document = stored.document
+        if page.version:
+            hit._version = document.version
+        if page.seq_no:
+            hit._seq_no = document.seq_no
+            hit._primary_term = page.primary_term
+        if not page.ids:
+            hit._id = msgspec.UNSET
+            hit._routing = None
+            hit._ignored = None
+        if page.explain:
+            description = "the score, without its derivation"
+            hit._explanation = {"value": match.score, "description": description, "details": []}
+        if page.sort:
+            hit.sort = list(map(shown_sort_value, page.sort, match.values))
+
+        prefix = stored.nested[-1][0] + "." if stored.nested else ""
+        visible = document.source if page.whole_source else self._mapping.visible_source(document.source, prefix)
+        if not page.source or visible is None:
+            hit._source = None
+        elif self._source_filter is not None:
+            hit._source = self._source_filter.apply(decode_json_value(visible), prefix)
+        else:
+            hit._source = msgspec.Raw(visible)
+        if page.fields or page.highlights:
+            self._add_fields(hit, stored, visible, scope=prefix.removesuffix("."))
+
+        used_bytes = self._size.used_bytes
+        if self._nodes:
+            self._add_matches(hit, self._nodes[position])
+        inner_bytes = self._size.used_bytes - used_bytes  # The inner hits have counted themselves.
+        encoded = _encode(hit)
+        self._size.add(max(0, len(encoded) - inner_bytes))
+
+        group = None
+        if page.collapse is not None and page.collapse.key in stored.values:
+            group = stored.values[page.collapse.key][0]
+        return Hit(match.values, encoded, group)
+
+    def _add_fields(self, hit: _HitJson, stored: Stored, visible: bytes | None, scope: str) -> None:
+        """Adds the returned and the highlighted fields of the document at the path `scope`."""
+        page = self._page
+        mapping = self._mapping
+        size = self._size
+
+        @cache
+        def source(is_stored: bool) -> Any:
+            """Returns the decoded source. Only a stored field has the values that the mapping's `_source` omits."""
+            if is_stored:
+                return decode_json_value(stored.document.source)
+            return decode_json_value(visible or b"{}")
+
+        if page.fields:
+            hit.fields = _encode_values(returned_fields(mapping, page, stored, source, size), size)
+        if page.highlights:
+            fragments = (
+                (options.field, highlight(mapping, source, scope, options, size)) for options in page.highlights
+            )
+            hit.highlight = _encode_values(fragments, size)
+
+    def _add_matches(self, hit: _HitJson, node: int) -> None:
+        """Adds the named queries and the nested documents that match the document with this `NODE`."""
+        if scores := self._matched_queries.get(node):
+            hit.matched_queries = scores if self._page.named_scores else list(scores)
+        inner_hits = {}
+        for request in self._page.inner_hits:
+            query = q.filtered(request.query or q.NOTHING, q.Terms(request.link, [node]))
+            hits = search_inner_hits(self._snapshot, self._index, self._mapping, request.page, query, self._size)
+            inner_hits[request.name] = {"hits": merge_hits(request.page, [hits], COUNT_ALL)}
+        if inner_hits:
+            hit.inner_hits = inner_hits
+
+
+def _encode_values(pairs: Iterable[tuple[str, list[Any]]], size: ResultSize) -> dict[str, msgspec.Raw] | None:
+    """Encodes the lists that are not empty. Each multi-field repeats its value, so the total is checked after each."""
+    encoded = {}
+    total_bytes = 0
+    for name, values in pairs:
+        if values:
+            encoded[name] = msgspec.Raw(_encode(values))
+            total_bytes += len(encoded[name])
+            size.require_room(total_bytes)
+    return encoded or None
+
+
+def _matched_queries(snapshot: Snapshot, page: Page, nodes: list[int]) -> dict[int, dict[str, float]]:
+    """Returns the names and scores of the named queries that each document matches, by its `NODE`."""
+    matched: dict[int, dict[str, float]] = {}
+    for name, query in page.named.items():
+        on_page = q.filtered(query, q.Terms(NODE, list(nodes)))
+        if q.is_computed(query):  # The index would need a clause for each distinct score in the shard.
+            _, ranked = rank(snapshot, on_page, Page(), len(nodes), COUNT_NONE)
+            hits = [(match.values[0], match.address) for match in ranked]
+        else:
+            _, hits = snapshot.top(on_page, len(nodes), COUNT_NONE)
+        hit_nodes = snapshot.numbers(NODE, [address for _, address in hits])
+        for node, (score, _) in zip(hit_nodes, hits, strict=True):
+            matched.setdefault(node, {})[name] = score
+    return matched
 
 
 def merged_order(page: Page, shards: list[Hits]) -> list[tuple[int, Hit]]:
     """Returns all hits in sort order, each with the position of its shard in `shards`, which breaks ties."""
-    hits = [(number, hit) for number, shard in enumerate(shards) for hit in shard.hits]
-    if len(shards) > 1:
-        sort_items(hits, page.sort or [BY_SCORE], lambda pair: pair[1].values)
-        if page.collapse is not None:
-            firsts: dict[Any, tuple[int, Hit]] = {}
-            for pair in hits:
-                firsts.setdefault(pair[1].group, pair)
-            return list(firsts.values())
-    return hits
+    pairs: list[tuple[int, Hit]] = []
+    for position, shard in enumerate(shards):
+        pairs += [(position, hit) for hit in shard.hits]
+    if len(shards) <= 1:
+        return pairs
+    sort_items(pairs, page.sort or [BY_SCORE], lambda pair: pair[1].values)
+    if page.collapse is None:
+        return pairs
+    leaders: dict[Any, tuple[int, Hit]] = {}
+    for position, hit in pairs:
+        leaders.setdefault(hit.group, (position, hit))
+    return list(leaders.values())
 
 
 def merge_hits(page: Page, shards: list[Hits], total_max: int | None) -> dict[str, Any]:
@@ -225,8 +284,10 @@ def merge_hits(page: Page, shards: list[Hits], total_max: int | None) -> dict[st
             max_score = shard.max_score
     result: dict[str, Any] = {}
     if total_max is not None:
-        result["total"] = {"value": min(total, total_max), "relation": "eq" if total <= total_max else "gte"}
+        relation = "eq" if total <= total_max else "gte"
+        result["total"] = {"value": min(total, total_max), "relation": relation}
     result["max_score"] = max_score
     hits = shards[0].hits if len(shards) == 1 else [hit for _, hit in merged_order(page, shards)]
-    result["hits"] = list(map(msgspec.Raw, map(_json, hits[page.start : page.start + page.size])))
+    on_page = hits[page.start : page.start + page.size]
+    result["hits"] = list(map(msgspec.Raw, map(_json, on_page)))
     return result

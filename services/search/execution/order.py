@@ -1,6 +1,6 @@
 """The sort order of matches. Documents that tie are ordered by `NODE`, as on every replica."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from msgspec import Struct
@@ -11,8 +11,8 @@ from services.search.plan import SCORE, SortKey
 from services.search.query.sort import missing_sort_value
 
 ItemT = TypeVar("ItemT")
-BY_SCORE = SortKey(SCORE, "long", True)
-BY_NODE = SortKey(NODE, "long", False)
+BY_SCORE = SortKey(SCORE, "long", descending=True)
+BY_NODE = SortKey(NODE, "long", descending=False)
 
 
 class Ranked(Struct, gc=False):
@@ -25,19 +25,28 @@ class Ranked(Struct, gc=False):
 
 def sort_items(items: list[ItemT], keys: list[SortKey], values: Callable[[ItemT], list[Any]]) -> None:
     """Sorts in place and keeps the order of ties. A value of None is missing."""
-    order: list[int] = [*range(len(items))]
-    for key, column in reversed(list(zip(keys, zip(*map(values, items), strict=False), strict=False))):
+    columns = zip(*map(values, items), strict=False)
+    keyed_columns = list(zip(keys, columns, strict=False))
+    order = list(range(len(items)))
+    for key, column in reversed(keyed_columns):  # Each sort is stable, so the last one has the highest priority.
         try:
             order = sorted(order, key=column.__getitem__, reverse=key.descending)
         except TypeError:
-            present = [at for at in order if column[at] is not None]
-            absent = [at for at in order if column[at] is None]
-            # Indexes can map one name to different types, so strings are kept apart from numbers.
-            present.sort(key=lambda at: (isinstance(column[at], str), column[at]), reverse=key.descending)
-            order = absent + present if key.missing_first else present + absent
-    items[:] = [items[at] for at in order]
+            order = _sort_mixed(order, column, key)
+    items[:] = [items[position] for position in order]
+
+
+def _sort_mixed(order: list[int], column: Sequence[Any], key: SortKey) -> list[int]:
+    """Sorts positions by a column in which values are missing or have different types."""
+    present = [position for position in order if column[position] is not None]
+    absent = [position for position in order if column[position] is None]
+    # Indexes can map one name to different types, so strings are kept apart from numbers.
+    present.sort(key=lambda position: (isinstance(column[position], str), column[position]), reverse=key.descending)
+    return absent + present if key.missing_first else present + absent
 
 
 def sentinel(key: SortKey) -> Any:
     """Returns the value of an integer field that `search_after` cannot distinguish from a missing value, or None."""
-    return missing_sort_value(key) if key.type in ("long", "integer") and key.key not in (SCORE, NODE) else None
+    if key.type not in ("long", "integer") or key.key in (SCORE, NODE):
+        return None
+    return missing_sort_value(key)

@@ -1,4 +1,7 @@
-"""Finds the first matches of a query in sort order, with the index's searches if possible and otherwise on columns."""
+"""Finds the first matches of a query in sort order, with the index's searches if possible and otherwise on columns.
+
+The modules that read columns are imported lazily, because they load NumPy.
+"""
 
 from typing import Any
 
@@ -15,6 +18,8 @@ EARLY_PAGE_MATCHES = (1000, 6000)
 """The numbers of best matches in which a page that follows a score is sought before all matches are read."""
 COLLAPSE_FACTOR = 8
 """The matches for each requested group that are ranked before all matches are read."""
+_TIE_MARGIN = 5
+"""The matches that are read beyond one and a half pages, so that one search usually covers the last tie."""
 _SCORE_PRECISION = 1e-6
 """A bound on the relative rounding error of a score, which is a 32-bit float."""
 
@@ -31,14 +36,18 @@ def rank(
     if q.is_computed(query):
         from services.search.engine.computed import needs_arrays, resolve
 
-        if needs_arrays(query := resolve(snapshot, query, page.scores)):
+        query = resolve(snapshot, query, page.scores)
+        if needs_arrays(query):
             return _by_columns(snapshot, query, page, limit)
     if not page.sort:
         return _by_score(snapshot, query, limit, count_max)
-    found = rank_by_fields(snapshot, query, page, limit)
-    if found is None and page.after is not None and page.sort[0] == BY_SCORE:
-        found = _after_score(snapshot, query, page, limit)
-    return _by_columns(snapshot, query, page, limit) if found is None else (snapshot.count(query, count_max), found)
+    matches = rank_by_fields(snapshot, query, page, limit)
+    follows_score = page.after is not None and page.sort[0] == BY_SCORE
+    if matches is None and follows_score:
+        matches = _after_score(snapshot, query, page, limit)
+    if matches is None:
+        return _by_columns(snapshot, query, page, limit)
+    return snapshot.count(query, count_max), matches
 
 
 def rank_collapsed(
@@ -50,12 +59,14 @@ def rank_collapsed(
     """
     from services.search.execution.column_ranking import group_values
 
-    total, ranked = rank(snapshot, query, page, COLLAPSE_FACTOR * limit, count_max)
+    fetch = COLLAPSE_FACTOR * limit
+    total, ranked = rank(snapshot, query, page, fetch, count_max)
     leaders: dict[Any, Ranked] = {}
-    for value, each in zip(group_values(snapshot, field, ranked), ranked, strict=True):
-        leaders.setdefault(value, each)
-    if len(leaders) >= limit or len(ranked) < COLLAPSE_FACTOR * limit:
-        return total, [*leaders.values()][:limit], [*leaders][:limit]
+    for value, match in zip(group_values(snapshot, field, ranked), ranked, strict=True):
+        leaders.setdefault(value, match)
+    has_all_matches = len(ranked) < fetch
+    if has_all_matches or len(leaders) >= limit:
+        return total, list(leaders.values())[:limit], list(leaders)[:limit]
     total, ranked = _by_columns(snapshot, query, page, limit, field)
     return total, ranked, group_values(snapshot, field, ranked)
 
@@ -74,43 +85,61 @@ def _after_score(snapshot: Snapshot, query: q.Query, page: Page, limit: int) -> 
     from services.search.execution.column_ranking import rank_hits
 
     for fetch in EARLY_PAGE_MATCHES:
-        hits = snapshot.top(query, fetch, COUNT_NONE)[1]
-        found = rank_hits(snapshot, hits, page, limit)
-        if len(hits) < fetch or (len(found) == limit and found[-1].values[0] > hits[-1][0]):
-            return found
+        _, hits = snapshot.top(query, fetch, COUNT_NONE)
+        matches = rank_hits(snapshot, hits, page, limit)
+        if len(hits) < fetch:
+            return matches
+        lowest_score, _ = hits[-1]
+        if len(matches) == limit and matches[-1].values[0] > lowest_score:  # No unread match can enter the page.
+            return matches
     return None
 
 
 def _by_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
-    if (score := q.constant_score(query, snapshot.cost)) is not None:
+    """Ranks by score. The index breaks ties in no useful order, so the matches with equal scores are sorted here."""
+    constant = q.constant_score(query, snapshot.cost)
+    if constant is not None:
         total, pairs = snapshot.top_by(query, NODE, False, limit, count_max)
-        return total, [Ranked([score], score, address) for _, address in pairs]
-    return _by_varying_score(snapshot, query, limit, count_max)
-
-
-def _by_varying_score(snapshot: Snapshot, query: q.Query, limit: int, count_max: int) -> tuple[int, list[Ranked]]:
-    """Ranks by score. The index breaks ties in no useful order, so a tie at the end of the page needs more searches."""
-    fetch = limit + limit // 2 + 5
+        return total, [Ranked([constant], constant, address) for _, address in pairs]
+    fetch = limit + limit // 2 + _TIE_MARGIN
     total, hits = snapshot.top(query, fetch, count_max)
-    if len({score for score, _ in hits[: limit + 1]}) == min(len(hits), limit + 1):  # No scores are tied.
-        return total, [Ranked([score], score, address) for score, address in hits[:limit]]
-    lowest = hits[:limit][-1][0]
+    deciding = hits[: limit + 1]
+    has_ties = len({score for score, _ in deciding}) < len(deciding)
+    if has_ties:
+        return total, _resolve_ties(snapshot, query, hits, fetch, limit)
+    return total, [Ranked([score], score, address) for score, address in hits[:limit]]
+
+
+def _resolve_ties(
+    snapshot: Snapshot, query: q.Query, hits: list[tuple[float, Address]], fetch: int, limit: int
+) -> list[Ranked]:
+    """Returns the first `limit` matches by score and `NODE`. `hits` is the result of a search for `fetch` matches.
+
+    If the tie at the end of the page continues beyond these hits, it searches again.
+    """
+    lowest, _ = hits[:limit][-1]
     by_node: dict[int, tuple[float, Address]] = {}
     while True:
-        own = [hit for hit in hits if hit[0] >= lowest]
-        by_node = dict(zip(snapshot.numbers(NODE, [address for _, address in own]), own, strict=True)) | by_node
-        is_complete = len(own) < fetch
+        candidates = [hit for hit in hits if hit[0] >= lowest]
+        nodes = snapshot.numbers(NODE, [address for _, address in candidates])
+        # A score from an earlier search has precedence, because a filter can change its rounding.
+        by_node = dict(zip(nodes, candidates, strict=True)) | by_node
+        is_complete = len(candidates) < fetch
         if not is_complete and lowest <= _score_floor(query) * (1 + _SCORE_PRECISION):
             # No match scores lower, and all that score higher are known, so any other match is tied.
-            tied = snapshot.top_by(query, NODE, False, limit, COUNT_NONE)[1]
-            by_node = {int(node): (lowest, at) for node, at in tied} | by_node
+            _, tied = snapshot.top_by(query, NODE, False, limit, COUNT_NONE)
+            by_node = {int(node): (lowest, address) for node, address in tied} | by_node
             is_complete = True
-        best = sorted([(-score, node, address) for node, (score, address) in by_node.items()])[:limit]
+        ordered = [(-score, node, address) for node, (score, address) in by_node.items()]
+        ordered.sort()
+        del ordered[limit:]
         if is_complete:
-            return total, [Ranked([-score], -score, address) for score, _, address in best]
+            return [Ranked([-negated], -negated, address) for negated, _, address in ordered]
         # Only a tied document with a lower `NODE` than the last one can still enter the page.
+        _, last_node, _ = ordered[-1]
+        earlier = q.Range(NODE, None, last_node, True, False)
         fetch *= 2
-        hits = snapshot.top(q.filtered(query, q.Range(NODE, None, best[-1][1], True, False)), fetch, COUNT_NONE)[1]
+        _, hits = snapshot.top(q.filtered(query, earlier), fetch, COUNT_NONE)
 
 
 def _score_floor(query: q.Query) -> float:
@@ -120,6 +149,8 @@ def _score_floor(query: q.Query) -> float:
             return sum(map(_score_floor, query.must))
         case q.DisMax():
             return min(map(_score_floor, query.queries), default=0.0)
+        case q.Boost(constant=True):
+            return query.factor
         case q.Boost():
-            return query.factor * (1 if query.constant else _score_floor(query.query))
-    return float(isinstance(query, q.UNSCORED))
+            return query.factor * _score_floor(query.query)
+    return 1.0 if isinstance(query, q.UNSCORED) else 0.0

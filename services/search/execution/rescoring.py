@@ -11,21 +11,29 @@ def rank_rescored(
     snapshot: Snapshot, query: q.Query, page: Page, steps: list[q.Rescore], limit: int, count_max: int = COUNT_ALL
 ) -> tuple[int, list[Ranked]]:
     """Returns the number of matches and the first `limit` of them after all steps. `page` must sort by score."""
+    # Imported lazily: most searches do not need NumPy.
     import numpy as np
 
     from services.search.engine.columns import rounded
     from services.search.engine.functions import OPERATORS
 
-    total, ranked = rank(snapshot, query, page, limit and max(limit, *(step.window for step in steps)), count_max)
-    rows = snapshot.rows([each.address for each in ranked])
-    scores = np.array([each.score for each in ranked], float)
+    fetch = 0
+    if limit > 0:
+        fetch = max(limit, *(step.window for step in steps))
+    total, ranked = rank(snapshot, query, page, fetch, count_max)
+    # The three arrays are parallel, and in sort order after each step.
+    rows = snapshot.rows([match.address for match in ranked])
+    scores = np.array([match.score for match in ranked], float)
     nodes = snapshot.column(NODE, rows).values
     for step in steps:
-        found = snapshot.matches(q.filtered(step.query, q.Terms(NODE, nodes[: step.window].tolist())), True)
-        _, positions, own = np.intersect1d(rows, found.rows, True, True)
+        window = q.Terms(NODE, nodes[: step.window].tolist())
+        rescored = snapshot.matches(q.filtered(step.query, window), scores=True)
+        _, in_rows, in_rescored = np.intersect1d(rows, rescored.rows, assume_unique=True, return_indices=True)
         scores = scores * step.query_weight
-        scores[positions] = OPERATORS[step.mode](scores[positions], found.scores[own] * step.weight)
-        order = np.lexsort((nodes, -(scores := rounded(scores))))
+        combine = OPERATORS[step.mode]
+        scores[in_rows] = combine(scores[in_rows], rescored.scores[in_rescored] * step.weight)
+        scores = rounded(scores)
+        order = np.lexsort((nodes, -scores))
         rows = rows[order]
         scores = scores[order]
         nodes = nodes[order]
