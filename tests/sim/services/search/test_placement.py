@@ -65,7 +65,8 @@ class Client:
         return [node for node in self.cluster.nodes if self.feeder(node).is_local(self.keys[0]) == holding]
 
     def kept_snapshots(self):
-        return {node: count for node, each in self.cluster.services.items() if (count := len(each.local_searches.kept))}
+        counts = {node: len(service.local_searches.kept) for node, service in self.cluster.services.items()}
+        return {node: count for node, count in counts.items() if count}
 
     async def drain(self, node, is_done):
         """Moves all replicas off a node until a condition holds."""
@@ -168,15 +169,18 @@ async def run_requests(client, node):
     """Returns the responses to each kind of request, and deletes the indexes."""
     call = partial(client.succeed, node)
     responses = [await client.load(node)]
-    responses.append(page := await call("POST", "/books/_search?scroll=1m&size=5&sort=n", {"aggs": AGGREGATIONS}))
+    page = await call("POST", "/books/_search?scroll=1m&size=5&sort=n", {"aggs": AGGREGATIONS})
+    responses.append(page)
     point = {"id": (await call("POST", "/books/_search/point_in_time?keep_alive=1m"))["pit_id"]}
     for status, *request in REQUESTS:
         if request[1].startswith("/v1"):
             await asyncio.sleep(2)  # The response includes the lag of the local indexes.
-        responses.append(response := await client.send(node, *request))
+        response = await client.send(node, *request)
+        responses.append(response)
         assert response[0] == status, (request, response)
     while ids(page):
-        responses.append(page := await call("POST", "/_search/scroll", {"scroll_id": page["_scroll_id"]}))
+        page = await call("POST", "/_search/scroll", {"scroll_id": page["_scroll_id"]})
+        responses.append(page)
     for each in (node, "search-1"):
         bodies = {"sort": ["n", "_shard_doc"]}, {"collapse": COLLAPSE, "sort": ["n"]}, {"terminate_after": 1}
         responses += [await client.succeed(each, "POST", "/_search", {"pit": point} | body) for body in bodies]
@@ -206,7 +210,7 @@ def test_every_node_returns_the_results_of_a_node_with_all_shards():
         await poll_until(client.cluster.has_only_needed_data)
 
     run_nodes(on_one_node, 1)
-    with patch.object(record_reads, "FETCHED_DOCUMENTS_MAX", 3), patch.object(records, "READ_BYTES_MAX", 100):
+    with patch.object(record_reads, "DOCUMENTS_PER_MESSAGE_MAX", 3), patch.object(records, "READ_BYTES_MAX", 100):
         run_nodes(on_six_nodes)
 
 
@@ -250,7 +254,8 @@ def test_the_cluster_apis_show_the_holders_and_a_missing_replica():
 def test_a_shard_without_a_quorum_is_reported_by_a_node_without_it():
     async def steps(client):
         await client.create()
-        await client.load(node := client.nodes(holding=False)[0])
+        node = client.nodes(holding=False)[0]
+        await client.load(node)
         for holder in client.nodes(holding=True)[:2]:
             client.cluster.world.host(holder).crash()
         await asyncio.sleep(4)
@@ -268,7 +273,8 @@ def test_an_id_that_no_document_can_have_is_not_sent_to_another_node():
 
     async def steps(client):
         await client.create()
-        await client.load(node := client.nodes(holding=False)[0])
+        node = client.nodes(holding=False)[0]
+        await client.load(node)
         longest = "x" * 512
         await client.succeed(node, "PUT", f"/books/_doc/{longest}", {})
         with patch.object(record_reads, "ReadDocuments", wraps=records.ReadDocuments) as query:
@@ -325,7 +331,8 @@ def test_a_scroll_outlives_a_move_and_its_lease_but_not_the_node_with_its_snapsh
 def test_a_deletion_by_query_reports_the_loss_of_its_snapshot():
     async def steps(client):
         await client.create()
-        await client.load(node := client.nodes(holding=False)[0])
+        node = client.nodes(holding=False)[0]
+        await client.load(node)
         with patch.object(contexts.KeptSnapshots, "use", side_effect=contexts.context_missing("0")):
             status, body = await client.send(node, "POST", "/books/_delete_by_query?scroll_size=5", EVERYTHING)
         assert (status, body["total"], body["deleted"]) == (404, COUNT, 5)
@@ -360,7 +367,8 @@ def test_an_incomplete_index_of_a_new_replica_answers_no_search():
 def test_an_index_is_deleted_after_a_crash_that_follows_the_deletion_of_its_replica():
     async def steps(client):
         await client.create()
-        await client.load(node := client.nodes(holding=True)[0])
+        node = client.nodes(holding=True)[0]
+        await client.load(node)
         await client.succeed(node, "GET", "/books/_count")
         host = client.cluster.world.host(node)
         service = client.cluster.services[node]
@@ -385,7 +393,8 @@ def test_an_index_is_deleted_after_a_crash_that_follows_the_deletion_of_its_repl
 def test_a_writer_pauses_for_the_index_of_another_node():
     async def steps(client):
         await client.create()
-        await client.load(node := client.nodes(holding=False)[0])
+        node = client.nodes(holding=False)[0]
+        await client.load(node)
         for is_behind in (False, True):
             with patch.object(Feeder, "is_far_behind", return_value=is_behind):
                 assert ((await client.load(node))["took"] >= 1000 * throttle.THROTTLE_S) == is_behind

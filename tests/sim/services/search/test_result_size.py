@@ -25,6 +25,7 @@ from services.search.mapping.settings import merge_settings
 from services.search.store import documents
 from services.search.store.documents import DocumentStore
 from services.search.store.records import Write
+from services.search.store.validation import validate_documents
 from services.search.store.writes import Operation
 from tests.sim.services.search.test_api import assert_rejected, succeed
 from tests.sim.services.search.test_requests import run_client
@@ -41,6 +42,14 @@ MAPPINGS = {
 }
 DOCUMENT = {"n": 1, "tags": [*map(str, range(100))], "long": "x" * 1000, "text": "a " * 500}
 TAGGED = {"pre_tags": ["<" * 200], "fields": {"text": {}}}
+
+
+def index_lines(sources):
+    """Returns the lines of a bulk request that indexes the sources with their positions as IDs."""
+    lines = []
+    for number, source in enumerate(sources):
+        lines += [{"index": {"_id": number}}, source]
+    return lines
 
 
 def under(parent, child, name="child"):
@@ -89,7 +98,12 @@ def test_repeated_values_count_towards_a_limit(body, subject):
 def test_formatted_values_count_before_all_are_built(monkeypatch):
     calls = count()
     format_number = returned_fields.format_number
-    monkeypatch.setattr(returned_fields, "format_number", lambda *given: (next(calls), format_number(*given))[1])
+
+    def count_call(value, pattern):
+        next(calls)
+        return format_number(value, pattern)
+
+    monkeypatch.setattr(returned_fields, "format_number", count_call)
 
     async def steps(call):
         await succeed(call, "PUT", "/books/_doc/1?refresh", {"n": [*range(2000)]})
@@ -103,56 +117,56 @@ def test_formatted_values_count_before_all_are_built(monkeypatch):
 def test_the_shards_of_a_page_share_a_limit():
     async def steps(call):
         await succeed(call, "PUT", "/books", {"settings": {"number_of_shards": 8}, "mappings": {"dynamic": False}})
-        lines = [line for at in range(100) for line in ({"index": {"_id": at}}, {"text": "x" * 900})]
+        lines = index_lines([{"text": "x" * 900}] * 100)
         await succeed(call, "POST", "/books/_bulk?refresh", *lines)
         status, text = await call("GET", "/books/_search?size=100&allow_partial_search_results=false")
         assert (status, b"the results of the shards exceed" in text) == (429, True)
         page = await succeed(call, "GET", "/books/_search?size=5&scroll=1m")
-        found = 0
+        returned = 0
         while page["hits"]["hits"]:
-            found += len(page["hits"]["hits"])
+            returned += len(page["hits"]["hits"])
             page = json.loads((await call("GET", f"/_search/scroll/{page['_scroll_id']}"))[1])
-        assert found == 100
+        assert returned == 100
 
     run_client(steps)
 
 
 def updates(ids, **options):
-    return [line for each in ids for line in ({"update": {"_id": each}}, {"doc": {"n": 2}, **options})]
+    lines = []
+    for document_id in ids:
+        lines += [{"update": {"_id": document_id}}, {"doc": {"n": 2}, **options}]
+    return lines
+
+
+async def update_items(call, ids, **options):
+    response = await succeed(call, "POST", "/books/_bulk", *updates(ids, **options))
+    return [item["update"] for item in response["items"]]
 
 
 def test_a_bulk_request_holds_few_updated_documents(monkeypatch):
-    held = []
+    held_bytes = []
     execute = DocumentStore.execute
     write = DocumentStore._write_shard
     operations = []
 
-    async def record_operations(store, own, *arguments, **options):
-        operations[:] = own
-        await execute(store, own, *arguments, **options)
+    async def record_operations(store, requested, *arguments, **options):
+        operations[:] = requested
+        await execute(store, requested, *arguments, **options)
 
     async def record_size(*arguments):
-        held.append(sum(len(each.source) for each in operations if each.update))
+        held_bytes.append(sum(len(operation.source) for operation in operations if operation.update))
         await write(*arguments)
 
     async def steps(call):
         await succeed(call, "PUT", "/books", {"mappings": {"dynamic": False}})
-        lines = [line for at in range(20) for line in ({"index": {"_id": at}}, {"text": "x" * 1000})]
-        await succeed(call, "POST", "/books/_bulk", *lines)
-        items = (await succeed(call, "POST", "/books/_bulk", *updates([*range(20), *[0] * 20], detect_noop=False)))[
-            "items"
-        ]
-        assert [each["update"]["_version"] for each in items] == [2] * 20 + [*range(3, 23)]
-        assert 3000 < max(held) < 4000
-        items = (await succeed(call, "POST", "/books/_bulk", *updates([1] * 8, detect_noop=False, _source=True)))[
-            "items"
-        ]
-        assert [each["update"]["status"] for each in items] == [200] * 4 + [429] * 4
-        assert items[3]["update"]["get"]["_source"] == {"text": "x" * 1000, "n": 2}
-        assert (await succeed(call, "GET", "/books/_doc/1"))["_version"] == 6
+        await succeed(call, "POST", "/books/_bulk", *index_lines([{"text": "x" * 1000}] * 20))
+        items = await update_items(call, [*range(20), *[0] * 20], detect_noop=False)
+        assert [item["_version"] for item in items] == [2] * 20 + [*range(3, 23)]
+        assert 3000 < max(held_bytes) < 4000
+        items = await update_items(call, [1] * 8, detect_noop=False, _source=True)
+        assert [item["get"]["_source"] for item in items] == [{"text": "x" * 1000, "n": 2}] * 8
 
     monkeypatch.setattr(documents, "MERGED_BYTES_MAX", 3000)
-    monkeypatch.setattr(documents, "RETURNED_BYTES_MAX", 5000)
     monkeypatch.setattr(DocumentStore, "execute", record_operations)
     monkeypatch.setattr(DocumentStore, "_write_shard", record_size)
     run_client(steps)
@@ -235,8 +249,8 @@ def test_the_later_parts_of_a_bulk_update_fail_if_its_index_is_deleted(monkeypat
 
         await succeed(call, "PUT", "/books")
         monkeypatch.setattr(DocumentStore, "_write_prepared", write_then_recreate)
-        items = (await succeed(call, "POST", "/books/_bulk", *updates(range(3), doc_as_upsert=True)))["items"]
-        assert [each["update"]["status"] for each in items] == [201, 404, 404]
+        items = await update_items(call, range(3), doc_as_upsert=True)
+        assert [item["status"] for item in items] == [201, 404, 404]
 
     monkeypatch.setattr(documents, "MERGED_BYTES_MAX", 1)
     run_client(steps)
@@ -250,7 +264,7 @@ def test_rejected_documents_do_not_keep_their_parsed_values(ending):
     gc.collect()
     tracemalloc.start()
     try:
-        _, rejected = documents._validate(mapping, operations)
+        _, rejected = validate_documents(mapping, operations)
         kept_bytes, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -377,7 +391,7 @@ def test_a_query_counts_for_each_index_that_compiles_it_differently(set_node_lim
 
 def test_a_scroll_without_memory_for_its_ranking_returns_every_match(monkeypatch):
     async def steps(call):
-        lines = [line for number in range(30) for line in ({"index": {"_id": number}}, {"n": number})]
+        lines = index_lines({"n": number} for number in range(30))
         await succeed(call, "POST", "/books/_bulk?refresh", *lines)
         page = await succeed(call, "GET", "/books/_search?size=4&scroll=1m&sort=n")
         numbers = []

@@ -8,7 +8,7 @@ import pytest
 from services.search.catalog import definitions
 from services.search.coordinator import merging, searches
 from services.search.engine.simulated import SimulatedIndexes
-from services.search.store import documents
+from services.search.store import validation
 from tests.sim.services.search.test_api import succeed
 from tests.sim.services.search.test_requests import run_client
 
@@ -26,7 +26,7 @@ HISTOGRAM = {"years": {"histogram": {"field": "year", "interval": 1000}}}
 TERMS = {"years": {"terms": {"field": "year"}}}
 COMPILE = (searches, "compile_cursors")
 MERGE = (merging, "merge_results")
-VALIDATE = (documents, "_validate")
+VALIDATE = (validation, "validate_documents")
 BUILD = (definitions, "build_index")
 
 

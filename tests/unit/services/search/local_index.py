@@ -23,19 +23,19 @@ class LocalIndex:
     def __init__(self, indexes: SearchIndexes, name: str, definition: dict[str, Any]) -> None:
         self.indexes = indexes
         self.name = name
-        self.mapping = Mapping(merge_settings({}, definition.get("settings", {})), {}).merged(
-            definition.get("mappings", {})
-        )
+        settings = merge_settings({}, definition.get("settings", {}))
+        self.mapping = Mapping(settings, {}).merged(definition.get("mappings", {}))
         self.shards: list[SearchIndex] = []
 
     async def load(self, sources: list[Any], shards: int = 1) -> "LocalIndex":
         """Indexes the sources with their positions as IDs, in two commits."""
-        documents = [Document(str(at), msgspec.json.encode(each), at) for at, each in enumerate(sources)]
+        documents = [Document(str(n), msgspec.json.encode(source), n) for n, source in enumerate(sources)]
         for document in documents:
             self.mapping = validate_document(self.mapping, document.source)
         for number in range(shards):
-            self.shards.append(shard := await self.indexes.open(f"{self.name}-{number}"))
-            changes = [(each.id, index_entries(self.mapping, each)) for each in documents[number::shards]]
+            shard = await self.indexes.open(f"{self.name}-{number}")
+            self.shards.append(shard)
+            changes = [(document.id, index_entries(self.mapping, document)) for document in documents[number::shards]]
             for half in (changes[::2], changes[1::2]):
                 await shard.write(half.copy)
                 await shard.commit(len(documents))
@@ -45,7 +45,7 @@ class LocalIndex:
     async def delete(self, ids: list[str]) -> None:
         """Deletes documents in one commit."""
         for shard in self.shards:
-            await shard.write(lambda: [(each, []) for each in ids])
+            await shard.write(lambda: [(document_id, []) for document_id in ids])
             await shard.commit(shard.snapshot.watermark + len(ids))
             await shard.close()
 
@@ -55,7 +55,9 @@ class LocalIndex:
         if groups := groups_to_expand(plan, results):
             seconds = await self._execute(replace(plan, groups=groups))
             results = [replace(first, groups=second.groups) for first, second in zip(results, seconds, strict=True)]
-        return msgspec.json.decode(msgspec.json.encode(merge_results(plan, transmitted(results, list[ShardResult]))))
+        response = merge_results(plan, transmitted(results, list[ShardResult]))
+        return msgspec.json.decode(msgspec.json.encode(response))
 
     async def _execute(self, plan: Plan) -> list[ShardResult]:
-        return [await self.indexes.run(ShardSearch(each.snapshot, self.mapping, plan).execute) for each in self.shards]
+        searches = [ShardSearch(shard.snapshot, self.mapping, plan) for shard in self.shards]
+        return [await self.indexes.run(search.execute) for search in searches]

@@ -24,11 +24,13 @@ class Replicas:
         self.rounds = ReadRounds(self.read_catalog, self.read_barrier)
 
     async def read_catalog(self):
-        self.catalog_reads.append(future := asyncio.get_running_loop().create_future())
+        future = asyncio.get_running_loop().create_future()
+        self.catalog_reads.append(future)
         return await future
 
     async def read_barrier(self, key):
-        self.barriers.append((key, future := asyncio.get_running_loop().create_future()))
+        future = asyncio.get_running_loop().create_future()
+        self.barriers.append((key, future))
         await future
 
     def join(self, name="books"):
