@@ -32,6 +32,8 @@ ATTEMPTS_MAX = 5
 PRIMARY_TERMS_AHEAD = 100
 """The terms that a restore skips. The old cluster can have been recovered after the backup."""
 _CATALOG_FILE = "search-catalog"
+_HEADER_PREFIX = b"h"
+"""The start of the key of a shard's header in the records."""
 
 
 class SearchBackup(ServiceBackup):
@@ -41,23 +43,19 @@ class SearchBackup(ServiceBackup):
         for attempt in range(1, ATTEMPTS_MAX + 1):
             backup.begin_service()
             groups = [group for group in await source.list_groups() if group != CATALOG_GROUP]
-            first, before = await self._read_catalog(source, scratch)
+            first_record, before = await self._read_catalog(source, scratch)
             records = await self._back_up_documents(source, backup, groups)
-            last, after = await self._read_catalog(source, scratch)
-            remaining = {index.id: index for index in after.indexes.values()}
-            deleted = [index for index in before.indexes.values() if index.id not in remaining]
-            headers = await self._read_headers(backup, records, scratch) if deleted else {}
-            incomplete = {index.name: index for index in deleted if not _is_complete(index, headers)}
+            last_record, after = await self._read_catalog(source, scratch)
+            incomplete = await self._incomplete_indexes(before, after, backup, records, scratch)
             # The last attempt records the deletions, because short-lived indexes would otherwise prevent every backup.
-            if incomplete and (attempt < ATTEMPTS_MAX or any(index.aliases for index in incomplete.values())):
+            can_omit = attempt == ATTEMPTS_MAX and not any(before.indexes[name].aliases for name in incomplete)
+            if incomplete and not can_omit:
                 continue
-            indexes = {
-                name: replace(remaining.get(index.id, index), aliases=index.aliases, is_closed=index.is_closed)
-                for name, index in before.indexes.items()
-                if name not in incomplete
-            }
-            await backup.add_file(last.file, _snapshot_file(scratch, Catalog(after.version, indexes, before.templates)))
-            return {CATALOG_GROUP: replace(last, taken_ms=(first.taken_ms[0], last.taken_ms[1])), **records}
+            catalog = _merge_catalogs(before, after, omitted=incomplete)
+            await backup.add_file(last_record.file, _snapshot_file(scratch, catalog))
+            started_ms, _ = first_record.taken_ms
+            _, ended_ms = last_record.taken_ms
+            return {CATALOG_GROUP: replace(last_record, taken_ms=(started_ms, ended_ms)), **records}
         raise OperatorError("search indexes keep being deleted before the backup can read them; try again")
 
     async def transform_snapshots_for_restore(self, seeds: list[BootstrapState], taken_ms: int) -> list[BootstrapState]:
@@ -83,7 +81,18 @@ class SearchBackup(ServiceBackup):
     async def _read_catalog(self, source: PeerClient, scratch: Disk) -> tuple[GroupRecord, Catalog]:
         record = await self.back_up_group(source, CATALOG_GROUP, partial(_download_catalog, scratch))
         _, state = await self.open_snapshot_file(scratch, _CATALOG_FILE, CATALOG_GROUP)
-        return record, msgspec.msgpack.decode(b"".join([chunk async for chunk in state()]), type=Catalog)
+        return record, await _decode_catalog(state())
+
+    async def _incomplete_indexes(
+        self, before: Catalog, after: Catalog, backup: BackupWriter, records: Mapping[int, GroupRecord], scratch: Disk
+    ) -> set[str]:
+        """Returns the names of the indexes that were deleted during the backup, and whose documents it may lack."""
+        remaining_ids = {index.id for index in after.indexes.values()}
+        deleted = [index for index in before.indexes.values() if index.id not in remaining_ids]
+        if not deleted:
+            return set()
+        headers = await self._read_headers(backup, records, scratch)
+        return {index.name for index in deleted if not _is_complete(index, headers)}
 
     async def _read_headers(
         self, backup: BackupWriter, records: Mapping[int, GroupRecord], scratch: Disk
@@ -94,10 +103,32 @@ class SearchBackup(ServiceBackup):
             _, state = await self.read_group_snapshot(backup, group, record, scratch)
             async with aclosing(state()) as chunks:
                 async for chunk in chunks:
-                    for key, value in decode_snapshot_records(chunk):
-                        if key.startswith(b"h"):
-                            headers[key[1:]] = msgspec.msgpack.decode(value, type=Header)
+                    headers |= _headers_in(chunk)
         return headers
+
+
+def _headers_in(chunk: bytes) -> dict[bytes, Header]:
+    headers = {}
+    for key, value in decode_snapshot_records(chunk):
+        if key.startswith(_HEADER_PREFIX):
+            headers[key.removeprefix(_HEADER_PREFIX)] = msgspec.msgpack.decode(value, type=Header)
+    return headers
+
+
+def _merge_catalogs(before: Catalog, after: Catalog, *, omitted: set[str]) -> Catalog:
+    """Returns the indexes, aliases and templates of `before`, with the mappings and settings of `after`."""
+    later_by_id = {index.id: index for index in after.indexes.values()}
+    indexes = {}
+    for name, index in before.indexes.items():
+        if name not in omitted:
+            later = later_by_id.get(index.id, index)
+            indexes[name] = replace(later, aliases=index.aliases, is_closed=index.is_closed)
+    return Catalog(after.version, indexes, before.templates)
+
+
+async def _decode_catalog(chunks: AsyncIterator[bytes]) -> Catalog:
+    encoded = b"".join([chunk async for chunk in chunks])
+    return msgspec.msgpack.decode(encoded, type=Catalog)
 
 
 def _is_complete(index: Index, headers: Mapping[bytes, Header]) -> bool:
@@ -110,7 +141,7 @@ def _is_complete(index: Index, headers: Mapping[bytes, Header]) -> bool:
 
 async def _with_later_primary_term(seed: BootstrapState) -> BootstrapState:
     assert seed.state is not None
-    catalog = msgspec.msgpack.decode(b"".join([chunk async for chunk in seed.state()]), type=Catalog)
+    catalog = await _decode_catalog(seed.state())
     raise_primary_term(catalog, PRIMARY_TERMS_AHEAD)
 
     async def state() -> AsyncGenerator[bytes, None]:

@@ -1,6 +1,7 @@
 """The calls of the search service's console page. Queries and sources stay encoded, so that numbers remain exact."""
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from itertools import islice
 from typing import Annotated, Any
 from urllib.parse import quote
@@ -11,17 +12,23 @@ from msgspec import Meta, Raw, Struct, field
 from net.http import HttpError
 from plugin.page_calls import PAGE_ROWS, PREVIEW_BYTES, Call, CallContext, Value
 from services.search.mapping.settings import SHARDS_MAX
+from services.search.options import as_list
 
 PREVIEW_FIELDS = 8
-PREVIEW_DEPTH_MAX = 8
+ROW_JSON_BYTES_MAX = 64 << 10
+"""The size of the source that a row splits into fields, and of the hit's other members that it shows."""
 HIGHLIGHT_BYTES_MAX = 1000
-DETAILS_BYTES_MAX = 32 << 10
-PARSED_SOURCE_BYTES_MAX = 64 << 10
-"""The size above which a row shows the beginning of the source instead of its fields."""
-_HIGHLIGHT = {"fragment_size": 200, "number_of_fragments": 3, "fields": {"*": {}}}
+HIGHLIGHTED_CHARACTERS_MAX = 20_000
+_HIGHLIGHT = {
+    "fragment_size": 200,
+    "number_of_fragments": 3,
+    "fields": {"*": {}},
+    "max_analyzer_offset": HIGHLIGHTED_CHARACTERS_MAX,
+}
 _HIGHLIGHT_MARKUP = {"encoder": "html", "pre_tags": ["<em>"], "post_tags": ["</em>"]}
 _ALL_DOCUMENTS: dict[str, object] = {"match_all": {}}
-HIGHLIGHTED_CHARACTERS_MAX = 20_000
+_RESPONSE_TOO_LARGE = 502
+_PAGE_SHRINK_FACTOR = 8
 _OFFSET_PAGED = ("collapse", "rescore", "search_after")
 """The options of a search to which neither sort keys nor `search_after` can be added."""
 _FIRST_PAGE_ONLY = ("aggs", "aggregations", "suggest")
@@ -105,8 +112,11 @@ class _HitRow(Struct):
 
 
 def _reject(status: int, error: Any) -> HttpError:
-    reason = (error.get("root_cause") or [error])[0].get("reason") if isinstance(error, dict) else error
-    return HttpError(status, str(reason))
+    """Converts the `error` of a response, which is an object or text."""
+    if not isinstance(error, dict):
+        return HttpError(status, str(error))
+    causes = error.get("root_cause") or [error]
+    return HttpError(status, str(causes[0].get("reason")))
 
 
 async def _get(context: CallContext, target: str, data: bytes = b"") -> bytes:
@@ -116,11 +126,16 @@ async def _get(context: CallContext, target: str, data: bytes = b"") -> bytes:
     return body
 
 
+def _json_line(value: object) -> bytes:
+    """Encodes a value as one line. The parts that stay encoded can contain line breaks."""
+    return msgspec.json.encode(value).translate(None, b"\r\n") + b"\n"
+
+
 async def _run_search(context: CallContext, index: str, body: Mapping[str, object]) -> _Response:
     """Uses `_msearch`, whose path does not contain the name of the index."""
-    lines = (msgspec.json.encode(each).translate(None, b"\r\n") for each in ({"index": index or "*"}, body))
-    found = await _get(context, "/_msearch", b"\n".join(lines) + b"\n")
-    (response,) = msgspec.json.decode(found, type=_Responses).responses
+    header = {"index": index or "*"}
+    encoded = await _get(context, "/_msearch", _json_line(header) + _json_line(body))
+    (response,) = msgspec.json.decode(encoded, type=_Responses).responses
     if response.error:
         raise _reject(response.status, response.error)
     return response
@@ -130,62 +145,74 @@ async def _list_indexes(context: CallContext, _: _Nothing) -> Raw:
     return Raw(await _get(context, "/_cat/indices?format=json&h=index,docs.count&s=index"))
 
 
-async def _get_mapping(context: CallContext, asked: _GetMapping) -> Value:
-    return Value.of(await _get(context, f"/{quote(asked.index, safe='')}/_mapping"))
+async def _get_mapping(context: CallContext, request: _GetMapping) -> Value:
+    return Value.of(await _get(context, f"/{quote(request.index, safe='')}/_mapping"))
 
 
-async def _get_document(context: CallContext, asked: _GetDocument) -> Value:
+async def _get_document(context: CallContext, request: _GetDocument) -> Value:
     """Searches for the ID, which a path could not always contain. Each shard can have a document with that ID."""
-    query = {"ids": {"values": [asked.id]}}
-    found = (await _run_search(context, asked.index, {"query": query, "size": 1})).hits
-    if found.total is not None and found.total.value > 1:
-        size = min(found.total.value, SHARDS_MAX)
-        found = (await _run_search(context, asked.index, {"query": query, "size": size})).hits
-    for hit in found.hits:
-        if msgspec.json.decode(hit.get("_routing", b"null")) == asked.routing:
+    query = {"ids": {"values": [request.id]}}
+    response = await _run_search(context, request.index, {"query": query, "size": 1})
+    total = response.hits.total
+    if total is not None and total.value > 1:
+        response = await _run_search(context, request.index, {"query": query, "size": min(total.value, SHARDS_MAX)})
+    for hit in response.hits.hits:
+        if _decode_member(hit, "_routing") == request.routing:
             return Value.of(bytes(hit.get("_source", b"")))
     raise HttpError(404, "the document does not exist")
 
 
-def _flatten(source: bytes, prefix: str = "", depth: int = 0) -> Iterator[tuple[str, bytes]]:
+def _decode_member(hit: dict[str, Raw], key: str) -> Any:
+    """Returns a member of a hit, or None if it is missing."""
+    return msgspec.json.decode(hit.get(key, b"null"))
+
+
+def _flatten(source: bytes, prefix: str = "") -> Iterator[tuple[str, bytes]]:
     """Yields the dotted name and the text of each field."""
     for name, raw in _decode_members(source).items():
         value = bytes(raw)
-        if value.startswith(b"{") and value != b"{}" and depth < PREVIEW_DEPTH_MAX:
-            yield from _flatten(value, f"{prefix}{name}.", depth + 1)
+        if value.startswith(b"{") and value != b"{}":
+            yield from _flatten(value, f"{prefix}{name}.")
+        elif value.startswith(b'"'):
+            yield prefix + name, msgspec.json.decode(value).encode()
         else:
-            yield prefix + name, msgspec.json.decode(value).encode() if value.startswith(b'"') else value
+            yield prefix + name, value
+
+
+def _first_fields(source: bytes) -> list[tuple[str, bytes]]:
+    """Returns one field more than a row shows. A source that is large or cannot be decoded is a single field."""
+    if len(source) <= ROW_JSON_BYTES_MAX:
+        with suppress(ValueError, RecursionError):
+            return list(islice(_flatten(source), PREVIEW_FIELDS + 1))
+    return [("_source", source)]
 
 
 def _to_row(hit: dict[str, Raw]) -> _HitRow:
-    index, name, score, routing, marked = (
-        msgspec.json.decode(hit.get(key, b"null")) for key in (*_SHOWN_IN_ROW[:3], "_routing", "highlight")
-    )
-    source = bytes(hit.get("_source", b"{}"))
-    try:
-        is_small = len(source) <= PARSED_SOURCE_BYTES_MAX
-        fields = list(islice(_flatten(source), PREVIEW_FIELDS + 1)) if is_small else [("_source", source)]
-    except (ValueError, RecursionError):
-        fields = [("_source", source)]
-    highlights = [(key, " … ".join(fragments).encode()) for key, fragments in (marked or {}).items()]
+    fields = _first_fields(bytes(hit.get("_source", b"{}")))
+    fragments_by_field = _decode_member(hit, "highlight") or {}
+    highlights = [(name, " … ".join(fragments).encode()) for name, fragments in fragments_by_field.items()]
     details = {key: value for key, value in hit.items() if key not in _SHOWN_IN_ROW}
     return _HitRow(
-        index,
-        name,
-        routing,
-        score,
-        [(key, Value.of(text, PREVIEW_BYTES)) for key, text in fields[:PREVIEW_FIELDS]],
-        [(key, Value.of(text, HIGHLIGHT_BYTES_MAX)) for key, text in highlights[:PREVIEW_FIELDS]],
-        max(len(fields), len(highlights)) > PREVIEW_FIELDS,
-        Value.of(msgspec.json.encode(details), DETAILS_BYTES_MAX) if details else None,
+        index=_decode_member(hit, "_index"),
+        id=_decode_member(hit, "_id"),
+        routing=_decode_member(hit, "_routing"),
+        score=_decode_member(hit, "_score"),
+        fields=[(name, Value.of(text, PREVIEW_BYTES)) for name, text in fields[:PREVIEW_FIELDS]],
+        highlights=[(name, Value.of(text, HIGHLIGHT_BYTES_MAX)) for name, text in highlights[:PREVIEW_FIELDS]],
+        has_more_fields=max(len(fields), len(highlights)) > PREVIEW_FIELDS,
+        details=Value.of(msgspec.json.encode(details), ROW_JSON_BYTES_MAX) if details else None,
     )
 
 
 def _parse_query(query: str) -> tuple[dict[str, object], _Paging]:
-    if not (query := query.strip()).startswith("{"):
-        return {"query": {"query_string": {"query": query}} if query not in ("", "*") else _ALL_DOCUMENTS}, _Paging()
+    """Returns the search body for a query string or a JSON body, and its options for paging."""
+    query = query.strip()
+    if query in ("", "*"):
+        return {"query": _ALL_DOCUMENTS}, _Paging()
+    if not query.startswith("{"):
+        return {"query": {"query_string": {"query": query}}}, _Paging()
     try:
-        return {**_decode_members(query)}, msgspec.json.decode(query, type=_Paging)
+        return dict(_decode_members(query)), msgspec.json.decode(query, type=_Paging)
     except (msgspec.DecodeError, RecursionError) as error:
         raise HttpError(400, f"the JSON query is invalid: {error}") from None
 
@@ -194,24 +221,23 @@ def _page_body(body: dict[str, object], paging: _Paging, cursor: _Cursor) -> dic
     """Returns the body for the hits after `cursor`. `search_after` is not limited to the first 10,000, as `from` is."""
     body = {"track_total_hits": True, **body}
     if body.get("query", _ALL_DOCUMENTS) is not _ALL_DOCUMENTS:  # Highlighting analyzes every field of every hit.
-        body["highlight"] = {
-            **_HIGHLIGHT,
-            "max_analyzer_offset": HIGHLIGHTED_CHARACTERS_MAX,
-            **paging.highlight,
-            **_HIGHLIGHT_MARKUP,
-        }
+        body["highlight"] = {**_HIGHLIGHT, **paging.highlight, **_HIGHLIGHT_MARKUP}
     if cursor.seen:
         body = {name: value for name, value in body.items() if name not in _FIRST_PAGE_ONLY}
     if not body.keys().isdisjoint(_OFFSET_PAGED):
         return body | {"from": paging.start + cursor.seen}
-    keys = paging.sort or "_score"
-    body["sort"] = [*(keys if isinstance(keys, list) else [keys]), "_index", "_id"]
-    return body | {"from": 0, "search_after": cursor.after} if cursor.after else body
+    body["sort"] = [*as_list(paging.sort or "_score"), "_index", "_id"]  # The last two keys break ties.
+    if cursor.after:
+        body["from"] = 0
+        body["search_after"] = cursor.after
+    return body
 
 
 def _describe_gaps(response: _Response) -> str:
+    """Returns a warning if a response can lack matches, or else an empty string."""
     if failed := response.shards.get("failed"):
-        reason = next((each["reason"].get("reason") for each in response.shards.get("failures", ())), "")
+        failures = response.shards.get("failures")
+        reason = failures[0]["reason"].get("reason") if failures else ""
         return f"The results are incomplete: {failed} of {response.shards['total']} shards failed: {reason}"
     if response.timed_out or response.terminated_early:
         return "The results are incomplete: the search reached its timeout or terminate_after limit."
@@ -226,33 +252,33 @@ async def _fetch_page(
         try:
             return await _run_search(context, index, body | {"size": min(limit + 1, remaining)}), limit
         except HttpError as error:
-            if error.status != 502 or limit == 1:  # The status of a response that is too large.
+            if error.status != _RESPONSE_TOO_LARGE or limit == 1:
                 raise
-            limit = max(1, limit // 8)
+            limit = max(1, limit // _PAGE_SHRINK_FACTOR)
 
 
-async def _search(context: CallContext, asked: _Search) -> dict[str, object]:
+async def _search(context: CallContext, request: _Search) -> dict[str, object]:
     """Returns a `ListPage` of hits, with the other parts of the response. A body's `size` limits all pages together."""
-    body, paging = _parse_query(asked.query)
+    body, paging = _parse_query(request.query)
     try:
-        cursor = msgspec.json.decode(asked.cursor or "[]", type=_Cursor)
+        cursor = msgspec.json.decode(request.cursor or "[]", type=_Cursor)
     except (msgspec.DecodeError, RecursionError):
         raise HttpError(400, "the cursor is invalid") from None
     body = _page_body(body, paging, cursor)
-    remaining = asked.limit + 1 if paging.size is None else max(0, paging.size - cursor.seen)
-    response, limit = await _fetch_page(context, asked.index, body, asked.limit, remaining)
+    remaining = request.limit + 1 if paging.size is None else max(0, paging.size - cursor.seen)
+    response, limit = await _fetch_page(context, request.index, body, request.limit, remaining)
     hits = response.hits.hits[:limit]
-    following = ""
+    next_cursor = ""
     if len(response.hits.hits) > limit:
         after = msgspec.json.decode(hits[-1].get("sort", b"[]"), type=list[Raw])
-        following = msgspec.json.encode(_Cursor(cursor.seen + limit, after)).decode()
+        next_cursor = msgspec.json.encode(_Cursor(cursor.seen + limit, after)).decode()
     total = response.hits.total
     seen = cursor.seen + len(hits)
     is_limited = seen == paging.size and total is not None and total.value > seen
     parts = {"Aggregations": response.aggregations, "Suggestions": response.suggest}
     return {
         "rows": list(map(_to_row, hits)),
-        "next": following,
+        "next": next_cursor,
         "note": f"The query's size limits the hits to {paging.size:,}." if is_limited else "",
         "total": total,
         "took_ms": response.took,

@@ -5,9 +5,10 @@ import hashlib
 import io
 import sys
 import time
+from http import HTTPStatus
 from json import dumps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
 
 from plugin.arguments import add_data_dir, add_subcommand_parser
@@ -27,9 +28,17 @@ if TYPE_CHECKING:
     from services.search.operations.server import Server
 
 REJECTED_MAX = 20
+"""The rejected documents after which a load stops. It also limits the printed warnings."""
 VALUE_CHARACTERS_MAX = 200
 PROGRESS_LINES = 10
+ID_PREFIX_LENGTH = 12
+"""The hexadecimal digits of the file's hash with which a generated ID starts."""
 FILE_OPTIONS = ("file_format", "encoding", "delimiter", "id_field", "header_line", "decimal_mark", "date_order")
+
+
+class _LoadCounts(NamedTuple):
+    loaded: int
+    rejected: int
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -55,7 +64,8 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     )
     query.add_argument("--limit", metavar="N", type=int, default=10, help="the number of hits (default: %(default)s)")
     query.add_argument("--sort", metavar="FIELD[:desc]", default="", help="the sort field (default: the score)")
-    for parser in (load, query, add_subcommand_parser(actions, "list", "list the indexes")):
+    listing = add_subcommand_parser(actions, "list", "list the indexes")
+    for parser in (load, query, listing):
         add_data_dir(parser, "the directory of a local cluster to use instead of $OPENSEARCH_URL")
 
 
@@ -72,7 +82,7 @@ def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
         return _query(server, options, as_json=json)
     rows = server.indexes()
     if not json:
-        rows = [each | {"source_bytes": format_size(each["source_bytes"])} for each in rows]
+        rows = [row | {"source_bytes": format_size(row["source_bytes"])} for row in rows]
     print_rows(rows, as_json=json, heads=("NAME", "DOCUMENTS", "SHARDS", "SIZE"))
     return 0
 
@@ -84,54 +94,69 @@ def _index_path(index: str) -> str:
 
 
 def _load(server: "Server", options: dict[str, Any], *, as_json: bool) -> int:
-    from msgspec import Raw
-
     from services.search.operations.input_files import InputFile
-    from services.search.operations.loading import batches, send_batch
 
     path = Path(options["file"])
-    target = _index_path(options["index"])
-    loaded = rejected = 0
+    index = options["index"]
+    target = _index_path(index)
     try:
         if not path.is_file():
             raise OperatorError(f"{path} does not exist or is not a regular file", code=2)
         file = InputFile(path, **{key: options[key] for key in FILE_OPTIONS})
         show_status(f"checking {path}")
-        if not (total := file.validate()):
+        total = file.validate()
+        if total == 0:
             raise OperatorError(f"{path} contains no documents", code=2)
         try:
-            _prepare_index(server, options["index"], file)
+            _prepare_index(server, index, file)
         except OperatorError as error:
-            if getattr(error.__cause__, "status", None) != 403:
-                raise
             # The grant `write` suffices to load documents, and to create their index.
-            file.warnings.insert(0, f"the first value of each new field decides its type: {error}")
+            if getattr(error.__cause__, "status", None) != HTTPStatus.FORBIDDEN:
+                raise
+            _warn_of_unmapped_fields(file, error)
         show_status("")
         for warning in file.warnings[:REJECTED_MAX]:
             print(escape_unprintable(f"warning: {warning}"), file=sys.stderr)
-        with path.open("rb") as content:
-            id_prefix = hashlib.file_digest(content, "sha256").hexdigest()[:12] + "-"
-        for batch in batches(file.documents()):
-            reasons = send_batch(
-                batch, id_prefix, lambda body: server.request(f"{target}/_bulk", Raw(body)), time.sleep
-            )
-            show_status("")
-            for line in sorted(reasons)[: REJECTED_MAX - rejected]:
-                print_error(f"{path}, line {line}: {reasons[line]}")
-            loaded, rejected = loaded + len(batch) - len(reasons), rejected + len(reasons)
-            if rejected >= REJECTED_MAX and loaded + rejected < total:
-                print_error(f"stopped after line {batch[-1].line}, because {rejected} documents were rejected")
-                break
-            _show_progress(loaded + rejected, len(batch), total)
+        loaded, rejected = _send_documents(server, target, file, path, total)
     except OSError as error:
         raise OperatorError(f"cannot read {path}: {error.strerror}", code=2) from error
     finally:
         show_status("")
     if loaded:
         server.request(f"{target}/_refresh", method="POST")
-    summary = f"loaded {loaded:,} of {total:,} documents into {escape_unprintable(options['index'])}"
-    print(dumps({"documents": total, "loaded": loaded, "rejected": rejected}) if as_json else summary)
-    return int(loaded < total)
+    if as_json:
+        print(dumps({"documents": total, "loaded": loaded, "rejected": rejected}))
+    else:
+        print(f"loaded {loaded:,} of {total:,} documents into {escape_unprintable(index)}")
+    return 1 if loaded < total else 0
+
+
+def _send_documents(server: "Server", target: str, file: "InputFile", path: Path, total: int) -> _LoadCounts:
+    """Sends a file in batches and prints the rejections, until the file ends or too many documents are rejected."""
+    from msgspec import Raw
+
+    from services.search.operations.loading import batches, send_batch
+
+    def send(body: bytes) -> Any:
+        return server.request(f"{target}/_bulk", Raw(body))
+
+    with path.open("rb") as content:
+        digest = hashlib.file_digest(content, "sha256").hexdigest()
+    id_prefix = f"{digest[:ID_PREFIX_LENGTH]}-"
+    sent = 0
+    rejected = 0
+    for batch in batches(file.documents()):
+        reasons = send_batch(batch, id_prefix, send, time.sleep)
+        show_status("")
+        for line in sorted(reasons)[: REJECTED_MAX - rejected]:
+            print_error(f"{path}, line {line}: {reasons[line]}")
+        sent += len(batch)
+        rejected += len(reasons)
+        if rejected >= REJECTED_MAX and sent < total:
+            print_error(f"stopped after line {batch[-1].line}, because {rejected} documents were rejected")
+            break
+        _show_progress(sent, len(batch), total)
+    return _LoadCounts(sent - rejected, rejected)
 
 
 def _prepare_index(server: "Server", name: str, file: "InputFile") -> None:
@@ -141,18 +166,28 @@ def _prepare_index(server: "Server", name: str, file: "InputFile") -> None:
     def describe() -> Any:
         return server.request(f"{_index_path(name)}?ignore_unavailable=true")
 
-    if not (found := describe()):
+    indexes = describe()
+    if not indexes:
         try:
             server.request(_index_path(name), {}, "PUT")
         except OperatorError:
             if not describe():  # Otherwise, another client has created the index.
                 raise
-        found = describe()
-    if (index := write_index(name, found)) and (added := reconcile(file, [found[index]["mappings"]])):
-        try:
-            server.request(f"{_index_path(index)}/_mapping", {"properties": added}, "PUT")
-        except OperatorError as error:
-            file.warnings.insert(0, f"the first value of each new field decides its type: {error}")
+        indexes = describe()
+    index = write_index(name, indexes)
+    if not index:
+        return
+    added = reconcile(file, [indexes[index]["mappings"]])
+    if not added:
+        return
+    try:
+        server.request(f"{_index_path(index)}/_mapping", {"properties": added}, "PUT")
+    except OperatorError as error:
+        _warn_of_unmapped_fields(file, error)
+
+
+def _warn_of_unmapped_fields(file: "InputFile", error: OperatorError) -> None:
+    file.warnings.insert(0, f"the first value of each new field decides its type: {error}")
 
 
 def _show_progress(sent: int, added: int, total: int) -> None:
@@ -160,7 +195,10 @@ def _show_progress(sent: int, added: int, total: int) -> None:
     text = f"sent {sent:,} of {total:,} documents ({100 * sent // total}%)"
     if has_colour(sys.stderr):
         show_status(text)
-    elif sent < total and PROGRESS_LINES * sent // total > PROGRESS_LINES * (sent - added) // total:
+        return
+    previous_step = PROGRESS_LINES * (sent - added) // total
+    step = PROGRESS_LINES * sent // total
+    if previous_step < step < PROGRESS_LINES:
         print(text, file=sys.stderr, flush=True)
 
 
@@ -174,14 +212,24 @@ def _query(server: "Server", options: dict[str, Any], *, as_json: bool) -> int:
     if as_json:
         print(dumps(response))
     else:
-        for hit in response["hits"]["hits"]:
-            score = "" if hit.get("_score") is None else f"  score {hit['_score']:.2f}"
-            print(colourize(escape_unprintable(f"{hit['_index']}/{hit['_id']}"), "bold", sys.stdout) + score)
-            for name, value in hit.get("_source", {}).items():
-                shown = value if isinstance(value, str) else dumps(value, ensure_ascii=False)
-                shown = shown if len(shown) <= VALUE_CHARACTERS_MAX else shown[:VALUE_CHARACTERS_MAX] + "…"
-                print(escape_unprintable(f"  {name}: {shown}"))
-        print(f"{len(response['hits']['hits']):,} of {response['hits']['total']['value']:,} hits")
-    if failed := response["_shards"]["failed"]:
-        print_error(f"the results are incomplete: {failed} of {response['_shards']['total']} shards failed")
-    return int(failed > 0)
+        hits = response["hits"]["hits"]
+        for hit in hits:
+            _print_hit(hit)
+        print(f"{len(hits):,} of {response['hits']['total']['value']:,} hits")
+    shards = response["_shards"]
+    if shards["failed"]:
+        print_error(f"the results are incomplete: {shards['failed']} of {shards['total']} shards failed")
+        return 1
+    return 0
+
+
+def _print_hit(hit: dict[str, Any]) -> None:
+    title = colourize(escape_unprintable(f"{hit['_index']}/{hit['_id']}"), "bold", sys.stdout)
+    if hit.get("_score") is not None:
+        title += f"  score {hit['_score']:.2f}"
+    print(title)
+    for name, value in hit.get("_source", {}).items():
+        text = value if isinstance(value, str) else dumps(value, ensure_ascii=False)
+        if len(text) > VALUE_CHARACTERS_MAX:
+            text = text[:VALUE_CHARACTERS_MAX] + "…"
+        print(escape_unprintable(f"  {name}: {text}"))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -26,7 +26,9 @@ from services.search.options import decode_json
 
 RECORD_CHARACTERS_MAX = 8 << 20
 ID_BYTES_MAX = 512
-FIELDS_MAX = HEADER_LINE_MAX = 1000
+"""The limit of the service. Importing it from the store would slow the start of the command."""
+FIELDS_MAX = 1000
+"""The number of fields whose types are inferred, and therefore of warnings."""
 _BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # This mark starts with the mark of UTF-16LE.
@@ -50,12 +52,26 @@ class InputDocument:
     source: bytes
 
 
+class _Record(NamedTuple):
+    """A row of a CSV file, or a line of a JSON Lines file."""
+
+    line: int
+    fields: dict[str, Any]
+    json: bytes = b""
+    """The original text of a JSON record."""
+
+
 def detect_encoding(start: bytes) -> str:
     """Returns the encoding of a file from its first four bytes."""
     for mark, encoding in _BYTE_ORDER_MARKS:
         if start.startswith(mark):
             return encoding
-    return "utf-16-be" if start[:1] == b"\0" else "utf-16-le" if start[1:2] == b"\0" else "utf-8"
+    # In UTF-16, one byte of an ASCII character is zero.
+    if start[:1] == b"\0":
+        return "utf-16-be"
+    if start[1:2] == b"\0":
+        return "utf-16-le"
+    return "utf-8"
 
 
 def _field_name(column: str) -> str:
@@ -94,18 +110,30 @@ class InputFile:
         if len(self._delimiter) > 1 or self._delimiter in ('"', "\r", "\n"):
             raise OperatorError("--delimiter must be one character other than a quote or a line break", code=2)
         self._id_field = id_field
-        if not 0 <= header_line <= HEADER_LINE_MAX:
-            raise OperatorError(f"--header-line must be between 1 and {HEADER_LINE_MAX}", code=2)
+        self._id_column = _field_name(id_field or METADATA_ID)
+        if not 0 <= header_line <= path.stat().st_size:
+            raise OperatorError("--header-line must be the number of a line of the file", code=2)
         self._header_line = header_line
-        self._readings = [*(decimal_mark or DECIMAL_MARKS), *([date_order] if date_order else DATE_ORDERS), "boolean"]
+        decimal_marks = (decimal_mark,) if decimal_mark else DECIMAL_MARKS
+        date_orders = (date_order,) if date_order else DATE_ORDERS
+        self._readings = [*decimal_marks, *date_orders, "boolean"]
         self._columns: dict[str, Column] = {}
         self._verbatim: set[str] = set()
+        """The columns of `keep_as_text`."""
         self._record_characters = 0
-        if not file_format and path.suffix.lower() not in (".csv", ".tsv"):
-            first = next((text.lstrip() for text in self._lines() if text.strip()), "")
-            if first.startswith(("{", "[")) or path.suffix.lower() in (".json", ".jsonl", ".ndjson"):
-                file_format = "jsonl"
-        self._is_csv = file_format != "jsonl"
+        """The characters that have been read since the end of the last record."""
+        self._is_csv = (file_format or self._detect_format()) != "jsonl"
+
+    def _detect_format(self) -> str:
+        suffix = self._path.suffix.lower()
+        if suffix in (".csv", ".tsv"):
+            return "csv"
+        if suffix in (".json", ".jsonl", ".ndjson"):
+            return "jsonl"
+        for text in self._lines():
+            if text.strip():
+                return "jsonl" if text.lstrip().startswith(("{", "[")) else "csv"
+        return "csv"
 
     def validate(self) -> int:
         """Reads the whole file, infers the types of its fields, and returns the number of documents."""
@@ -115,17 +143,17 @@ class InputFile:
         count = 0
         for line, fields, _ in self._records():
             count += 1
-            self._document_id(line, fields)
-            self._add_value(line, "", self._converted(line, fields) if self._is_csv else fields)
+            self._document_id(line, fields)  # It raises an error if the ID is invalid.
+            document = self._converted(line, fields) if self._is_csv else fields
+            self._add_value(line, "", document)
         self.fields.pop(METADATA_ID, None)
         return count
 
     def mapping(self, path: str) -> dict[str, Any] | None:
         """Returns the mapping of a field, or None if the one that the index derives from its first value suffices."""
         field = self.fields[path]
-        column = self._columns.get(path)
-        if column is not None and (definition := column.mapping(has_floats=field.has_floats)):
-            return definition
+        if path in self._columns:
+            return self._columns[path].mapping(has_floats=field.has_floats) or field.mapping()
         return field.mapping()
 
     def keep_as_text(self, name: str) -> None:
@@ -145,38 +173,48 @@ class InputFile:
             self.warn(self._header_line, "this line is read as the header; to choose another, add --header-line N")
 
     def _infer_columns(self) -> None:
-        columns = self._columns
-        id_name = _field_name(self._id_field or METADATA_ID)
         for line, cells, _ in self._records():
-            if len(cells) > 1 and _TOTAL.fullmatch(label := next(iter(cells.values()))):
-                self.warn(line, f"the row {label!r} is loaded as a document; if it has totals, remove it")
-            for name, cell in cells.items():
-                if name not in columns:
-                    columns[name] = Column(name, () if name == id_name else self._readings)
-                if name != id_name:
-                    columns[name].add(line, cell)
-        known = {each.readings[0] for each in columns.values() if len(each.readings) == 1}
+            self._add_row(line, cells)
+        columns = self._columns.values()
+        known = {column.readings[0] for column in columns if len(column.readings) == 1}
         # Spreadsheets separate values with semicolons in the locales that have a decimal comma.
         has_decimal_commas = self._delimiter == ";" or "." not in self._readings
-        known -= set() if has_decimal_commas else {","}
-        for column in columns.values():
+        if not has_decimal_commas:
+            known.discard(",")
+        for column in columns:
             if problem := column.decide(known, has_decimal_commas=has_decimal_commas):
-                self.warn(*problem)
+                self.warn(problem.line, problem.text)
+
+    def _add_row(self, line: int, cells: dict[str, str]) -> None:
+        label = next(iter(cells.values()), "")
+        if len(cells) > 1 and _TOTAL.fullmatch(label):
+            self.warn(line, f"the row {label!r} is loaded as a document; if it has totals, remove it")
+        for name, cell in cells.items():
+            is_id = name == self._id_column  # An ID stays text.
+            if name not in self._columns:
+                self._columns[name] = Column(name, () if is_id else self._readings)
+            if not is_id:
+                self._columns[name].add(line, cell)
 
     def _add_value(self, line: int, path: str, value: Any) -> None:
         if isinstance(value, dict):
-            for key, each in value.items():
-                self._add_value(line, f"{path}.{key}" if path else key, each)
+            for key, member in value.items():
+                self._add_value(line, f"{path}.{key}" if path else key, member)
         elif isinstance(value, list):
-            for each in value:
-                self._add_value(line, path, each)
-        elif value is not None and (path in self.fields or len(self.fields) < FIELDS_MAX):
-            if path not in self.fields:
+            for element in value:
+                self._add_value(line, path, element)
+        elif value is not None:
+            if path not in self.fields and len(self.fields) < FIELDS_MAX:
                 self.fields[path] = Field(path)
-            self.fields[path].add(line, value)
+            if path in self.fields:
+                self.fields[path].add(line, value)
 
     def warn(self, line: int, problem: str) -> None:
-        if len(self.warnings) < FIELDS_MAX and (text := str(self._error(line, problem))) not in self.warnings:
+        """Adds a warning, unless it is a repetition."""
+        if len(self.warnings) >= FIELDS_MAX:
+            return
+        text = str(self._error(line, problem))
+        if text not in self.warnings:
             self.warnings.append(text)
 
     def documents(self) -> Iterator[InputDocument]:
@@ -184,10 +222,10 @@ class InputFile:
         for line, fields, source in self._records():
             document_id = self._document_id(line, fields)
             # The index rejects a document that contains its metadata field.
-            has_metadata = self._id_field in ("", METADATA_ID) and fields.pop(METADATA_ID, None) is not None
+            metadata = fields.pop(METADATA_ID, None) if self._id_field in ("", METADATA_ID) else None
             if self._is_csv:
                 yield InputDocument(line, document_id, msgspec.json.encode(self._converted(line, fields)))
-            elif has_metadata:
+            elif metadata is not None:
                 raw = msgspec.json.decode(source, type=dict[str, msgspec.Raw])  # Decoding would round the numbers.
                 yield InputDocument(line, document_id, msgspec.json.encode({name: raw[name] for name in fields}))
             else:
@@ -196,18 +234,27 @@ class InputFile:
     def _converted(self, line: int, cells: dict[str, str]) -> dict[str, Any]:
         values = {}
         for name, cell in cells.items():
-            if name not in self._columns or (value := self._columns[name].convert(cell)) is None:
+            column = self._columns.get(name)
+            value = None if column is None else column.convert(cell)
+            if value is None:
                 raise self._error(line, "the file changed while it was being loaded")
-            values[name] = cell if name in self._verbatim and (type(value) is bool or str(value) != cell) else value
+            if name in self._verbatim:
+                is_plain_number = type(value) in (int, float) and str(value) == cell
+                if not is_plain_number:
+                    value = cell
+            values[name] = value
         return values
 
     def _error(self, line: int, problem: str) -> OperatorError:
         return OperatorError(f"{self._path}, line {line}: {problem}", code=2)
 
     def _document_id(self, line: int, fields: dict[str, Any]) -> str:
-        if not (name := self._id_field or METADATA_ID * (METADATA_ID in fields)):
+        """Returns the ID of a record, or an empty string if it needs none and has none."""
+        if not self._id_field and METADATA_ID not in fields:
             return ""
-        if (value := fields.get(_field_name(name) if self._is_csv else name)) is None:
+        name = self._id_field or METADATA_ID
+        value = fields.get(self._id_column if self._is_csv else name)
+        if value is None:
             present = ", ".join(fields)[:200] or "none"
             raise self._error(line, f"the ID field {name} has no value; the record's fields are: {present}")
         if isinstance(value, dict):  # mongoexport writes an ObjectId as an object.
@@ -218,7 +265,8 @@ class InputFile:
 
     def _lines(self) -> Iterator[str]:
         """Yields each line with its line break. The caller resets `_record_characters` after each record."""
-        number = self._record_characters = 0
+        self._record_characters = 0
+        number = 0
         with self._path.open(encoding=self._encoding, errors="orrery-mark", newline="") as file:
             while True:
                 number += 1
@@ -237,16 +285,17 @@ class InputFile:
                 if self._record_characters > RECORD_CHARACTERS_MAX:
                     raise self._error(number, f"the record is longer than {RECORD_CHARACTERS_MAX} characters")
                 # Each part of a concatenated JSON Lines file can start with a byte order mark.
-                yield text.removeprefix("\ufeff") if len(text) == self._record_characters else text
+                starts_record = len(text) == self._record_characters
+                yield text.removeprefix("\ufeff") if starts_record else text
 
-    def _records(self) -> Iterator[tuple[int, dict[str, Any], bytes]]:
-        """Yields the line number and the fields of each record, and the original text of a JSON record."""
+    def _records(self) -> Iterator[_Record]:
         return self._csv_records() if self._is_csv else self._json_records()
 
-    def _json_records(self) -> Iterator[tuple[int, dict[str, Any], bytes]]:
+    def _json_records(self) -> Iterator[_Record]:
         for line, text in enumerate(self._lines(), 1):
             self._record_characters = 0
-            if not (source := text.strip().encode()):
+            source = text.strip().encode()
+            if not source:
                 continue
             try:
                 fields = decode_json(source)
@@ -254,9 +303,9 @@ class InputFile:
                 raise self._error(line, f"expected one JSON object per line: {error.reason}") from None
             if not isinstance(fields, dict):
                 raise self._error(line, "expected one JSON object per line; `jq -c '.[]'` converts an array")
-            yield line, fields, source
+            yield _Record(line, fields, source)
 
-    def _csv_records(self) -> Iterator[tuple[int, dict[str, Any], bytes]]:
+    def _csv_records(self) -> Iterator[_Record]:
         lines = self._lines()
         delimiter = self._delimiter
         skipped = self._header_line - 1
@@ -264,7 +313,7 @@ class InputFile:
             self._record_characters = 0
         first = next(lines, "")
         csv.field_size_limit(RECORD_CHARACTERS_MAX)
-        is_padded = 0 < first.count(delimiter) == first.count(delimiter + " ")
+        is_padded = delimiter in first and first.count(delimiter) == first.count(delimiter + " ")
         reader = csv.reader(chain([first], lines), delimiter=delimiter, skipinitialspace=is_padded, strict=True)
         names: list[str] = []
         line = skipped + 1
@@ -272,26 +321,40 @@ class InputFile:
             for row in reader:
                 self._record_characters = 0
                 if not names:
-                    names = [_field_name(name) for name in row]
-                    if "" in names[1:-1]:
-                        self.warn(line, "the header has unnamed columns; if this line is a title, add --header-line N")
-                    if len(set(filter(None, names))) != len(names) - names.count(""):
-                        raise self._error(line, "the header has two columns with the same name")
-                elif any(cell.strip() for cell in row) and (len(row) > 1 or not CODE_FENCE.fullmatch(row[0])):
-                    yield line, self._csv_fields(line, names, row), b""
+                    names = self._column_names(line, row)
+                elif _has_data(row):
+                    yield _Record(line, self._csv_fields(line, names, row))
                 line = skipped + reader.line_num + 1
         except csv.Error as error:
             raise self._error(line, f"a quoted value is not closed correctly ({error})") from None
 
+    def _column_names(self, line: int, header: list[str]) -> list[str]:
+        names = [_field_name(name) for name in header]
+        if "" in names[1:-1]:
+            self.warn(line, "the header has unnamed columns; if this line is a title, add --header-line N")
+        given_names = [name for name in names if name]
+        if len(set(given_names)) != len(given_names):
+            raise self._error(line, "the header has two columns with the same name")
+        return names
+
     def _csv_fields(self, line: int, names: list[str], row: list[str]) -> dict[str, str]:
+        """Returns the non-empty cells of a row, by field name."""
         if len(row) < len(names) or any(row[len(names) :]):
             problem = f"the header has {len(names)} columns, but this row has {len(row)}"
             raise self._error(line, f"{problem}; if line {self._header_line} is not the header, add --header-line N")
-        id_name = _field_name(self._id_field or METADATA_ID)
-        cells = (
-            cell if "\n" in cell or name == id_name else cell.strip(" \N{NO-BREAK SPACE}")
-            for name, cell in zip(names, row, strict=False)
-        )
-        # pandas and R write an index column without a name.
-        columns = enumerate(zip(names, cells, strict=False), 1)
-        return {name or f"column_{number}": value for number, (name, value) in columns if value}
+        fields = {}
+        for position, name in enumerate(names):
+            cell = row[position]
+            if "\n" not in cell and name != self._id_column:
+                cell = cell.strip(" \N{NO-BREAK SPACE}")
+            if cell:
+                # pandas and R write an index column without a name.
+                fields[name or f"column_{position + 1}"] = cell
+        return fields
+
+
+def _has_data(row: list[str]) -> bool:
+    """Returns whether a row is neither blank nor a code fence."""
+    if len(row) == 1 and CODE_FENCE.fullmatch(row[0]):
+        return False
+    return any(cell.strip() for cell in row)

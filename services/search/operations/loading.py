@@ -15,23 +15,44 @@ RETRYABLE_STATUSES = (429, 503)
 
 
 def _definition(mapping: dict[str, Any], path: str) -> dict[str, Any] | None:
-    """Returns a field's definition. It is empty if the index does not map the field by its default rules."""
+    """Returns a field's definition, or None if the index would map the field by its default rules.
+
+    The definition is empty if the field is unmapped, and other rules apply to it.
+    """
     definition = mapping
-    is_default = not mapping.get("dynamic_templates")
+    has_default_rules = not mapping.get("dynamic_templates")
     for name in path.split("."):
-        is_default &= str(definition.get("dynamic", True)).lower() == "true" and definition.get("enabled", True) is True
-        is_default &= definition.get("type", "object") in ("object", "nested")
-        if name not in definition.get("properties", {}):
-            return None if is_default else {}
-        definition = definition["properties"][name]
+        has_default_rules = has_default_rules and _maps_new_fields(definition)
+        properties = definition.get("properties", {})
+        if name not in properties:
+            return None if has_default_rules else {}
+        definition = properties[name]
     return definition
+
+
+def _maps_new_fields(definition: dict[str, Any]) -> bool:
+    is_object = definition.get("type", "object") in ("object", "nested")
+    is_dynamic = str(definition.get("dynamic", True)).lower() == "true"
+    return is_object and is_dynamic and definition.get("enabled", True) is True
+
+
+def _parent_paths(paths: Iterable[str]) -> set[str]:
+    """Returns the paths of the objects that contain the fields."""
+    parents = set()
+    for path in paths:
+        parts = path.split(".")
+        parents.update(".".join(parts[:length]) for length in range(1, len(parts)))
+    return parents
 
 
 def write_index(name: str, indexes: dict[str, Any]) -> str:
     """Returns which of the indexes that `name` selects receives its documents, or an empty string if none does."""
+    if name in indexes:
+        return name
+    is_only_index = len(indexes) == 1
     for index, description in indexes.items():
         alias = description["aliases"].get(name)
-        if index == name or (alias is not None and alias.get("is_write_index", len(indexes) == 1)):
+        if alias is not None and alias.get("is_write_index", is_only_index):
             return index
     return ""
 
@@ -39,17 +60,20 @@ def write_index(name: str, indexes: dict[str, Any]) -> str:
 def reconcile(file: InputFile, mappings: list[dict[str, Any]]) -> dict[str, Any]:
     """Adapts a validated file to the mappings of its target, and returns the definitions to add to them."""
     added = {}
-    parents = {path[:at] for path in file.fields for at, character in enumerate(path) if character == "."}
+    parents = _parent_paths(file.fields)
     for path, field in file.fields.items():
-        definitions = [each for mapping in mappings if (each := _definition(mapping, path)) is not None]
+        candidates = [_definition(mapping, path) for mapping in mappings]
+        definitions = [definition for definition in candidates if definition is not None]
         for definition in definitions:
             has_own_format = "format" in definition and definition["format"] not in DATE_FORMATS.values()
             if has_own_format or definition.get("type") in ("text", "keyword"):
                 file.keep_as_text(path)
             elif problem := field.check(definition.get("type", "")):
-                file.warn(*problem)
-        if not definitions and path not in parents and (own := file.mapping(path)):
-            added[path] = own
+                file.warn(problem.line, problem.text)
+        if definitions or path in parents:
+            continue
+        if inferred := file.mapping(path):
+            added[path] = inferred
     return added
 
 
@@ -76,16 +100,24 @@ def send_batch(
     A document without an ID gets `id_prefix` and its line number, so a retry never creates a duplicate.
     """
     rejected: dict[int, str] = {}
-    for delay_s in (*RETRY_DELAYS_S, None):
-        actions = (msgspec.json.encode({"index": {"_id": each.id or f"{id_prefix}{each.line}"}}) for each in batch)
-        body = b"".join(b"%b\n%b\n" % (action, each.source) for action, each in zip(actions, batch, strict=True))
-        remaining = []
-        for document, item in zip(batch, send(body)["items"], strict=True):
-            if item["index"]["status"] in RETRYABLE_STATUSES and delay_s is not None:
-                remaining.append(document)
-            elif error := item["index"].get("error"):
+    delays_s = iter(RETRY_DELAYS_S)
+    while True:
+        response = send(b"".join(_bulk_lines(document, id_prefix) for document in batch))
+        delay_s = next(delays_s, None)
+        retried = []
+        for document, item in zip(batch, response["items"], strict=True):
+            result = item["index"]
+            if result["status"] in RETRYABLE_STATUSES and delay_s is not None:
+                retried.append(document)
+            elif error := result.get("error"):
                 rejected[document.line] = error["reason"]
-        if not (batch := remaining) or delay_s is None:
-            break
+        if not retried or delay_s is None:
+            return rejected
         sleep(delay_s)
-    return rejected
+        batch = retried
+
+
+def _bulk_lines(document: InputDocument, id_prefix: str) -> bytes:
+    document_id = document.id or f"{id_prefix}{document.line}"
+    action = msgspec.json.encode({"index": {"_id": document_id}})
+    return b"%b\n%b\n" % (action, document.source)

@@ -24,8 +24,10 @@ class SearchRestoreCheck(RestoreCheck):
         await self._call("PUT", index, {"settings": {"number_of_shards": 1}}, HTTPStatus.BAD_REQUEST)
         for document in range(DOCUMENTS):
             await self._call("PUT", f"{index}/_doc/{document}", {f"field{document}": number}, HTTPStatus.CREATED)
-        removal = [{"remove": {"index": previous, "alias": self.name}}] if number else []
-        actions = [*removal, {"add": {"index": index, "alias": self.name}}]
+        actions = []
+        if number > 0:
+            actions.append({"remove": {"index": previous, "alias": self.name}})
+        actions.append({"add": {"index": index, "alias": self.name}})
         # A repetition of a swap that has taken effect finds no alias to remove.
         await self._call("POST", "_aliases", {"actions": actions}, HTTPStatus.NOT_FOUND)
         await self._call("DELETE", previous, None, HTTPStatus.NOT_FOUND)
@@ -36,8 +38,8 @@ class SearchRestoreCheck(RestoreCheck):
         response = await self._call("POST", f"{self.name}/_search", query, HTTPStatus.NOT_FOUND)
         if response is None:
             return "the alias is missing"
-        found = len(response["hits"]["hits"])
-        return "" if found == DOCUMENTS else f"the alias has {found} of its {DOCUMENTS} current documents"
+        count = len(response["hits"]["hits"])
+        return "" if count == DOCUMENTS else f"the alias has {count} of its {DOCUMENTS} current documents"
 
     async def clean_up(self) -> None:
         for number in self.attempted[-2:]:

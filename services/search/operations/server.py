@@ -26,11 +26,22 @@ def _given_url(data_dir: str) -> str:
     if not url or isinstance(data_dir, NamedDirectory):
         return ""
     state = ClusterDirectory(data_dir).load()
-    has_search = state is not None and "search" in state.services
-    if state is not None and has_search and (os.environ.get("ORRERY_DATA_DIR") or is_own_address(state, url)):
-        return ""  # The directory has the cluster's credentials, and the addresses of all its nodes.
+    if state is not None and "search" in state.services:
+        names_this_cluster = os.environ.get("ORRERY_DATA_DIR") or is_own_address(state, url)
+        if names_this_cluster:
+            return ""  # The directory has the cluster's credentials, and the addresses of all its nodes.
     check_given_address(data_dir, "search", VARIABLE, url)
     return url
+
+
+def _index_row(row: dict[str, Any], name: str, documents: str, shards: str, size: str) -> dict[str, Any]:
+    """Converts the description of an index. The other arguments are the keys of its values."""
+    return {
+        "name": row.get(name),
+        "documents": int(row.get(documents) or 0),
+        "shards": int(row[shards]),
+        "source_bytes": int(row.get(size) or 0),
+    }
 
 
 class Server:
@@ -43,15 +54,10 @@ class Server:
     def indexes(self) -> list[dict[str, Any]]:
         """Returns the name, the documents, the shards and the size of each index."""
         if self._url:
-            keys = ("index", "docs.count", "pri", "pri.store.size")
-            rows = self.request(f"/_cat/indices?format=json&bytes=b&s=index&h={','.join(keys)}")
-        else:
-            keys = ("name", "documents", "shards", "source_bytes")
-            rows = self.request("/v1/search/indexes")["indexes"]
-        return [
-            {"name": name, "documents": int(documents or 0), "shards": int(shards), "source_bytes": int(size or 0)}
-            for name, documents, shards, size in (map(row.get, keys) for row in rows)
-        ]
+            rows = self.request("/_cat/indices?format=json&bytes=b&s=index&h=index,docs.count,pri,pri.store.size")
+            return [_index_row(row, "index", "docs.count", "pri", "pri.store.size") for row in rows]
+        rows = self.request("/v1/search/indexes")["indexes"]
+        return [_index_row(row, "name", "documents", "shards", "source_bytes") for row in rows]
 
     def request(self, target: str, body: object = None, method: str = "") -> Any:
         """Sends an idempotent request, and retries it while the service responds that it is unavailable."""

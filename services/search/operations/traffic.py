@@ -2,7 +2,6 @@
 
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any
 
 from net.http import HttpError, parse_url
 from plugin.chaos.registers import RegisterTraffic
@@ -19,20 +18,36 @@ class SearchTraffic(RegisterTraffic):
         return f"orrery-{self.site.run}".lower()
 
     async def _read_or_write(self, who: str, process: str, name: str, *, writes: bool) -> bool:
-        self._written += writes
-        value = str(self._written) if writes else None
-        invocation = self.history.invoke(who, "write" if writes else "read", name, value)
-        path = f"{self._index}/_doc/{name}" if writes else f"{self._index}/_mget"
-        found: Any = None
+        if writes:
+            return await self._write_document(who, process, name)
+        return await self._read_document(who, process, name)
+
+    async def _write_document(self, who: str, process: str, name: str) -> bool:
+        self._written += 1
+        value = str(self._written)
+        invocation = self.history.invoke(who, "write", name, value)
+        url = parse_url(f"http://{process}/{self._index}/_doc/{name}")
         try:
-            found = await request_json(
-                self._http, parse_url(f"http://{process}/{path}"), {"value": value} if writes else {"ids": [name]}
-            )
+            await request_json(self._http, url, {"value": value})
         except (OSError, HttpError) as error:
-            if not isinstance(error, HttpError) or error.status != HTTPStatus.CREATED:
+            # `request_json` raises an error for every status but 200.
+            is_created = isinstance(error, HttpError) and error.status == HTTPStatus.CREATED
+            if not is_created:
                 self.history.info(invocation, error=str(error))
                 return False
-        self.history.ok(invocation, value if writes else found["docs"][0].get("_source", {}).get("value"))
+        self.history.ok(invocation, value)
+        return True
+
+    async def _read_document(self, who: str, process: str, name: str) -> bool:
+        invocation = self.history.invoke(who, "read", name, None)
+        url = parse_url(f"http://{process}/{self._index}/_mget")
+        try:
+            response = await request_json(self._http, url, {"ids": [name]})
+        except (OSError, HttpError) as error:
+            self.history.info(invocation, error=str(error))
+            return False
+        source = response["docs"][0].get("_source", {})
+        self.history.ok(invocation, source.get("value"))
         return True
 
     async def clean_up(self) -> None:
