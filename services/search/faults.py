@@ -8,14 +8,15 @@ from cluster.pipeline import Pipeline
 from cluster.pipeline.faults.rule import STALE, FaultKind
 from runtime.durations import parse_duration
 from services.search.catalog.model import Index
+from services.search.catalog.validation import SHARDS_TOTAL_MAX
 from services.search.engine.interface import Snapshot
 from services.search.errors import SearchError
 from services.search.indexing.feeder import Feeder
+from services.search.store.records import Header
 
 REJECTED = "rejected_execution_exception"
 REFRESH_INTERVAL_S = 1.0
 """OpenSearch's default for `index.refresh_interval`."""
-STALE_SHARDS_MAX = 256
 COMMIT_WAIT_S = 2.0
 
 
@@ -34,6 +35,7 @@ class CallFaults:
     """The faults, among `partial` and `stale`, that have changed the result or could have."""
     has_generated_ids: bool = False
     result: Any = None
+    """The response of an applied bulk request."""
     indexes: dict[str, Index] = field(default_factory=dict)
     """The indexes that the request searches, by name."""
     has_timeout: bool = False
@@ -64,6 +66,7 @@ class RefreshPoints:
         self.pipeline = pipeline
         self._feeder = feeder
         self._points: dict[bytes, RefreshPoint] = {}
+        """By shard key, oldest first. The points of deleted shards remain until newer ones displace them."""
 
     def is_due(self, index: Index, key: bytes) -> bool:
         """Returns whether a write without a refresh must be preceded by `record`."""
@@ -73,19 +76,24 @@ class RefreshPoints:
 
     async def record(self, key: bytes, taken_s: float) -> None:
         """Records the state of a shard whose records include all writes that were acknowledged before `taken_s`."""
-        sequence = self._feeder.records(key).header(key).sequence
+        sequence = self._header(key).sequence
         snapshot = None
         if sequence and self._needs_snapshots():
             snapshot = await self._feeder.wait_for(key, sequence, COMMIT_WAIT_S)
+        if snapshot is not None:
+            sequence = snapshot.watermark
         self._points.pop(key, None)
-        self._points[key] = RefreshPoint(snapshot.watermark if snapshot else sequence, taken_s, snapshot)
-        if len(self._points) > STALE_SHARDS_MAX:
-            del self._points[next(iter(self._points))]
+        self._points[key] = RefreshPoint(sequence, taken_s, snapshot)
+        if len(self._points) > SHARDS_TOTAL_MAX:
+            oldest_key = next(iter(self._points))
+            del self._points[oldest_key]
 
     def find(self, index: Index, key: bytes) -> RefreshPoint | None:
         """Returns an earlier state of a shard that OpenSearch could still be searching."""
         point = self._current(index, key)
-        return point if point and point.sequence < self._feeder.records(key).header(key).sequence else None
+        if point is None or point.sequence >= self._header(key).sequence:
+            return None
+        return point
 
     def release_if_unused(self) -> None:
         """Releases the snapshots, and with them their files, once the rules are gone."""
@@ -93,19 +101,29 @@ class RefreshPoints:
             self._points.clear()
 
     def _needs_snapshots(self) -> bool:
-        return (injector := self.pipeline.fault_injector) is not None and injector.has_rule_for(STALE)
+        injector = self.pipeline.fault_injector
+        return injector is not None and injector.has_rule_for(STALE)
+
+    def _header(self, key: bytes) -> Header:
+        return self._feeder.records(key).header(key)
 
     def _current(self, index: Index, key: bytes) -> RefreshPoint | None:
-        point = self._points.get(key) if self._feeder.is_local(key) else None
-        if point is None or point.sequence < self._feeder.records(key).header(key).refreshed:
+        """Returns a local shard's point, unless an explicit or a periodic refresh has superseded it."""
+        point = self._points.get(key)
+        if point is None or not self._feeder.is_local(key):
             return None
-        return point if self.pipeline.now_s() - point.taken_s < _refresh_interval_s(index) else None
+        is_refreshed = point.sequence < self._header(key).refreshed
+        is_expired = self.pipeline.now_s() - point.taken_s >= _refresh_interval_s(index)
+        return None if is_refreshed or is_expired else point
 
 
 def _refresh_interval_s(index: Index) -> float:
-    if (text := index.settings.get("refresh_interval")) == "-1":
+    interval = index.settings.get("refresh_interval")
+    if interval == "-1":
         return inf
+    if not isinstance(interval, str):
+        return REFRESH_INTERVAL_S
     try:
-        return parse_duration(text) / 1e9 if isinstance(text, str) else REFRESH_INTERVAL_S
+        return parse_duration(interval) / 1e9
     except ValueError:
         return REFRESH_INTERVAL_S

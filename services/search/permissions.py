@@ -54,4 +54,5 @@ def to_security_exception(denial: AccessDenied) -> SearchError:
     if not denial.action:
         return SearchError("security_exception", str(denial), denial.http_status)
     reason = f"no permissions for [{denial.action}] and User [name={denial.user}]"
-    return SearchError("security_exception", reason, 401 if denial.reason is DenialReason.MISSING_CREDENTIALS else 403)
+    status = 401 if denial.reason is DenialReason.MISSING_CREDENTIALS else 403
+    return SearchError("security_exception", reason, status)

@@ -8,6 +8,7 @@ import grpc.aio
 from cluster.pb.orrery.search.v1 import search_pb2 as pb
 from cluster.replica import NoLeader, ReplicaError
 from net.rpc.servicers import Behavior, Unary, add_servicer
+from services.search.api.descriptions import shard_keys_of
 from services.search.catalog.model import index_not_found
 from services.search.catalog.store import CatalogStore
 from services.search.errors import SearchError
@@ -28,20 +29,22 @@ class AdminApi:
 
     async def list_indexes(self, request: pb.ListIndexesRequest) -> pb.ListIndexesResponse:
         response = pb.ListIndexesResponse()
-        indexes = (await self._catalog.read()).indexes
-        headers = await self._reads.available_headers(key for each in indexes.values() for key in each.shard_keys)
-        for name, index in sorted(indexes.items()):
+        catalog = await self._catalog.read()
+        headers = await self._reads.available_headers(shard_keys_of(catalog.indexes.values()))
+        for name, index in sorted(catalog.indexes.items()):
             message = response.indexes.add(name=name, shards=len(index.shard_keys))
-            for key in index.shard_keys:
+            for number, key in enumerate(index.shard_keys):
                 if (header := headers.get(key)) is None:
-                    raise NoLeader(f"no node with a replica of shard {key[-1]} of the index [{name}] has a quorum")
+                    raise NoLeader(f"no node with a replica of shard {number} of the index [{name}] has a quorum")
                 message.documents += header.documents
                 message.source_bytes += header.size_bytes
                 message.lag += self._feeder.lag(key)
         return response
 
     async def rebuild_index(self, request: pb.RebuildIndexRequest) -> pb.RebuildIndexResponse:
-        if (index := (await self._catalog.read()).indexes.get(request.name)) is None:
+        catalog = await self._catalog.read()
+        index = catalog.indexes.get(request.name)
+        if index is None:
             raise index_not_found(request.name)
         for key in filter(self._feeder.is_local, index.shard_keys):
             self._feeder.local(key).must_rebuild = True

@@ -1,171 +1,161 @@
-"""The actions of an `_aliases` request, and the selection of aliases by patterns."""
+"""The actions of an `_aliases` request."""
 
-from collections.abc import Collection
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
-from runtime.pacing import CooperativeYielder
+from services.search.api.name_patterns import is_pattern, select_aliases
 from services.search.api.rest import Call
-from services.search.catalog.alias_filters import FilterValidator
 from services.search.catalog.cluster_settings import require_explicit_names
-from services.search.catalog.edit import EditSteps
-from services.search.catalog.model import Catalog, Expansion, Index, index_not_found
-from services.search.catalog.store import ALIASES_MAX, CatalogStore, alias_definition, validate_name
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.options import Options, glob_matches
+from services.search.catalog.definitions import alias_definition, validate_name
+from services.search.catalog.model import Catalog, Expansion, Index, index_not_found, is_changed
+from services.search.catalog.store import CatalogStore
+from services.search.catalog.validation import ALIASES_MAX, ChangeSize
+from services.search.engine.deadline import until_deadline
+from services.search.errors import SearchError, unsupported
+from services.search.mapping.mapping import Mapping
+from services.search.options import Options
 from services.search.permissions import reject_denied_alias
+from services.search.result_size import ITEM_BYTES
 
-WORK_MAX = 1_000_000
-"""The maximum work of one request. Comparing a short pattern with a name is one unit, or about a microsecond."""
-_NAME_WORK = 20
-"""The work of one name of an action, for one index."""
-_PATTERN_CHARACTERS_PER_UNIT = 16
-_FILTER_BYTES_PER_UNIT = 2
 _EXPANSION = Expansion(allow_none=False, states=("open",), aliases=False, is_strict=True)
 
 
-def select_aliases(patterns: list[str], aliases: Collection[str]) -> set[str]:
-    """Returns the aliases that a list of names, patterns and `-` exclusions selects. The last match decides."""
-    selected: set[str] = set()
-    for each in patterns:
-        if _is_pattern(pattern := each.removeprefix("-")):
-            matched = [alias for alias in aliases if pattern == "_all" or glob_matches(pattern, alias)]
+def apply_alias_actions(call: Call, store: CatalogStore, catalog: Catalog, actions: list[Any]) -> dict[str, Index]:
+    """Returns the catalog's indexes after the actions. Raises SearchError and AccessDenied.
+
+    It does not change `catalog`, so a budget can repeat it in a thread.
+    """
+    call.size.used_bytes = 0
+    edit = _AliasEdit(call, store, catalog)
+    for action in until_deadline(actions):
+        edit.apply(action)
+    return edit.finish()
+
+
+class _AliasEdit:
+    """The effect of the actions so far. Each selects indexes and aliases in the catalog as it was before the first."""
+
+    def __init__(self, call: Call, store: CatalogStore, catalog: Catalog) -> None:
+        self._caller = call.caller
+        self._size = call.size
+        self._store = store
+        self._before = catalog
+        self._aliases: dict[str, dict[str, Any]] = {}
+        """The current aliases of each index that an `add` or `remove` action has selected."""
+        self._removable: dict[str, Index] = {}
+        """The earlier entry of an index, with only the aliases that the client may remove."""
+        self._mappings: dict[str, Mapping] = {}
+        self._removed_indexes: set[str] = set()
+        self._aliased_indexes: set[str] = set()
+        """The indexes that an `add` action has selected."""
+        self._has_effective_action = False
+        """False while every action has been a `remove` without `must_exist` that found no alias."""
+
+    def apply(self, action: Any) -> None:
+        kind, body = Options("actions", action).only_entry()
+        options = Options(kind, body)
+        single = options.texts("index")
+        listed = options.texts("indices")
+        expression = ",".join(single + listed)
+        if kind == "remove_index" and expression:
+            has_one_form = not single or (len(single) == 1 and not listed)
+            if not has_one_form or any("," in name for name in single + listed):
+                raise options.error("requires one name in [index], or an array of names in [indices]")
+            options.finish()
+            self._remove_indexes(expression)
+            return
+        names = options.texts("alias") + options.texts("aliases")
+        if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
+            raise unsupported(f"the alias action [{kind}] with these options")
+        if kind == "add":
+            self._add_aliases(expression, names, options)
         else:
-            matched = [pattern] if pattern in aliases else []
-        if pattern == each:
-            selected.update(matched)
-        else:
-            selected.difference_update(matched)
-    return selected
+            self._remove_aliases(expression, names, options)
+
+    def finish(self) -> dict[str, Index]:
+        """Returns all indexes of the changed catalog."""
+        if not self._has_effective_action:
+            raise _aliases_not_found("none of the aliases to remove exists")
+        if contradictory := self._removed_indexes & self._aliased_indexes:
+            raise index_not_found(min(contradictory))
+        indexes = dict(self._before.indexes)
+        size = ChangeSize()  # An oversized change fails here, and not on the event loop.
+        for name, aliases in until_deadline(self._aliases.items()):
+            if name not in self._removed_indexes:
+                edited = replace(indexes[name], aliases=aliases)
+                if is_changed(indexes[name], edited):
+                    size.add(name, edited)
+                    indexes[name] = edited
+        for name in self._removed_indexes:
+            del indexes[name]
+        return indexes
+
+    def _resolve(self, expression: str) -> list[Index]:
+        return [target.entry for target in self._before.resolve(expression, self._caller, "admin", _EXPANSION)]
+
+    def _current_aliases(self, index: Index) -> dict[str, Any]:
+        if index.name not in self._aliases:
+            self._aliases[index.name] = dict(index.aliases)
+        return self._aliases[index.name]
+
+    def _remove_indexes(self, expression: str) -> None:
+        require_explicit_names(self._before, expression)
+        self._removed_indexes.update(index.name for index in self._resolve(expression))
+        self._has_effective_action = True
+
+    def _add_aliases(self, expression: str, names: list[str], options: Options) -> None:
+        self._has_effective_action = True
+        indexes = self._resolve(expression)
+        if not indexes:
+            return
+        for name in names:
+            self._caller.require("admin", name)
+            validate_name(name, "alias")
+        query = options.unread.get("filter", {})
+        if query is None:  # It could replace a filter by mistake.
+            raise options.error("option [filter] must not be null")
+        for index in until_deadline(indexes):
+            mapping = self._mapping(index) if query else None
+            # Reading consumes the options, so each index gets a copy. All names share the definition.
+            definition = alias_definition(names[0], Options(options.name, options.unread), mapping)
+            self._size.add(ITEM_BYTES * len(names))
+            self._current_aliases(index).update(dict.fromkeys(names, definition))
+            self._aliased_indexes.add(index.name)
+
+    def _mapping(self, index: Index) -> Mapping:
+        if index.name not in self._mappings:
+            self._mappings[index.name] = self._store.cached_mapping(index) or Mapping(index.settings, index.mappings)
+        return self._mappings[index.name]
+
+    def _remove_aliases(self, expression: str, names: list[str], options: Options) -> None:
+        if "must_exist" in options.unread:
+            self._has_effective_action = True
+        must_exist = options.flag("must_exist")
+        options.finish()
+        for name in names:
+            if not is_pattern(name) and not name.startswith("-"):
+                reject_denied_alias(self._caller, "admin", name)
+        for index in until_deadline(self._resolve(expression)):
+            if index.name not in self._removable:
+                self._removable[index.name] = index.without_denied_aliases(self._caller, "admin")
+            selected = select_aliases(names, self._removable[index.name].aliases)
+            if selected:
+                self._has_effective_action = True
+            aliases = self._current_aliases(index)
+            present = {alias for alias in selected if alias in aliases}
+            if must_exist:
+                _require_matches(names, present, index)
+            for alias in present:
+                del aliases[alias]
 
 
-def _is_pattern(name: str) -> bool:
-    return "*" in name or name.removeprefix("-") == "_all"
-
-
-def _pattern_work(names: list[str]) -> int:
-    """Returns the work of comparing all patterns among `names` with one name."""
-    return sum(1 + len(each) // _PATTERN_CHARACTERS_PER_UNIT for each in names if _is_pattern(each))
+def _require_matches(names: list[str], aliases: set[str], index: Index) -> None:
+    """Raises SearchError unless each name or pattern matches one of the aliases."""
+    for name in names:
+        if not select_aliases([name], aliases):
+            raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
 
 
 def _aliases_not_found(reason: str) -> SearchError:
     return SearchError("aliases_not_found_exception", reason, 404)
-
-
-class AliasActions:
-    """Applies the actions of a request. They select indexes and aliases in the catalog as it was before the first."""
-
-    def __init__(self, call: Call, store: CatalogStore, catalog: Catalog, steps: EditSteps) -> None:
-        self._caller = call.caller
-        self._store = store
-        self._catalog = catalog
-        self._before = replace(catalog, indexes=dict(catalog.indexes))
-        self._removable: dict[str, Index] = {}
-        """The earlier entry of an index, with only the aliases that the client may remove."""
-        self._removed_indexes: set[str] = set()
-        self._aliased_indexes: set[str] = set()
-        """The indexes that an `add` action selects."""
-        self._work = 0
-        self._steps = steps
-        self._filters = FilterValidator(steps.budget.now_s)
-        self._yielder = CooperativeYielder()
-
-    async def apply(self, actions: list[Any]) -> None:
-        """Changes the catalog. Raises SearchError and AccessDenied."""
-        if not sum([await self._apply_action(at, each) for at, each in enumerate(actions)]):
-            raise _aliases_not_found("none of the aliases to remove exists")
-        if contradictory := self._removed_indexes & self._aliased_indexes:
-            raise index_not_found(min(contradictory))
-        for name in self._removed_indexes:
-            del self._catalog.indexes[name]
-
-    async def _apply_action(self, position: int, action: Any) -> bool:
-        """Returns False if the action finds no alias to remove and has no `must_exist`."""
-        kind, body = Options("actions", action).only_entry()
-        options = Options(kind, body)
-        one = options.texts("index")
-        several = options.texts("indices")
-        expression = ",".join(one + several)
-        if kind == "remove_index" and expression:
-            if (one and several) or len(one) > 1 or any("," in each for each in one + several):
-                raise options.error("requires one name in [index], or an array of names in [indices]")
-            options.finish()
-            require_explicit_names(self._before, expression)
-            for index in await self._resolve(expression):
-                await self._add_work(_NAME_WORK)
-                self._removed_indexes.add(index.name)
-            return True
-        names = options.texts("alias") + options.texts("aliases")
-        if kind not in ("add", "remove") or not expression or not 0 < len(names) <= ALIASES_MAX:
-            raise unsupported(f"the alias action [{kind}] with these options")
-        is_effective = kind == "add" or "must_exist" in options.unread
-        must_exist = False
-        if kind == "remove":
-            must_exist = options.flag("must_exist")
-            options.finish()
-            for name in names:
-                if not (_is_pattern(name) or name.startswith("-")):
-                    reject_denied_alias(self._caller, "admin", name)
-        pattern_work = _pattern_work(names)
-        for index in await self._resolve(expression):
-            await self._add_work(_NAME_WORK * len(names) + pattern_work * len(index.aliases))
-            aliases = dict(self._catalog.indexes[index.name].aliases)
-            if kind == "add":
-                self._aliased_indexes.add(index.name)
-                aliases |= await self._define_aliases(position, index, names, Options(kind, options.unread))
-            else:
-                if index.name not in self._removable:
-                    self._removable[index.name] = index.without_denied_aliases(self._caller, "admin")
-                is_effective |= _remove_aliases(aliases, self._removable[index.name], names, must_exist=must_exist)
-            self._catalog.indexes[index.name] = replace(index, aliases=aliases)
-        return is_effective
-
-    async def _resolve(self, expression: str) -> list[Index]:
-        parts = expression.split(",")
-        if pattern_work := _pattern_work(parts):  # Hidden indexes take time, but must not affect the result.
-            visible = sum(self._caller.allows("admin", name) for name in self._before.indexes)
-            await self._yielder.record_work(_NAME_WORK * len(self._before.indexes))
-            await self._add_work(pattern_work * visible)
-        indexes = [index for index, _ in self._before.resolve(expression, self._caller, "admin", _EXPANSION)]
-        await self._add_work(_NAME_WORK * max(0, len(parts) - len(indexes)))  # Repeated names and exclusions.
-        return indexes
-
-    async def _define_aliases(self, position: int, index: Index, names: list[str], options: Options) -> dict[str, Any]:
-        """Returns the definition of each name. They share a filter, which is compiled once."""
-        for name in names:
-            self._caller.require("admin", name)
-            validate_name(name, "alias")
-        if (query := options.unread.get("filter", {})) is None:  # It could replace a filter by mistake.
-            raise options.error("option [filter] must not be null")
-        if not query:
-            return dict.fromkeys(names, alias_definition(names[0], options, None, self._filters))
-        await self._add_work(len(msgspec.json.encode(query)) // _FILTER_BYTES_PER_UNIT)
-        mapping = await self._store.mapping(index, self._steps.budget)
-
-        def define() -> dict[str, Any]:
-            # Reading consumes the options, and the budget can repeat this step.
-            return alias_definition(names[0], Options(options.name, options.unread), mapping, self._filters)
-
-        definition = await self._steps.run((position, index.name), {index.name: index}, define, [index, query])
-        return dict.fromkeys(names, definition)
-
-    async def _add_work(self, units: int) -> None:
-        self._work += units
-        if self._work > WORK_MAX:
-            raise SearchError(ILLEGAL_ARGUMENT, "the actions affect too many aliases; split them into several requests")
-        await self._yielder.record_work(units)
-
-
-def _remove_aliases(aliases: dict[str, Any], index: Index, names: list[str], *, must_exist: bool) -> bool:
-    """Removes from `aliases` those of `index` that `names` select. Returns whether they select any."""
-    selected = select_aliases(names, index.aliases)
-    present = {key for key in selected if key in aliases}
-    if must_exist:
-        for name in names:
-            if not select_aliases([name], present):
-                raise _aliases_not_found(f"aliases [{name}] missing in the index [{index.name}]")
-    for key in present:
-        del aliases[key]
-    return bool(selected)

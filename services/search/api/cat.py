@@ -1,89 +1,23 @@
 """The `_cat` APIs, which return tables as text or JSON."""
 
-from collections.abc import Sequence
 from datetime import UTC, datetime
-from functools import partial
 from typing import Any
 
-from services.search.api.alias_actions import select_aliases
-from services.search.api.cluster import API_VERSION, CLUSTER_NAME, active_percent
-from services.search.api.indexes import find_indexes, split_patterns
-from services.search.api.rest import Call, RestApi
-from services.search.api.templates import stored_templates
+from services.search.api.cat_table import ByteSize, Row, render_table
+from services.search.api.cluster import API_VERSION
+from services.search.api.descriptions import find_indexes, shard_keys_of
+from services.search.api.health import active_percent
+from services.search.api.name_patterns import select_aliases, split_patterns
+from services.search.api.rest import CLUSTER_NAME, Call, RestApi
+from services.search.api.stats import shard_totals
+from services.search.api.templates import COMPOSABLE, LEGACY, stored_templates
 from services.search.catalog.store import CatalogStore
-from services.search.coordinator.nodes import STATUSES, Nodes
-from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.options import glob_matches
+from services.search.coordinator.nodes import STATUSES, Node, Nodes
+from services.search.errors import unsupported
 from services.search.store.record_reads import RecordReads
 from services.search.store.records import Header
 
-COLUMNS_MAX = 100
-PADDED_WIDTH_MAX = 512
-_UNITS = ("b", "kb", "mb", "gb", "tb", "pb")
-_SHORT_NAMES = {
-    "alias": "a", "creation.date": "cd", "creation.date.string": "cds", "docs": "d dc", "docs.count": "dc",
-    "health": "h", "index": "i idx", "name": "n", "node": "n", "pri": "p", "prirep": "p pr", "rep": "r",
-    "shard": "s sh", "state": "st", "status": "s st", "store": "sto", "store.size": "ss", "unassigned.reason": "ur",
-}  # fmt: skip
-
-
-class _Bytes(int):
-    """A size, which is shown in the unit of the parameter `bytes`."""
-
-
-def _cell(value: Any, unit: str) -> str | None:
-    if value is None:
-        return None
-    if not isinstance(value, _Bytes):
-        return str(value).lower() if isinstance(value, bool) else str(value)
-    if unit:
-        return str(value >> 10 * "bkmgtp".index(unit[0]))
-    power = min(max(value.bit_length() - 1, 0) // 10, len(_UNITS) - 1)
-    return f"{(value * 10 >> 10 * power) / 10:g}{_UNITS[power]}"
-
-
-def _sort_key(at: int, row: Sequence[Any]) -> tuple[bool, Any]:
-    return row[at] is not None, row[at]
-
-
-def _table(call: Call, columns: str, rows: Sequence[Sequence[Any]]) -> Any:
-    """Renders rows. The columns after a `|` are shown only if the parameter `h` selects them."""
-    names = columns.replace("|", "").split()
-
-    def position(name: str) -> int:
-        if (full := next((each for each in names if name in (each, *_SHORT_NAMES.get(each, "").split())), "")) == "":
-            raise unsupported(f"the column [{name}], which is not one of [{', '.join(names)}],")
-        return names.index(full)
-
-    if call.flag("help"):
-        return "".join(f"{name}\n" for name in names)
-    wanted = call.names("h") or columns.partition("|")[0].split()
-    keys = call.names("s")
-    if len(wanted) + len(keys) > COLUMNS_MAX:
-        raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {COLUMNS_MAX} columns")
-    header = [name for each in wanted for name in ([n for n in names if glob_matches(each, n)] or [each])]
-    positions = {name: position(name) for name in header}
-    for key in reversed(keys):
-        at = position(key.removesuffix(":desc").removesuffix(":asc"))
-        rows = sorted(rows, key=partial(_sort_key, at), reverse=key.endswith(":desc"))
-    unit = call.options.choice("bytes", ("", *_UNITS, *"kmgtp"), "")
-    cells = [[_cell(row[at], unit) for at in positions.values()] for row in rows]
-    if call.options.choice("format", ("json", "yaml", "text", "txt"), "text") in ("json", "yaml"):  # JSON is YAML.
-        return [dict(zip(positions, row, strict=True)) for row in cells]
-    lines = [[*positions]] * call.flag("v") + [[each or "" for each in row] for row in cells]
-    widths = [min(max(map(len, column)), PADDED_WIDTH_MAX) for column in zip(*lines, strict=True)]
-    return "".join(" ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in lines)
-
-
-def _time(call: Call) -> tuple[int, str]:
-    return call.wall_ms() // 1000, f"{datetime.fromtimestamp(call.wall_ms() // 1000, UTC):%H:%M:%S}"
-
-
-def _size(keys: list[bytes], headers: dict[bytes, Header]) -> tuple[int | None, _Bytes | None]:
-    """Returns the number and the size of the documents in some shards, or None if a shard is unavailable."""
-    if any(key not in headers for key in keys):
-        return None, None
-    return sum(headers[key].documents for key in keys), _Bytes(sum(headers[key].size_bytes for key in keys))
+_SHORT_ID_LENGTH = 4
 
 
 class CatApi:
@@ -95,120 +29,200 @@ class CatApi:
         self._nodes = nodes
         self._paths: list[str] = []
         rest.add_operation("cat.help", "GET", "/_cat", self.cat_help, "")
-        for name, parameter, handler, own in (
-            ("aliases", "name", self.cat_aliases, ""),
+        for name, path_parameter, handler, url_parameters in (
+            ("aliases", "{name}", self.cat_aliases, ""),
             ("cluster_manager", "", self.cat_manager, ""),
-            ("count", "index", self.cat_count, ""),
+            ("count", "{index}", self.cat_count, ""),
             ("health", "", self.cat_health, ""),
-            ("indices", "index", self.cat_indices, "health"),
+            ("indices", "{index}", self.cat_indices, "health"),
             ("master", "", self.cat_manager, ""),
             ("nodes", "", self.cat_nodes, "full_id"),
             ("plugins", "", self.cat_plugins, ""),
-            ("shards", "index", self.cat_shards, ""),
-            ("templates", "name", self.cat_templates, ""),
+            ("shards", "{index}", self.cat_shards, ""),
+            ("templates", "{name}", self.cat_templates, ""),
         ):
-            paths = f"/_cat/{name} /_cat/{name}/{{{parameter}}}" if parameter else f"/_cat/{name}"
+            paths = [f"/_cat/{name}"]
+            if path_parameter:
+                paths.append(f"/_cat/{name}/{path_parameter}")
             methods = "GET POST" if name == "count" else "GET"
-            rest.add_operation(f"cat.{name}", methods, paths, handler, f"h help s v {own}")
-            self._paths += paths.split()
+            rest.add_operation(f"cat.{name}", methods, " ".join(paths), handler, f"h help s v {url_parameters}")
+            self._paths += paths
 
     async def cat_help(self, call: Call) -> str:
         return "".join(f"{line}\n" for line in ("=^.^=", *self._paths))
 
     async def cat_indices(self, call: Call, index: str = "") -> Any:
-        found = await find_indexes(self._catalog, call, index)
+        indexes = await find_indexes(self._catalog, call, index)
         live = await self._nodes.live()
-        rows = []
-        wanted = call.options.choice("health", ("", *STATUSES), "")
+        requested_health = call.options.choice("health", ("", *STATUSES), "")
         replicas = self._nodes.copies() - 1
-        headers = await self._reads.available_headers(key for each in found for key in each.shard_keys)
-        for each in found:
-            if wanted in ("", health := self._nodes.health([each], live).status):
-                count, size = _size(each.shard_keys, headers)
-                created = datetime.fromtimestamp(each.created_ms / 1000, UTC).isoformat(timespec="milliseconds")
-                names = health, "close" if each.is_closed else "open", each.name, each.uuid
-                times = each.created_ms, created.replace("+00:00", "Z")
-                rows.append((*names, len(each.shard_keys), replicas, count, 0, size, size, *times))
+        headers = await self._reads.available_headers(shard_keys_of(indexes))
+        rows = []
+        for entry in indexes:
+            health = self._nodes.health([entry], live).status
+            if requested_health and health != requested_health:
+                continue
+            count, size = _totals_if_available(entry.shard_keys, headers)
+            created = datetime.fromtimestamp(entry.created_ms / 1000, UTC).isoformat(timespec="milliseconds")
+            row = {
+                "health": health,
+                "status": "close" if entry.is_closed else "open",
+                "index": entry.name,
+                "uuid": entry.uuid,
+                "pri": len(entry.shard_keys),
+                "rep": replicas,
+                "docs.count": count,
+                "docs.deleted": 0,
+                "store.size": size,
+                "pri.store.size": size,
+                "creation.date": entry.created_ms,
+                "creation.date.string": created.replace("+00:00", "Z"),
+            }
+            rows.append(row)
         columns = "health status index uuid pri rep docs.count docs.deleted store.size pri.store.size"
-        return _table(call, f"{columns} | creation.date creation.date.string", rows)
+        return render_table(call, columns, rows, "creation.date creation.date.string")
 
     async def cat_shards(self, call: Call, index: str = "") -> Any:
         """Lists the copies of each shard on the live members, all with the sizes of one copy."""
-        found = await find_indexes(self._catalog, call, index)
+        indexes = await find_indexes(self._catalog, call, index)
         live = await self._nodes.live()
+        headers = await self._reads.available_headers(shard_keys_of(indexes))
         rows = []
-        headers = await self._reads.available_headers(key for each in found for key in each.shard_keys)
-        for each in found:
-            for number, key in enumerate(each.shard_keys):
-                holders = [node for node in live if node.holds(key)]
-                leader = self._nodes.leader(key, live)
-                for node in sorted(holders, key=lambda node: node.member.id != leader):
-                    copy = each.name, number, "p" if node.member.id == leader else "r", "STARTED"
-                    host = node.member.peer_address.rpartition(":")[0]
-                    rows.append((*copy, *_size([key], headers), host, node.member.name, node.id, None))
-        return _table(call, "index shard prirep state docs store ip node | id unassigned.reason", rows)
+        for entry in indexes:
+            for number, key in enumerate(entry.shard_keys):
+                count, size = _totals_if_available([key], headers)
+                shard = {"index": entry.name, "shard": number, "docs": count, "store": size}
+                rows += [shard | copy for copy in self._shard_copies(key, live)]
+        return render_table(call, "index shard prirep state docs store ip node", rows, "id unassigned.reason")
+
+    def _shard_copies(self, key: bytes, live: list[Node]) -> list[Row]:
+        """Returns the columns that differ among the copies of a shard. The primary is first."""
+        leader = self._nodes.leader(key, live)
+        holders = [node for node in live if node.holds(key)]
+        holders.sort(key=lambda node: node.member.id != leader)
+        return [
+            {
+                "prirep": "p" if node.member.id == leader else "r",
+                "state": "STARTED",
+                "ip": _host(node),
+                "node": node.member.name,
+                "id": node.id,
+                "unassigned.reason": None,
+            }
+            for node in holders
+        ]
 
     async def cat_count(self, call: Call, index: str = "") -> Any:
-        targets = (await self._catalog.read()).resolve(index, call.caller, "read", call.expansion())
-        if any(each.filter for each in targets):
+        catalog = await self._catalog.read()
+        targets = catalog.resolve(index, call.caller, "read", call.expansion())
+        if any(target.filter for target in targets):
             raise unsupported("[_cat/count] of a filtered alias, which [_count] can count,")
-        found = [each.entry for each in targets if not each.entry.is_closed]
-        headers = await self._reads.headers(key for each in found for key in each.shard_keys)
-        return _table(call, "epoch timestamp count", [(*_time(call), sum(each.documents for each in headers.values()))])
+        open_indexes = [target.entry for target in targets if not target.entry.is_closed]
+        headers = await self._reads.headers(shard_keys_of(open_indexes))
+        row = _time_columns(call) | {"count": shard_totals(headers.values()).documents}
+        return render_table(call, "epoch timestamp count", [row])
 
     async def cat_aliases(self, call: Call, name: str = "*") -> Any:
-        rows = []
         patterns = split_patterns(name)
-        for each in await find_indexes(self._catalog, call, ""):
-            for alias in select_aliases(patterns, each.aliases):
-                definition = each.aliases[alias]
-                is_write_index = _cell(definition.get("is_write_index", "-"), "")
-                rows.append((alias, each.name, "*" if "filter" in definition else "-", "-", "-", is_write_index))
-        return _table(call, "alias index filter routing.index routing.search is_write_index", sorted(rows))
+        rows = []
+        for index in await find_indexes(self._catalog, call, ""):
+            for alias in select_aliases(patterns, index.aliases):
+                definition = index.aliases[alias]
+                row = {
+                    "alias": alias,
+                    "index": index.name,
+                    "filter": "*" if "filter" in definition else "-",
+                    "routing.index": "-",
+                    "routing.search": "-",
+                    "is_write_index": str(definition.get("is_write_index", "-")).lower(),
+                }
+                rows.append(row)
+        rows.sort(key=lambda row: (row["alias"], row["index"]))
+        return render_table(call, "alias index filter routing.index routing.search is_write_index", rows)
 
     async def cat_health(self, call: Call) -> Any:
         live = await self._nodes.live()
-        health = self._nodes.health(await find_indexes(self._catalog, call, ""), live)
-        row = (*_time(call), CLUSTER_NAME, health.status, len(live), len(live), True, health.active, health.primaries)
-        columns = "epoch timestamp cluster status node.total node.data discovered_cluster_manager shards pri relo init"
-        columns += " unassign pending_tasks max_task_wait_time active_shards_percent"
-        return _table(
-            call, columns, [(*row, health.relocating, 0, health.unassigned, 0, "-", f"{active_percent(health):.1f}%")]
-        )
+        indexes = await find_indexes(self._catalog, call, "")
+        health = self._nodes.health(indexes, live)
+        row = _time_columns(call) | {
+            "cluster": CLUSTER_NAME,
+            "status": health.status,
+            "node.total": len(live),
+            "node.data": len(live),
+            "discovered_cluster_manager": True,
+            "shards": health.active,
+            "pri": health.primaries,
+            "relo": health.relocating,
+            "init": 0,
+            "unassign": health.unassigned,
+            "pending_tasks": 0,
+            "max_task_wait_time": "-",
+            "active_shards_percent": f"{active_percent(health):.1f}%",
+        }
+        return render_table(call, " ".join(row), [row])
 
     async def cat_nodes(self, call: Call) -> Any:
         rows = []
-        version = call.elasticsearch_version or API_VERSION
         for node in await self._nodes.live():
             host, _, port = node.member.peer_address.rpartition(":")
-            mark = "*" if node.member.id == self._nodes.manager() else "-"
-            node_id = node.id if call.flag("full_id") else node.id[:4]
-            rows.append((host, "dm", mark, node.member.name, node_id, int(port), node.address, version, mark))
-        return _table(call, "ip node.role cluster_manager name | id port http_address version master", rows)
+            manager_mark = "*" if node.member.id == self._nodes.manager() else "-"
+            row = {
+                "ip": host,
+                "node.role": "dm",
+                "cluster_manager": manager_mark,
+                "name": node.member.name,
+                "id": node.id if call.flag("full_id") else node.id[:_SHORT_ID_LENGTH],
+                "port": int(port),
+                "http_address": node.address,
+                "version": call.elasticsearch_version or API_VERSION,
+                "master": manager_mark,
+            }
+            rows.append(row)
+        return render_table(call, "ip node.role cluster_manager name", rows, "id port http_address version master")
 
     async def cat_manager(self, call: Call) -> Any:
-        rows = [("-", "-", "-", "-")]
+        row = {"id": "-", "host": "-", "ip": "-", "node": "-"}
         for node in await self._nodes.live():
             if node.member.id == self._nodes.manager():
-                host = node.member.peer_address.rpartition(":")[0]
-                rows = [(node.id, host, host, node.member.name)]
-        return _table(call, "id host ip node", rows)
+                row = {"id": node.id, "host": _host(node), "ip": _host(node), "node": node.member.name}
+        return render_table(call, "id host ip node", [row])
 
     async def cat_plugins(self, call: Call) -> Any:
-        return _table(call, "name component version", [])
+        return render_table(call, "name component version", [])
 
     async def cat_templates(self, call: Call, name: str = "*") -> Any:
         call.caller.require("read", None)
         catalog = await self._catalog.read()
-        rows = [
-            (
-                key,
-                f"[{', '.join(each['index_patterns'])}]",
-                each.get("order", each.get("priority")),
-                str(each.get("version", "")),
-                "" if kind == "_template" else f"[{', '.join(each.get('composed_of', ()))}]",
-            )
-            for kind in ("_template", "_index_template")
-            for key, each in stored_templates(catalog, kind, name).items()
-        ]
-        return _table(call, "name index_patterns order version composed_of", rows)
+        rows = []
+        for kind in (LEGACY, COMPOSABLE):
+            for template_name, template in stored_templates(catalog, kind, name).items():
+                row = {
+                    "name": template_name,
+                    "index_patterns": _bracketed(template["index_patterns"]),
+                    "order": template["order"] if kind == LEGACY else template["priority"],
+                    "version": str(template.get("version", "")),
+                    "composed_of": "" if kind == LEGACY else _bracketed(template.get("composed_of", [])),
+                }
+                rows.append(row)
+        return render_table(call, "name index_patterns order version composed_of", rows)
+
+
+def _host(node: Node) -> str:
+    return node.member.peer_address.rpartition(":")[0]
+
+
+def _bracketed(names: list[str]) -> str:
+    return f"[{', '.join(names)}]"
+
+
+def _time_columns(call: Call) -> Row:
+    epoch_s = call.wall_ms() // 1000
+    return {"epoch": epoch_s, "timestamp": f"{datetime.fromtimestamp(epoch_s, UTC):%H:%M:%S}"}
+
+
+def _totals_if_available(keys: list[bytes], headers: dict[bytes, Header]) -> tuple[int | None, ByteSize | None]:
+    """Returns the number and the size of the documents in some shards, or None for both if one is unavailable."""
+    if any(key not in headers for key in keys):
+        return None, None
+    totals = shard_totals(headers[key] for key in keys)
+    return totals.documents, ByteSize(totals.size_bytes)

@@ -1,5 +1,6 @@
-"""Registers the APIs that read, write and search documents."""
+"""Registers the APIs that read, write and search documents, and those of aliases."""
 
+from services.search.api.aliases import AliasApi
 from services.search.api.by_query import ByQueryApi
 from services.search.api.documents import DocumentApi
 from services.search.api.field_caps import FieldCapsApi
@@ -10,7 +11,6 @@ from services.search.api.reads import ReadApi
 from services.search.api.rest import RestApi
 from services.search.api.search_runner import SearchRunner
 from services.search.api.searches import SearchApi
-from services.search.api.source_option import SourceSelector
 from services.search.api.tasks import TaskApi
 from services.search.catalog.store import CatalogStore
 from services.search.coordinator.searches import Searches
@@ -18,11 +18,12 @@ from services.search.store.documents import DocumentStore
 
 
 def add_data_routes(rest: RestApi, catalog: CatalogStore, documents: DocumentStore, searches: Searches) -> None:
-    """Adds the operations on documents to the REST API."""
-    selector = SourceSelector()
+    """Adds the operations on documents and aliases to the REST API."""
+    rest.new_budget = catalog.budget
     runner = SearchRunner(catalog, searches, Lookups(catalog, documents))
-    DocumentApi(rest, documents, selector)
-    ReadApi(rest, catalog, documents, selector)
+    AliasApi(rest, catalog)
+    DocumentApi(rest, catalog, documents)
+    ReadApi(rest, catalog, documents)
     SearchApi(rest, runner)
     PointApi(rest, runner)
     ByQueryApi(rest, catalog, documents, runner)

@@ -10,6 +10,7 @@ from services.search.errors import SearchError
 VERSIONS = {"7": "7.17.0", "8": "8.19.0", "9": "9.0.0"}
 """The version that is reported for each value of the media type's parameter `compatible-with`."""
 _PRODUCT = ("x-elastic-product", "Elasticsearch")
+_VENDOR = "vnd.elasticsearch"
 _COMPATIBLE_WITH = re.compile(r"compatible-with=([0-9]{1,9})")
 _MEDIA_TYPE = "media_type_header_exception"
 _PRODUCT_CHECKERS = ("elasticsearch-py/", "elasticsearch-js/")
@@ -22,34 +23,34 @@ def _requested_major(http: Request) -> str:
     return match[1] if match else ""
 
 
-def elasticsearch_version(http: Request, *, is_enabled: bool) -> str:
+def reject_product_checker(http: Request) -> None:
+    """Raises SearchError for a client that would reject every response, because the setting is off."""
+    if _VENDOR not in http.headers.get("accept", ""):
+        return
+    checks_product = http.headers.get("user-agent", "").startswith(_PRODUCT_CHECKERS)
+    if checks_product and _requested_major(http) != "7":
+        reason = (
+            "Elasticsearch's clients require the setting search.elasticsearch_clients; "
+            "start the cluster with `--services elasticsearch`"
+        )
+        raise SearchError(_MEDIA_TYPE, reason, 406)
+
+
+def elasticsearch_version(http: Request) -> str:
     """Returns the version to report, or an empty string for a client of OpenSearch. Raises SearchError."""
-    if not is_enabled:
-        if (
-            "vnd.elasticsearch" in http.headers.get("accept", "")
-            and _requested_major(http) != "7"
-            and http.headers.get("user-agent", "").startswith(_PRODUCT_CHECKERS)
-        ):
-            raise SearchError(
-                _MEDIA_TYPE,
-                "Elasticsearch's clients require the setting search.elasticsearch_clients; "
-                "start the cluster with `--services elasticsearch`",
-                406,
-            )
-        return ""
-    if (major := _requested_major(http)) and major not in VERSIONS:
+    major = _requested_major(http) or "7"
+    if major not in VERSIONS:
         raise SearchError(_MEDIA_TYPE, f"[compatible-with] must be one of [{', '.join(VERSIONS)}], but is [{major}]")
-    return "" if http.headers.get("user-agent", "").startswith("opensearch") else VERSIONS[major or "7"]
+    if http.headers.get("user-agent", "").startswith("opensearch"):
+        return ""
+    return VERSIONS[major]
 
 
 def with_product_headers(http: Request, response: Response) -> Response:
     """Adds the product header, and the vendor media type if the request accepts it."""
     content_type = response.content_type
     major = _requested_major(http)
-    if (
-        major in VERSIONS
-        and content_type == "application/json"
-        and "vnd.elasticsearch" in http.headers.get("accept", "")
-    ):
-        content_type = f"application/vnd.elasticsearch+json;compatible-with={major}"
+    accepts_vendor_type = major in VERSIONS and _VENDOR in http.headers.get("accept", "")
+    if accepts_vendor_type and content_type == "application/json":
+        content_type = f"application/{_VENDOR}+json;compatible-with={major}"
     return replace(response, content_type=content_type, headers=(*response.headers, _PRODUCT))

@@ -25,19 +25,24 @@ _GETS = ("get", "exists", "get_source", "exists_source")
 _SEARCHES = ("search", "count", "msearch")
 _CHANGES_BY_QUERY = ("delete_by_query", "update_by_query", "reindex")
 _CLOSES = ("delete_pit", "delete_all_pits", "close_point_in_time")
+_SINGLE_ERROR_READS = ("mget", "msearch", "scroll", "explain", "create_pit", "open_point_in_time")
+_WITHOUT_ERRORS = (
+    "clear_scroll", "cluster.stats", "field_caps", "get_all_pits", "indices.analyze", "indices.clear_cache",
+    "indices.flush", "indices.forcemerge", "indices.refresh", "indices.segments", "indices.stats",
+    "indices.validate_query", "info", "nodes.info", "nodes.stats", "ping", "tasks.cancel", "tasks.get", "tasks.list",
+    *_CLOSES,
+)  # fmt: skip
 _ERRORS: dict[str, Sequence[str]] = {
     **dict.fromkeys(_WRITES, (REJECTED, UNAVAILABLE)),
     "bulk": (REJECTED, _BLOCKED),
     **dict.fromkeys(_GETS, (REJECTED, NO_SHARD)),
     **dict.fromkeys(("search", "count", *_CHANGES_BY_QUERY), (REJECTED, _ALL_SHARDS_FAILED)),
-    **dict.fromkeys(("mget", "msearch", "scroll", "explain", "create_pit", "open_point_in_time"), (REJECTED,)),
-    **dict.fromkeys(("field_caps", "indices.validate_query", "tasks.list", "tasks.get", "tasks.cancel"), ()),
-    **dict.fromkeys(("cluster.stats", "indices.segments", "get_all_pits", *_CLOSES), ()),
-    **dict.fromkeys(("info", "ping", "clear_scroll", "indices.refresh", "indices.stats", "indices.analyze"), ()),
-    **dict.fromkeys(("nodes.info", "nodes.stats", "indices.flush", "indices.forcemerge", "indices.clear_cache"), ()),
+    **dict.fromkeys(_SINGLE_ERROR_READS, (REJECTED,)),
+    **dict.fromkeys(_WITHOUT_ERRORS, ()),
 }
-"""The errors of `error`. All other operations need the cluster manager."""
+"""The errors that the fault `error` can inject, by operation. All other operations need the cluster manager."""
 _ROUTINE = ("info", "ping", "cluster.health", "nodes.info", "clear_scroll", *_CLOSES)
+"""The operations that clients send on their own, in which exploration injects no faults."""
 
 
 class SearchRequest(HttpRequest):
@@ -75,13 +80,8 @@ class _BulkItemsFailed(SearchError):
         self._response = response
 
     def body(self) -> dict[str, Any]:
-        items = [{action: self._failed(item) for action, item in each.items()} for each in self._response["items"]]
+        items = [_as_unavailable(item) for item in self._response["items"]]
         return self._response | {"errors": True, "items": items}
-
-    def _failed(self, item: dict[str, Any]) -> dict[str, Any]:
-        error = _unavailable_shard(item["_index"]).cause()
-        failed = {"_index": item["_index"], "_id": item["_id"], "status": 503, "error": error}
-        return item if "error" in item else failed
 
 
 class OpenSearchFaultSupport(HttpFaultSupport):
@@ -91,7 +91,9 @@ class OpenSearchFaultSupport(HttpFaultSupport):
         kinds = super().kinds(operation)
         if operation.name in (*_SEARCHES, "bulk"):
             kinds |= {PARTIAL}
-        return kinds | {STALE} if operation.name in (*_SEARCHES, *_CHANGES_BY_QUERY) else kinds
+        if operation.name in (*_SEARCHES, *_CHANGES_BY_QUERY):
+            kinds |= {STALE}
+        return kinds
 
     def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
         return has_names(operation.name, operation.route)
@@ -103,11 +105,11 @@ class OpenSearchFaultSupport(HttpFaultSupport):
 
     def error(self, request: HttpRequest, fault: Fault) -> Exception:
         faults = cast(SearchRequest, request).faults
-        if fault.kind == ERROR_AFTER and request.operation.name == "bulk" and faults and faults.result:
+        is_applied_bulk = fault.kind == ERROR_AFTER and request.operation.name == "bulk"
+        if is_applied_bulk and faults is not None and faults.result:
             return _BulkItemsFailed(faults.result)
         if fault.code == REJECTED:
-            read_pool = "get" if request.operation.name in (*_GETS, "mget") else "search"
-            return rejected_execution("write" if request.operation.is_write else read_pool)
+            return rejected_execution(_thread_pool(request.operation))
         index = format_resource(next(iter(request.resources), ""))
         if fault.code == UNAVAILABLE:
             return _unavailable_shard(index)
@@ -116,7 +118,9 @@ class OpenSearchFaultSupport(HttpFaultSupport):
             return SearchError(NO_SHARD, f"No shard available for [get [{index}][{document_id}]: routing [null]]", 503)
         if fault.code == _BLOCKED:
             return SearchError(_BLOCKED, "blocked by: [SERVICE_UNAVAILABLE/2/no cluster-manager];", 503)
-        return _AllShardsFailed() if fault.code == _ALL_SHARDS_FAILED else _NoClusterManager()
+        if fault.code == _ALL_SHARDS_FAILED:
+            return _AllShardsFailed()
+        return _NoClusterManager()
 
     async def execute(self, request: HttpRequest, fault: Fault, execute: Execute) -> Response:
         try:
@@ -133,6 +137,22 @@ class OpenSearchFaultSupport(HttpFaultSupport):
     def is_idempotent(self, request: ClientRequest) -> bool:
         faults = request.faults if isinstance(request, SearchRequest) else None
         return faults is None or not faults.has_generated_ids
+
+
+def _thread_pool(operation: Operation) -> str:
+    """Returns the name of the pool in which OpenSearch runs an operation."""
+    if operation.is_write:
+        return "write"
+    return "get" if operation.name in (*_GETS, "mget") else "search"
+
+
+def _as_unavailable(item: dict[str, Any]) -> dict[str, Any]:
+    """Returns an item of a bulk response with an unknown outcome. An item that has failed keeps its error."""
+    [(action, result)] = item.items()
+    if "error" in result:
+        return item
+    error = _unavailable_shard(result["_index"]).cause()
+    return {action: {"_index": result["_index"], "_id": result["_id"], "status": 503, "error": error}}
 
 
 def _unavailable_shard(index: str) -> SearchError:

@@ -3,7 +3,8 @@
 Only the start of a large body is examined. An operation records further indexes when it authorizes them.
 """
 
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -22,39 +23,51 @@ EXAMINED_ITEMS_MAX = 1000
 def name_finder(operation: str) -> NameFinder:
     """Returns the function that finds the names in the requests of an operation."""
     find_in_body = _BODY_FINDERS.get(operation)
-    has_name = operation.endswith(("_alias", ".rollover"))
+    path_parameters = ("index", "name") if operation.endswith(("_alias", ".rollover")) else ("index",)
 
     def find(http: Request, parameters: Parameters) -> Iterator[str]:
-        yield from _split([parameters.get("index"), parameters.get("name") if has_name else None])
+        yield from _names(parameters.get(key) for key in path_parameters)
         if find_in_body is not None:
-            fields = islice(find_in_body(_start_of_body(http)), EXAMINED_ITEMS_MAX)
-            yield from islice((name for each in fields for name in _split(as_list(each))), EXAMINED_ITEMS_MAX)
+            values = islice(find_in_body(_start_of_body(http)), EXAMINED_ITEMS_MAX)
+            yield from islice(_names(values), EXAMINED_ITEMS_MAX)
 
     return find
 
 
 def has_names(operation: str, route: str) -> bool:
     """Returns whether `name_finder` can find names in the requests for a path template."""
-    return "{index}" in route or operation in _BODY_FINDERS or ("{name}" in route and operation.endswith("_alias"))
+    has_alias_in_path = "{name}" in route and operation.endswith("_alias")
+    return "{index}" in route or has_alias_in_path or operation in _BODY_FINDERS
 
 
-def _split(expressions: list[Any]) -> Iterator[str]:
-    return (name for each in expressions if isinstance(each, str) for name in each.split(","))
+def _names(values: Iterable[Any]) -> Iterator[str]:
+    """Yields the names in values that are comma-separated lists, or arrays of them. It skips all other values."""
+    for value in values:
+        for expression in as_list(value):
+            if isinstance(expression, str):
+                yield from expression.split(",")
 
 
 def _start_of_body(http: Request) -> bytes:
-    if (encoding := http.headers.get("content-encoding", "identity")) == "identity":
-        return http.body[:EXAMINED_BYTES_MAX]
-    start = b""
-    with suppress(CallDataError):
-        for part in decompress_in_steps(http.body[:EXAMINED_BYTES_MAX], encoding.encode(), 1 << 30):
-            if len(start := start + part) >= EXAMINED_BYTES_MAX:
+    start = http.body[:EXAMINED_BYTES_MAX]
+    encoding = http.headers.get("content-encoding", "identity")
+    if encoding == "identity":
+        return start
+    decompressed = b""
+    with suppress(CallDataError):  # The compressed stream is truncated.
+        for part in decompress_in_steps(start, encoding.encode(), sys.maxsize):
+            decompressed += part
+            if len(decompressed) >= EXAMINED_BYTES_MAX:
                 break
-    return start[:EXAMINED_BYTES_MAX]
+    return decompressed[:EXAMINED_BYTES_MAX]
 
 
-def _fields(value: Any) -> dict[str, Any]:
+def _as_object(value: Any) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
+
+
+def _decode_object(data: bytes) -> dict[str, Any]:
+    return _as_object(decode_json_value(data))
 
 
 def _lines(body: bytes) -> list[bytes]:
@@ -62,31 +75,40 @@ def _lines(body: bytes) -> list[bytes]:
 
 
 def _in_bulk(body: bytes) -> Iterator[Any]:
-    for line in (lines := iter(_lines(body))):
-        if line.strip():
-            action = _fields(decode_json_value(line))
-            yield from (_fields(metadata).get("_index") for metadata in action.values())
-            if "delete" not in action:
-                next(lines, None)  # A document can look like an action.
+    lines = iter(_lines(body))
+    for line in lines:
+        if not line.strip():
+            continue
+        action = _decode_object(line)
+        for metadata in action.values():
+            yield _as_object(metadata).get("_index")
+        if "delete" not in action:
+            next(lines, None)  # Skips the document, which can look like an action.
 
 
 def _in_msearch(body: bytes) -> Iterator[Any]:
     for line in _lines(body)[::2]:
-        yield from map(_fields(decode_json_value(line.strip() or b"{}")).get, ("index", "indices"))
+        header = _decode_object(line.strip() or b"{}")
+        yield header.get("index")
+        yield header.get("indices")
 
 
 def _in_mget(body: bytes) -> Iterator[Any]:
-    return (_fields(each).get("_index") for each in as_list(_fields(decode_json_value(body)).get("docs")))
+    for item in as_list(_decode_object(body).get("docs")):
+        yield _as_object(item).get("_index")
 
 
 def _in_alias_actions(body: bytes) -> Iterator[Any]:
-    for action in as_list(_fields(decode_json_value(body)).get("actions")):
-        for options in _fields(action).values():
-            yield from map(_fields(options).get, ("index", "indices", "alias", "aliases"))
+    for action in as_list(_decode_object(body).get("actions")):
+        for options in _as_object(action).values():
+            for key in ("index", "indices", "alias", "aliases"):
+                yield _as_object(options).get(key)
 
 
 def _in_reindex(body: bytes) -> Iterator[Any]:
-    return (_fields(_fields(decode_json_value(body)).get(key)).get("index") for key in ("source", "dest"))
+    request = _decode_object(body)
+    for key in ("source", "dest"):
+        yield _as_object(request.get(key)).get("index")
 
 
 _BODY_FINDERS: dict[str, Callable[[bytes], Iterator[Any]]] = {

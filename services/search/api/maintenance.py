@@ -5,8 +5,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from services.search.api.rest import EXPANSION_PARAMETERS, Call, RestApi
+from services.search.api.cat_table import UNIT_BYTES
+from services.search.api.descriptions import shard_keys_of
+from services.search.api.rest import Call, RestApi
 from services.search.api.stats import shard_totals
+from services.search.api.url_parameters import EXPANSION_PARAMETERS
 from services.search.catalog.model import Catalog, Index
 from services.search.catalog.store import CatalogStore
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
@@ -14,7 +17,7 @@ from services.search.options import Options, parse_seconds
 from services.search.store.documents import DocumentStore
 from services.search.store.record_reads import RecordReads
 
-_SIZE = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?) ?([kmgtp]?)b?")
+_SIZE = re.compile(r"(?P<number>[0-9]{1,18}(?:\.[0-9]{1,9})?) ?(?P<unit>[kmgtp]?)b?")
 
 
 def _shards(total: int, failed: int = 0) -> dict[str, Any]:
@@ -24,7 +27,7 @@ def _shards(total: int, failed: int = 0) -> dict[str, Any]:
 def _parse_bytes(text: str) -> float:
     if not (match := _SIZE.fullmatch(text.lower())):
         raise SearchError(ILLEGAL_ARGUMENT, f"failed to parse the size [{text}]")
-    return float(match[1]) * (1 << 10 * "bkmgtp".index(match[2] or "b"))
+    return float(match["number"]) * UNIT_BYTES[match["unit"] or "b"]
 
 
 def _next_name(name: str) -> str:
@@ -32,6 +35,16 @@ def _next_name(name: str) -> str:
     if not (dash and number.isascii() and number.isdecimal()):
         raise SearchError(ILLEGAL_ARGUMENT, f"index name [{name}] does not end with [-] and a number")
     return f"{prefix}-{int(number) + 1:06d}"
+
+
+def _move_write_alias(catalog: Catalog, alias: str, old: Index, new: Index) -> None:
+    """Adds `new` to the catalog as the write index of an alias. An explicit write index keeps the alias for reads."""
+    definition = old.aliases[alias]
+    old_aliases = {name: body for name, body in old.aliases.items() if name != alias}
+    if definition.get("is_write_index"):
+        old_aliases[alias] = definition | {"is_write_index": False}
+    catalog.indexes[old.name] = replace(old, aliases=old_aliases)
+    catalog.indexes[new.name] = replace(new, aliases=new.aliases | {alias: definition})
 
 
 class MaintenanceApi:
@@ -51,17 +64,20 @@ class MaintenanceApi:
         add("indices.rollover", "POST", "/{index}/_rollover /{index}/_rollover/{name}", self.rollover, "dry_run")
 
     async def _writable_shards(self, call: Call, index: str) -> list[bytes]:
-        targets = (await self._catalog.read()).resolve(index, call.caller, "write", call.expansion())
-        return [key for each in targets for key in each.entry.shard_keys]
+        catalog = await self._catalog.read()
+        targets = catalog.resolve(index, call.caller, "write", call.expansion())
+        return shard_keys_of(target.entry for target in targets)
 
     async def refresh(self, call: Call, index: str = "") -> Any:
-        failed = await self._documents.refresh(keys := await self._writable_shards(call, index))
+        keys = await self._writable_shards(call, index)
+        failed = await self._documents.refresh(keys)
         call.status = 503 if failed else 200
         return _shards(len(keys), failed)
 
     async def flush(self, call: Call, index: str = "") -> Any:
         """Only resolves the indexes: acknowledged writes are already durable, and no cache can be stale."""
-        return _shards(len(await self._writable_shards(call, index)))
+        keys = await self._writable_shards(call, index)
+        return _shards(len(keys))
 
     async def force_merge(self, call: Call, index: str = "") -> Any:
         """Refreshes the indexes, which is the only visible effect in OpenSearch. Each node merges on its own."""
@@ -69,18 +85,21 @@ class MaintenanceApi:
         return await self.refresh(call, index)
 
     async def _evaluate(self, call: Call, index: Index, conditions: dict[str, Any]) -> dict[str, bool]:
-        count, size = shard_totals((await self._reads.headers(index.shard_keys)).values())
+        """Returns whether an index meets each rollover condition, by the condition's description."""
+        headers = await self._reads.headers(index.shard_keys)
+        totals = shard_totals(headers.values())
         options = Options("conditions", conditions)
         results = {}
         for key, value in conditions.items():
             if value is None:
                 raise options.error(f"option [{key}] must not be null")
             if key == "max_age":
-                is_met = call.wall_ms() - index.created_ms >= parse_seconds(options.text(key)) * 1000
+                age_ms = call.wall_ms() - index.created_ms
+                is_met = age_ms >= parse_seconds(options.text(key)) * 1000
             elif key == "max_docs":
-                is_met = count >= options.integer(key, 0, 0, 2**63 - 1)
+                is_met = totals.documents >= options.integer(key, 0, highest=2**63 - 1)
             elif key == "max_size":
-                is_met = size >= _parse_bytes(options.text(key))
+                is_met = totals.size_bytes >= _parse_bytes(options.text(key))
             else:
                 raise unsupported(f"the rollover condition [{key}]")
             results[f"[{key}: {value}]"] = is_met
@@ -91,7 +110,8 @@ class MaintenanceApi:
         body = Options("rollover", call.json())
         conditions = body.object("conditions")
         is_dry_run = call.flag("dry_run")
-        result = dict[str, Any]()
+        budget = self._catalog.budget()
+        result: dict[str, Any] = {}
 
         async def edit(catalog: Catalog) -> None:
             call.caller.require("admin", index)
@@ -99,21 +119,25 @@ class MaintenanceApi:
                 raise SearchError(ILLEGAL_ARGUMENT, f"the rollover target [{index}] is an index, not an alias")
             if (old := catalog.write_index(index, call.caller, "admin")) is None:
                 raise SearchError(ILLEGAL_ARGUMENT, f"rollover target [{index}] does not exist")
-            call.caller.require("admin", new_name := name or _next_name(old.name))
-            new = await self._catalog.build(catalog, new_name, body.unread, call.caller, steps)
+            new_name = name or _next_name(old.name)
+            call.caller.require("admin", new_name)
+            new = await self._catalog.build(catalog, new_name, body.unread, call.caller, budget)
             if index in new.aliases:
                 raise SearchError(ILLEGAL_ARGUMENT, f"a template or the request also defines the alias [{index}]")
-            met = await self._evaluate(call, old, conditions)
-            is_due = not is_dry_run and (not met or any(met.values()))
-            result.update(acknowledged=is_due, shards_acknowledged=is_due, old_index=old.name, new_index=new_name)
-            result.update(rolled_over=is_due, dry_run=is_dry_run, conditions=met)
-            if is_due:
-                aliases = dict(old.aliases)
-                if (definition := aliases.pop(index)).get("is_write_index"):
-                    aliases[index] = definition | {"is_write_index": False}
-                catalog.indexes[old.name] = replace(old, aliases=aliases)
-                catalog.indexes[new_name] = replace(new, aliases=new.aliases | {index: definition})
+            met_conditions = await self._evaluate(call, old, conditions)
+            is_due = not conditions or any(met_conditions.values())
+            rolls_over = is_due and not is_dry_run
+            if rolls_over:
+                _move_write_alias(catalog, index, old, new)
+            result.update(
+                acknowledged=rolls_over,
+                shards_acknowledged=rolls_over,
+                old_index=old.name,
+                new_index=new_name,
+                rolled_over=rolls_over,
+                dry_run=is_dry_run,
+                conditions=met_conditions,
+            )
 
-        steps = self._catalog.steps()
-        await self._catalog.change(edit, steps)
+        await self._catalog.change(edit)
         return result

@@ -7,11 +7,13 @@ from typing import Any
 import msgspec
 
 from cluster.pipeline import AccessDenied
-from services.search.api.documents import long_option
-from services.search.api.rest import Call, RestApi
-from services.search.api.source_option import INVALID, SOURCE_PARAMETERS, Selection, SourceSelector, source_filter
+from runtime.pacing import CooperativeYielder
+from services.search.api.rest import INVALID, Call, RestApi
+from services.search.api.source_option import SOURCE_PARAMETERS, SourceSelector, has_source_parameter, source_filter
+from services.search.api.write_options import VERSION_TYPES, long_option
 from services.search.catalog.model import Catalog, Index, index_not_found
 from services.search.catalog.store import CatalogStore
+from services.search.engine.field_kinds import is_indexed
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.execution.returned_fields import within_limits
@@ -25,12 +27,12 @@ from services.search.store.documents import UNAVAILABLE, DocumentStore, to_searc
 from services.search.store.record_reads import DocumentReader
 from services.search.store.records import Change
 from services.search.store.writes import CONFLICT
-from services.search.work_budget import ThreadRequired
 from structures.json_values import decode_json_value
 
 MGET_ITEMS_MAX = 10_000
 READ_US = 30
-"""The estimated time to read a document."""
+COPIED_BYTES_PER_US = 500
+"""The approximate time to read a document and to copy its source, by which `_mget` yields to the event loop."""
 
 
 class _Read(msgspec.Struct):
@@ -41,176 +43,222 @@ class _Read(msgspec.Struct):
     routing: str
     version: int | None
     stored_fields: list[str]
+    source_option: Any = None
+    """The `_source` option of an `_mget` item, or None if the URL parameters apply."""
 
 
 class _Request:
     """The state that the reads of one request share."""
 
-    def __init__(self, call: Call, catalog: Catalog, reader: DocumentReader) -> None:
+    def __init__(self, call: Call, catalog: Catalog, reader: DocumentReader, store: CatalogStore) -> None:
         self.reader = reader
         self.caller = call.caller
         self.catalog = catalog
         self.input_size = call.input_size
-        self.has_source_option = any(key.startswith("_source") for key in call.options.unread)
-        self.default_source = source_filter(call)
-        self.selection = Selection()
+        self.yielder = CooperativeYielder()
+        self.selector = SourceSelector(store.budget, self.yielder)
+        self._has_source_parameter = has_source_parameter(call)
+        self._default_source = source_filter(call)
         self.refresh = call.flag("refresh")
         self.is_realtime = call.options.unread.get("realtime") != "false"
         self.refreshed: set[bytes] = set()
         """The shards that the request has refreshed."""
 
-    def select_source(self, read: _Read, option: Any = None) -> None:
-        """Sets the `_source` option of the next read. `stored_fields` omits the source unless it is requested."""
-        is_omitted = read.stored_fields and "_source" not in read.stored_fields and not self.has_source_option
-        self.selection.option = option if option is not None else False if is_omitted else self.default_source
-
-
-def _version(options: Options) -> int | None:
-    options.choice(
-        "version_type", ("internal", "external", "external_gte"), "internal"
-    )  # A read compares for equality.
-    return long_option(options, "version")
-
-
-def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[str, list[Any]]:
-    """Returns the values of those fields that are mapped with `store: true`, outside nested objects."""
-    fields = [
-        each for each in map(mapping.fields.get, dict.fromkeys(names)) if each and each.is_stored and not each.scope
-    ]
-    source = decode_json_value(encoded)
-    size = ResultSize("stored fields", HITS_BYTES_MAX)
-    parsed = field_values(mapping, source, "", copies=True)
-    found = {}
-    for field in fields:
-        if field.key[0] == "-":
-            found[field.name] = values_at(source, field.name)
-        else:
-            found[field.name] = within_limits(map(partial(source_value, field), parsed.get(field.name, ())), size)
-        size.add(len(msgspec.json.encode(found[field.name])))
-    return {name: values for name, values in found.items() if values}
+    def source_option(self, read: _Read) -> Any:
+        """Returns the `_source` option of a read. `stored_fields` omits the source unless it is requested."""
+        if read.source_option is not None:
+            return read.source_option
+        if read.stored_fields and "_source" not in read.stored_fields and not self._has_source_parameter:
+            return False
+        return self._default_source
 
 
 class ReadApi:
     """Converts requests to linearizable reads of the store."""
 
-    def __init__(self, rest: RestApi, catalog: CatalogStore, store: DocumentStore, selector: SourceSelector) -> None:
+    def __init__(self, rest: RestApi, catalog: CatalogStore, store: DocumentStore) -> None:
         self._catalog = catalog
         self._store = store
-        self._selector = selector
-        read = f"{SOURCE_PARAMETERS} refresh stored_fields"
-        rest.add_operation("get", "GET", "/{index}/_doc/{name}", self.get, f"{read} version version_type")
-        rest.add_operation(
-            "get_source", "GET", "/{index}/_source/{name}", self.get_source, f"{read} version version_type"
-        )
-        rest.add_operation("mget", "GET POST", "/_mget /{index}/_mget", self.mget, read)
+        mget = f"{SOURCE_PARAMETERS} refresh stored_fields"
+        get = f"{mget} version version_type"
+        rest.add_operation("get", "GET", "/{index}/_doc/{name}", self.get, get)
+        rest.add_operation("get_source", "GET", "/{index}/_source/{name}", self.get_source, get)
+        rest.add_operation("mget", "GET POST", "/_mget /{index}/_mget", self.mget, mget)
 
     async def get(self, call: Call, index: str, name: str) -> Any:
-        read = _Read(index, name, call.options.text("routing", ""), _version(call.options), call.names("stored_fields"))
-        request = _Request(call, await self._catalog.read(), self._store.reader())
-        request.select_source(read)
-        found = await self._read(request, read)
-        call.status = 200 if found["found"] else 404
-        return found
+        routing = call.options.text("routing", "")
+        read = _Read(index, name, routing, _required_version(call.options), call.names("stored_fields"))
+        request = await self._start_request(call)
+        result = await self._read(request, read)
+        call.status = 200 if result["found"] else 404
+        return result
 
     async def get_source(self, call: Call, index: str, name: str) -> Any:
-        call.options.get("stored_fields")
+        call.options.unread.pop("stored_fields", None)  # It would omit the source.
         if call.options.unread.get("_source") == "false":
             raise SearchError(INVALID, "fetching source can not be disabled")
-        if not (found := await self.get(call, index, name))["found"]:
+        result = await self.get(call, index, name)
+        if not result["found"]:
             raise SearchError("resource_not_found_exception", f"Document not found [{index}]/[{name}]", 404)
-        if "_source" not in found:
+        if "_source" not in result:
             raise SearchError("resource_not_found_exception", f"Source not found [{index}]/[{name}]", 404)
-        return found["_source"]
+        return result["_source"]
 
     async def mget(self, call: Call, index: str = "") -> Any:
-        body = Options("mget", call.json(floats_as_text=True))
-        wanted = as_list(body.get("docs")) + [{"_id": each} for each in as_list(body.get("ids"))]
-        body.finish()
-        if not 0 < len(wanted) <= MGET_ITEMS_MAX:
-            raise SearchError(INVALID, f"_mget requires 1 to {MGET_ITEMS_MAX} documents")
+        items = _mget_items(call)
         routing = call.options.text("routing", "")
         stored_fields = call.names("stored_fields")
-        request = _Request(call, await self._catalog.read(), self._store.reader())
-        documents = []
+        request = await self._start_request(call)
         if request.reader.fetches_ahead:
-            await self._announce_reads(request, wanted, index, routing)
-        for each in (Options("docs", each) for each in wanted):
-            address = each.text("_index", index), each.text("_id"), each.text("routing", routing)
-            read = _Read(*address, _version(each), each.texts("stored_fields") or stored_fields)
-            request.select_source(read, each.get("_source"))
-            each.finish("_type")
+            await self._announce_reads(request, items, index, routing)
+        documents = []
+        for item in items:
+            read = _parse_item(item, index, routing, stored_fields)
             try:
-                found = await self._read(request, read)
+                result = await self._read(request, read)
             except (SearchError, AccessDenied) as failure:
                 error = to_search_error(failure)
                 call.failure = call.failure or error.cause()
-                found = {"_index": read.index, "_id": read.id, "error": error.body()["error"]}
-            documents.append(encoded := msgspec.Raw(msgspec.json.encode(found)))
+                result = {"_index": read.index, "_id": read.id, "error": error.body()["error"]}
+            encoded = msgspec.json.encode(result)
+            documents.append(msgspec.Raw(encoded))
             call.size.add(len(encoded))
-            await self._selector.yielder.record_work(READ_US + len(encoded) // 500)
+            await request.yielder.record_work(READ_US + len(encoded) // COPIED_BYTES_PER_US)
             if call.size.used_bytes > HITS_BYTES_MAX:
                 raise SearchError(ILLEGAL_ARGUMENT, f"the documents are larger than {HITS_BYTES_MAX} bytes")
         return {"docs": documents}
 
-    async def _announce_reads(self, request: _Request, wanted: list[Any], index: str, routing: str) -> None:
+    async def _start_request(self, call: Call) -> _Request:
+        catalog = await self._catalog.read()
+        return _Request(call, catalog, self._store.reader(), self._catalog)
+
+    async def _announce_reads(
+        self, request: _Request, items: list[Any], default_index: str, default_routing: str
+    ) -> None:
         """Lets the reader request several documents at a time from another node."""
-        for each in wanted:
+        for item in items:
             with suppress(SearchError, AccessDenied):  # The read reports the error.
-                item = Options("docs", each)
-                if entry := request.catalog.single(item.text("_index", index), request.caller, "read"):
-                    name = item.text("_id")
-                    request.reader.expect(self._store.route(entry, name, item.text("routing", routing) or None), name)
-            await self._selector.yielder.record_work(READ_US)
+                options = Options("docs", item)
+                index = request.catalog.single(options.text("_index", default_index), request.caller, "read")
+                if index is not None:
+                    document_id = options.text("_id")
+                    routing = options.text("routing", default_routing)
+                    key = self._store.route(index, document_id, routing or None)
+                    request.reader.expect(key, document_id)
+            await request.yielder.record_work(READ_US)
 
     async def _read(self, request: _Request, read: _Read) -> dict[str, Any]:
-        if (index := request.catalog.single(read.index, request.caller, "read")) is None:
+        """Returns the response for one document. Raises SearchError and AccessDenied."""
+        index = request.catalog.single(read.index, request.caller, "read")
+        if index is None:
             raise index_not_found(read.index)
         key = self._store.route(index, read.id, read.routing or None)
         document = await request.reader.read(key, read.id)
         if request.refresh and key not in request.refreshed:
-            if await self._store.refresh([key]):
+            failed_shards = await self._store.refresh([key])
+            if failed_shards:
                 raise SearchError(UNAVAILABLE, f"failed to refresh a shard of [{index.name}]", 503)
             request.refreshed.add(key)
-        if (
-            document is not None
-            and not (request.is_realtime or request.refresh)
-            and await self._is_hidden(request, index, key, document)
-        ):
+        sees_all_writes = request.is_realtime or request.refresh
+        if document is not None and not sees_all_writes and await _awaits_refresh(request, index, key, document):
             document = None
-        found: dict[str, Any] = {"_index": index.name, "_id": read.id, "found": document is not None}
         if document is None:
-            return found
+            return {"_index": index.name, "_id": read.id, "found": False}
         if read.version not in (None, document.version):
             detail = f"current version [{document.version}] is different than the one provided [{read.version}]"
             raise SearchError(CONFLICT, f"[{read.id}]: version conflict, {detail}", 409)
-        found.update(_version=document.version, _seq_no=document.sequence - 1, _primary_term=index.primary_term)
+        result = {
+            "_index": index.name,
+            "_id": read.id,
+            "found": True,
+            "_version": document.version,
+            "_seq_no": document.sequence - 1,
+            "_primary_term": index.primary_term,
+        }
         if document.routing:
-            found["_routing"] = document.routing
-        if request.selection.option is False and not read.stored_fields:
-            return found
-        request.input_size.add(len(document.source))  # A filter can wait for a thread.
-        if request.selection.option is not False and (
-            source := await self._store.visible_source(index, document.source)
-        ):
-            found["_source"] = await self._selector.select(source, request.selection)
-        if read.stored_fields and (fields := await self._read_stored_fields(index, read, document.source)):
-            found["fields"] = fields
-        request.input_size.used_bytes -= len(document.source)
-        return found
+            result["_routing"] = document.routing
+        await self._add_content(result, request, read, index, document.source)
+        return result
 
-    async def _is_hidden(self, request: _Request, index: Index, key: bytes, document: Change) -> bool:
-        """Returns whether `realtime=false` omits a document: it is new, and only a refresh request publishes it."""
-        has_no_schedule = index.settings.get("refresh_interval") == "-1"
-        return has_no_schedule and document.version == 1 and not await request.reader.is_refreshed(key, document)
+    async def _add_content(
+        self, result: dict[str, Any], request: _Request, read: _Read, index: Index, source: bytes
+    ) -> None:
+        """Adds `_source` and `fields` to a result, as far as the read requests them."""
+        option = request.source_option(read)
+        if option is False and not read.stored_fields:
+            return
+        request.input_size.add(len(source))  # The source stays in memory while a step waits for a thread.
+        if option is not False:
+            visible_source = await self._store.visible_source(index, source)
+            if visible_source:
+                result["_source"] = await request.selector.select(visible_source, option)
+        if read.stored_fields:
+            await request.yielder.record_work(len(source) + len(read.stored_fields))
+            if fields := await self._read_stored_fields(index, read.stored_fields, source):
+                result["fields"] = fields
+        request.input_size.used_bytes -= len(source)
 
-    async def _read_stored_fields(self, index: Index, read: _Read, source: bytes) -> dict[str, list[Any]]:
-        if len(read.stored_fields) > PATTERNS_MAX:
+    async def _read_stored_fields(self, index: Index, names: list[str], source: bytes) -> dict[str, list[Any]]:
+        if len(names) > PATTERNS_MAX:
             raise SearchError(ILLEGAL_ARGUMENT, f"[stored_fields] can have at most {PATTERNS_MAX} names")
         mapping = await self._catalog.mapping(index)
-        budget = self._catalog.budget()
-        extract = partial(_stored_fields, mapping, read.stored_fields, source)
-        if len(source) <= mapping.inline_bytes_max:
-            await self._selector.yielder.record_work(len(source) + len(read.stored_fields))
-            with suppress(ThreadRequired):
-                return budget.run_inline(extract)
-        return await self._selector.run_in_thread(extract)
+        extract = partial(_stored_fields, mapping, names, source)
+        return await self._catalog.budget().run(extract, [msgspec.Raw(source)])
+
+
+def _mget_items(call: Call) -> list[Any]:
+    body = Options("mget", call.json(floats_as_text=True))
+    documents = as_list(body.get("docs"))
+    ids = as_list(body.get("ids"))
+    body.finish()
+    if not 0 < len(documents) + len(ids) <= MGET_ITEMS_MAX:
+        raise SearchError(INVALID, f"_mget requires 1 to {MGET_ITEMS_MAX} documents")
+    return documents + [{"_id": document_id} for document_id in ids]
+
+
+def _parse_item(item: Any, default_index: str, default_routing: str, default_fields: list[str]) -> _Read:
+    options = Options("docs", item)
+    read = _Read(
+        index=options.text("_index", default_index),
+        id=options.text("_id"),
+        routing=options.text("routing", default_routing),
+        version=_required_version(options),
+        stored_fields=options.texts("stored_fields") or default_fields,
+        source_option=options.get("_source"),
+    )
+    options.finish("_type")
+    return read
+
+
+def _required_version(options: Options) -> int | None:
+    options.choice("version_type", VERSION_TYPES, "internal")  # A read compares for equality with every type.
+    return long_option(options, "version")
+
+
+async def _awaits_refresh(request: _Request, index: Index, key: bytes, document: Change) -> bool:
+    """Returns whether `realtime=false` omits a document: it is new, and only a refresh request publishes it."""
+    refreshes_periodically = index.settings.get("refresh_interval") != "-1"
+    if refreshes_periodically or document.version != 1:
+        return False
+    return not await request.reader.is_refreshed(key, document)
+
+
+def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[str, list[Any]]:
+    """Returns the values of those fields that are mapped with `store: true`, outside nested objects."""
+    source = decode_json_value(encoded)
+    size = ResultSize("stored fields", HITS_BYTES_MAX)
+    parsed = field_values(mapping, source, "", copies=True)
+    stored = {}
+    for name in dict.fromkeys(names):
+        field = mapping.fields.get(name)
+        if field is None or not field.is_stored or field.scope:
+            continue
+        if not is_indexed(field.key):
+            values = values_at(source, field.name)
+        else:
+            rendered = (source_value(field, value) for value in parsed.get(field.name, ()))
+            values = within_limits(rendered, size)
+        size.add(len(msgspec.json.encode(values)))
+        if values:
+            stored[field.name] = values
+    return stored

@@ -4,12 +4,12 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from services.search.api.cluster import ClusterApi
-from services.search.api.indexes import find_indexes
+from services.search.api.descriptions import find_indexes, shard_keys_of
 from services.search.api.rest import Call, RestApi
 from services.search.catalog.model import Index
 from services.search.catalog.store import CatalogStore
@@ -46,25 +46,44 @@ _NO_JVM = {"mem": {"pools": {}}, "gc": {"collectors": {"young": _NO_COLLECTIONS,
 _NODE_KEYS = ("name", "transport_address", "host", "ip", "roles", "attributes")
 
 
-def _select(text: str, known: frozenset[str]) -> frozenset[str]:
-    names = known if text == "_all" else frozenset(map(str.strip, text.split(",")))
+class ShardTotals(NamedTuple):
+    """The number and the size of the documents in some shards."""
+
+    documents: int
+    size_bytes: int
+
+
+def shard_totals(headers: Iterable[Header]) -> ShardTotals:
+    """Returns the sums of the shards' headers."""
+    documents = 0
+    size_bytes = 0
+    for header in headers:
+        documents += header.documents
+        size_bytes += header.size_bytes
+    return ShardTotals(documents, size_bytes)
+
+
+def _parse_metrics(text: str, known: frozenset[str]) -> frozenset[str]:
+    """Returns the metrics in a comma-separated list. Raises SearchError for an unknown one."""
+    if text == "_all":
+        return known
+    names = frozenset(name.strip() for name in text.split(","))
     if unknown := names - known:
         raise unsupported(f"the metric [{min(unknown)}]")
     return names
 
 
-def shard_totals(headers: Iterable[Header]) -> tuple[int, int]:
-    """Returns the number and the size of the documents in some shards."""
-    own = list(headers)
-    return sum(each.documents for each in own), sum(each.size_bytes for each in own)
-
-
-def _sections(call: Call, headers: Iterable[Header], metrics: frozenset[str]) -> dict[str, Any]:
-    count, size = shard_totals(headers)
-    values = {"docs": {"count": count, "deleted": 0}, "store": {"size_in_bytes": size, "reserved_in_bytes": 0}}
-    if call.elasticsearch_version:
-        values["docs"]["total_size_in_bytes"] = size
-    return {name: section for name, section in values.items() if name in metrics}
+def _document_sections(call: Call, headers: Iterable[Header], metrics: frozenset[str]) -> dict[str, Any]:
+    """Returns the sections `docs` and `store` for some shards, as far as `metrics` selects them."""
+    totals = shard_totals(headers)
+    sections = {}
+    if "docs" in metrics:
+        sections["docs"] = {"count": totals.documents, "deleted": 0}
+        if call.elasticsearch_version:
+            sections["docs"]["total_size_in_bytes"] = totals.size_bytes
+    if "store" in metrics:
+        sections["store"] = {"size_in_bytes": totals.size_bytes, "reserved_in_bytes": 0}
+    return sections
 
 
 class StatsApi:
@@ -91,54 +110,60 @@ class StatsApi:
         paths = "/_stats /_stats/{name} /{index}/_stats /{index}/_stats/{name}"
         rest.add_operation("indices.stats", "GET", paths, self.stats)
         rest.add_operation("indices.segments", "GET", "/_segments /{index}/_segments", self.segments, "verbose")
-        suffixes = ("", "/{metrics}", "/{metrics}/{index_metrics}")
-        paths = " ".join(f"/_nodes{node}/stats{suffix}" for node in ("", "/{name}") for suffix in suffixes)
+        paths = (
+            "/_nodes/stats /_nodes/stats/{metrics} /_nodes/stats/{metrics}/{index_metrics} /_nodes/{name}/stats "
+            "/_nodes/{name}/stats/{metrics} /_nodes/{name}/stats/{metrics}/{index_metrics}"
+        )
         rest.add_operation("nodes.stats", "GET", paths, self.node_stats)
         rest.add_operation("cluster.stats", "GET", "/_cluster/stats /_cluster/stats/nodes/{name}", self.cluster_stats)
 
     async def _open_indexes(self, call: Call, expression: str) -> tuple[list[Index], dict[bytes, Header]]:
         """Returns the open indexes and the headers of their shards."""
-        found = [each for each in await find_indexes(self._catalog, call, expression) if not each.is_closed]
+        selected = await find_indexes(self._catalog, call, expression)
+        indexes = [index for index in selected if not index.is_closed]
         # The headers must be current, because Curator deletes the indexes that are reported as empty.
-        return found, await self._reads.headers(key for each in found for key in each.shard_keys)
+        headers = await self._reads.headers(shard_keys_of(indexes))
+        return indexes, headers
 
     async def stats(self, call: Call, index: str = "", name: str = "_all") -> Any:
         """Returns the number and size of the documents. `total` equals `primaries`, because it counts one replica."""
-
-        def summary(indexes: list[Index]) -> dict[str, Any]:
-            sections = _sections(call, (headers[key] for each in indexes for key in each.shard_keys), metrics)
-            if "merge" in metrics:
-                current = sum(key in merging for each in indexes for key in each.shard_keys)
-                sections["merges"] = {"current": current, **_MERGE_CONSTANTS}
-            return dict.fromkeys(("primaries", "total"), sections)
-
-        metrics = _select(name, _INDEX_METRICS)
-        found, headers = await self._open_indexes(call, index)
+        metrics = _parse_metrics(name, _INDEX_METRICS)
+        indexes, headers = await self._open_indexes(call, index)
         merging = {key for key, shard in self._feeder.shards.items() if shard.is_merging}
-        shards = sum(len(each.shard_keys) for each in found)
+
+        def summarize(keys: list[bytes]) -> dict[str, Any]:
+            sections = _document_sections(call, (headers[key] for key in keys), metrics)
+            if "merge" in metrics:
+                sections["merges"] = {"current": len(merging.intersection(keys)), **_MERGE_CONSTANTS}
+            return {"primaries": sections, "total": sections}
+
+        all_keys = shard_keys_of(indexes)
         return {
-            "_shards": {"total": shards, "successful": shards, "failed": 0},
-            "_all": summary(found),
-            "indices": {each.name: {"uuid": each.uuid, **summary([each])} for each in found},
+            "_shards": {"total": len(all_keys), "successful": len(all_keys), "failed": 0},
+            "_all": summarize(all_keys),
+            "indices": {entry.name: {"uuid": entry.uuid, **summarize(entry.shard_keys)} for entry in indexes},
         }
 
     async def segments(self, call: Call, index: str = "") -> Any:
         """Lists the segments of one copy of each shard, preferably this node's. One that is behind counts as failed."""
-        found, _ = await self._open_indexes(call, index)
-        keys = [key for each in found for key in each.shard_keys]
-        copies = dict(zip(keys, await asyncio.gather(*map(self._segments, keys)), strict=True))
-        failed = sum(each is None for each in copies.values())
-        indexes = {
-            each.name: {"shards": {str(at): [copies[key]] for at, key in enumerate(each.shard_keys) if copies[key]}}
-            for each in found
-        }
-        return {"_shards": {"total": len(keys), "successful": len(keys) - failed, "failed": failed}, "indices": indexes}
+        indexes, _ = await self._open_indexes(call, index)
+        keys = shard_keys_of(indexes)
+        results = await asyncio.gather(*map(self._segments, keys))
+        copies = {key: copy for key, copy in zip(keys, results, strict=True) if copy is not None}
+        by_index = {}
+        for entry in indexes:
+            shards = {str(number): [copies[key]] for number, key in enumerate(entry.shard_keys) if key in copies}
+            by_index[entry.name] = {"shards": shards}
+        counts = {"total": len(keys), "successful": len(copies), "failed": len(keys) - len(copies)}
+        return {"_shards": counts, "indices": by_index}
 
     async def _segments(self, key: bytes) -> Any:
+        """Returns the description of one copy of a shard, or None if no copy is current."""
         with suppress(ShardNotLocal):
             return await self._local_segments(key)
         with suppress(SearchError):
-            return msgspec.Raw((await self._holders.call(key, lambda _: SegmentsRequest(key), LOCAL_WAIT_S)).json)
+            response = await self._holders.call(key, lambda _: SegmentsRequest(key), LOCAL_WAIT_S)
+            return msgspec.Raw(response.json)
         return None
 
     async def _serve_segments(self, request: SegmentsRequest) -> PeerResponse:
@@ -171,21 +196,22 @@ class StatsApi:
     async def cluster_stats(self, call: Call, name: str = "_all") -> Any:
         """Returns the numbers of nodes, open indexes, shards and documents."""
         call.caller.require("read", None)
-        found, headers = await self._open_indexes(call, "")
+        indexes, headers = await self._open_indexes(call, "")
         listing = await self._cluster.nodes(call, name, "_none")
         nodes = listing.pop("nodes").values()
-        health = self._nodes.health(found, await self._nodes.live())
+        health = self._nodes.health(indexes, await self._nodes.live())
         roles = Counter(role for node in nodes for role in node["roles"])
+        versions = sorted({node["version"] for node in nodes})
         return listing | {
             "cluster_uuid": self._cluster.uuid,
             "timestamp": call.wall_ms(),
             "status": health.status,
             "indices": {
-                "count": len(found),
+                "count": len(indexes),
                 "shards": {"total": health.active, "primaries": health.primaries},
-                **_sections(call, headers.values(), _INDEX_METRICS),
+                **_document_sections(call, headers.values(), _INDEX_METRICS),
             },
-            "nodes": {"count": {"total": len(nodes), **roles}, "versions": sorted({each["version"] for each in nodes})},
+            "nodes": {"count": {"total": len(nodes), **roles}, "versions": versions},
         }
 
     async def node_stats(
@@ -193,24 +219,37 @@ class StatsApi:
     ) -> Any:
         """Lists the nodes that respond, with the sections `indices`, `fs` and `jvm`."""
         call.caller.require("read", None)
-        selected = _select(metrics, _NODE_METRICS)
-        sections = _select(index_metrics, _INDEX_METRICS)
-        shared: dict[str, Any] = {"timestamp": call.wall_ms()}
-        if "jvm" in selected:
-            shared["jvm"] = {"timestamp": shared["timestamp"], **_NO_JVM}
-        headers = (await self._open_indexes(call, ""))[1] if "indices" in selected else {}
+        node_sections = _parse_metrics(metrics, _NODE_METRICS)
+        index_sections = _parse_metrics(index_metrics, _INDEX_METRICS)
+        timestamp = call.wall_ms()
+        headers: dict[bytes, Header] = {}
+        if "indices" in node_sections:
+            _, headers = await self._open_indexes(call, "")
         live = {node.id: node for node in await self._nodes.live()}
         listing = await self._cluster.nodes(call, name, "_none")
-        nodes = {node_id: shared | {key: each[key] for key in _NODE_KEYS} for node_id, each in listing["nodes"].items()}
-        if "indices" in selected:
-            for node_id, node in nodes.items():
-                own = (each for key, each in headers.items() if node_id in live and live[node_id].holds(key))
-                node["indices"] = _sections(call, own, sections)
-        if "fs" in selected:
-            disks = await asyncio.gather(*(self._nodes.disk_space(int(node_id, 16)) for node_id in nodes))
-            for node, disk in zip(nodes.values(), disks, strict=True):
-                if disk is not None:
-                    space = {"total_in_bytes": disk.total_bytes}
-                    space["free_in_bytes"] = space["available_in_bytes"] = disk.free_bytes
-                    node["fs"] = {"timestamp": shared["timestamp"], "total": space, "data": [space]}
+        nodes = {}
+        for node_id, info in listing["nodes"].items():
+            stats: dict[str, Any] = {"timestamp": timestamp}
+            if "jvm" in node_sections:
+                stats["jvm"] = {"timestamp": timestamp, **_NO_JVM}
+            stats |= {key: info[key] for key in _NODE_KEYS}
+            if "indices" in node_sections:
+                held = [header for key, header in headers.items() if node_id in live and live[node_id].holds(key)]
+                stats["indices"] = _document_sections(call, held, index_sections)
+            nodes[node_id] = stats
+        if "fs" in node_sections:
+            await self._add_disk_space(nodes, timestamp)
         return listing | {"nodes": nodes}
+
+    async def _add_disk_space(self, nodes: dict[str, dict[str, Any]], timestamp: int) -> None:
+        """Adds the section `fs` to the statistics of each node that reports its disk."""
+        disks = await asyncio.gather(*(self._nodes.disk_space(int(node_id, 16)) for node_id in nodes))
+        for stats, disk in zip(nodes.values(), disks, strict=True):
+            if disk is None:
+                continue
+            space = {
+                "total_in_bytes": disk.total_bytes,
+                "free_in_bytes": disk.free_bytes,
+                "available_in_bytes": disk.free_bytes,
+            }
+            stats["fs"] = {"timestamp": timestamp, "total": space, "data": [space]}

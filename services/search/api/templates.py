@@ -8,88 +8,36 @@ from functools import partial
 from itertools import product
 from typing import Any
 
-from services.search.api.indexes import encode_definitions, render_settings
+from services.search.api.descriptions import dotted_settings, encode_definitions, render_settings
 from services.search.api.rest import ACKNOWLEDGED, Call, RestApi
-from services.search.catalog.alias_filters import FilterValidator
-from services.search.catalog.edit import EditSteps
+from services.search.catalog.definitions import build_index, validate_name
 from services.search.catalog.model import Catalog, is_changed
-from services.search.catalog.store import CatalogStore, ChangeSize, build_index, validate_name
+from services.search.catalog.store import CatalogStore
+from services.search.catalog.validation import ChangeSize
+from services.search.engine.deadline import until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
-from services.search.mapping.settings import flatten_settings, public_settings
+from services.search.mapping.settings import public_settings
 from services.search.options import Options, check_patterns, glob_matches
-from services.search.work_budget import charge_inline
+from services.search.work_budget import WorkBudget
 
-LEGACY, COMPOSABLE, COMPONENT = KINDS = ("_template", "_index_template", "_component_template")
-COMPONENTS_MAX = 100
-NAMES_MAX = 20
-OVERLAP_WORK_MAX = 5_000_000
-"""The limit on the characters of a template's patterns, times the other patterns of the same priority."""
-_OWN = "own_template"
+LEGACY = "_template"
+COMPOSABLE = "_index_template"
+COMPONENT = "_component_template"
+KINDS = (LEGACY, COMPOSABLE, COMPONENT)
+_LAYER_KEYS = ("settings", "mappings", "aliases")
+"""The parts of a layer, which is what one template contributes to an index."""
+_OWN_LAYER = "own_template"
 """The key of a template's own layer, if its key `template` is missing or includes components."""
 
 
 def stored_templates(catalog: Catalog, kind: str, pattern: str) -> dict[str, Any]:
-    """Returns the templates of one of `KINDS` whose names match a pattern."""
-    return {
-        key.partition("/")[2]: each for key, each in catalog.templates.items() if glob_matches(f"{kind}/{pattern}", key)
-    }
-
-
-def _render_layer(call: Call, layer: dict[str, Any]) -> dict[str, Any]:
-    if not layer.get("settings"):
-        return layer
-    flat = {f"index.{name}": value for name, value in flatten_settings(layer["settings"]).items()}
-    return layer | {"settings": render_settings(call, flat)}
-
-
-async def _compose(
-    catalog: Catalog, template_key: str, steps: EditSteps, filters: FilterValidator
-) -> dict[str, Any] | None:
-    """Returns a composable template with its components applied, or None if it is unchanged. Raises SearchError."""
-    template = catalog.templates[template_key]
-    keys = {name: f"{COMPONENT}/{name}" for name in template["composed_of"]}
-    if missing := [name for name, key in keys.items() if key not in catalog.templates]:
-        reason = f"the index template specifies component templates [{', '.join(missing)}] that do not exist"
-        raise SearchError("invalid_index_template_exception", reason)
-    layers = [*(catalog.templates[keys[name]][_OWN] for name in template["composed_of"]), template[_OWN]]
-
-    def compose() -> dict[str, Any] | None:
-        index = build_index("{index}", layers, filters, True)
-        layer = {"settings": public_settings(index.settings), "mappings": index.mappings, "aliases": index.aliases}
-        return template | {"template": layer} if is_changed(template["template"], layer) else None
-
-    entries = {key: catalog.templates[key] for key in (template_key, *keys.values())}
-    return await steps.run(template_key, entries, compose, layers)
-
-
-def _users(catalog: Catalog, component: str) -> list[str]:
-    return [key for key, each in catalog.templates.items() if component in each.get("composed_of", ())]
-
-
-def _can_match_same_name(one: str, other: str) -> bool:
-    if "*" not in one or "*" not in other:
-        return glob_matches(one, other) or glob_matches(other, one)
-    a, *_, b = one.split("*")
-    c, *_, d = other.split("*")
-    return (a.startswith(c) or c.startswith(a)) and (b.endswith(d) or d.endswith(b))
-
-
-def _check_priority(name: str, template: dict[str, Any], stored: dict[str, Any]) -> None:
-    """Raises SearchError if another composable template could apply to the same index with the same priority."""
-    rivals = {key: each for key, each in stored.items() if key != name and each["priority"] == template["priority"]}
-    patterns = [(key, pattern) for key, each in rivals.items() for pattern in each["index_patterns"]]
-    work = len(patterns) * sum(len(each) or 1 for each in template["index_patterns"])
-    work += len(template["index_patterns"]) * sum(len(pattern) // 32 for _, pattern in patterns)
-    if work > OVERLAP_WORK_MAX:
-        raise SearchError(ILLEGAL_ARGUMENT, "the templates of this priority have too many patterns; use another one")
-    charge_inline(work)
-    for (key, pattern), own in product(patterns, template["index_patterns"]):
-        if _can_match_same_name(own, pattern):
-            raise SearchError(
-                ILLEGAL_ARGUMENT,
-                f"index template [{name}] has the pattern [{own}], which overlaps [{pattern}] of the template [{key}] "
-                f"with the same priority [{template['priority']}]; use a different priority",
-            )
+    """Returns the templates of one of `KINDS` whose names match a pattern, by name."""
+    templates = {}
+    for key, template in catalog.templates.items():
+        template_kind, _, name = key.partition("/")
+        if template_kind == kind and glob_matches(pattern, name):
+            templates[name] = template
+    return templates
 
 
 class TemplateApi:
@@ -107,31 +55,66 @@ class TemplateApi:
     async def get_template(self, call: Call, name: str = "") -> Any:
         call.caller.require("read", None)
         catalog = await self._catalog.read()
-        found = dict[str, Any]()
-        if len(patterns := (name or "*").split(",")) > NAMES_MAX:
-            raise SearchError(ILLEGAL_ARGUMENT, f"a request can name at most {NAMES_MAX} templates")
-        for pattern in patterns:
-            found |= stored_templates(catalog, self._kind, pattern)
-        if name and not found:
+        patterns = (name or "*").split(",")
+        templates = await self._catalog.budget().run(partial(self._select, catalog, patterns), [patterns])
+        if name and not templates:
             call.status = 404
             if "*" not in name and self._kind != LEGACY:
                 raise SearchError("resource_not_found_exception", f"template matching [{name}] not found", 404)
+        rendered = ((key, self._render(call, template)) for key, template in templates.items())
+        encoded = await encode_definitions(call, rendered)
         if self._kind == LEGACY:
-            return await encode_definitions(call, ((key, _render_layer(call, each)) for key, each in found.items()))
-        label = self._kind[1:]
-        rendered = await encode_definitions(call, ((key, self._render(call, each)) for key, each in found.items()))
-        return {f"{label}s": [{"name": key, label: each} for key, each in rendered.items()]}
+            return encoded
+        label = self._kind.removeprefix("_")
+        return {f"{label}s": [{"name": key, label: template} for key, template in encoded.items()]}
+
+    def _select(self, catalog: Catalog, patterns: list[str]) -> dict[str, Any]:
+        templates: dict[str, Any] = {}
+        for pattern in until_deadline(patterns):
+            templates |= stored_templates(catalog, self._kind, pattern)
+        return templates
 
     def _render(self, call: Call, template: dict[str, Any]) -> dict[str, Any]:
-        shown = {key: value for key, value in template.items() if key != _OWN}
-        shown["template"] = _render_layer(call, template[_OWN if _OWN in template else "template"])
+        """Returns a stored template in the form in which it was created."""
+        if self._kind == LEGACY:
+            return _render_layer(call, template)
+        shown = dict(template)
+        own_layer = shown.pop(_OWN_LAYER) if _OWN_LAYER in shown else shown["template"]
+        shown["template"] = _render_layer(call, own_layer)
         if self._kind == COMPONENT:
             del shown["index_patterns"]
             return shown
         return {"composed_of": []} | shown
 
+    async def put_template(self, call: Call, name: str) -> Any:
+        call.caller.require("admin", None)
+        validate_name(name, "template")
+        template, layer = self._parse(call.json())
+        key = f"{self._kind}/{name}"
+        budget = self._catalog.budget()
+        if self._kind == COMPONENT:
+            # A component's mappings can use the analyzers of another one, so they are validated when it is composed.
+            layer = layer | {"mappings": {}, "aliases": {}}
+        if "composed_of" not in template:
+            await budget.run(partial(build_index, "template", [layer]), [layer])
+
+        async def edit(catalog: Catalog) -> None:
+            if call.flag("create") and key in catalog.templates:
+                raise SearchError(ILLEGAL_ARGUMENT, f"index template [{name}] already exists")
+            if self._kind == COMPOSABLE:
+                stored = stored_templates(catalog, COMPOSABLE, "*")
+                await budget.run(partial(_check_priority, name, template, stored), [template["index_patterns"]])
+            catalog.templates[key] = template
+            if self._kind == COMPONENT:
+                await _compose_all(catalog, _users_of_component(catalog, name), budget)
+            elif "composed_of" in template:
+                await _compose_all(catalog, [key], budget)
+
+        await self._catalog.change(edit)
+        return ACKNOWLEDGED
+
     def _parse(self, body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Returns the entry to store, and its own settings, mappings and aliases."""
+        """Returns the entry to store, and its own layer."""
         options = Options("template", body)
         template: dict[str, Any] = {"index_patterns": []}
         if self._kind != COMPONENT:
@@ -139,59 +122,107 @@ class TemplateApi:
             if not template["index_patterns"]:
                 raise options.error("requires [index_patterns]")
         if self._kind == LEGACY:
-            layer = {key: options.object(key) for key in ("settings", "mappings", "aliases")}
-            template |= {"order": options.integer("order", 0, -(2**31)), **layer}
+            layer = {key: options.object(key) for key in _LAYER_KEYS}
+            template["order"] = options.integer("order", 0, lowest=-(2**31))
+            template.update(layer)
         elif self._kind == COMPONENT:
-            template[_OWN] = layer = Options("template", options.required("template")).unread
+            layer = Options("template", options.required("template")).unread
+            template[_OWN_LAYER] = layer
         else:
             layer = options.object("template")
-            template |= {"priority": options.integer("priority", 0), "template": layer}
-            if len(components := options.texts("composed_of")) > COMPONENTS_MAX:
-                raise options.error(f"can have at most {COMPONENTS_MAX} components")
-            template |= {"composed_of": components, _OWN: layer} if components else {}
+            template["priority"] = options.integer("priority", 0)
+            template["template"] = layer
+            if components := options.texts("composed_of"):
+                template["composed_of"] = components
+                template[_OWN_LAYER] = layer
         options.finish("version", "_meta")
         return template | options.unread, layer
 
-    async def put_template(self, call: Call, name: str) -> Any:
-        call.caller.require("admin", None)
-        validate_name(name, "template")
-        template, layer = self._parse(call.json())
-        key = f"{self._kind}/{name}"
-        steps = self._catalog.steps()
-        if "composed_of" not in template:
-            # A component's mappings can use the analyzers of another one, so they are validated when it is composed.
-            own = layer | {"mappings": {}, "aliases": {}} if self._kind == COMPONENT else layer
-            await steps.budget.run(partial(build_index, "template", [own], FilterValidator(steps.budget.now_s)), [own])
-
-        async def edit(catalog: Catalog) -> None:
-            if call.flag("create") and key in catalog.templates:
-                raise SearchError(ILLEGAL_ARGUMENT, f"index template [{name}] already exists")
-            if self._kind == COMPOSABLE:
-                stored = stored_templates(catalog, COMPOSABLE, "*")
-                patterns = [each["index_patterns"] for each in stored.values()]
-                entries = {f"{COMPOSABLE}/{other}": each for other, each in stored.items()}
-                await steps.run("priority", entries, partial(_check_priority, name, template, stored), patterns)
-            size = ChangeSize()
-            filters = FilterValidator(steps.budget.now_s)
-            catalog.templates[key] = template
-            for each in _users(catalog, name) if self._kind == COMPONENT else [key] * ("composed_of" in template):
-                if (new := await _compose(catalog, each, steps, filters)) is not None:
-                    size.add(each, new)
-                    catalog.templates[each] = new
-
-        await self._catalog.change(edit, steps)
-        return ACKNOWLEDGED
-
     async def delete_template(self, call: Call, name: str) -> Any:
+        call.caller.require("admin", None)
+
         async def edit(catalog: Catalog) -> None:
-            if not (found := stored_templates(catalog, self._kind, name)) and "*" not in name:
+            templates = stored_templates(catalog, self._kind, name)
+            if not templates and "*" not in name:
                 raise SearchError("index_template_missing_exception", f"index_template [{name}] missing", 404)
-            used = {part for each in catalog.templates.values() for part in each.get("composed_of", ())}
-            for key in found:
-                if self._kind == COMPONENT and key in used:
+            used = _used_components(catalog) if self._kind == COMPONENT else set()
+            for key in templates:
+                if key in used:
                     raise SearchError(ILLEGAL_ARGUMENT, f"component template [{key}] is in use by an index template")
                 del catalog.templates[f"{self._kind}/{key}"]
 
-        call.caller.require("admin", None)
         await self._catalog.change(edit)
         return ACKNOWLEDGED
+
+
+def _render_layer(call: Call, layer: dict[str, Any]) -> dict[str, Any]:
+    if not layer.get("settings"):
+        return layer
+    return layer | {"settings": render_settings(call, dotted_settings(layer["settings"]))}
+
+
+def _used_components(catalog: Catalog) -> set[str]:
+    names: set[str] = set()
+    for template in catalog.templates.values():
+        names.update(template.get("composed_of", ()))
+    return names
+
+
+def _users_of_component(catalog: Catalog, component: str) -> list[str]:
+    """Returns the catalog keys of the templates that are composed of a component."""
+    return [key for key, template in catalog.templates.items() if component in template.get("composed_of", ())]
+
+
+async def _compose_all(catalog: Catalog, keys: list[str], budget: WorkBudget) -> None:
+    """Applies the current components to the composable templates with these catalog keys. Raises SearchError."""
+    size = ChangeSize()  # An oversized change fails before the remaining templates are composed.
+    for key in keys:
+        template = catalog.templates[key]
+        layers = [*_component_layers(catalog, template["composed_of"]), template[_OWN_LAYER]]
+        composed = await budget.run(partial(_compose, template, layers), layers)
+        if composed is not None:
+            size.add(key, composed)
+            catalog.templates[key] = composed
+
+
+def _component_layers(catalog: Catalog, names: list[str]) -> list[dict[str, Any]]:
+    missing = [name for name in dict.fromkeys(names) if f"{COMPONENT}/{name}" not in catalog.templates]
+    if missing:
+        reason = f"the index template specifies component templates [{', '.join(missing)}] that do not exist"
+        raise SearchError("invalid_index_template_exception", reason)
+    return [catalog.templates[f"{COMPONENT}/{name}"][_OWN_LAYER] for name in names]
+
+
+def _compose(template: dict[str, Any], layers: list[dict[str, Any]]) -> dict[str, Any] | None:
+    """Returns a composable template with the layers merged, or None if that leaves it unchanged."""
+    index = build_index("{index}", layers, is_composable=True)  # This name keeps the placeholder in aliases.
+    merged = {"settings": public_settings(index.settings), "mappings": index.mappings, "aliases": index.aliases}
+    if not is_changed(template["template"], merged):
+        return None
+    return template | {"template": merged}
+
+
+def _check_priority(name: str, template: dict[str, Any], stored: dict[str, Any]) -> None:
+    """Raises SearchError if another composable template could apply to the same index with the same priority."""
+    priority = template["priority"]
+    for other_name, other in stored.items():
+        if other_name == name or other["priority"] != priority:
+            continue
+        for other_pattern, pattern in until_deadline(product(other["index_patterns"], template["index_patterns"])):
+            if _can_match_same_name(pattern, other_pattern):
+                reason = (
+                    f"index template [{name}] has the pattern [{pattern}], which overlaps [{other_pattern}] of the "
+                    f"template [{other_name}] with the same priority [{priority}]; use a different priority"
+                )
+                raise SearchError(ILLEGAL_ARGUMENT, reason)
+
+
+def _can_match_same_name(one: str, other: str) -> bool:
+    if "*" not in one or "*" not in other:
+        return glob_matches(one, other) or glob_matches(other, one)
+    # A `*` can match all inner parts of the other pattern, so only the ends can conflict.
+    prefix, *_, suffix = one.split("*")
+    other_prefix, *_, other_suffix = other.split("*")
+    prefixes_agree = prefix.startswith(other_prefix) or other_prefix.startswith(prefix)
+    suffixes_agree = suffix.endswith(other_suffix) or other_suffix.endswith(suffix)
+    return prefixes_agree and suffixes_agree

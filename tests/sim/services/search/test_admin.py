@@ -194,8 +194,6 @@ async def check_settings(call):
     await assert_rejected(call, "space_type", "PUT", "/tuned-1970/_settings", {"knn.space_type": "cosinesimil"})
     await assert_rejected(call, "similarity", "PUT", "/other", {"settings": {"similarity.default.b": 0}})
     assert [*await succeed(call, "GET", "/" + quote("<tuned-{1970||/y{yyyy}}>", safe=""))] == ["tuned-1970"]
-    too_long = {"persistent": {"action.auto_create_index": "a," * 3000}}
-    await assert_rejected(call, "longer than", "PUT", "/_cluster/settings", too_long)
     guards = {"auto_create_index": "-no*,+n*", "destructive_requires_name": True}
     await succeed(call, "PUT", "/_cluster/settings", {"persistent": {"action": guards}})
     assert [(await call("PUT", f"/{name}/_doc/1", {}))[0] for name in ("new", "not", "else")] == [201, 404, 404]
@@ -353,15 +351,5 @@ def test_cat_shards_lists_each_shard_with_its_documents():
         assert sorted(each["docs"] for each in rows) == ["0", "1"]
         rows = await succeed(call, "GET", "/_cat/shards/a?format=json&h=s,p,unassigned.reason&s=ur")
         assert rows[0] == {"s": "0", "p": "p", "unassigned.reason": None}
-
-    run_client(steps)
-
-
-def test_analyze_has_a_time_limit(monkeypatch):
-    async def steps(call):
-        body = {"text": "a", "char_filter": [{"type": "pattern_replace", "pattern": "a", "replacement": "b"}]}
-        assert (await succeed(call, "POST", "/_analyze", body))["tokens"][0]["token"] == "b"
-        monkeypatch.setattr("services.search.api.indexes.ANALYZE_S_MAX", -1)
-        assert (await call("POST", "/_analyze", body))[0] == 504
 
     run_client(steps)

@@ -10,6 +10,7 @@ from cluster.pipeline import ClientRequest
 from services.search.api import by_query
 from services.search.engine.simulated import SimulatedIndexes
 from services.search.indexing import feeder
+from services.search.result_size import NODE_BYTES_MAX
 from tests.sim.services.search.test_requests import run_client, run_with_disk
 
 EVERYTHING = {"query": {"match_all": {}}}
@@ -289,7 +290,7 @@ def test_the_space_of_a_deleted_index_is_reclaimed_on_a_full_disk():
 
 
 def test_deletions_of_documents_leave_space_for_deleting_their_index(monkeypatch):
-    monkeypatch.setattr("services.search.store.writes.COMMAND_WRITES_MAX", 100)
+    monkeypatch.setattr("services.search.store.writes.DOCUMENTS_PER_MESSAGE_MAX", 100)
     ids = [random.Random(number).randbytes(250).hex() for number in range(1900)]
 
     async def bulk(call, action, *source):
@@ -359,64 +360,52 @@ def test_alias_actions_select_from_the_state_before_the_request():
     run_client(steps)
 
 
-def test_the_work_of_alias_actions_is_limited():
+def test_many_alias_actions_are_applied_atomically():
     async def steps(call):
         names = [f"tenant-{number}" for number in range(1000)]
         await succeed(call, "PUT", "/books", {"aliases": {name: {} for name in names}})
-        patterns = {"remove": {"index": "books", "aliases": [f"{name}*" for name in names]}}
-        await assert_rejected(call, "too many aliases", "POST", "/_aliases", {"actions": [patterns]})
         removal = {"remove": {"index": "books", "aliases": names}}
-        await assert_rejected(call, "too many aliases", "POST", "/_aliases", {"actions": [removal] * 51})
+        invalid = {"add": {"index": "books", "alias": "_b"}}
+        await assert_rejected(call, "_b", "POST", "/_aliases", {"actions": [removal] * 51 + [invalid]})
         assert len((await succeed(call, "GET", "/_alias"))["books"]["aliases"]) == 1000
-        await succeed(call, "POST", "/_aliases", {"actions": [removal] * 50})
+        patterns = {"remove": {"index": "books", "aliases": [f"{name}*" for name in names[:100]]}}
+        await succeed(call, "POST", "/_aliases", {"actions": [patterns]})
         assert await succeed(call, "GET", "/_alias") == {"books": {"aliases": {}}}
 
     run_client(steps)
 
 
-def test_long_patterns_repeated_indexes_and_filters_count_as_alias_work(monkeypatch):
-    monkeypatch.setattr("services.search.api.alias_actions.WORK_MAX", 1000)
+def test_added_aliases_count_toward_the_memory_budget(monkeypatch):
+    monkeypatch.setattr("services.search.api.alias_actions.ITEM_BYTES", NODE_BYTES_MAX // 10)
 
     async def steps(call):
+        await succeed(call, "PUT", "/books")
+        addition = {"add": {"index": "books", "alias": "a"}}
+        assert (await call("POST", "/_aliases", {"actions": [addition] * 11}))[0] == 429
+        assert await succeed(call, "GET", "/_alias") == {"books": {"aliases": {}}}
+
+    run_client(steps)
+
+
+def test_the_aliases_of_an_action_share_its_filter():
+    async def steps(call):
         names = [f"tenant-{number}" for number in range(20)]
-        await succeed(call, "PUT", "/books", {"aliases": {name: {} for name in names}})
-        for action in (
-            {"remove": {"index": "books", "alias": "*" * 1000}},
-            {"remove": {"indices": ["books"] * 100, "alias": names[0]}},
-            {"add": {"index": "books", "alias": "a", "filter": {"ids": {"values": names * 10}}}},
-        ):
-            await assert_rejected(call, "too many aliases", "POST", "/_aliases", {"actions": [action]})
+        await succeed(call, "PUT", "/books")
         definition = {"filter": {"ids": {"values": names}}}
         addition = {"index": "books", "aliases": names} | definition
         await succeed(call, "POST", "/_aliases", {"actions": [{"add": addition}]})
         assert (await succeed(call, "GET", "/_alias"))["books"]["aliases"] == dict.fromkeys(names, definition)
-        await assert_rejected(
-            call, "_b", "POST", "/_aliases", {"actions": [{"add": addition | {"aliases": ["a", "_b"]}}]}
-        )
+        invalid = addition | {"aliases": ["a", "_b"]}
+        await assert_rejected(call, "_b", "POST", "/_aliases", {"actions": [{"add": invalid}]})
 
     run_client(steps)
 
 
-def test_the_work_of_an_index_expression_is_limited():
+def test_an_index_expression_can_have_many_patterns():
     async def steps(call):
         await succeed(call, "PUT", "/books", {"aliases": {f"tenant-{number}": {} for number in range(900)}})
         await succeed(call, "GET", f"/{','.join(f'{number}-*' for number in range(1000))}/_count")
         await succeed(call, "GET", f"/{','.join(['*'] * 50)}/_count")
-        await assert_rejected(call, "use fewer patterns", "GET", f"/{','.join(['*'] * 60)}/_count")
-        await assert_rejected(call, "use fewer patterns", "GET", f"/*,{','.join(['-*t*z'] * 60)}/_count")
-
-    run_client(steps)
-
-
-def test_repeated_aliases_and_exclusions_count_as_work(monkeypatch):
-    monkeypatch.setattr("services.search.catalog.model.COMPARISONS_MAX", 20)
-
-    async def steps(call):
-        for number in range(4):
-            await succeed(call, "PUT", f"/books-{number}", {"aliases": {"every": {}}})
-        await succeed(call, "GET", "/every,every,-z*/_count")
-        for expression in (["every"] * 6, ["every", *["-z*"] * 17]):
-            await assert_rejected(call, "too many names", "GET", f"/{','.join(expression)}/_count")
 
     run_client(steps)
 

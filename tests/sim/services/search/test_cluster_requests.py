@@ -68,7 +68,7 @@ async def check_large_plans(call, point):
         assert (await call(2, "POST", "/_search", with_names(1)))["hits"]["total"]["value"] == len(DOCUMENTS)
         assert counts == [1] * 4  # The first request describes the point in time.
         body = with_names(10)
-        body["collapse"]["inner_hits"] = [{"name": str(number)} for number in range(10)]
+        body["collapse"]["inner_hits"] = [{"name": str(number)} for number in range(30)]
         assert "shorten the query" in str(await call(2, "POST", "/_search", body))
         assert counts == [1] * 5
 

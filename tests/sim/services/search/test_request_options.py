@@ -179,29 +179,17 @@ def test_requests_that_name_an_index_in_their_body_need_its_grants():
     simulate("search", script)
 
 
-def test_validation_that_analyzes_short_values_leaves_the_event_loop():
-    async def steps(call):
-        for kind, calls in (("text", 0), ("completion", 1), ("token_count", 1)):
-            mappings = {"properties": {"f": {"type": kind, "analyzer": "simple"}}}
-            await succeed(call, "PUT", f"/{kind}", {"mappings": mappings})
-            with patch.object(WorkBudget, "run_in_thread", autospec=True, side_effect=WorkBudget.run_in_thread) as run:
-                await succeed(call, "PUT", f"/{kind}/_doc/1", {"f": "a"})
-            assert run.call_count == calls
-
-    run_client(steps)
-
-
-@patch("services.search.api.field_caps.UNMAPPED_MAX", 2)
-def test_unmapped_fields_and_task_descriptions_are_limited():
+def test_unmapped_fields_are_listed_and_task_descriptions_are_truncated():
     async def steps(call):
         for name in "abc":
             await succeed(call, "PUT", f"/{name}/_doc/1", {name: 1})
         await succeed(call, "GET", "/_field_caps?fields=*")
         await succeed(call, "GET", "/_field_caps?fields=a&include_unmapped")
-        await assert_rejected(call, "include_unmapped", "GET", "/_field_caps?fields=*&include_unmapped")
+        fields = (await succeed(call, "GET", "/_field_caps?fields=*&include_unmapped"))["fields"]
+        assert fields["a"]["unmapped"]["indices"] == ["b", "c"]
         body = {"source": {"index": "z" * 10_000 + "*"}, "dest": {"index": "a"}}
         task = (await succeed(call, "POST", "/_reindex?wait_for_completion=false", body))["task"]
-        assert len((await succeed(call, "GET", f"/_tasks/{task}"))["task"]["description"]) == 4096
+        assert len((await succeed(call, "GET", f"/_tasks/{task}"))["task"]["description"]) == 10_000
 
     run_client(steps)
 

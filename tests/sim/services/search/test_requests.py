@@ -167,7 +167,7 @@ def test_an_index_is_rebuilt_after_a_mapping_that_does_not_fit_its_documents():
     run_client(steps)
 
 
-def test_an_expensive_source_filter_does_not_run_on_the_event_loop(monkeypatch):
+def test_a_large_source_is_filtered_in_a_thread(monkeypatch):
     offloaded = []
 
     async def steps(call):
@@ -175,13 +175,15 @@ def test_an_expensive_source_filter_does_not_run_on_the_event_loop(monkeypatch):
         run_in_executor = loop.run_in_executor
         monkeypatch.setattr(loop, "run_in_executor", lambda *each: (offloaded.append(each), run_in_executor(*each))[1])
         await call("PUT", "/books", {"mappings": {"dynamic": False}})
-        await call("PUT", "/books/_doc/1", {f"key{number}": number for number in range(200)})
-        for count, threads in ((0, 0), (100, 1), (2000, 0)):
+        patterns = ["key7", *(f"absent{number}*" for number in range(100))]
+        for keys, threads in ((200, 0), (2000, 1)):
+            await call("PUT", "/books/_doc/1?refresh", {f"key{number}": number for number in range(keys)})
+            await call("GET", "/books/_count")  # Waits for the indexing, which also uses threads.
             offloaded.clear()
-            patterns = ["key7", *(f"absent{number}*" for number in range(count))]
             _, body = await call("POST", "/books/_mget", {"docs": [{"_id": "1", "_source": patterns}]})
-            (found,) = json.loads(body)["docs"]
-            assert "at most 1024" in found["error"]["reason"] if count > 1024 else found["_source"] == {"key7": 7}
+            assert json.loads(body)["docs"][0]["_source"] == {"key7": 7}
             assert len(offloaded) == threads
+        _, body = await call("POST", "/books/_mget", {"docs": [{"_id": "1", "_source": patterns * 20}]})
+        assert "at most 1024" in json.loads(body)["docs"][0]["error"]["reason"]
 
     run_client(steps)

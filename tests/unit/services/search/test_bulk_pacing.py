@@ -12,7 +12,6 @@ from net.rpc.response_budget import ResponseBudget
 from services.search.api import documents as document_api
 from services.search.api.documents import DocumentApi
 from services.search.api.rest import Call
-from services.search.api.source_option import SourceSelector
 from services.search.catalog.model import Catalog
 from services.search.options import Options
 from services.search.result_size import NodeMemory
@@ -66,17 +65,17 @@ async def send_bulk(lines):
     catalog = SimpleNamespace(read=read_catalog, create=read_catalog, budget=lambda: None)
     api = DocumentApi(
         SimpleNamespace(add_operation=lambda *_: None),
+        catalog,
         DocumentStore(catalog, None, None, None, memory=NodeMemory(ResponseBudget())),
-        SourceSelector(),
     )
     body = "".join(f"{json.dumps(line)}\n" for line in lines).encode()
-    return await api.bulk(Call(Caller(), Options("parameters", {}), body, lambda: 0.0, 0.0))
+    return await api.bulk(Call(Caller(), Options("parameters", {}), body, lambda: 0.0, 0.0, lambda: 0.0))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("action", "source"), [("index", [{}]), ("update", [{"doc": {}}]), ("delete", [])])
 async def test_bulk_yields_while_it_parses_items_and_builds_results(steps, monkeypatch, action, source):
-    monkeypatch.setattr(document_api, "_operation", steps.counted("parsing", document_api._operation))
+    monkeypatch.setattr(document_api, "parse_operation", steps.counted("parsing", document_api.parse_operation))
     monkeypatch.setattr(document_api, "_result", steps.counted("results", document_api._result))
     response = await send_bulk([{action: {"_index": "books", "_id": "1"}}, *source] * ITEMS)
     assert len(response["items"]) == ITEMS

@@ -14,7 +14,8 @@ from tests.unit.cluster.pipeline.standalone import new_pipeline
 async def test_requests_are_counted_by_status_and_timed_by_operation():
     registry = CollectorRegistry()
     times_s = []
-    rest = RestApi(new_pipeline(registry, clock=SimpleNamespace(monotonic_s=lambda: times_s.pop())), NodeMemory())
+    pipeline = new_pipeline(registry, clock=SimpleNamespace(monotonic_s=lambda: times_s.pop()))
+    rest = RestApi(pipeline, NodeMemory(), wall_s=lambda: 0.0)
     register_request_metrics(registry, rest.protocol, rest.operation_label)
 
     async def get_index(call):
