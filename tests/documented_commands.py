@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
+MAKEFILES = [ROOT / "Makefile", *ROOT.glob("tools/make/*.mk"), *ROOT.glob("examples/*/*.mk")]
 PATTERNS = ("*.md", "docs/*.md", "examples/README.md", "*/*/README.md")
 EXAMPLE_SERVICE = "seats"
 """The service that docs/adding-a-service.md creates, which is not installed."""
@@ -55,7 +56,7 @@ def _subcommands_of(parser: argparse.ArgumentParser) -> dict[str, argparse.Argum
 
 def missing_make_targets(pages: Iterable[Path]) -> set[tuple[Path, str]]:
     """Returns the make targets that the pages mention and today's makefiles lack, each with its page."""
-    rules = "".join(path.read_text() for path in [ROOT / "Makefile", *ROOT.glob("examples/*/*.mk")])
+    rules = "".join(path.read_text() for path in MAKEFILES)
     targets = set(re.findall(r"^([a-z][\w-]*):", rules, re.MULTILINE))
     documented = {
         (page, target)

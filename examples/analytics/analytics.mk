@@ -1,6 +1,6 @@
-# The targets of examples/analytics. The top-level Makefile includes this file.
+# The targets of examples/analytics. `make help-analytics` lists them.
 
-.PHONY: analytics-orders analytics-ingest analytics-spark analytics-flink analytics-airflow analytics-engines
+.PHONY: analytics-engines
 
 ANALYTICS := examples/analytics
 ENGINES := build/analytics

@@ -14,6 +14,7 @@ from packaging.requirements import Requirement
 
 from cluster.deployment.catalog import SERVICES, require_installed
 from runtime.real import extras
+from tests.documented_commands import MAKEFILES
 
 ROOT = Path(__file__).parents[2]
 
@@ -39,10 +40,12 @@ class Checkout:
         self.path = path
         path.mkdir(parents=True)
         for entry in ROOT.iterdir():
-            if entry.name not in ("build", "Makefile") and not entry.name.startswith("."):
+            if entry.name not in ("build", "Makefile", "tools") and not entry.name.startswith("."):
                 (path / entry.name).symlink_to(entry)
+        shutil.copytree(ROOT / "tools", path / "tools")
         # Make runs a line that contains $(MAKE) even in a dry run.
-        (path / "Makefile").write_text((ROOT / "Makefile").read_text().replace("$(MAKE)", "make"))
+        for makefile in [ROOT / "Makefile", *ROOT.glob("tools/make/*.mk")]:
+            (path / makefile.relative_to(ROOT)).write_text(makefile.read_text().replace("$(MAKE)", "make"))
 
     def make(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = [shutil.which("make"), *arguments]
@@ -72,7 +75,7 @@ def checkout(tmp_path: Path) -> Checkout:
 
 
 def documented_targets() -> list[str]:
-    makefiles = (ROOT / "Makefile").read_text() + (ROOT / "examples/analytics/analytics.mk").read_text()
+    makefiles = "".join(path.read_text() for path in MAKEFILES)
     return re.findall(r"^([a-z0-9-]+):.*## ", makefiles, re.MULTILINE)
 
 
@@ -116,14 +119,17 @@ def test_variables_and_shared_rules_give_the_command(checkout, arguments, expect
     assert expected in checkout.commands(*arguments.split())
 
 
-def test_help_and_bench_list_show_each_target_once(checkout):
-    printed = checkout.make("help", "bench-list").stdout
+def test_the_help_targets_show_each_target_once(checkout):
+    main_targets = re.findall(r"^  (\S+)", checkout.make("help").stdout, re.MULTILINE)
+    assert len(main_targets) <= 25
+    printed = checkout.make(*(name for name in main_targets if re.fullmatch("help.*|bench-list", name))).stdout
     assert sorted(re.findall(r"^  (\S+)", printed, re.MULTILINE)) == sorted(documented_targets())
     assert printed.split()[:2] == ["Running", "up"]
 
 
 def test_every_benchmark_target_runs_an_existing_module(checkout):
-    targets = re.findall(r"^  (bench-\S+)", checkout.make("bench-list").stdout, re.MULTILINE)
+    printed = checkout.make("bench-list").stdout.partition("Individual benchmarks")[2]
+    targets = re.findall(r"^  (bench-\S+)", printed, re.MULTILINE)
     modules = set(re.findall(r"-m (bench\.[\w.]+)", checkout.commands(*targets)))
     assert len(modules) >= len(targets) > 20
     for path in (ROOT / module.replace(".", "/") for module in modules):
@@ -211,8 +217,6 @@ def test_a_missing_extra_is_installed_only_into_the_checkouts_environment(
     checkout.record_installed("base", "proto")
     packages = checkout.path / ".venv/lib"
     packages.mkdir()
-    (checkout.path / "tools").unlink()
-    (checkout.path / "tools").mkdir()
     installer = checkout.path / "tools/install"
     installer.write_text('#!/bin/sh\necho "$2" > "$1/lib/late_module.py"\n')
     installer.chmod(0o755)

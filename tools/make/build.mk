@@ -1,0 +1,43 @@
+# Installations, generated files and the container image. `make help-build` lists them.
+
+##@ Partial installations
+
+setup-runtime: $(call runtime_stamps,$(subst $(COMMA), ,$(SERVICES))) ## install only what `make up` needs, without starting a cluster (SERVICES=search)
+
+clients: build/clients/.own ## install third-party clients and orrery-client, for the conformance suites and examples/
+
+##@ Generated files
+
+proto: $(STAMPS)/proto ## generate the gRPC stubs in cluster/pb (part of setup)
+
+lock: $(STAMPS)/dependencies ## regenerate the lock files from pyproject.toml (names, versions and hashes only)
+	@tools/lock
+
+compose-file: setup ## regenerate docker-compose.yml from the service specs
+	@$(BIN)/python tools/compose.py
+
+kubernetes-files: setup ## regenerate deploy/kubernetes from the service specs
+	@$(BIN)/python -m tools.kubernetes
+
+dashboards: setup ## regenerate deploy/grafana from the services' panels
+	@$(BIN)/python -m tools.dashboards
+
+settings-page: setup ## regenerate docs/settings.md from the services' configuration classes
+	@$(BIN)/python tools/settings_page.py
+
+##@ Container image
+
+# The base image. Without an image registry: make base-image wheels image BASE=orrery-base:local
+BASE ?= python:3.11-slim
+# WITH=postgres builds the images that have PostgreSQL: orrery-postgres:local and orrery-postgres-base:local.
+WITH ?=
+IMAGE ?= orrery$(WITH:%=-%):local
+
+image: ## build the image (BASE=... names another base image; WITH=postgres adds PostgreSQL)
+	@docker build --quiet --build-arg BASE=$(BASE) --build-arg WITH=$(WITH) --file deploy/Dockerfile --tag $(IMAGE) .
+
+base-image: ## build the base image orrery-base:local with debootstrap, without an image registry (needs root)
+	@deploy/base-image orrery$(WITH:%=-%)-base:local $(WITH)
+
+wheels: setup ## download the locked packages to build/wheels, for an offline image build
+	@deploy/wheels $(BASE)
