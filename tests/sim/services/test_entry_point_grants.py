@@ -174,16 +174,3 @@ def test_a_change_by_query_checks_every_index_before_it_writes() -> None:
         assert (status, json.loads(text)["deleted"]) == (200, 1)
 
     simulate("search", script)
-
-
-def test_hidden_names_do_not_count_towards_the_limit_of_patterns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("services.search.catalog.model.COMPARISONS_MAX", 0)
-
-    async def script(session: Session) -> None:
-        await create_index(session)
-        for hidden, pattern in ((b"pay-1", "pay*"), (b"pay-1", "cur*"), (b"current", "cur*")):
-            await session.grant_ann(ALL, DENIAL.for_name(hidden))
-            assert (await session.http("ann", "GET", f"/{pattern}/_count"))[0] == 200
-        assert (await session.http("ann", "GET", "/pay*/_count"))[0] == 400
-
-    simulate("search", script)

@@ -63,7 +63,7 @@ def test_an_unknown_service_is_named(capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_serve_imports_no_other_commands() -> None:
-    program = "import sys, orrery.node.serve; print([name for name in sys.modules if name.startswith(('orrery', 'plugin'))])"
+    program = "import sys, orrery.node.serve; print([n for n in sys.modules if n.startswith(('orrery', 'plugin'))])"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=20)
     loaded = set(eval(done.stdout))
     assert loaded == {
