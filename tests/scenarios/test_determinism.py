@@ -1,6 +1,6 @@
 """A seed gives the same trace and histories for the whole stack, even in processes with different set ordering.
 
-`orrery sim determinism` compares the traces of more seeds.
+`make sim-determinism` compares the traces of kv.
 """
 
 import json
@@ -14,7 +14,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.parametrize("scenario", ["kv", "lock", "registry"])
+@pytest.mark.parametrize("scenario", ["lock", "registry"])
 def test_same_seed_gives_identical_runs(scenario: str, tmp_path: Path) -> None:
     def outcome(hash_seed: int) -> tuple[dict[str, object], list[bytes]]:
         directory = tmp_path / str(hash_seed)

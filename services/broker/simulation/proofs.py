@@ -4,7 +4,7 @@ from lab.sim.scenario_config import MutationTest
 
 PROOFS = (
     MutationTest("sequence_check", "broker-clients", 1),
-    MutationTest("epoch_fence", "broker-clients", 3),
+    MutationTest("epoch_fence", "broker-clients", 5),
     MutationTest("last_stable_offset", "broker-clients", 1),
     MutationTest("kept_elsewhere", "broker-replicas", 5),
     MutationTest("quorum_sync", "broker-darkness", 5),

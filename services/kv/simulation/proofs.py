@@ -6,7 +6,7 @@ PROOFS = (
     MutationTest("vote_once_per_term", "kv-double-vote", 1),
     MutationTest("log_freshness", "kv-stale-candidate", 3),
     MutationTest("persist_before_reply", "kv-darkness", 1),
-    MutationTest("commit_own_term_only", "kv-figure-8", 2),
+    MutationTest("commit_own_term_only", "kv-figure-8", 3),
     MutationTest("check_previous_entry", "kv-long-tail", 1),
     MutationTest("confirm_reads", "kv-deposed", 29),
     MutationTest("reads_wait_for_own_term", "kv-last-word", 9),

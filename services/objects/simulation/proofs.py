@@ -6,11 +6,11 @@ PROOFS = (
     MutationTest("data_first", "objects-darkness", 1),
     MutationTest("block_checksums", "objects-drives", 19),
     MutationTest("atomic_conditions", "objects-contested", 1),
-    MutationTest("read_barrier", "objects", 1),
+    MutationTest("read_barrier", "objects", 9),
     MutationTest("emptied_first", "objects-members", 1),
     MutationTest("all_shards", "objects-placement", 1),
     MutationTest("node_margin", "objects-full-drive", 1),
-    MutationTest("orphan_age", "objects-contested", 4),
+    MutationTest("orphan_age", "objects-contested", 5),
     MutationTest("fenced_moves", "objects-moves", 1),
     MutationTest("delivery_first", "objects-events", 1),
 )

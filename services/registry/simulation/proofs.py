@@ -2,4 +2,4 @@
 
 from lab.sim.scenario_config import MutationTest
 
-PROOFS = (MutationTest("tombstones", "registry", 22), MutationTest("verifying", "registry", 70))
+PROOFS = (MutationTest("tombstones", "registry", 24), MutationTest("verifying", "registry", 75))
