@@ -14,7 +14,6 @@ NODE_BYTES_MAX = 1 << 30
 """The budget of a node."""
 REQUEST_BYTES_MAX = 768 << 20
 """The part of the budget that the input of one request, its results, or all open scrolls together can take."""
-INPUT_BYTES_MAX = REQUEST_BYTES_MAX
 EXHAUSTED_BYTES_MAX = 128 << 20
 """The budget while the process exceeds `search.memory_bytes_max`. It is not zero, because freed memory can stay
 resident."""

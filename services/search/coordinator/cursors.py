@@ -183,7 +183,6 @@ class SearchScope(Struct):
     """Set for a deletion, which rejects a query that the search would widen by ignoring a part."""
     input_size: ResultSize | None = None
     """Counts the memory of the plans."""
-    decoded_bytes: int = 0
     now_ms: int = 0
     """The value of `now`, which is equal in each compilation of a search."""
 

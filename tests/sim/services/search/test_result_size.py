@@ -349,7 +349,7 @@ def test_an_update_by_query_waits_for_memory(set_node_limit, monkeypatch, failur
         assert (own_status, result["updated"], result["retries"]["search"]) == (status, updated, min(failures, 60))
 
     monkeypatch.setattr(Searches, "next_page", limit_first_attempts)
-    monkeypatch.setattr("services.search.api.by_query.RETRY_DELAY_S", 0.01)
+    monkeypatch.setattr("services.search.api.scrolled_change.RETRY_DELAY_S", 0.01)
     run_client(steps)
 
 
