@@ -15,6 +15,8 @@ from typing import Any, NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
+from services.search.engine import field_kinds
+
 Array: TypeAlias = NDArray[Any]
 COMPUTED_SCORE_MAX = 1e30
 """The limit on a computed score, which leaves room for boosts and sums in 32-bit floats."""
@@ -38,6 +40,16 @@ class Matches(NamedTuple):
         """Returns the matches that a mask or ascending positions select."""
         return Matches(self.rows[selection], self.scores[selection])
 
+    def with_score(self, score: float) -> "Matches":
+        """Returns the same rows, all with one score."""
+        return Matches(self.rows, np.full(len(self.rows), score, np.float64))
+
+    def mask(self, row_count: int) -> Array:
+        """Returns for each row of the snapshot whether it matches."""
+        mask = np.zeros(row_count, bool)
+        mask[self.rows] = True
+        return mask
+
 
 @dataclass(frozen=True)
 class Column:
@@ -45,8 +57,8 @@ class Column:
 
     Every value belongs to a row, so `offsets` starts at 0 and ends at `len(values)`.
 
-    The values of a row ascend. They are int64 for `i:` fields and float64 for `f:` fields, and can repeat. For `k:` and
-    `t:` fields they are distinct positions in the sorted `terms`, which can include terms that none of the rows has.
+    The values of a row ascend. Those of a numeric field are int64 or float64, and can repeat. Those of a keyword or
+    text field are distinct positions in the sorted `terms`, which can include terms that none of the rows has.
     """
 
     offsets: Array
@@ -58,21 +70,29 @@ class Column:
         """Returns the column of a field, given the ascending values of each row."""
         counts = np.fromiter(map(len, rows), np.int64, len(rows))
         values = list(chain.from_iterable(rows))
-        if field[0] in "if":
+        if field_kinds.is_numeric(field):
             return cls(offsets_of(counts), np.array(values, value_type(field)))
         terms = sorted(set(values))
         return cls(offsets_of(counts), _ordinals(values, _positions(terms)), terms)
 
     @classmethod
+    def empty(cls, field: str, row_count: int) -> "Column":
+        """Returns a column whose rows have no values."""
+        terms: list[str] | None = None if field_kinds.is_numeric(field) else []
+        return cls(np.zeros(row_count + 1, np.int64), np.zeros(0, value_type(field)), terms)
+
+    @classmethod
     def concatenate(cls, field: str, parts: Sequence["Column"]) -> "Column":
         """Returns the rows of several columns as one column."""
-        if len(parts) < 2:
-            return parts[0] if parts else cls.of(field, [])
-        offsets = offsets_of(np.concatenate([each.counts for each in parts]))
-        if field[0] in "if":
-            return cls(offsets, np.concatenate([each.values for each in parts]))
-        terms, ordinals = _merge_terms([each.terms or [] for each in parts])
-        values = [own[each.values] for own, each in zip(ordinals, parts, strict=True)]
+        if not parts:
+            return cls.empty(field, 0)
+        if len(parts) == 1:
+            return parts[0]
+        offsets = offsets_of(np.concatenate([part.counts for part in parts]))
+        if field_kinds.is_numeric(field):
+            return cls(offsets, np.concatenate([part.values for part in parts]))
+        terms, ordinals_by_part = _merge_terms([part.terms or [] for part in parts])
+        values = [ordinals[part.values] for ordinals, part in zip(ordinals_by_part, parts, strict=True)]
         return cls(offsets, np.concatenate(values), terms)
 
     def __len__(self) -> int:
@@ -81,8 +101,9 @@ class Column:
     @property
     def nbytes(self) -> int:
         terms = self.terms or []
-        steps = (terms[at : at + MERGE_STEP_TERMS] for at in range(0, len(terms), MERGE_STEP_TERMS))
-        characters = sum(sum(map(len, each)) for each in steps)
+        characters = 0
+        for start in range(0, len(terms), MERGE_STEP_TERMS):  # Other threads can run between the steps.
+            characters += sum(map(len, terms[start : start + MERGE_STEP_TERMS]))
         return self.offsets.nbytes + self.values.nbytes + _TERM_BYTES * len(terms) + characters
 
     @property
@@ -93,7 +114,9 @@ class Column:
     @property
     def owners(self) -> Array:
         """The position of each value's row."""
-        return np.repeat(np.arange(len(self)), self.counts) if self.is_multi_valued else np.flatnonzero(self.counts)
+        if self.is_multi_valued:
+            return np.repeat(np.arange(len(self)), self.counts)
+        return np.flatnonzero(self.counts)
 
     @cached_property
     def is_multi_valued(self) -> bool:
@@ -122,30 +145,38 @@ class Column:
             return self.values, np.ones(len(self), bool)
         counts = self.counts
         present = counts > 0
-        starts = self.offsets[:-1][present]
-        counts = counts[present]
-        if mode in ("min", "max") or not self.is_multi_valued:
-            own = self.values[starts + counts - 1 if mode == "max" else starts]
-        elif mode == "median":
-            lower = self.values[starts + (counts - 1) // 2]
-            upper = self.values[starts + counts // 2]
-            own = (
-                (lower + upper) / 2 if lower.dtype.kind == "f" else (lower >> 1) + (upper >> 1) + ((lower | upper) & 1)
-            )
-        elif mode == "sum" or self.values.dtype.kind == "f":
-            own = np.add.reduceat(self.values, starts)
-            own = own if mode == "sum" else own / counts
-        else:  # Dividing first avoids an overflow.
-            quotients, remainders = np.divmod(self.values, np.repeat(counts, counts))
-            rounded = (2 * np.add.reduceat(remainders, starts) + counts) // (2 * counts)
-            own = np.add.reduceat(quotients, starts) + rounded
         values = np.zeros(len(self), self.values.dtype)
-        values[present] = own
+        values[present] = self._reduce_ranges(mode, self.offsets[:-1][present], counts[present])
         return values, present
+
+    def _reduce_ranges(self, mode: str, starts: Array, counts: Array) -> Any:
+        """Reduces the values of each row that has any, given their start and their number."""
+        values = self.values
+        if mode == "min" or not self.is_multi_valued:
+            return values[starts]
+        if mode == "max":
+            return values[starts + counts - 1]
+        if mode == "sum":
+            return np.add.reduceat(values, starts)
+        are_floats = values.dtype == np.float64
+        # Integers are divided before they are added, which avoids an overflow.
+        if mode == "median":
+            lower = values[starts + (counts - 1) // 2]
+            upper = values[starts + counts // 2]
+            if are_floats:
+                return (lower + upper) / 2
+            return (lower >> 1) + (upper >> 1) + ((lower | upper) & 1)
+        if are_floats:
+            return np.add.reduceat(values, starts) / counts
+        quotients, remainders = np.divmod(values, np.repeat(counts, counts))
+        mean_remainders = (2 * np.add.reduceat(remainders, starts) + counts) // (2 * counts)
+        return np.add.reduceat(quotients, starts) + mean_remainders
 
     def mapped(self, values: Array) -> "Column":
         """Returns a column in which each value is replaced by the number at the same position of `values`."""
-        return Column(self.offsets, values[np.lexsort((values, self.owners))] if self.is_multi_valued else values)
+        if self.is_multi_valued:  # The values of each row must ascend.
+            values = values[np.lexsort((values, self.owners))]
+        return Column(self.offsets, values)
 
     def any(self, selected: Array) -> Array:
         """Returns a mask of the rows that have one of the values that the mask `selected` selects."""
@@ -173,7 +204,7 @@ class Vectors(NamedTuple):
 
     @property
     def nbytes(self) -> int:
-        return sum(each.nbytes for each in self)
+        return self.rows.nbytes + self.matrix.nbytes + self.squares.nbytes
 
 
 def rounded(scores: Array) -> Array:
@@ -183,7 +214,7 @@ def rounded(scores: Array) -> Array:
 
 def value_type(field: str) -> type[np.float64 | np.int64]:
     """Returns the type of a column's values."""
-    return np.float64 if field[0] == "f" else np.int64
+    return np.float64 if field_kinds.is_float(field) else np.int64
 
 
 def offsets_of(counts: Array) -> Array:
@@ -203,40 +234,58 @@ def expand_ranges(starts: Array, counts: Array) -> Array:
 def follow_links(links: Column, nodes: Array, rows: Array) -> Array:
     """Returns for each row of `links` the one of `rows` whose node equals its value, or -1 if there is none."""
     linked = np.full(len(links), -1)
+    if not len(rows):
+        return linked
     order = np.argsort(nodes, kind="stable")
-    if len(rows):
-        found = order[np.minimum(np.searchsorted(nodes[order], links.values), len(rows) - 1)]
-        linked[links.owners] = np.where(nodes[found] == links.values, rows[found], -1)
+    ranks = np.minimum(np.searchsorted(nodes[order], links.values), len(rows) - 1)
+    candidates = order[ranks]
+    linked[links.owners] = np.where(nodes[candidates] == links.values, rows[candidates], -1)
     return linked
 
 
 def _merge_terms(lists: list[list[str]]) -> tuple[list[str], list[Array]]:
     """Returns the sorted union of sorted lists, and the position that each term of each list has in it."""
+    # A sample of the terms divides all lists into steps, which are merged one after another.
     stride = max(1, MERGE_STEP_TERMS // len(lists))
-    bounds = sorted(chain.from_iterable(each[stride::stride] for each in lists))[:: len(lists)]
-    edges = [[0, *map(bisect_left, repeat(each), bounds), len(each)] for each in lists]
-    terms: list[str] = []
-    ordinals = [np.empty(len(each), np.int64) for each in lists]
+    sample = sorted(chain.from_iterable(terms[stride::stride] for terms in lists))
+    bounds = sample[:: len(lists)]
+    edges = [[0, *map(bisect_left, repeat(terms), bounds), len(terms)] for terms in lists]
+
+    union: list[str] = []
+    ordinals = [np.empty(len(terms), np.int64) for terms in lists]
     for starts, ends in pairwise(zip(*edges, strict=True)):
-        ranges = list(map(slice, starts, ends))
-        merged, positions = _insert_terms([each[own] for each, own in zip(lists, ranges, strict=True)])
-        for target, own, values in zip(ordinals, ranges, positions, strict=True):
-            target[own] = len(terms) + values
-        terms += merged
-    return terms, ordinals
+        spans = list(map(slice, starts, ends))
+        step_lists = [terms[span] for terms, span in zip(lists, spans, strict=True)]
+        step_union, step_ordinals = _insert_terms(step_lists)
+        for number, span in enumerate(spans):
+            ordinals[number][span] = len(union) + step_ordinals[number]
+        union += step_union
+    return union, ordinals
 
 
 def _insert_terms(lists: list[list[str]]) -> tuple[list[str], list[Array]]:
     """Returns the result of `_merge_terms` in one step. The terms of the longest list are only copied."""
-    base = max(lists, key=len)
-    others = list(dict.fromkeys(sorted(chain.from_iterable(each for each in lists if each is not base))))
-    at, after = (np.fromiter(map(find, repeat(base), others), np.int64) for find in (bisect_left, bisect_right))
-    is_new = at == after
-    merged = np.insert(np.array(base, object), at[is_new], np.array([*compress(others, is_new.tolist())], object))
-    shifted = np.arange(len(base)) + np.cumsum(np.bincount(at[is_new], minlength=len(base)))[: len(base)]
-    inserted = at + np.cumsum(is_new) - is_new
-    positions = _positions(others)
-    return merged.tolist(), [shifted if each is base else inserted[_ordinals(each, positions)] for each in lists]
+    longest = max(lists, key=len)
+    shorter_terms = chain.from_iterable(terms for terms in lists if terms is not longest)
+    others = list(dict.fromkeys(sorted(shorter_terms)))
+
+    places = np.fromiter(map(bisect_left, repeat(longest), others), np.int64)
+    is_new = places == np.fromiter(map(bisect_right, repeat(longest), others), np.int64)
+    new_terms = np.array(list(compress(others, is_new.tolist())), object)
+    union = np.insert(np.array(longest, object), places[is_new], new_terms)
+
+    # Each term moves up by the number of new terms that precede it.
+    insertions = np.bincount(places[is_new], minlength=len(longest))
+    longest_ordinals = np.arange(len(longest)) + np.cumsum(insertions)[: len(longest)]
+    other_ordinals = places + np.cumsum(is_new) - is_new
+    other_positions = _positions(others)
+    ordinals = []
+    for terms in lists:
+        if terms is longest:
+            ordinals.append(longest_ordinals)
+        else:
+            ordinals.append(other_ordinals[_ordinals(terms, other_positions)])
+    return union.tolist(), ordinals
 
 
 def _positions(terms: list[str]) -> dict[str, int]:

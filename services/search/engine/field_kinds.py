@@ -17,6 +17,9 @@ INDEXED_KINDS = (TEXT, KEYWORD, INTEGER, FLOAT)
 STRING_KINDS = (TEXT, KEYWORD)
 NUMERIC_KINDS = (INTEGER, FLOAT)
 
+ID_KEY = "k:_id"
+"""The key of the document ID, which every entry has."""
+
 
 def kind_of(key: str) -> str:
     """Returns the kind of a field, or an empty string for an empty key."""

@@ -20,6 +20,9 @@ Tokens: TypeAlias = list[tuple[str, int]]
 """Analyzed text as pairs of term and position."""
 COUNT_ALL = 2**63 - 1
 COUNT_NONE = -1
+"""The values of `count_max` that request an exact count, and no count."""
+COUNTED_VALUES_MAX = 65_000
+"""The number of distinct values up to which `value_counts` is exact. It is tantivy's limit on buckets."""
 
 WORD_PATTERN = (
     r"[\p{Han}\p{Hiragana}]"
@@ -30,9 +33,9 @@ WORD_PATTERN = (
 
 def lowercase(text: str) -> str:
     """Lowercases each character independently, as Lucene does. `str.lower` adds a dot to İ and has a final sigma."""
-    return (
-        text.lower() if text.isascii() else text.replace("İ", "i").replace("Σ", "\N{GREEK SMALL LETTER SIGMA}").lower()
-    )
+    if text.isascii():
+        return text.lower()
+    return text.replace("İ", "i").replace("Σ", "\N{GREEK SMALL LETTER SIGMA}").lower()
 
 
 class Entry(msgspec.Struct, array_like=True, gc=False):
@@ -144,10 +147,6 @@ class SearchIndex(Protocol):
 
     snapshot: Snapshot
     """The view of the last commit. It remains readable during a rebuild and after the index is closed."""
-    commit_bytes: int
-    """An estimate of the most disk space that the next commit and its merges can take."""
-    merge_bytes: int
-    """The part of `commit_bytes` that an open writer can take without another commit, because it is merging."""
 
     @property
     def entry_bytes(self) -> int:
@@ -159,9 +158,6 @@ class SearchIndex(Protocol):
     async def commit(self, watermark: int) -> None:
         """Makes the buffered changes durable, stores `watermark` and replaces `snapshot`."""
 
-    async def update_estimate(self) -> None:
-        """Recomputes `commit_bytes` and `merge_bytes`, which can fall when a merge finishes."""
-
     async def size_bytes(self) -> int:
         """Returns the size of the files, which includes deleted documents. It also works during suspension."""
 
@@ -169,7 +165,10 @@ class SearchIndex(Protocol):
         """Returns whether a merge is due or running. Uncommitted changes or a failed merge can look the same."""
 
     async def close(self) -> None:
-        """Discards uncommitted changes, waits for merges and releases the writer. A later write reopens it."""
+        """Discards uncommitted changes, waits for merges and releases the writer.
+
+        A later write reopens the writer, even if this call has raised OSError because a merge failed.
+        """
 
     def suspend(self) -> None:
         """Releases `snapshot`, and with it the mapped files and the polling thread. The index must be closed."""

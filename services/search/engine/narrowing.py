@@ -8,8 +8,11 @@ from services.search.engine import query as q
 
 
 def _contains(query: q.Query, kind: type) -> bool:
-    children = (query.query,) if isinstance(query, q.Computed) else q.clauses(query)
-    return isinstance(query, kind) or any(_contains(each, kind) for each in children)
+    if isinstance(query, kind):
+        return True
+    if isinstance(query, q.Computed):
+        return _contains(query.query, kind)
+    return any(_contains(clause, kind) for clause in q.clauses(query))
 
 
 def _conditions(query: q.Bool) -> list[q.Query]:
@@ -17,7 +20,7 @@ def _conditions(query: q.Bool) -> list[q.Query]:
     conditions = [*query.must, *query.filter, *map(q.negated, query.must_not)]
     if query.minimum:
         conditions.append(q.Bool(should=query.should, minimum=query.minimum))
-    return [each for each in conditions if not _contains(each, q.MinScore)]
+    return [condition for condition in conditions if not _contains(condition, q.MinScore)]
 
 
 def narrowed(query: q.Query, context: q.Query, select: Callable[[q.Query], q.Query]) -> q.Query:
@@ -26,25 +29,28 @@ def narrowed(query: q.Query, context: q.Query, select: Callable[[q.Query], q.Que
     `select` returns an equivalent of a filter that is cheap to repeat for each function.
     """
 
-    def each_of(clauses: tuple[q.Query, ...], own: q.Query) -> tuple[q.Query, ...]:
-        return tuple(narrowed(each, own, select) for each in clauses)
+    def narrow_all(clauses: tuple[q.Query, ...], clause_context: q.Query) -> tuple[q.Query, ...]:
+        return tuple(narrowed(clause, clause_context, select) for clause in clauses)
 
     if not _contains(query, q.FunctionScore):
         return query
     match query:
         case q.Bool():
-            own = select(q.filtered(context, *_conditions(query)))
-            must, filters, should, must_not = (
-                each_of(clauses, own) for clauses in (query.must, query.filter, query.should, query.must_not)
-            )
-            # Outside `own`, a narrowed clause in `must_not` no longer excludes its matches.
-            return q.Bool(must, (*filters, own), should, must_not, query.minimum)
+            candidates = select(q.filtered(context, *_conditions(query)))
+            must = narrow_all(query.must, candidates)
+            filters = narrow_all(query.filter, candidates)
+            should = narrow_all(query.should, candidates)
+            must_not = narrow_all(query.must_not, candidates)
+            # Outside the candidates, a narrowed clause in `must_not` no longer excludes its matches.
+            return q.Bool(must, (*filters, candidates), should, must_not, query.minimum)
         case q.DisMax():
-            return replace(query, queries=each_of(query.queries, context))
+            return replace(query, queries=narrow_all(query.queries, context))
         case q.Boost() | q.MinScore():
             return replace(query, query=narrowed(query.query, context, select))
         case q.Join():
-            return replace(query, query=narrowed(query.query, q.Join(context, query.target, query.source), select))
+            joined_context = q.Join(context, query.target, query.source)
+            return replace(query, query=narrowed(query.query, joined_context, select))
         case q.FunctionScore():
-            return replace(query, query=q.filtered(narrowed(query.query, context, select), context))
+            inner = narrowed(query.query, context, select)
+            return replace(query, query=q.filtered(inner, context))
     return query

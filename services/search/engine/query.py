@@ -1,7 +1,7 @@
 """The serializable query tree that a full-text index executes.
 
-A field name starts with its kind: `t:` (text with positions), `k:` (keyword), `i:` (64-bit integer) or `f:` (float).
-`Term` and `Phrase` are scored with BM25. Every other leaf has the score 1. A field without values matches nothing.
+A `field` is a key as described in `field_kinds.py`. `Term` and `Phrase` are scored with BM25. Every other leaf has the
+score 1. A field without values matches nothing.
 """
 
 import math
@@ -11,6 +11,7 @@ from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct
 
+from services.search.engine.field_kinds import ID_KEY
 from services.search.engine.score_functions import Function, Similarity
 from services.search.engine.term_matching import count_instructions, is_within_edits, matches_wildcard, regexp_matcher
 from services.search.mapping.geo import encode_point
@@ -23,6 +24,8 @@ DEFAULT_EXPANSIONS = 50
 SCORE_MAX = 3.4028234663852886e38
 """The highest 32-bit float."""
 EARTH_RADIUS_M = 6_371_008.7714
+_LATITUDE_MARGIN = 1e-6
+"""The degrees by which the latitudes of a circle are widened, to cover the rounding of encoded points."""
 
 
 class _Node(Struct, frozen=True, array_like=True):
@@ -60,24 +63,32 @@ class Phrase(_Node, frozen=True, tag="phrase"):
     @property
     def is_contiguous(self) -> bool:
         """Whether tantivy's phrase prefix can express the positions: it has no slop, and ignores a last gap."""
-        return not self.slop and (len(self.terms) == 2 or self.terms[-1][0] == self.terms[-2][0] + 1)
+        if self.slop:
+            return False
+        if len(self.terms) == 2:
+            return True
+        last_position, _ = self.terms[-1]
+        previous_position, _ = self.terms[-2]
+        return last_position == previous_position + 1
 
     @property
     def is_too_sloppy(self) -> bool:
         """Whether tantivy cannot run the phrase. Each inner term can multiply its list of positions by the slop."""
-        return bool((self.slop + 1) ** min(len(self.terms) - 2, SLOP_GROWTH_MAX) > SLOP_GROWTH_MAX)
+        inner_terms = min(len(self.terms) - 2, SLOP_GROWTH_MAX)  # The bound keeps the power small.
+        growth: int = (self.slop + 1) ** inner_terms
+        return growth > SLOP_GROWTH_MAX
 
     def pairs(self) -> "Query":
         """Returns a query for all adjacent terms within the slop. It has similar scores, and more matches."""
-        last = len(self.terms) - 2
-        pairs = dict.fromkeys(
-            (first, second, end - start, self.prefix and at == last)
-            for at, ((start, first), (end, second)) in enumerate(pairwise(self.terms))
-        )
-        phrases = tuple(
-            Phrase(self.field, [(0, first), (gap, second)], self.slop, prefix, self.expansions)
-            for first, second, gap, prefix in pairs
-        )
+        last_pair = len(self.terms) - 2
+        distinct = {}
+        for number, ((start, first), (end, second)) in enumerate(pairwise(self.terms)):
+            gap = end - start
+            is_prefix = self.prefix and number == last_pair
+            pair = Phrase(self.field, [(0, first), (gap, second)], self.slop, is_prefix, self.expansions)
+            distinct[first, second, gap, is_prefix] = pair
+        phrases = tuple(distinct.values())
+        # Each pair scores two terms. The boost scales their sum to the number of terms in the phrase.
         return Boost(Bool(must=phrases), len(self.terms) / (2 * len(phrases)))
 
 
@@ -90,11 +101,15 @@ class Range(_Node, frozen=True, tag="range"):
     include_lower: bool = True
     include_upper: bool = True
 
-    def contains(self, value: Value) -> bool:
-        lower = self.lower
-        upper = self.upper
-        above = lower is None or value > lower or (self.include_lower and value == lower)  # type: ignore[operator]
-        return above and (upper is None or value < upper or (self.include_upper and value == upper))  # type: ignore[operator]
+    def contains(self, value: Any) -> bool:
+        if self.lower is not None:
+            is_above = value >= self.lower if self.include_lower else value > self.lower
+            if not is_above:
+                return False
+        if self.upper is None:
+            return True
+        is_below: bool = value <= self.upper if self.include_upper else value < self.upper
+        return is_below
 
 
 class Wildcard(_Node, frozen=True, tag="wildcard"):
@@ -137,7 +152,7 @@ class Regexp(_Node, frozen=True, tag="regexp"):
     """Further patterns that the same term must match."""
 
     def matches(self, term: str) -> bool:
-        return all(regexp_matcher(each)(term.encode()) for each in (self.pattern, *self.others))
+        return all(regexp_matcher(pattern)(term.encode()) for pattern in (self.pattern, *self.others))
 
     @property
     def instructions(self) -> int:
@@ -153,6 +168,11 @@ class Bool(_Node, frozen=True, tag="bool"):
     should: "tuple[Query, ...]" = ()
     must_not: "tuple[Query, ...]" = ()
     minimum: int = 0
+
+    @property
+    def has_requirement(self) -> bool:
+        """Whether a document must match a clause. Otherwise the query starts from all documents."""
+        return bool(self.must or self.filter or self.minimum)
 
 
 class DisMax(_Node, frozen=True, tag="dis_max"):
@@ -363,49 +383,68 @@ Query: TypeAlias = (
 )  # fmt: skip
 UNSCORED = (All, Terms, Range, Wildcard, Fuzzy, Regexp)
 """The leaves whose score is 1."""
-NOTHING = Terms("k:_id", [])
+NOTHING = Terms(ID_KEY, [])
 
 
 def clauses(query: Query) -> tuple[Query, ...]:
     """Returns the direct clauses of a `Bool`, `DisMax` or `Boost`, and none for other nodes."""
     if isinstance(query, Bool):
         return query.must + query.filter + query.should + query.must_not
-    return query.queries if isinstance(query, DisMax) else (query.query,) if isinstance(query, Boost) else ()
+    if isinstance(query, DisMax):
+        return query.queries
+    if isinstance(query, Boost):
+        return (query.query,)
+    return ()
 
 
 def is_computed(query: Query) -> bool:
     """Returns whether a query contains a `Computed` node."""
+    if type(query) is Term or type(query) is Phrase:  # Every search calls this, and these are the most common.
+        return False
     return isinstance(query, Computed) or any(map(is_computed, clauses(query)))
 
 
 def constant_score(query: Query, cost: Callable[[Query], float]) -> float | None:
     """Returns the score that all matches have, or None if their scores can differ. `cost` is that of a snapshot."""
+    if type(query) is Term or type(query) is Phrase:
+        return None
     if isinstance(query, UNSCORED):
         return 1.0
     if isinstance(query, Boost):
         score = 1.0 if query.constant else constant_score(query.query, cost)
         return None if score is None else score * query.factor
-    if isinstance(query, Bool) and not any(map(cost, query.should)):
-        scores = [constant_score(each, cost) for each in query.must]
-        return None if None in scores else sum(filter(None, scores), 0.0)
-    return None
+    if not isinstance(query, Bool):
+        return None
+    if any(map(cost, query.should)):  # An optional clause can match.
+        return None
+    total = 0.0
+    for clause in query.must:
+        if (score := constant_score(clause, cost)) is None:
+            return None
+        total += score
+    return total
 
 
 def within(field: str, shape: Shape) -> Query:
     """Returns the query for the documents that have a point in a shape. Their score is 1."""
     if isinstance(shape, Circle):
-        degrees = math.degrees(shape.radius_m / EARTH_RADIUS_M) + 1e-6
+        degrees = math.degrees(shape.radius_m / EARTH_RADIUS_M) + _LATITUDE_MARGIN
         latitudes = [max(shape.latitude - degrees, -90), min(shape.latitude + degrees, 90)]
+    elif isinstance(shape, Box):
+        latitudes = [shape.south, shape.north]
     else:
-        latitudes = [shape.south, shape.north] if isinstance(shape, Box) else [each for each, _ in shape.points]
+        latitudes = [latitude for latitude, _ in shape.points]
+    # Encoded points are ordered by latitude, so a range selects the band that contains the shape.
     band = Range(field, encode_point(min(latitudes), -180), encode_point(max(latitudes), 180))
-    return Boost(Within(band, field, shape), 1, True)
+    return Boost(Within(band, field, shape), 1, constant=True)
 
 
 def any_of(queries: list[Query]) -> Query:
     """Returns the disjunction of the queries, which adds their scores."""
-    if len(queries) < 2:
-        return queries[0] if queries else NOTHING
+    if len(queries) == 1:
+        return queries[0]
+    if not queries:
+        return NOTHING
     return Bool(should=tuple(queries), minimum=1)
 
 

@@ -10,6 +10,7 @@ import msgspec
 import numpy as np
 
 from runtime.disk import Disk
+from services.search.engine import field_kinds
 from services.search.engine import query as q
 from services.search.engine.columns import Array, Column, Matches, Vectors, follow_links
 from services.search.engine.computed import find
@@ -18,25 +19,45 @@ from services.search.mapping.documents import decode_stored
 from services.search.mapping.fields import NODE
 
 ResultT = TypeVar("ResultT")
-_Contents = tuple[int, dict[str, list[Entry]]]
+_Documents = dict[str, list[Entry]]
+"""The entries of each document ID."""
 
 
 def _values(entry: Entry, field: str) -> list[Any]:
+    """Returns the values of a field, or the terms of a text field."""
     values = entry.fields.get(field, [])
-    if field[0] != "t":
+    if not field_kinds.is_text(field):
         return values
-    texts = (re.findall(r"\w+", each.lower()) if isinstance(each, str) else [t for t, _ in each] for each in values)
-    return [term for terms in texts for term in terms]
+    terms = []
+    for value in values:
+        if isinstance(value, str):
+            terms += re.findall(r"\w+", value.lower())
+        else:
+            terms += [term for term, _ in value]
+    return terms
+
+
+def _has_phrase(phrase: q.Phrase, terms: list[str]) -> bool:
+    wanted = " " + " ".join(term for _, term in phrase.terms)
+    if not phrase.prefix:
+        wanted += " "
+    return wanted in f" {' '.join(terms)} "
+
+
+def _stored_bytes(entries: list[Entry]) -> int:
+    return sum(len(entry.stored) for entry in entries)
 
 
 class SimulatedSnapshot:
     """A `Snapshot` whose addresses are the entries themselves. Phrases ignore slop and position gaps."""
 
-    def __init__(self, watermark: int, documents: dict[str, list[Entry]]) -> None:
+    def __init__(self, watermark: int, documents: _Documents) -> None:
         self.watermark = watermark
-        self._entries = [
-            Entry({**entry.fields, "k:_id": [key]}, entry.stored) for key, own in documents.items() for entry in own
-        ]
+        self._entries: list[Entry] = []
+        for document_id, entries in documents.items():
+            for entry in entries:
+                fields = entry.fields | {field_kinds.ID_KEY: [document_id]}
+                self._entries.append(Entry(fields, entry.stored))
         self.row_count = len(self._entries)
 
     def segments(self) -> list[tuple[str, int, int]]:
@@ -50,16 +71,17 @@ class SimulatedSnapshot:
         return find(self, query, scores, search)
 
     def column(self, field: str, rows: Array | None = None) -> Column:
-        values = (_values(entry, field) for entry in (self._entries if rows is None else self.addresses(rows)))
-        return Column.of(field, [sorted(own if field[0] in "if" else set(own)) for own in values])
+        entries = self._entries if rows is None else self.addresses(rows)
+        if field_kinds.is_numeric(field):
+            return Column.of(field, [sorted(_values(entry, field)) for entry in entries])
+        return Column.of(field, [sorted(set(_values(entry, field))) for entry in entries])
 
     def linked_rows(self, link: str) -> Array:
         return follow_links(self.column(link), self.column(NODE).values, np.arange(self.row_count))
 
     def vectors(self, field: str, rows: Array) -> Iterator[Vectors]:
-        yield Vectors.of(
-            rows, [decode_stored(each).values.get(field, []) for each in self.stored(self.addresses(rows))]
-        )
+        entries = [decode_stored(stored) for stored in self.stored(self.addresses(rows))]
+        yield Vectors.of(rows, [entry.values.get(field, []) for entry in entries])
 
     def addresses(self, rows: Array) -> list[Address]:
         return [self._entries[row] for row in rows]
@@ -75,15 +97,16 @@ class SimulatedSnapshot:
         return len(self._find(query))
 
     def top(self, query: q.Query, limit: int, count_max: int) -> tuple[int, list[tuple[float, Address]]]:
-        found = self._find(query)
-        return len(found), [(1.0, entry) for entry in found[:limit]]
+        entries = self._find(query)
+        return len(entries), [(1.0, entry) for entry in entries[:limit]]
 
     def top_by(
         self, query: q.Query, field: str, descending: bool, limit: int, count_max: int
     ) -> tuple[int, list[tuple[q.Value, Address]]]:
-        found = self._find(query)
-        pairs = [(entry.fields[field][0], entry) for entry in found if entry.fields.get(field)]
-        return len(found), sorted(pairs, key=lambda pair: pair[0], reverse=descending)[:limit]
+        entries = self._find(query)
+        hits = [(entry.fields[field][0], entry) for entry in entries if entry.fields.get(field)]
+        hits.sort(key=lambda hit: hit[0], reverse=descending)
+        return len(entries), hits[:limit]
 
     def numbers(self, field: str, addresses: list[Address]) -> list[Any]:
         return [entry.fields.get(field, [None])[0] for entry in addresses]
@@ -92,26 +115,28 @@ class SimulatedSnapshot:
         return (bytes(entry.stored) for entry in addresses)
 
     def terms(self, field: str, prefix: str) -> list[tuple[str, int]]:
-        return [
-            (str(term), n) for term, n in self.value_counts(q.All(), field, None)[0] if str(term).startswith(prefix)
-        ]
+        counts, _ = self.value_counts(q.All(), field, None)
+        return [(str(term), count) for term, count in counts if str(term).startswith(prefix)]
 
     def frequency(self, field: str, value: q.Value) -> int:
-        return sum(value in _values(entry, field) for entry in self._entries)
+        return sum(1 for entry in self._entries if value in _values(entry, field))
 
     def field_documents(self, field: str) -> int:
-        return sum(bool(_values(entry, field)) for entry in self._entries)
+        return sum(1 for entry in self._entries if _values(entry, field))
 
     def matching_terms(self, query: q.Fuzzy) -> list[str]:
         return [term for term, _ in self.terms(query.field, "") if query.matches(term)]
 
     def value_counts(self, query: q.Query, field: str, limit: int | None) -> tuple[list[tuple[q.Value, int]], int]:
-        return Counter(
-            value for entry in self._find(query) for value in sorted(set(_values(entry, field)))
-        ).most_common(), 0
+        counts = Counter[q.Value]()
+        for entry in self._find(query):
+            counts.update(sorted(set(_values(entry, field))))
+        return counts.most_common(), 0
 
     def statistics(self, query: q.Query, field: str) -> tuple[int, float, float, float]:
-        values = [float(value) for entry in self._find(query) for value in _values(entry, field)]
+        values: list[float] = []
+        for entry in self._find(query):
+            values += map(float, _values(entry, field))
         return len(values), sum(values, 0.0), min(values, default=0.0), max(values, default=0.0)
 
     def _find(self, query: q.Query) -> list[Entry]:
@@ -122,13 +147,9 @@ class SimulatedSnapshot:
             case q.All():
                 return True
             case q.Bool():
-                return (
-                    all(self._matches(each, row) for each in query.must + query.filter)
-                    and not any(self._matches(each, row) for each in query.must_not)
-                    and sum(self._matches(each, row) for each in query.should) >= query.minimum
-                )
+                return self._matches_bool(query, row)
             case q.DisMax():
-                return any(self._matches(each, row) for each in query.queries)
+                return any(self._matches(clause, row) for clause in query.queries)
             case q.Boost():
                 return self._matches(query.query, row)
             case q.Computed():
@@ -142,35 +163,34 @@ class SimulatedSnapshot:
             case q.Range():
                 return any(map(query.contains, values))
             case q.Phrase():
-                phrase = " ".join(term for _, term in query.terms)
-                return f" {phrase}{'' if query.prefix else ' '}" in f" {' '.join(values)} "
+                return _has_phrase(query, values)
         return any(map(query.matches, values))
+
+    def _matches_bool(self, query: q.Bool, row: int) -> bool:
+        if not all(self._matches(clause, row) for clause in query.must + query.filter):
+            return False
+        if any(self._matches(clause, row) for clause in query.must_not):
+            return False
+        optional_matches = sum(1 for clause in query.should if self._matches(clause, row))
+        return optional_matches >= query.minimum
 
 
 class SimulatedIndex:
     """A `SearchIndex` that replaces its file on each commit."""
 
-    commit_bytes = 0
-    merge_bytes = 0
     entry_bytes = 1
 
-    def __init__(self, disk: Disk, directory: str, contents: _Contents) -> None:
+    def __init__(self, disk: Disk, directory: str, watermark: int, documents: _Documents) -> None:
         self._disk = disk
         self._directory = directory
-        self._documents = contents[1]
+        self._watermark = watermark
+        self._documents = documents
         self._pending: list[tuple[str, list[Entry]]] = []
-        self._watermark = contents[0]
-        self.snapshot: Snapshot = SimulatedSnapshot(*contents)
+        """The changes since the last commit, in order."""
+        self.snapshot: Snapshot = SimulatedSnapshot(watermark, documents)
 
     async def write(self, changes: Callable[[], Iterable[Change]]) -> None:
         self._pending += [(key, list(entries)) for key, entries in changes()]
-        self._estimate_commit()
-
-    async def update_estimate(self) -> None:
-        self._estimate_commit()
-
-    def _estimate_commit(self) -> None:
-        self.commit_bytes = sum(len(entry.stored) for _, entries in self._pending for entry in entries)
 
     async def commit(self, watermark: int) -> None:
         merged = self._documents | dict(self._pending)
@@ -186,18 +206,16 @@ class SimulatedIndex:
         self._documents = documents
         self._pending = []
         self._watermark = watermark
-        self.commit_bytes = 0
         self.snapshot = SimulatedSnapshot(watermark, documents)
 
     async def size_bytes(self) -> int:
-        return sum(len(entry.stored) for entries in self._documents.values() for entry in entries)
+        return sum(map(_stored_bytes, self._documents.values()))
 
     async def is_merging(self) -> bool:
         return False
 
     async def close(self) -> None:
         self._pending = []
-        self.commit_bytes = 0
 
     def suspend(self) -> None:
         del self.snapshot
@@ -216,12 +234,12 @@ class SimulatedIndexes:
 
     async def open(self, directory: str) -> SimulatedIndex:
         await self._disk.make_directory(directory)
-        contents: _Contents
         try:
-            contents = msgspec.msgpack.decode(await self._disk.read(f"{directory}/index"), type=_Contents)
+            encoded = await self._disk.read(f"{directory}/index")
+            watermark, documents = msgspec.msgpack.decode(encoded, type=tuple[int, _Documents])
         except (FileNotFoundError, UnicodeDecodeError, msgspec.DecodeError):
-            contents = (0, {})
-        return SimulatedIndex(self._disk, directory, contents)
+            return SimulatedIndex(self._disk, directory, 0, {})
+        return SimulatedIndex(self._disk, directory, watermark, documents)
 
     async def is_intact(self, directory: str) -> bool:
         return await self._disk.exists(f"{directory}/index")

@@ -6,6 +6,7 @@ matrix product, which would occupy BLAS threads on every core.
 """
 
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 import numpy as np
 
@@ -22,27 +23,42 @@ _DISTANCES: dict[str, Callable[[Array], Array]] = {
     "linf": lambda differences: np.abs(differences).max(axis=1),
 }
 """Distances are computed from differences, because inner products lose the distance between long vectors."""
+_SPARSE_RATIO = 4
+"""The wanted vectors of a block are copied only if the block has this many times more."""
+
+
+class _Block(NamedTuple):
+    """A block of vectors, of which a search needs some."""
+
+    vectors: Vectors
+    wanted: Array | slice
+    """The index that selects the needed vectors from the block."""
+    positions: Array
+    """The position of each needed vector in the rows of the search."""
 
 
 def similarities(snapshot: Snapshot, function: Similarity, rows: Array) -> Array:
     """Returns the score of each of the ascending rows, or 0 if it has no vector."""
     target = np.frombuffer(function.vector, "<f4").astype(np.float64)
+    distance = _DISTANCES.get(function.space)
     scores = np.zeros(len(rows))
-    for block, own, positions in _blocks(snapshot, function, rows):
-        if distance := _DISTANCES.get(function.space):
-            scores[positions] = 1 / (1 + distance(block.matrix[own] - target))
+    for vectors, wanted, positions in _blocks(snapshot, function, rows):
+        if distance is not None:
+            scores[positions] = 1 / (1 + distance(vectors.matrix[wanted] - target))
         else:
-            products = np.einsum("ij,j->i", block.matrix[own], target)
-            scores[positions] = _score(function.space, products, block.squares[own], target)
+            products = np.einsum("ij,j->i", vectors.matrix[wanted], target)
+            scores[positions] = _score(function.space, products, vectors.squares[wanted], target)
     return rounded(scores)
 
 
-def _blocks(snapshot: Snapshot, function: Similarity, rows: Array) -> Iterator[tuple[Vectors, Array | slice, Array]]:
-    """Yields each block with the positions of the wanted vectors in it, and their positions in `rows`."""
-    for block in snapshot.vectors(function.field, rows):
-        positions = np.minimum(np.searchsorted(rows, block.rows), len(rows) - 1)
-        if (wanted := rows[positions] == block.rows).any():
-            yield block, slice(None) if wanted.all() else wanted, positions[wanted]
+def _blocks(snapshot: Snapshot, function: Similarity, rows: Array) -> Iterator[_Block]:
+    for vectors in snapshot.vectors(function.field, rows):
+        positions = np.minimum(np.searchsorted(rows, vectors.rows), len(rows) - 1)
+        is_wanted = rows[positions] == vectors.rows
+        if not is_wanted.any():
+            continue
+        wanted = slice(None) if is_wanted.all() else is_wanted  # Unlike a mask, a slice does not copy the matrix.
+        yield _Block(vectors, wanted, positions[is_wanted])
 
 
 def _score(space: str, products: Array, squares: Array, target: Array) -> Array:
@@ -55,42 +71,58 @@ def _score(space: str, products: Array, squares: Array, target: Array) -> Array:
         scores = np.clip((1 + products / np.where(lengths, lengths, 1)) / 2, 0, 1)
     elif space == "innerproduct":
         scores = np.where(products > 0, 1 + products, 1 / (1 + np.abs(products)))
-    else:
-        scores = np.maximum(0.5 + products / (2 if space == "dot_product" else 2**15 * len(target)), 0)
+    elif space == "dot_product":
+        scores = np.maximum(0.5 + products / 2, 0)
+    else:  # The dot product of signed bytes, each product of which is at most 2**14.
+        scores = np.maximum(0.5 + products / (2**15 * len(target)), 0)
     return scores
+
+
+def _score_bounds(snapshot: Snapshot, function: Similarity, rows: Array) -> tuple[Array, Array]:
+    """Returns a lower and an upper bound for the score of each row, from 32-bit inner products."""
+    target = np.frombuffer(function.vector, "<f4")
+    exact_target = target.astype(np.float64)
+    lower = np.zeros(len(rows))
+    upper = np.zeros(len(rows))
+    for vectors, wanted, positions in _blocks(snapshot, function, rows):
+        if len(positions) * _SPARSE_RATIO < len(vectors.rows):
+            products = np.einsum("ij,j->i", vectors.matrix[wanted], target)
+        else:
+            products = np.einsum("ij,j->i", vectors.matrix, target)[wanted]
+        squares = vectors.squares[wanted]
+        # Each dimension can add one rounding error, relative to the product of the two lengths.
+        lengths = np.sqrt(squares * (exact_target @ exact_target))
+        errors = len(target) * (lengths * _FLOAT32.eps + _FLOAT32.tiny)
+        is_finite = np.isfinite(products)
+        lower[positions] = np.where(is_finite, _score(function.space, products - errors, squares, exact_target), 0)
+        upper[positions] = np.where(is_finite, _score(function.space, products + errors, squares, exact_target), np.inf)
+    return lower, upper
 
 
 def _candidates(snapshot: Snapshot, query: q.Nearest, rows: Array) -> Array:
     """Returns the rows whose scores can be high enough."""
-    function = query.function
-    if function.space in ("l1", "linf") or query.parent:
+    if query.function.space in ("l1", "linf") or query.parent:
         return rows
-    target = np.frombuffer(function.vector, "<f4")
-    exact = target.astype(np.float64)
-    lower = np.zeros(len(rows))
-    upper = np.zeros(len(rows))
     with np.errstate(all="ignore"):
-        for block, own, positions in _blocks(snapshot, function, rows):
-            if len(positions) * 4 < len(block.rows):
-                products = np.einsum("ij,j->i", block.matrix[own], target)
-            else:  # Selecting the rows first would copy most of the block.
-                products = np.einsum("ij,j->i", block.matrix, target)[own]
-            squares = block.squares[own]
-            is_finite = np.isfinite(products)
-            errors = len(target) * (np.sqrt(squares * (exact @ exact)) * _FLOAT32.eps + _FLOAT32.tiny)
-            lower[positions] = np.where(is_finite, _score(function.space, products - errors, squares, exact), 0)
-            upper[positions] = np.where(is_finite, _score(function.space, products + errors, squares, exact), np.inf)
-    threshold = max(query.min_score, np.partition(lower, -query.k)[-query.k] if 0 < query.k < len(rows) else 0)
+        lower, upper = _score_bounds(snapshot, query.function, rows)
+    kth_best = np.partition(lower, -query.k)[-query.k] if 0 < query.k < len(rows) else 0
+    threshold = min(max(query.min_score, kth_best), COMPUTED_SCORE_MAX)
     # Scores that differ by less than this margin can tie after rounding.
-    return np.asarray(rows[upper >= min(threshold, COMPUTED_SCORE_MAX) * (1 - 2 * float(_FLOAT32.eps)) - _FLOAT32.tiny])
+    threshold = threshold * (1 - 2 * float(_FLOAT32.eps)) - _FLOAT32.tiny
+    return np.asarray(rows[upper >= threshold])
 
 
 def nearest(snapshot: Snapshot, query: q.Nearest) -> Matches:
     """Returns the nearest neighbors. Those that tie are chosen by `NODE`."""
     rows = _candidates(snapshot, query, snapshot.matches(query.query).rows)
-    found = Matches(rows, similarities(snapshot, query.function, rows))
-    found = found.take(found.scores >= float(np.float32(query.min_score)))
-    order = np.lexsort((snapshot.column(NODE, found.rows).values, -found.scores))
+    matches = Matches(rows, similarities(snapshot, query.function, rows))
+    matches = matches.take(matches.scores >= float(np.float32(query.min_score)))
+    nodes = snapshot.column(NODE, matches.rows).values
+    best_first = np.lexsort((nodes, -matches.scores))
     if query.parent:
-        order = order[np.sort(np.unique(snapshot.column(query.parent, found.rows[order]).values, True)[1])]
-    return found.take(np.sort(order[: query.k or None]))
+        parents = snapshot.column(query.parent, matches.rows[best_first]).values
+        _, first_of_each_parent = np.unique(parents, return_index=True)
+        best_first = best_first[np.sort(first_of_each_parent)]
+    if query.k:
+        best_first = best_first[: query.k]
+    return matches.take(np.sort(best_first))

@@ -9,8 +9,8 @@ from weakref import WeakSet
 import msgspec
 
 CACHE_BYTES_MAX = 512 << 20
-ENTRIES_MAX = 2048
-"""The limit on the entries of one segment or snapshot."""
+ENTRY_BYTES = 16 << 10
+"""The least size that an entry counts as. It covers the key, and keeps the entries few enough to sort them."""
 EVICTED_RATIO = 16
 """An eviction frees this fraction of the limit beyond the excess, because it sorts all entries."""
 
@@ -22,7 +22,8 @@ _clock = count()
 class _Entry(msgspec.Struct):
     value: Any
     size_bytes: int
-    used: int
+    last_used: int
+    """A value of `_clock`."""
 
 
 class ArrayCache:
@@ -30,40 +31,52 @@ class ArrayCache:
 
     def __init__(self) -> None:
         self.size_bytes = 0
+        """The sum of the sizes of the entries."""
         self._entries: dict[Hashable, _Entry] = {}
 
     def get(self, key: Hashable) -> Any:
         """Returns the cached value, or None."""
         if (entry := self._entries.get(key)) is None:
             return None
-        entry.used = next(_clock)
+        entry.last_used = next(_clock)
         return entry.value
 
     def put(self, key: Hashable, value: Any, size_bytes: int) -> None:
         """Caches a value, unless it is larger than the limit."""
         if size_bytes > CACHE_BYTES_MAX:
             return
+        entry = _Entry(value, max(size_bytes, ENTRY_BYTES), next(_clock))
         with _lock:  # Python 3.13 would not release it after an interruption of a loop in this block.
-            self._add(key, _Entry(value, size_bytes, next(_clock)))
+            self._add(key, entry)
 
-    def _add(self, key: Hashable, added: _Entry) -> None:
+    def _add(self, key: Hashable, entry: _Entry) -> None:
         _caches.add(self)
         self._remove(key)
-        if len(self._entries) >= ENTRIES_MAX:
-            self._remove(min(self._entries, key=lambda each: self._entries[each].used))
-        self._entries[key] = added
-        self.size_bytes += added.size_bytes
-        if (excess := sum(each.size_bytes for each in _caches) - CACHE_BYTES_MAX) > 0:
-            excess += CACHE_BYTES_MAX // EVICTED_RATIO
-            entries = [(entry, cache, own) for cache in _caches for own, entry in cache._entries.items()]
-            for _, cache, own in sorted(entries, key=lambda each: each[0].used):
-                if (excess := excess - cache._remove(own)) <= 0:
-                    break
+        self._entries[key] = entry
+        self.size_bytes += entry.size_bytes
+        excess_bytes = sum(cache.size_bytes for cache in _caches) - CACHE_BYTES_MAX
+        if excess_bytes > 0:
+            self._evict(excess_bytes + CACHE_BYTES_MAX // EVICTED_RATIO)
+
+    @staticmethod
+    def _evict(wanted_bytes: int) -> None:
+        """Removes the least recently used entries of all caches until it has freed `wanted_bytes`."""
+        by_last_use = {}
+        for cache in _caches:
+            for key, entry in cache._entries.items():
+                by_last_use[entry.last_used] = (cache, key)
+        freed_bytes = 0
+        for last_used in sorted(by_last_use):
+            cache, key = by_last_use[last_used]
+            freed_bytes += cache._remove(key)
+            if freed_bytes >= wanted_bytes:
+                return
 
     def _remove(self, key: Hashable) -> int:
+        """Removes an entry if it exists, and returns the freed bytes."""
         if (entry := self._entries.get(key)) is None:
             return 0
-        del self._entries[key]  # A search could be interrupted after a call, before the size is updated.
+        del self._entries[key]  # A search could be interrupted after a call of `pop`, before the size is updated.
         self.size_bytes -= entry.size_bytes
         return entry.size_bytes
 

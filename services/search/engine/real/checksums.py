@@ -11,8 +11,8 @@ from typing import BinaryIO
 import msgspec
 
 SEGMENT_EXTENSIONS = ("idx", "pos", "term", "store", "fast", "fieldnorm")
-FOOTER_BYTES_MAX = 1024
 READ_BYTES = 1 << 20
+"""The size of one read. It also bounds a footer, whose stored length can be damaged."""
 _TRAILER = struct.Struct("<II")
 """The last bytes of a segment file: the length of the JSON footer that precedes them, and a magic number."""
 
@@ -36,11 +36,21 @@ class SegmentMetadata(msgspec.Struct):
     deletes: Deletes | None
 
     @property
+    def deleted(self) -> int:
+        return self.deletes.num_deleted_docs if self.deletes else 0
+
+    @property
     def documents(self) -> int:
-        return self.max_doc - (self.deletes.num_deleted_docs if self.deletes else 0)
+        """The number of live documents."""
+        return self.max_doc - self.deleted
+
+    @property
+    def file_stem(self) -> str:
+        """The name of the segment's files without their extensions."""
+        return self.segment_id.replace("-", "")
 
     def file(self, extension: str) -> str:
-        return f"{self.segment_id.replace('-', '')}.{extension}"
+        return f"{self.file_stem}.{extension}"
 
     @property
     def deletions_file(self) -> str:
@@ -70,8 +80,9 @@ class Metadata(msgspec.Struct):
     opstamp: int
 
     def summary(self) -> Summary:
-        documents = sum(each.documents for each in self.segments)
-        return Summary(self.opstamp, documents, zlib.crc32(bytes(self.index_settings) + bytes(self.schema)))
+        documents = sum(segment.documents for segment in self.segments)
+        schema_crc = zlib.crc32(bytes(self.index_settings) + bytes(self.schema))
+        return Summary(self.opstamp, documents, schema_crc)
 
 
 def read_metadata(path: str) -> Metadata:
@@ -88,9 +99,10 @@ def verify_index(path: str, expected: Summary) -> None:
 def verify_metadata(path: str, expected: Summary) -> Metadata:
     """Returns the metadata. Raises OSError or ValueError unless it describes the expected commit or a later one."""
     metadata = read_metadata(path)
-    found = metadata.summary()
+    actual = metadata.summary()
     # A crash after a commit can leave the summary of the previous commit.
-    if found != expected and not (found.opstamp > expected.opstamp and found.schema_crc == expected.schema_crc):
+    is_later_commit = actual.opstamp > expected.opstamp and actual.schema_crc == expected.schema_crc
+    if actual != expected and not is_later_commit:
         raise OSError("meta.json does not match the last commit")
     return metadata
 
@@ -121,7 +133,7 @@ def footer_start(file: BinaryIO) -> int:
     """Returns the offset of the footer in a segment file."""
     end = file.seek(-_TRAILER.size, os.SEEK_END)
     footer_bytes: int = _TRAILER.unpack(file.read())[0]
-    return max(0, end - min(footer_bytes, FOOTER_BYTES_MAX))
+    return max(0, end - min(footer_bytes, READ_BYTES))
 
 
 def _verify_file(path: str) -> None:
@@ -132,6 +144,6 @@ def _verify_file(path: str) -> None:
         file.seek(0)
         while block := file.read(min(remaining, READ_BYTES)):
             crc = zlib.crc32(block, crc)
-            remaining = remaining - len(block)
+            remaining -= len(block)
     if crc != footer.crc:
         raise OSError(f"the checksum of {os.path.basename(path)} does not match")

@@ -24,6 +24,7 @@ import msgspec
 import tantivy
 from msgspec.structs import replace
 
+from services.search.engine import field_kinds
 from services.search.engine.real.checksums import (
     SEGMENT_EXTENSIONS,
     Deletes,
@@ -32,6 +33,7 @@ from services.search.engine.real.checksums import (
     footer_start,
     read_metadata,
 )
+from services.search.engine.real.files import WRITER_HEAP_BYTES
 from services.search.engine.real.sections import encode_sections, read_sections
 
 _TOKEN_COUNT = struct.Struct("<Q")
@@ -40,7 +42,8 @@ _PADDING_DOCUMENTS = 4096
 """A token count is an integer, so the average length is precise only if it is divided by many documents."""
 _PADDING_DELETIONS = struct.pack("<I", _PADDING_DOCUMENTS) + bytes(_PADDING_DOCUMENTS // 8)
 """A file of deletions: the number of documents, and a bit for each live one."""
-_WRITER_HEAP_BYTES_MIN = 15_000_000
+_SECTIONED_EXTENSIONS = ("idx", "pos", "term")
+"""The files in which the padding needs a section for each field."""
 
 
 class FieldStatistics(msgspec.Struct):
@@ -79,26 +82,27 @@ class Scorers:
         slots = [field["name"] for field in msgspec.json.decode(metadata.schema)]
         totals = self._totals(metadata.segments)
         field_documents = {slots[field]: total.documents for field, total in totals.items()}
-        texts = {field: total for field, total in totals.items() if slots[field].startswith("t")}
-        documents = sum(each.max_doc for each in metadata.segments)
+        texts = {field: total for field, total in totals.items() if slots[field].startswith(field_kinds.TEXT)}
+        documents = sum(segment.max_doc for segment in metadata.segments)
         if all(total.documents == documents for total in texts.values()):
             self.release()
             return Scorer(searcher, documents, field_documents)
         documents += _PADDING_DOCUMENTS
-        padding = {field: round(own.tokens * (documents / own.documents - 1)) for field, own in texts.items()}
+        padding = {field: round(total.tokens * (documents / total.documents - 1)) for field, total in texts.items()}
         return Scorer(self._padded_searcher(metadata, padding), documents, field_documents)
 
     def _totals(self, segments: list[SegmentMetadata]) -> dict[int, FieldStatistics]:
-        self._statistics = {
-            each.segment_id: self._statistics.get(each.segment_id) or _read_statistics(self._path, each)
-            for each in segments
-        }
+        """Returns the statistics of all segments by field number. Only those of these segments remain cached."""
+        by_segment = {}
         totals: dict[int, FieldStatistics] = {}
-        for statistics in self._statistics.values():
-            for field, own in statistics.items():
+        for segment in segments:
+            by_field = self._statistics.get(segment.segment_id) or _read_statistics(self._path, segment)
+            by_segment[segment.segment_id] = by_field
+            for field, statistics in by_field.items():
                 total = totals.setdefault(field, FieldStatistics())
-                total.documents += own.documents
-                total.tokens += own.tokens
+                total.documents += statistics.documents
+                total.tokens += statistics.tokens
+        self._statistics = by_segment
         return totals
 
     def _padded_searcher(self, metadata: Metadata, padding: dict[int, int]) -> Any:
@@ -128,10 +132,12 @@ def _read_statistics(path: Path, segment: SegmentMetadata) -> dict[int, FieldSta
         for field, section in read_sections(postings).items():
             postings.seek(section.start)
             [tokens] = _TOKEN_COUNT.unpack(postings.read(_TOKEN_COUNT.size))
-            if tokens and field in norm_sections:
-                norms.seek(norm_sections[field].start)
-                if documents := segment.max_doc - norms.read(segment.max_doc).count(0):
-                    statistics[field] = FieldStatistics(documents, tokens)
+            if not tokens or field not in norm_sections:
+                continue
+            norms.seek(norm_sections[field].start)
+            documents = segment.max_doc - norms.read(segment.max_doc).count(0)
+            if documents:
+                statistics[field] = FieldStatistics(documents, tokens)
     return statistics
 
 
@@ -143,7 +149,7 @@ def _write_padding(directory: Path, padding: dict[int, int]) -> SegmentMetadata:
     footer = templates["idx"][footer_start(BytesIO(templates["idx"])) :]  # tantivy does not verify its checksum.
     for extension, template in templates.items():
         content = template
-        if extension in ("idx", "pos", "term"):
+        if extension in _SECTIONED_EXTENSIONS:
             [bounds] = read_sections(BytesIO(template)).values()
             section = template[bounds.start : bounds.stop]
             sections = dict.fromkeys(padding, section)
@@ -165,10 +171,11 @@ def _template(parent: Path) -> dict[str, bytes]:
         with TemporaryDirectory(dir=parent) as path:
             schema = tantivy.SchemaBuilder()
             schema.add_text_field("text", tokenizer_name="raw")
-            writer = tantivy.Index(schema.build(), path).writer(_WRITER_HEAP_BYTES_MIN, 1)
+            writer = tantivy.Index(schema.build(), path).writer(WRITER_HEAP_BYTES, 1)
             writer.add_document(tantivy.Document(text="\0"))
             writer.commit()
             writer.wait_merging_threads()
             [segment] = read_metadata(path).segments
-            _template_files.update({each: Path(path, segment.file(each)).read_bytes() for each in SEGMENT_EXTENSIONS})
+            files = {extension: Path(path, segment.file(extension)).read_bytes() for extension in SEGMENT_EXTENSIONS}
+        _template_files.update(files)  # Other threads must see either all files or none.
     return _template_files

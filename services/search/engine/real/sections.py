@@ -27,9 +27,11 @@ def read_sections(file: BinaryIO) -> dict[int, range]:
     for _ in range(_next_varint(table)):
         start += _next_varint(table)
         starts.append(start)
-        fields.append(int.from_bytes([next(table) for _ in range(_U32.size)], "little"))
+        field_bytes = [next(table) for _ in range(_U32.size)]
+        fields.append(int.from_bytes(field_bytes, "little"))
         _next_varint(table)  # The index of the section within its field.
-    return {field: range(*bounds) for field, bounds in zip(fields, pairwise([*starts, table_start]), strict=True)}
+    sections = [range(start, end) for start, end in pairwise([*starts, table_start])]
+    return dict(zip(fields, sections, strict=True))
 
 
 def encode_sections(sections: dict[int, bytes]) -> bytes:
@@ -53,4 +55,6 @@ def _next_varint(data: Iterator[int]) -> int:
 
 def _varint(value: int) -> bytes:
     rest, low_bits = divmod(value, _LAST_BYTE)
-    return bytes([low_bits]) + _varint(rest) if rest else bytes([low_bits + _LAST_BYTE])
+    if not rest:
+        return bytes([low_bits + _LAST_BYTE])
+    return bytes([low_bits]) + _varint(rest)

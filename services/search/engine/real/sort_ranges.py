@@ -10,6 +10,7 @@ from typing import Any
 
 from tantivy import DocAddress
 
+from services.search.engine import field_kinds
 from services.search.engine import query as q
 from services.search.engine.real.array_cache import Segment
 
@@ -26,34 +27,43 @@ class SortRanges:
     def __init__(self, searcher: Any, slots: dict[str, str], segments: list[Segment]) -> None:
         self._searcher = searcher
         self._slots = slots
-        self._sizes = [each.size for each in segments]
+        self._sizes = [segment.size for segment in segments]
         self._row_count = sum(self._sizes)
         self._step = max(1, self._row_count // SAMPLED_ROWS)
+        """The number of rows that each sampled value represents."""
         self._samples: dict[str, list[Any]] = {}
 
     def choose(
         self, query: q.Query, field: str, descending: bool, limit: int, cost: Callable[[q.Query], float]
     ) -> q.Range | None:
         """Returns a range with one inclusive bound, or None if it would save little. `cost` is that of the snapshot."""
+        # The bound is the sampled value at `rank`. A range that reaches `rank_max` has too many rows to be useful.
         rank = limit * ROWS_PER_HIT // self._step + 1
-        rows_per_value = self._step * SCAN_RATIO_MIN
-        if field[0] not in "if" or rank * rows_per_value > self._row_count or cost(query) == inf:
+        scanned_rows_per_rank = self._step * SCAN_RATIO_MIN
+        if rank * scanned_rows_per_rank > self._row_count:
             return None
-        rank_max = int(min(_scanned_rows(query, cost), self._row_count) // rows_per_value)
+        if not field_kinds.is_numeric(field) or cost(query) == inf:
+            return None
+        scanned_rows = min(_scanned_rows(query, cost), self._row_count)
+        rank_max = int(scanned_rows // scanned_rows_per_rank)
         if rank >= rank_max:
             return None
-        values = self._sample(field)[:: -1 if descending else 1]
-        if rank >= len(values) or values[rank] in values[rank_max : rank_max + 1]:  # Too many rows have that value.
+        values = self._sample(field)
+        if descending:
+            values = values[::-1]
+        if rank >= len(values):
             return None
-        return q.Range(field, lower=values[rank]) if descending else q.Range(field, upper=values[rank])
+        bound = values[rank]
+        if rank_max < len(values) and values[rank_max] == bound:  # Too many rows have that value.
+            return None
+        return q.Range(field, lower=bound) if descending else q.Range(field, upper=bound)
 
     def _sample(self, field: str) -> list[Any]:
+        """Returns the ascending values of evenly spaced rows."""
         if field not in self._samples:
-            addresses = [
-                DocAddress(segment, row)
-                for segment, size in enumerate(self._sizes)
-                for row in range(self._step // 2, size, self._step)
-            ]
+            addresses = []
+            for segment, size in enumerate(self._sizes):
+                addresses += [DocAddress(segment, row) for row in range(self._step // 2, size, self._step)]
             values = self._searcher.fast_field_values(self._slots[field], addresses)
             self._samples[field] = sorted(value for value in values if value is not None)
         return self._samples[field]
@@ -61,6 +71,8 @@ class SortRanges:
 
 def _scanned_rows(query: q.Query, cost: Callable[[q.Query], float]) -> float:
     """Estimates the rows that a query visits. The rarest clause of a conjunction determines them."""
-    if isinstance(query, q.Bool) and (required := query.must + query.filter):
-        return min(_scanned_rows(each, cost) for each in required)
-    return _scanned_rows(query.query, cost) if isinstance(query, q.Boost) else cost(query)
+    if isinstance(query, q.Bool) and (query.must or query.filter):
+        return min(_scanned_rows(clause, cost) for clause in query.must + query.filter)
+    if isinstance(query, q.Boost):
+        return _scanned_rows(query.query, cost)
+    return cost(query)

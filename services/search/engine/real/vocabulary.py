@@ -22,17 +22,20 @@ class Vocabulary:
         """Returns the matching terms. An edit adds at most one character to a term, and removes at most one."""
         length = len(query.value)
         [wanted] = _character_sets([query.value], np.array([length]))
-        positions = np.flatnonzero(np.bitwise_count(wanted & ~self._characters) <= query.distance)
+        lacks_few = np.bitwise_count(wanted & ~self._characters) <= query.distance
+        positions = np.flatnonzero(lacks_few)
         has_few_others = np.bitwise_count(self._characters[positions] & ~wanted) <= query.distance
         has_similar_length = abs(self._lengths[positions] - length) <= query.distance
-        candidates = [self._terms[at] for at in positions[has_few_others & has_similar_length].tolist()]
+        positions = positions[has_few_others & has_similar_length]
+        candidates = [self._terms[position] for position in positions.tolist()]
         return [term for term in until_deadline(candidates) if query.matches(term)]
 
 
 def _character_sets(terms: list[str], lengths: Array) -> Array:
     """Returns a set of 64 bits for each term, in which each character sets the bit of its code modulo 64."""
     text = "".join(terms).encode("utf-32-le", "surrogatepass")
-    bits = np.uint64(1) << (np.frombuffer(text, np.uint8)[::4] % 64)
+    low_bytes = np.frombuffer(text, np.uint8)[::4]
+    bits = np.uint64(1) << (low_bytes % 64)
     has_characters = lengths > 0
     starts = np.cumsum(lengths) - lengths
     sets = np.zeros(len(terms), np.uint64)

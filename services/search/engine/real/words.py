@@ -17,6 +17,7 @@ WINDOW_CHARACTERS = 16_384
 """The most text that one call of the tokenizer receives, because it holds the GIL. A longer word is split."""
 CACHED_RUNS_MAX = 16_384
 CACHED_RUN_CHARACTERS_MAX = 24
+"""A run is the text between two ASCII separators. Short runs repeat, so their words are cached."""
 
 _SEPARATING_JOINERS = {
     ord("."): re.compile(rb"\.(?<![a-z]\.(?=[a-z]))(?<![0-9]\.(?=[0-9]))"),
@@ -28,10 +29,14 @@ _SEPARATING_JOINERS = {
 """The ASCII characters that belong to a word only between two letters or two digits, and a pattern for their other
 occurrences. Five patterns that start with a literal are several times faster than one that starts with a set.
 """
-_SEPARATORS_TO_SPACES = bytes(
-    code if code > 127 or chr(code).isalnum() or code == ord("_") or code in _SEPARATING_JOINERS else ord(" ")
-    for code in range(256)
-).lower()
+
+
+def _can_be_in_word(byte: int) -> bool:
+    character = chr(byte)
+    return not character.isascii() or character.isalnum() or character == "_" or byte in _SEPARATING_JOINERS
+
+
+_SEPARATORS_TO_SPACES = bytes(byte if _can_be_in_word(byte) else ord(" ") for byte in range(256)).lower()
 """A translation table that also lowercases ASCII letters."""
 _TOKENIZER = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(WORD_PATTERN)).build()
 
@@ -44,23 +49,25 @@ def separate_words(text: str) -> str:
             if joiner in runs:
                 runs = pattern.sub(b" ", runs) if len(runs) <= WINDOW_CHARACTERS else _blank_in_windows(pattern, runs)
         return runs.decode()
-    return " ".join(
-        [
-            run
-            if run.isascii() and run.isalnum()
-            else _cached(run)
-            if len(run) <= CACHED_RUN_CHARACTERS_MAX
-            else _tokenized(run)
-            for run in runs.decode().split(" ")
-        ]
-    )
+    words = []
+    for run in runs.decode().split(" "):
+        if run.isascii() and run.isalnum():
+            words.append(run)
+        elif len(run) <= CACHED_RUN_CHARACTERS_MAX:
+            words.append(_cached(run))
+        else:
+            words.append(_tokenized(run))
+    return " ".join(words)
 
 
 def _blank_in_windows(pattern: re.Pattern[bytes], text: bytes) -> bytes:
     """Replaces each match of a joiner's pattern with a space. A window has one byte of context on each side."""
     padded = b" " + text + b" "
-    starts = range(0, len(text), WINDOW_CHARACTERS)
-    return b"".join([pattern.sub(b" ", padded[start : start + WINDOW_CHARACTERS + 2])[1:-1] for start in starts])
+    parts = []
+    for start in range(0, len(text), WINDOW_CHARACTERS):
+        window = padded[start : start + WINDOW_CHARACTERS + 2]
+        parts.append(pattern.sub(b" ", window)[1:-1])
+    return b"".join(parts)
 
 
 def _tokenized(run: str) -> str:
@@ -77,9 +84,12 @@ def find_words(text: str, tokenizer: tantivy.TextAnalyzer = _TOKENIZER) -> Itera
         window = text[start : start + WINDOW_CHARACTERS]
         words = tokenizer.analyze(window)
         length = len(window)
-        # The last word may continue after the window, so the next window starts with it.
-        if start + length < len(text) and words and (last := window.rfind(words[-1])) > 0:
-            words.pop()
-            length = last
+        is_last_window = start + length == len(text)
+        if words and not is_last_window:
+            # The last word may continue after the window, so the next window starts with it.
+            last_word_start = window.rfind(words[-1])
+            if last_word_start > 0:
+                words.pop()
+                length = last_word_start
         yield from words
         start += length

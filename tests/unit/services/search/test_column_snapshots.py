@@ -131,7 +131,8 @@ async def run_history(indexes, seed, commits, keys):
 
 async def test_snapshots_equal_a_model_during_writes_and_merges(indexes, monkeypatch):
     monkeypatch.setattr(array_cache, "CACHE_BYTES_MAX", 100_000)
-    monkeypatch.setattr(column_reader, "SHARED_TERMS_MIN", 1)
+    monkeypatch.setattr(array_cache, "ENTRY_BYTES", 1)
+    monkeypatch.setattr(column_reader, "CACHED_ITEMS_MIN", 1)
     assert await run_history(indexes, 1, 14, 60) == 1
 
 
@@ -147,7 +148,7 @@ def test_keywords_are_merged_in_steps(monkeypatch):
 
 
 async def test_a_deletion_repeats_no_work_for_the_other_documents(indexes, monkeypatch):
-    monkeypatch.setattr(column_reader, "SHARED_TERMS_MIN", 1)
+    monkeypatch.setattr(column_reader, "CACHED_ITEMS_MIN", 1)
     index = await LocalIndex(indexes, "a", {}).load([{}] * 10)
     index.shards[0].snapshot.column("k:_id")
     await index.delete(["3"])

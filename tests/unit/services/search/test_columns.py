@@ -83,6 +83,7 @@ async def test_a_new_snapshot_reads_only_its_new_segment(load, monkeypatch):
 
 def test_the_cache_evicts_the_least_recently_used_array_of_the_process(monkeypatch):
     monkeypatch.setattr(array_cache, "CACHE_BYTES_MAX", 100)
+    monkeypatch.setattr(array_cache, "ENTRY_BYTES", 1)
     first = ArrayCache()
     second = ArrayCache()
     first.put("a", 1, 40)
@@ -131,7 +132,7 @@ def with_nodes(snapshot, ranked):
 async def test_sorts_equal_those_of_python(load, monkeypatch, counts):
     monkeypatch.setattr(field_ranking, "PROBES_MIN", 1)
     monkeypatch.setattr(ranking, "EARLY_PAGE_MATCHES", (10, 40))
-    monkeypatch.setattr(column_reader, "CACHED_MATCHES_MIN", 1)
+    monkeypatch.setattr(column_reader, "CACHED_ITEMS_MIN", 1)
     snapshot = (await load(counts)).shards[0].snapshot
     r = ScoringGenerator(2).random
     matches = snapshot.matches(QUERY, True)

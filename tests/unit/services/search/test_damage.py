@@ -8,7 +8,7 @@ import pytest
 
 from services.search.engine.interface import Entry
 from services.search.engine.query import All, Term
-from services.search.engine.real import index as search_index
+from services.search.engine.real import files
 from services.search.engine.real.index import TantivyIndexes
 
 
@@ -113,5 +113,5 @@ async def test_a_merge_that_a_crash_interrupted_keeps_the_next_deletion(indexes,
 
 @pytest.mark.parametrize("difference", [-1, 1])
 async def test_an_index_of_another_format_version_is_discarded(indexes, monkeypatch, difference):
-    monkeypatch.setattr(search_index, "FORMAT_VERSION", search_index.FORMAT_VERSION + difference)
+    monkeypatch.setattr(files, "FORMAT_VERSION", files.FORMAT_VERSION + difference)
     assert contents((await indexes.open("intact")).snapshot) == (0, 0, 0, [])

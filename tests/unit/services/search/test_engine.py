@@ -134,20 +134,6 @@ def test_a_plan_does_not_repeat_the_query_for_each_highlighted_field():
     terms = {"terms": {"f0": [f"v{n}" for n in range(10_000)]}}
     assert encoded_size(terms) < 300_000
     assert encoded_size({"multi_match": {"query": "a"}}, require_field_match=False) < 300_000
-    with pytest.raises(SearchError, match="highlighting with more than 16 MiB"):
-        encoded_size(terms, require_field_match=False)
-
-
-def test_all_highlights_of_a_request_share_the_limit():
-    def compile_top_hits(count):
-        mapping = Mapping({}, {"properties": {f"f{n}": {"type": "text"} for n in range(200)}})
-        terms = {"terms": {"f0": [f"v{n}" for n in range(10_000)]}}
-        top_hits = {"highlight": {"fields": {"*": {}}, "require_field_match": False, "highlight_query": terms}}
-        compile_search("x", mapping, {"aggs": {f"a{n}": {"top_hits": top_hits} for n in range(count)}}, 0)
-
-    compile_top_hits(1)
-    with pytest.raises(SearchError, match="highlighting with more than 16 MiB"):
-        compile_top_hits(2)
 
 
 CHINESE_TERM = "".join(chr(0x4E00 + 300 * n) for n in range(64))

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import random
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +12,7 @@ import pytest
 from services.search.engine.interface import Entry, RebuildRequired
 from services.search.engine.query import Term
 from services.search.engine.real.index import SEARCH_THREADS, TantivyIndexes
-from services.search.engine.real.merges import has_merge, mergeable_bytes
+from services.search.engine.real.merges import has_merge
 from tests.waiting import until
 
 
@@ -110,38 +109,15 @@ async def test_an_index_that_lost_a_file_does_not_resume(indexes, tmp_path, patt
         await index.resume()
 
 
-async def test_the_estimate_of_a_commit_covers_its_new_files_and_its_merge(indexes, tmp_path):
-    def files():
-        return {file.name: file.stat().st_size for file in (tmp_path / "x").iterdir()}
-
-    index = await indexes.open("x")
-    rng = random.Random(1)
-    written = []
-    estimates = []
-    for number in range(8):
-        before = files()
-        await index.write([(str(number), [Entry({}, rng.randbytes(100_000))])].copy)
-        estimates.append(index.commit_bytes)
-        await index.commit(number + 1)
-        await index.close()
-        written.append(sum(size for name, size in files().items() if name not in before))
-        assert written[-1] <= estimates[-1]
-    assert written[7] > 7 * written[0], "the eighth segment starts a merge"
-    # The seventh estimate includes that merge if the writer's thread has already created the files of its segment.
-    assert estimates[6] < 5 * written[7]
-    assert all(estimates[number] < 5 * written[number] for number in (*range(6), 7))
-
-
-async def test_the_estimate_of_a_commit_includes_the_norms_of_a_wide_index(indexes, tmp_path):
+async def test_the_size_of_an_entry_covers_the_norms_of_a_wide_index(indexes, tmp_path):
     index = await indexes.open("x")
     wide = [("a", [Entry({f"k:{number}": ["v"] for number in range(500)}, b"")])]
     with pytest.raises(RebuildRequired):
         await index.write(wide.copy)
     await index.write([(str(number), [Entry({}, b"")]) for number in range(5000)].copy)
-    estimate = index.commit_bytes
     await index.commit(1)
     await index.close()
-    assert 5_000_000 < sum(file.stat().st_size for file in (tmp_path / "x").iterdir()) <= estimate
+    assert await index.size_bytes() == pytest.approx(5000 * index.entry_bytes, rel=0.2)
 
 
 @pytest.mark.parametrize("reopens", [False, True])
@@ -171,20 +147,6 @@ async def test_closing_a_writer_that_fails_leaves_none_of_its_files(indexes, tmp
     assert {*(tmp_path / "x").glob("*.store")} == before
 
 
-async def test_the_estimate_falls_after_the_files_of_a_merge_are_deleted(indexes, tmp_path):
-    index = await committed(indexes, "x")
-    merged = [tmp_path / "x" / f"{number:032x}.store" for number in range(8)]
-    for file in merged:
-        file.write_bytes(bytes(1000))
-    await index.update_estimate()
-    assert index.commit_bytes >= 8000
-    assert index.merge_bytes == 0, "no merge is due"
-    for file in merged:
-        file.unlink()
-    await index.update_estimate()
-    assert index.commit_bytes == 0
-
-
 async def test_a_merge_is_detected_by_its_output(indexes, tmp_path):
     index = await indexes.open("x")
     for number in range(8):
@@ -195,14 +157,6 @@ async def test_a_merge_is_detected_by_its_output(indexes, tmp_path):
     (tmp_path / "x" / f"{0:032x}.store").touch()
     assert await index.is_merging()
     await index.close()
-
-
-def test_only_segments_that_a_merge_can_reach_need_space():
-    large = (1_000_000, 1000)
-    small = (5000, 1)
-    assert mergeable_bytes([large] * 2 + [small] * 7, 100) == 7
-    assert mergeable_bytes([large] * 7 + [small], 100) == 7001
-    assert mergeable_bytes([large], 7_000_000) == 1000
 
 
 def test_a_merge_is_detected_before_it_creates_a_file(tmp_path):

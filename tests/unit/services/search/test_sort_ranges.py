@@ -62,7 +62,13 @@ async def test_an_array_is_not_ranked_by_a_later_value_in_the_range(load, monkey
 
 async def test_a_broad_query_needs_no_search_of_all_matches(load, monkeypatch):
     snapshot = (await load())[0].shards[0].snapshot
-    monkeypatch.setattr(snapshot, "_search", None)
+    search = snapshot._sorted_search
+
+    def search_in_range(query, *arguments, **options):
+        assert "RangeQuery" in repr(query)
+        return search(query, *arguments, **options)
+
+    monkeypatch.setattr(snapshot, "_sorted_search", search_in_range)
     assert [value for value, _ in snapshot.top_by(COMMON, "i:id", False, 3, COUNT_NONE)[1]] == [1, 2, 3]
     assert [value for value, _ in snapshot.top_by(COMMON, "i:id", True, 3, COUNT_NONE)[1]] == [398, 397, 396]
 
