@@ -1,18 +1,13 @@
 """Validates the aggregations of a request."""
 
-from functools import partial
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
 
 from services.search.aggregations import kinds
-from services.search.aggregations.field_compiler import (
-    FIELD_KINDS,
-    FieldCompiler,
-    illegal,
-    order_option,
-    size_options,
-)
+from services.search.aggregations.common_options import KEYS_MAX, illegal, is_descending, terms_options
+from services.search.aggregations.field_compiler import FIELD_KINDS, FieldCompiler
 from services.search.aggregations.grids import tile_code
 from services.search.aggregations.intervals import BUCKETS_MAX, too_many_buckets
 from services.search.aggregations.paths import check_order
@@ -27,93 +22,126 @@ from services.search.query.dsl import QueryCompiler, in_scope
 from services.search.query.page import compile_page
 
 DEPTH_MAX = 8
-SOURCES_MAX = 8
 TOP_HITS_MAX = 100
+TOP_HITS_DEFAULT = 3
 ADJACENCY_FILTERS_MAX = 100
 _COMPOSITE_SOURCES = ("terms", "histogram", "date_histogram", "geotile_grid")
 
 
 class AggregationCompiler:
-    """Compiles the aggregations of one request. `everything` is the query of a `global` aggregation."""
+    """Compiles the aggregations of one request. `everything` is the query of a `global` aggregation.
+
+    A `scope` is the path of the nested documents that an aggregation reads, or empty for root documents.
+    """
 
     def __init__(self, queries: QueryCompiler, everything: q.Query) -> None:
         self._queries = queries
         self._everything = everything
 
     def children(self, parent: Options, scope: str, depth: int) -> list[Aggregation]:
-        return self._compile_all(parent.object("aggs") | parent.object("aggregations"), None, scope, depth)
+        return self._compile_all(_child_bodies(parent), None, scope, depth)
 
     def _compile_all(
         self, bodies: dict[str, Any], parent: Aggregation | None, scope: str, depth: int
     ) -> list[Aggregation]:
         if bodies and depth >= DEPTH_MAX:
             raise unsupported(f"nesting aggregations more than {DEPTH_MAX} levels deep")
-        found = [self._compile(name, Options(name, body), scope, depth) for name, body in bodies.items()]
-        check_pipelines(parent, found)
-        return found
+        siblings = [self._compile(name, Options(name, body), scope, depth) for name, body in bodies.items()]
+        check_pipelines(parent, siblings)
+        return siblings
 
-    def _compile(self, name: str, outer: Options, scope: str, depth: int) -> Aggregation:
+    def _compile(self, name: str, definition: Options, scope: str, depth: int) -> Aggregation:
         self._queries.leaves.count_clauses()
-        meta = outer.object("meta") if "meta" in outer.unread else None
-        nested = outer.object("aggs") | outer.object("aggregations")
-        kind, body = outer.only_entry()
-        options = Options(kind, {} if kind == "filter" else body)
-        if kind == "filter":
-            result = Aggregation(name, kind, filters=[("", self._queries.compile(body, scope))])
-        elif kind in ("nested", "reverse_nested"):
-            result, scope = self._join(name, kind, options, scope)
-        elif kind == "global" and depth:
-            raise illegal(f"Aggregation [{name}] is global, and can only be defined as a top level aggregation")
+        meta = definition.object("meta") if "meta" in definition.unread else None
+        child_bodies = _child_bodies(definition)
+        kind, body = definition.only_entry()
+        child_scope = scope
+        if kind == "filter":  # Its body is a query, not an object of options.
+            aggregation = _single_bucket(name, kind, self._queries.compile(body, scope))
         else:
-            result = self._compile_kind(name, kind, options, scope)
-        options.finish()
-        if nested and (kind in kinds.METRICS or kind in kinds.PIPELINES):
+            options = Options(kind, body)
+            if kind == "global" and depth:
+                raise illegal(f"Aggregation [{name}] is global, and can only be defined as a top level aggregation")
+            if kind == "nested":
+                aggregation, child_scope = self._nested(name, options, scope)
+            elif kind == "reverse_nested":
+                aggregation, child_scope = _reverse_nested(name, options)
+            else:
+                aggregation = self._compile_kind(name, kind, options, scope)
+            options.finish()
+
+        if child_bodies and (kind in kinds.METRICS or kind in kinds.PIPELINES):
             raise SearchError(PARSING, f"Aggregator [{name}] of type [{kind}] cannot accept sub-aggregations")
-        if meta is not None or nested:
-            result = replace(result, meta=meta, children=self._compile_all(nested, result, scope, depth + 1))
-        for path, _ in result.options.get("order", ()):
+        if meta is not None or child_bodies:
+            children = self._compile_all(child_bodies, aggregation, child_scope, depth + 1)
+            aggregation = replace(aggregation, meta=meta, children=children)
+        for path, _ in aggregation.options.get("order", ()):
             if path not in ("_key", "_count"):
-                check_order(result.children, path)
-        if kinds.needs_marker(result):
+                check_order(aggregation.children, path)
+        if kinds.needs_marker(aggregation):
             self._queries.needs_marker = True
-        return result
+        return aggregation
 
     def _compile_kind(self, name: str, kind: str, options: Options, scope: str) -> Aggregation:
-        queries = self._queries
         match kind:
-            case "filters" | "adjacency_matrix":
-                return self._filters(name, kind, options, scope)
+            case "filters":
+                return self._filters(name, options, scope)
+            case "adjacency_matrix":
+                return self._adjacency_matrix(name, options, scope)
             case "missing":
-                absent = q.negated(queries.compile({"exists": {"field": options.text("field")}}, scope))
-                return Aggregation(name, kind, filters=[("", absent if options.get("missing") is None else q.NOTHING)])
+                return self._missing(name, options, scope)
             case "global":
-                return Aggregation(name, kind, filters=[("", self._everything)])
+                return _single_bucket(name, kind, self._everything)
             case "sampler":
-                return Aggregation(name, kind, options={"shard_size": options.integer("shard_size", 100, 1)})
+                return Aggregation(name, kind, options={"shard_size": options.integer("shard_size", 100, lowest=1)})
             case "top_hits":
-                return Aggregation(name, kind, page=compile_page(queries, options, q.NOTHING, 3, TOP_HITS_MAX))
+                page = compile_page(self._queries, options, q.NOTHING, TOP_HITS_DEFAULT, TOP_HITS_MAX)
+                return Aggregation(name, kind, page=page)
             case "composite":
                 return self._composite(name, options)
             case "multi_terms":
-                if not 2 <= len(bodies := as_list(options.get("terms"))) <= SOURCES_MAX:
-                    raise illegal(f"[multi_terms] requires between 2 and {SOURCES_MAX} [terms]")
-                own = size_options(options) | {"order": order_option(options, ("_count", True))}
-                return Aggregation(name, kind, options=own, sources=[self._source(name, "terms", b) for b in bodies])
+                return self._multi_terms(name, options)
             case "weighted_avg":
-                sources = [self._source(name, kind, options.required(key)) for key in ("value", "weight")]
-                own = {"number_format": check_number_format(text)} if (text := options.text("format", "")) else {}
-                return Aggregation(name, kind, options=own, sources=sources)
+                return self._weighted_avg(name, options)
+            case "significant_terms" | "significant_text":
+                return self._significant(name, kind, options, scope)
             case "bucket_script" | "bucket_selector" | "scripted_metric":
                 raise unsupported(f"the aggregation [{kind}], which requires a Painless script,", PARSING)
         if kind in kinds.PIPELINES:
             return compile_pipeline(name, kind, options)
         if kind not in FIELD_KINDS:
             raise unsupported(f"the aggregation [{kind}]", PARSING)
-        result = FieldCompiler(queries, name, kind, options).compile()
-        if kind in kinds.SIGNIFICANT:
-            own_scope = q.filtered(q.Join(self._everything, NODE, ROOT), in_scope(scope)) if scope else self._everything
-            return replace(result, filters=[("", q.filtered(own_scope, *(each for _, each in result.filters)))])
-        return result
+        return FieldCompiler(self._queries, name, kind, options).compile()
+
+    def _missing(self, name: str, options: Options, scope: str) -> Aggregation:
+        exists = self._queries.compile({"exists": {"field": options.text("field")}}, scope)
+        has_substitute = options.get("missing") is not None
+        return _single_bucket(name, "missing", q.NOTHING if has_substitute else q.negated(exists))
+
+    def _significant(self, name: str, kind: str, options: Options, scope: str) -> Aggregation:
+        """Returns an aggregation whose only filter selects its background among the documents of the scope."""
+        aggregation = FieldCompiler(self._queries, name, kind, options).compile()
+        background = self._everything
+        if scope:
+            background = q.filtered(q.Join(self._everything, NODE, ROOT), in_scope(scope))
+        background_filters = [query for _, query in aggregation.filters]
+        return replace(aggregation, filters=[("", q.filtered(background, *background_filters))])
+
+    def _multi_terms(self, name: str, options: Options) -> Aggregation:
+        bodies = as_list(options.get("terms"))
+        if not 2 <= len(bodies) <= KEYS_MAX:
+            raise illegal(f"[multi_terms] requires between 2 and {KEYS_MAX} [terms]")
+        compiled = terms_options(options)
+        sources = [self._source(name, "terms", body) for body in bodies]
+        return Aggregation(name, "multi_terms", options=compiled, sources=sources)
+
+    def _weighted_avg(self, name: str, options: Options) -> Aggregation:
+        value = self._source(name, "weighted_avg", options.required("value"))
+        weight = self._source(name, "weighted_avg", options.required("weight"))
+        compiled = {}
+        if pattern := options.text("format", ""):
+            compiled["number_format"] = check_number_format(pattern)
+        return Aggregation(name, "weighted_avg", options=compiled, sources=[value, weight])
 
     def _source(self, name: str, kind: str, body: Any) -> Aggregation:
         options = Options(kind, body)
@@ -121,43 +149,53 @@ class AggregationCompiler:
         options.finish()
         return source
 
-    def _filters(self, name: str, kind: str, options: Options, scope: str) -> Aggregation:
-        if (given := options.get("filters")) is None or (not given and kind == "adjacency_matrix"):
-            raise illegal("[filters] cannot be empty")
+    def _named_filters(self, given: Any, scope: str) -> list[tuple[str, q.Query]]:
+        """Compiles an object or a list of filters. The name of a filter in a list is its position."""
         pairs = given.items() if isinstance(given, dict) else enumerate(as_list(given))
-        filters = [(str(key), self._queries.compile(each, scope)) for key, each in pairs]
-        if kind == "adjacency_matrix":
-            if not isinstance(given, dict) or len(filters) > ADJACENCY_FILTERS_MAX:
-                raise illegal(f"[adjacency_matrix] requires an object of at most {ADJACENCY_FILTERS_MAX} filters")
-            filters.sort(key=lambda pair: pair[0])
-            return Aggregation(name, kind, options={"separator": options.text("separator", "&")}, filters=filters)
-        other = options.text("other_bucket_key", "")
-        if options.flag("other_bucket", bool(other)):
-            filters.append((other or "_other_", q.Bool(must_not=tuple(each for _, each in filters))))
-        return Aggregation(name, kind, options={"keyed": isinstance(given, dict)}, filters=filters)
+        return [(str(key), self._queries.compile(body, scope)) for key, body in pairs]
 
-    def _join(self, name: str, kind: str, options: Options, scope: str) -> tuple[Aggregation, str]:
-        """Returns a `nested` or `reverse_nested` aggregation, and the scope of its sub-aggregations."""
+    def _filters(self, name: str, options: Options, scope: str) -> Aggregation:
+        if (given := options.get("filters")) is None:
+            raise illegal("[filters] cannot be empty")
+        filters = self._named_filters(given, scope)
+        other_key = options.text("other_bucket_key", "")
+        if options.flag("other_bucket", default=bool(other_key)):
+            others = q.Bool(must_not=tuple(query for _, query in filters))
+            filters.append((other_key or "_other_", others))
+        return Aggregation(name, "filters", options={"keyed": isinstance(given, dict)}, filters=filters)
+
+    def _adjacency_matrix(self, name: str, options: Options, scope: str) -> Aggregation:
+        if not (given := options.get("filters")):
+            raise illegal("[filters] cannot be empty")
+        filters = self._named_filters(given, scope)
+        if not isinstance(given, dict) or len(filters) > ADJACENCY_FILTERS_MAX:
+            raise illegal(f"[adjacency_matrix] requires an object of at most {ADJACENCY_FILTERS_MAX} filters")
+        filters.sort(key=lambda pair: pair[0])
+        compiled = {"separator": options.text("separator", "&")}
+        return Aggregation(name, "adjacency_matrix", options=compiled, filters=filters)
+
+    def _nested(self, name: str, options: Options, scope: str) -> tuple[Aggregation, str]:
+        """Returns the aggregation, and the scope of its sub-aggregations. A path that is not nested matches nothing."""
+        path = options.text("path")
         objects = self._queries.mapping.objects
-        path = options.text("path", None if kind == "nested" else "")
-        is_nested = path in objects and objects[path].is_nested
-        if kind == "nested":
-            own: dict[str, Any] = {"link": [NODE, self._queries.link(path, scope) if is_nested else ROOT]}
-            documents, scope = (in_scope(path), path) if is_nested else (q.NOTHING, scope)
-            return Aggregation(name, kind, options=own, filters=[("", documents)]), scope
-        own = {"link": [ROOT, NODE]} | ({"ancestor": path} if path else {})
-        return Aggregation(name, kind, options=own, filters=[("", in_scope(path) if path else q.All())]), path
+        if path not in objects or not objects[path].is_nested:
+            return _single_bucket(name, "nested", q.NOTHING, link=[NODE, ROOT]), scope
+        link = [NODE, self._queries.link(path, scope)]
+        return _single_bucket(name, "nested", in_scope(path), link=link), path
 
     def _composite(self, name: str, options: Options) -> Aggregation:
         if (given := options.get("sources")) is None:
             raise illegal("Required [sources]")
-        if not 0 < len(entries := [Options("sources", each).only_entry() for each in as_list(given)]) <= SOURCES_MAX:
-            raise illegal(f"Composite [sources] cannot be null or empty, or have more than {SOURCES_MAX} entries")
-        if (after := options.object("after")) and after.keys() != dict(entries).keys():
+        entries = [Options("sources", body).only_entry() for body in as_list(given)]
+        if not 1 <= len(entries) <= KEYS_MAX:
+            raise illegal(f"Composite [sources] cannot be null or empty, or have more than {KEYS_MAX} entries")
+        after = options.object("after")
+        if after and after.keys() != dict(entries).keys():
             raise options.error("requires one value in [after] for each source")
-        if (size := options.integer("size", 10, 1)) > BUCKETS_MAX:
+        size = options.integer("size", 10, lowest=1)
+        if size > BUCKETS_MAX:
             raise too_many_buckets()
-        sources = [self._composite_source(own, body, after.get(own)) for own, body in entries]
+        sources = [self._composite_source(source_name, body, after.get(source_name)) for source_name, body in entries]
         return Aggregation(name, "composite", options={"size": size, "has_after": bool(after)}, sources=sources)
 
     def _composite_source(self, name: str, body: Any, after: Any) -> Aggregation:
@@ -165,28 +203,50 @@ class AggregationCompiler:
         if kind not in _COMPOSITE_SOURCES:
             raise unsupported(f"the composite source [{kind}]", PARSING)
         options = Options(kind, arguments)
-        own: dict[str, Any] = {"descending": options.choice("order", ("asc", "desc"), "asc") == "desc"}
-        own |= {"missing_bucket": options.flag("missing_bucket"), "formatted": "format" in options.unread}
-        if (position := options.choice("missing_order", ("first", "last", "default"), "default")) != "default":
-            own["missing_order"] = position
+        compiled: dict[str, Any] = {
+            "descending": is_descending(options, "order"),
+            "missing_bucket": options.flag("missing_bucket"),
+            "formatted": "format" in options.unread,
+        }
+        missing_order = options.choice("missing_order", ("first", "last", "default"), "default")
+        if missing_order != "default":
+            compiled["missing_order"] = missing_order
         # Lists of terms, sizes and extended bounds are accepted without effect, because existing programs send them.
         for key in ("include", "exclude", "hard_bounds"):
-            if (value := options.unread.get(key)) is not None and not isinstance(value, list):
+            if not isinstance(options.unread.get(key), list | None):
                 raise unsupported(f"the option [{key}] of a composite source", PARSING)
         compiler = FieldCompiler(self._queries, name, kind, options)
         source = compiler.compile()
         options.finish()
         if after is not None:
-            bound = partial(_date_key, compiler) if own["formatted"] else compiler.bound
-            convert = {"terms": compiler.term, "geotile_grid": tile_code}.get(kind, bound)
-            own["after"] = convert(after)
-        source.options.update(own)
+            compiled["after"] = _after_key(compiler, kind, after, compiled["formatted"])
+        source.options.update(compiled)
         return source
 
 
-def _date_key(compiler: FieldCompiler, value: Any) -> Any:
-    """Converts a key in `after`. A number that does not have the source's format is in milliseconds."""
-    try:
-        return compiler.bound(value, formats_numbers=True)
-    except SearchError:
-        return compiler.bound(value)
+def _child_bodies(parent: Options) -> dict[str, Any]:
+    return parent.object("aggs") | parent.object("aggregations")
+
+
+def _single_bucket(name: str, kind: str, documents: q.Query, **options: Any) -> Aggregation:
+    return Aggregation(name, kind, options=options, filters=[("", documents)])
+
+
+def _reverse_nested(name: str, options: Options) -> tuple[Aggregation, str]:
+    """Returns the aggregation, and the scope of its sub-aggregations."""
+    path = options.text("path", "")
+    if not path:
+        return _single_bucket(name, "reverse_nested", q.All(), link=[ROOT, NODE]), ""
+    return _single_bucket(name, "reverse_nested", in_scope(path), link=[ROOT, NODE], ancestor=path), path
+
+
+def _after_key(compiler: FieldCompiler, kind: str, value: Any, has_format: bool) -> Any:
+    """Converts the key of one source in `after`. A date that does not have the source's format is in milliseconds."""
+    if kind == "terms":
+        return compiler.term(value)
+    if kind == "geotile_grid":
+        return tile_code(value)
+    if has_format:
+        with suppress(SearchError):
+            return compiler.bound(value, formats_numbers=True)
+    return compiler.bound(value)

@@ -8,6 +8,7 @@ from services.search.plan import Aggregation
 
 TILE_BITS = 29
 """The code of a tile has its column above this many bits of its row."""
+GEOHASH_DIGIT_BITS = 5
 _BASE32 = "0123456789bcdefghjkmnpqrstuvwxyz"
 
 
@@ -22,5 +23,10 @@ def cell_key(aggregation: Aggregation, code: int) -> str:
     """Returns the key of a cell."""
     precision = aggregation.options["precision"]
     if aggregation.kind == "geotile_grid":
-        return f"{precision}/{code >> TILE_BITS}/{code % (1 << TILE_BITS)}"
-    return "".join(_BASE32[code >> 5 * at & 31] for at in reversed(range(precision)))
+        column, row = divmod(code, 1 << TILE_BITS)
+        return f"{precision}/{column}/{row}"
+    digits = []
+    for _ in range(precision):
+        code, digit = divmod(code, 1 << GEOHASH_DIGIT_BITS)
+        digits.append(_BASE32[digit])
+    return "".join(reversed(digits))

@@ -1,5 +1,6 @@
 """The kinds of aggregations, grouped by the way in which they are compiled, collected and reduced."""
 
+from services.search.engine import field_kinds
 from services.search.plan import Aggregation
 
 DATES = ("date", "date_nanos")
@@ -18,16 +19,24 @@ GRIDS = ("geohash_grid", "geotile_grid")
 SEQUENCE_PIPELINES = ("derivative", "cumulative_sum", "serial_diff", "moving_avg", "moving_fn")
 """The pipeline aggregations that add a value to each bucket of their parent, which is a histogram."""
 PARENT_PIPELINES = (*SEQUENCE_PIPELINES, "bucket_sort")
-SIBLING_PIPELINES = tuple(f"{each}_bucket" for each in (*STATISTICS, "extended_stats", "percentiles"))
+SIBLING_PIPELINES = tuple(f"{metric}_bucket" for metric in (*STATISTICS, "extended_stats", "percentiles"))
 PIPELINES = (*PARENT_PIPELINES, *SIBLING_PIPELINES)
+
+Order = list[tuple[str, bool]]
+"""The paths by which buckets are ordered, each with whether it descends."""
+UNKNOWN_ERROR = -1
+"""The `doc_count_error_upper_bound` of terms whose order allows no bound."""
 BY_COUNT = ([("_count", True)], [["_count", True]])
 """The default order of terms, as it is compiled and as another node decodes it."""
 
 _GROWING = frozenset((*HISTOGRAMS, *PIPELINES))
-_INLINE_PERCENTS_MAX = 20
-_INLINE_FORMAT_LENGTH_MAX = 64
+"""The kinds whose merge creates buckets or values that no shard has returned."""
 _LISTED = frozenset((*RANGES, "filters"))
 """The kinds that have a bucket for each entry of the request, even without documents."""
+_WITHOUT_BUCKET_LIST = frozenset((*METRICS, *SINGLE_BUCKET, *PIPELINES))
+_TERM_FILTERS = ("include", "exclude", "include_pattern", "exclude_pattern", "partition")
+
+# Release 0.4 knows the original kinds, and ignores the added options.
 _ORIGINAL_KINDS = frozenset((
     *STATISTICS, "value_count", "cardinality", "percentiles", "top_hits", "terms", "range", "date_range", "histogram",
     "date_histogram", "composite", "filter", "filters", "missing", "global", "nested", "reverse_nested",
@@ -40,49 +49,53 @@ _ADDED_OPTIONS = frozenset((
 
 def needs_marker(aggregation: Aggregation) -> bool:
     """Returns whether a node that knows only the original kinds and options would collect a wrong result."""
+    converts_integers = aggregation.type == "double" and field_kinds.is_integer(aggregation.key)
     return (
         aggregation.kind not in _ORIGINAL_KINDS
         or not _ADDED_OPTIONS.isdisjoint(aggregation.options)
         or aggregation.type == "date_nanos"
-        or (aggregation.type == "double" and aggregation.key[0] == "i")
+        or converts_integers
         or any(map(needs_marker, aggregation.sources))
     )
 
 
-def _has_costly_format(aggregation: Aggregation) -> bool:
-    options = aggregation.options
-    return "number_format" in options or len(options.get("format") or "") > _INLINE_FORMAT_LENGTH_MAX
+def _formats_many_values(aggregation: Aggregation) -> bool:
+    if "percents" in aggregation.options or "number_format" in aggregation.options:
+        return True
+    if aggregation.kind in MULTI_VALUE_METRICS and aggregation.type in DATES:
+        return True
+    return any(map(_formats_many_values, aggregation.sources))
 
 
 def may_grow_in_merge(aggregations: list[Aggregation], *, is_nested: bool = False) -> bool:
     """Returns whether merging small results can be costly, through empty buckets, pipelines or formats."""
-    return any(
-        each.kind in _GROWING
-        or len(each.options.get("percents", ())) > _INLINE_PERCENTS_MAX
-        or (each.kind in MULTI_VALUE_METRICS and each.type.startswith("date"))
-        or any(map(_has_costly_format, (each, *each.sources)))
-        or (is_nested and each.kind in _LISTED)
-        or (each.children and (each.kind in _LISTED or may_grow_in_merge(each.children, is_nested=True)))
-        for each in aggregations
-    )
+    for aggregation in aggregations:
+        if aggregation.kind in _GROWING or _formats_many_values(aggregation):
+            return True
+        if aggregation.kind in _LISTED and (is_nested or aggregation.children):
+            return True
+        if aggregation.children and may_grow_in_merge(aggregation.children, is_nested=True):
+            return True
+    return False
 
 
 def is_float(aggregation: Aggregation) -> bool:
     """Returns whether the values are floats. A fractional `missing` value converts those of an integer field."""
-    return aggregation.key[:1] == "f" or aggregation.type == "double"
+    return field_kinds.is_float(aggregation.key) or aggregation.type == "double"
 
 
 def is_multi_bucket(aggregation: Aggregation) -> bool:
     """Returns whether the result has a list of buckets."""
-    return aggregation.kind not in (*METRICS, *SINGLE_BUCKET, *PIPELINES)
+    return aggregation.kind not in _WITHOUT_BUCKET_LIST
 
 
 def is_missing_first(source: Aggregation) -> bool:
     """Returns whether the documents without a value for a composite source precede the others."""
-    return bool(source.options.get("missing_order", "last" if source.options["descending"] else "first") == "first")
+    if "missing_order" in source.options:
+        return bool(source.options["missing_order"] == "first")
+    return not source.options["descending"]
 
 
 def has_term_filter(aggregation: Aggregation) -> bool:
     """Returns whether the aggregation has an `include` or `exclude` option."""
-    keys = ("include", "exclude", "include_pattern", "exclude_pattern", "partition")
-    return any(aggregation.options.get(key) is not None for key in keys)
+    return any(aggregation.options.get(key) is not None for key in _TERM_FILTERS)

@@ -1,33 +1,114 @@
-"""Computes the results of metric aggregations from the partial results of the shards."""
+"""Computes the results of metric aggregations from the partial results of the shards.
+
+The `values` of a partial result depend on the kind:
+
+- statistics: the sum, the lowest and the highest value, and for `extended_stats` the sum of the squares;
+- `cardinality` and distributions: pairs of a distinct value and its frequency;
+- `weighted_avg`: the sum of the products, and the sum of the weights;
+- `geo_centroid`: the sum of the latitudes, and the sum of the longitudes;
+- `geo_bounds`: the lowest and the highest of the latitudes, of the western longitudes, and of the eastern longitudes.
+"""
 
 import math
 from bisect import bisect_left, bisect_right
-from itertools import accumulate
+from itertools import accumulate, chain
 from operator import itemgetter
 from typing import Any
 
 from services.search.aggregations.formats import double_text, with_texts
-from services.search.aggregations.kinds import DISTRIBUTIONS
 from services.search.aggregations.paths import BOUND_NAMES
 from services.search.plan import Aggregation, Partial
+
+SUM = 0
+LOWEST = 1
+HIGHEST = 2
+SQUARES = 3
+"""The positions in the values of statistics."""
+_VALUE = itemgetter(0)
+_FREQUENCY = itemgetter(1)
+
+
+def reduce_metric(aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
+    """Returns the result of any metric except `top_hits`."""
+    match aggregation.kind:
+        case "value_count":
+            return {"value": sum(partial.count for partial in partials)}
+        case "cardinality":
+            return {"value": _cardinality(partials)}
+        case "weighted_avg":
+            total = _total(partials, 0)
+            weight = _total(partials, 1)
+            return with_texts(aggregation, {"value": total / weight if weight else None})
+        case "geo_bounds":
+            return _geo_bounds(aggregation, partials)
+        case "geo_centroid":
+            return _geo_centroid(partials)
+        case "median_absolute_deviation":
+            return _median_absolute_deviation(aggregation, partials)
+        case "percentiles" | "percentile_ranks":
+            return _percentiles(aggregation, partials)
+    return statistics(aggregation, partials)
+
+
+def metric_value(aggregation: Aggregation, result: dict[str, Any], name: str) -> Any:
+    """Returns the value of a metric's result that a path names, or None."""
+    if aggregation.kind.startswith("percentile"):
+        values = result["values"]
+        if isinstance(values, dict):
+            return values[double_text(float(name))]
+        return next(entry["value"] for entry in values if entry["key"] == float(name))
+    bound_name = name.removeprefix("std_")
+    if bound_name in BOUND_NAMES:
+        return result["std_deviation_bounds"][bound_name]
+    return result.get(name)
+
+
+def _total(partials: list[Partial], position: int) -> Any:
+    return sum(partial.values[position] for partial in partials)
+
+
+def _cardinality(partials: list[Partial]) -> int:
+    if len(partials) == 1:
+        return len(partials[0].values)
+    distinct: set[Any] = set()
+    for partial in partials:
+        distinct.update(map(_VALUE, partial.values))
+    return len(distinct)
 
 
 class _Distribution:
     """Values with their frequencies."""
 
     def __init__(self, pairs: list[Any]) -> None:
-        self.pairs = sorted(pairs, key=itemgetter(0))
-        self._ends = [0, *accumulate(map(itemgetter(1), self.pairs))]
+        self.pairs = sorted(pairs, key=_VALUE)
+        self._counts_before = [0, *accumulate(map(_FREQUENCY, self.pairs))]
+        """The number of values before each pair, followed by the number of all values."""
+        self._count = self._counts_before[-1]
+
+    @classmethod
+    def of(cls, partials: list[Partial]) -> "_Distribution":
+        return cls(list(chain.from_iterable(partial.values for partial in partials)))
 
     def percentile(self, percent: float) -> float:
         """Returns the lowest value up to which more than `percent` of the values lie, or else the highest."""
-        position = min(percent / 100 * self._ends[-1], self._ends[-1] - 1)
-        return float(self.pairs[bisect_right(self._ends, position) - 1][0])
+        rank = min(percent / 100 * self._count, self._count - 1)
+        value, _ = self.pairs[bisect_right(self._counts_before, rank) - 1]
+        return float(value)
 
     def rank(self, value: float) -> float:
         """Returns the percentage of lower values. An equal value counts half."""
-        lower, upper = (search(self.pairs, value, key=itemgetter(0)) for search in (bisect_left, bisect_right))
-        return float(50 * (self._ends[lower] + self._ends[upper]) / self._ends[-1])
+        lower_count = self._counts_before[bisect_left(self.pairs, value, key=_VALUE)]
+        lower_or_equal_count = self._counts_before[bisect_right(self.pairs, value, key=_VALUE)]
+        return float(50 * (lower_count + lower_or_equal_count) / self._count)
+
+
+def _percentiles(aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
+    distribution = _Distribution.of(partials)
+    percents = aggregation.options["percents"]
+    if not distribution.pairs:
+        return percentiles_result(aggregation, [None] * len(percents))
+    compute = distribution.percentile if aggregation.kind == "percentiles" else distribution.rank
+    return percentiles_result(aggregation, [compute(percent) for percent in percents])
 
 
 def percentiles_result(aggregation: Aggregation, values: list[float | None]) -> dict[str, Any]:
@@ -38,38 +119,36 @@ def percentiles_result(aggregation: Aggregation, values: list[float | None]) -> 
     return {"values": [{"key": key, **with_texts(aggregation, {"value": value})} for key, value in pairs]}
 
 
-def _distribution(aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
-    values = _Distribution([pair for each in partials for pair in each.values])
-    if aggregation.kind == "median_absolute_deviation":
-        if not values.pairs:
-            return {"value": None}
-        median = values.percentile(50)
-        deviations = _Distribution([(abs(value - median), count) for value, count in values.pairs])
-        return with_texts(aggregation, {"value": deviations.percentile(50)})
-    compute = values.percentile if aggregation.kind == "percentiles" else values.rank
-    return percentiles_result(
-        aggregation, [compute(each) if values.pairs else None for each in aggregation.options["percents"]]
-    )
+def _median_absolute_deviation(aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
+    distribution = _Distribution.of(partials)
+    if not distribution.pairs:
+        return {"value": None}
+    median = distribution.percentile(50)
+    deviations = _Distribution([(abs(value - median), frequency) for value, frequency in distribution.pairs])
+    return with_texts(aggregation, {"value": deviations.percentile(50)})
 
 
 def statistics(aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
-    """Reduces partial results whose values are a sum, a minimum, a maximum and optionally a sum of squares."""
+    """Returns the result of an aggregation such as `avg`, `stats` or `extended_stats_bucket`."""
     count = 0
     total = 0.0
     lowest = None
     highest = None
-    for each in partials:
-        if each.count:
-            count = count + each.count
-            total = total + each.values[0]
-            lowest = each.values[1] if lowest is None else min(lowest, each.values[1])
-            highest = each.values[2] if highest is None else max(highest, each.values[2])
-    result = {"count": count, "min": lowest, "max": highest, "avg": total / count if count else None, "sum": total}
-    if (kind := aggregation.kind.removesuffix("_bucket")) == "extended_stats":
-        squares = sum(each.values[3] for each in partials if each.count)
-        result |= _deviations(count, total, squares, aggregation.options["sigma"])
-    elif kind != "stats":
+    for partial in partials:
+        if partial.count:
+            values = partial.values
+            count += partial.count
+            total += values[SUM]
+            lowest = values[LOWEST] if lowest is None else min(lowest, values[LOWEST])
+            highest = values[HIGHEST] if highest is None else max(highest, values[HIGHEST])
+    mean = total / count if count else None
+    result = {"count": count, "min": lowest, "max": highest, "avg": mean, "sum": total}
+    kind = aggregation.kind.removesuffix("_bucket")
+    if kind not in ("stats", "extended_stats"):
         return with_texts(aggregation, {"value": result[kind]})
+    if kind == "extended_stats":
+        squares = sum(partial.values[SQUARES] for partial in partials if partial.count)
+        result |= _deviations(count, total, squares, aggregation.options["sigma"])
     return with_texts(aggregation, result) if count else result
 
 
@@ -77,57 +156,42 @@ def _deviations(count: int, total: float, squares: float, sigma: float) -> dict[
     result: dict[str, Any] = {"sum_of_squares": squares if count else None}
     bounds: dict[str, Any] = dict.fromkeys(BOUND_NAMES)
     for suffix, divisor in (("", count), ("_population", count), ("_sampling", count - 1)):
-        variance = max(0.0, (squares - total * total / count) / divisor) if divisor > 0 else None
-        deviation = None if variance is None else math.sqrt(variance)
-        result[f"variance{suffix}"] = variance
-        result[f"std_deviation{suffix}"] = deviation
-        if deviation is not None:
+        variance = None
+        deviation = None
+        if divisor > 0:
+            variance = max(0.0, (squares - total * total / count) / divisor)
+            deviation = math.sqrt(variance)
             bounds[f"upper{suffix}"] = total / count + sigma * deviation
             bounds[f"lower{suffix}"] = total / count - sigma * deviation
-    return result | {"std_deviation_bounds": bounds}
+        result[f"variance{suffix}"] = variance
+        result[f"std_deviation{suffix}"] = deviation
+    result["std_deviation_bounds"] = bounds
+    return result
 
 
-def _geo_bounds(aggregation: Aggregation, rows: list[list[float]]) -> dict[str, Any]:
-    """Each row has the lowest and highest latitude, negative longitude and other longitude."""
-    south, north, west_low, west_high, east_low, east_high = (
-        (max if at % 2 else min)(column) for at, column in enumerate(zip(*rows, strict=True))
-    )
-    left = min(west_low, east_low)
-    right = max(west_high, east_high)
-    if aggregation.options["wraps"] and 360 - east_low + west_high < right - left and left < 0 <= right:
-        left = east_low
-        right = west_high
-    return {"bounds": {"top_left": {"lat": north, "lon": left}, "bottom_right": {"lat": south, "lon": right}}}
+def _geo_centroid(partials: list[Partial]) -> dict[str, Any]:
+    count = sum(partial.count for partial in partials)
+    if not count:
+        return {"count": 0}
+    latitude = _total(partials, 0) / count
+    longitude = _total(partials, 1) / count
+    return {"location": {"lat": latitude, "lon": longitude}, "count": count}
 
 
-def reduce_metric(aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
-    """Returns the result of any metric except `top_hits`."""
-    match aggregation.kind:
-        case "value_count":
-            return {"value": sum(each.count for each in partials)}
-        case "cardinality":
-            if len(partials) == 1:
-                return {"value": len(partials[0].values)}
-            return {"value": len(set().union(*(map(itemgetter(0), each.values) for each in partials)))}
-        case "weighted_avg":
-            total, weight = (sum(each.values[at] for each in partials) for at in (0, 1))
-            return with_texts(aggregation, {"value": total / weight if weight else None})
-        case "geo_bounds":
-            return _geo_bounds(aggregation, rows) if (rows := [each.values for each in partials if each.count]) else {}
-        case "geo_centroid":
-            if not (count := sum(each.count for each in partials)):
-                return {"count": 0}
-            latitude, longitude = (sum(each.values[at] for each in partials) / count for at in (0, 1))
-            return {"location": {"lat": latitude, "lon": longitude}, "count": count}
-    return (_distribution if aggregation.kind in DISTRIBUTIONS else statistics)(aggregation, partials)
-
-
-def metric_value(aggregation: Aggregation, result: dict[str, Any], name: str) -> Any:
-    """Returns the value of a metric's result that a path names, or None."""
-    if aggregation.kind.startswith("percentile"):
-        if isinstance(values := result["values"], dict):
-            return values[double_text(float(name))]
-        return next(each["value"] for each in values if each["key"] == float(name))
-    if name.removeprefix("std_") in BOUND_NAMES:
-        return result["std_deviation_bounds"][name.removeprefix("std_")]
-    return result.get(name)
+def _geo_bounds(aggregation: Aggregation, partials: list[Partial]) -> dict[str, Any]:
+    rows = [partial.values for partial in partials if partial.count]
+    if not rows:
+        return {}
+    souths, norths, western_lows, western_highs, eastern_lows, eastern_highs = zip(*rows, strict=True)
+    left = min(western_lows + eastern_lows)
+    right = max(western_highs + eastern_highs)
+    if aggregation.options["wraps"] and left < 0 <= right:
+        # A box across the date line can be narrower than one across the prime meridian.
+        wrapped_left = min(eastern_lows)
+        wrapped_right = max(western_highs)
+        if 360 - wrapped_left + wrapped_right < right - left:
+            left = wrapped_left
+            right = wrapped_right
+    top_left = {"lat": max(norths), "lon": left}
+    bottom_right = {"lat": min(souths), "lon": right}
+    return {"bounds": {"top_left": top_left, "bottom_right": bottom_right}}

@@ -4,17 +4,19 @@ import re
 from typing import Any
 
 from services.search.aggregations import kinds
-from services.search.aggregations.field_compiler import (
+from services.search.aggregations.common_options import (
     CALENDAR,
-    ORDER_KEYS_MAX,
+    KEYS_MAX,
     duration_ms,
     illegal,
+    is_descending,
     non_negative,
     percentile_options,
     reject_script,
 )
 from services.search.aggregations.paths import Path, resolve
 from services.search.aggregations.pipelines import WINDOW_FUNCTIONS, evaluation_order
+from services.search.engine import field_kinds
 from services.search.errors import unsupported
 from services.search.mapping.dates import UNIT_MS
 from services.search.mapping.number_format import check_number_format
@@ -22,6 +24,11 @@ from services.search.options import Options, as_list, as_text
 from services.search.plan import Aggregation
 
 _MODELS = {"simple": "unweightedAvg", "linear": "linearWeightedAvg", "ewma": "ewma"}
+"""The function of each model of `moving_avg`."""
+_TERMS_CLASSES = {field_kinds.INTEGER: "LongTerms", field_kinds.FLOAT: "DoubleTerms"}
+"""The Java classes that OpenSearch names in an error."""
+_LOWEST_INTEGER = -(2**31)
+_ALL_BUCKETS = 2**31
 _WINDOW_CALL = re.compile(r"(?:return )?MovingFunctions\.(\w+)\(values(?:, ?([01](?:\.\d{1,20})?))?\);?")
 _UNIT_MS = UNIT_MS | {"M": 2_629_746_000, "q": 7_889_238_000, "y": 31_556_952_000}
 """The length of each calendar unit. Months, quarters and years have their average length."""
@@ -29,94 +36,124 @@ _UNIT_MS = UNIT_MS | {"M": 2_629_746_000, "q": 7_889_238_000, "y": 31_556_952_00
 
 def compile_pipeline(name: str, kind: str, options: Options) -> Aggregation:
     """Reads the options. `check_pipelines` checks the paths once the siblings are compiled."""
-    own: dict[str, Any] = {"gaps": options.choice("gap_policy", ("skip", "insert_zeros", "keep_values"), "skip")}
+    gap_policy = options.choice("gap_policy", ("skip", "insert_zeros", "keep_values"), "skip")
+    compiled: dict[str, Any] = {"gaps": gap_policy}
     if kind == "bucket_sort":
-        return Aggregation(name, kind, options=own | _sort_options(options))
-    if len(paths := options.texts("buckets_path")) != 1:
+        return Aggregation(name, kind, options=compiled | _sort_options(options))
+    compiled["paths"] = options.texts("buckets_path")
+    if len(compiled["paths"]) != 1:
         raise illegal(f"buckets_path must contain a single entry for aggregation [{name}]")
-    own["paths"] = paths
     if pattern := options.text("format", ""):
-        own["number_format"] = check_number_format(pattern)
+        compiled["number_format"] = check_number_format(pattern)
     match kind:
-        case "derivative" if unit := options.text("unit", ""):
-            own["unit_ms"] = _UNIT_MS[CALENDAR[unit]] if unit in CALENDAR else duration_ms(unit)
+        case "derivative":
+            if unit := options.text("unit", ""):
+                compiled["unit_ms"] = _UNIT_MS[CALENDAR[unit]] if unit in CALENDAR else duration_ms(unit)
         case "serial_diff":
-            own["lag"] = options.integer("lag", 1, 1)
+            compiled["lag"] = options.integer("lag", 1, lowest=1)
         case "extended_stats_bucket":
-            own["sigma"] = non_negative(name, options, "sigma", 2.0)
+            compiled["sigma"] = non_negative(name, options, "sigma", 2.0)
         case "percentiles_bucket":
-            own |= percentile_options(options, "percents")
-        case "moving_avg" | "moving_fn":
-            own |= _window_options(name, kind, options)
+            compiled |= percentile_options(options, "percents")
+        case "moving_avg":
+            compiled |= _moving_average_options(options)
+        case "moving_fn":
+            compiled |= _moving_function_options(name, options)
     reject_script(name, options)
-    return Aggregation(name, kind, options=own)
+    return Aggregation(name, kind, options=compiled)
 
 
 def _sort_options(options: Options) -> dict[str, Any]:
-    criteria = (each if isinstance(each, dict) else {as_text(each): "asc"} for each in as_list(options.get("sort")))
-    entries = [item for each in criteria for item in each.items()]
-    if len(entries) > ORDER_KEYS_MAX:
-        raise unsupported(f"a [sort] with more than {ORDER_KEYS_MAX} keys")
+    criteria: list[tuple[str, Any]] = []
+    for criterion in as_list(options.get("sort")):
+        if isinstance(criterion, dict):
+            criteria += criterion.items()
+        else:
+            criteria.append((as_text(criterion), "asc"))
+    if len(criteria) > KEYS_MAX:
+        raise unsupported(f"a [sort] with more than {KEYS_MAX} keys")
     descending = []
-    for _, body in entries:
-        entry = Options("sort", body if isinstance(body, dict) else {"order": body})
-        descending.append(entry.choice("order", ("asc", "desc"), "asc") == "desc")
-        entry.finish()
-    start = options.integer("from", 0)
-    size = options.integer("size", 2**31, 1)
-    return {"paths": [path for path, _ in entries], "descending": descending, "start": start, "size": size}
+    for _, body in criteria:
+        direction = Options("sort", body if isinstance(body, dict) else {"order": body})
+        descending.append(is_descending(direction, "order"))
+        direction.finish()
+    return {
+        "paths": [path for path, _ in criteria],
+        "descending": descending,
+        "start": options.integer("from", 0),
+        "size": options.integer("size", _ALL_BUCKETS, lowest=1),
+    }
 
 
-def _window_options(name: str, kind: str, options: Options) -> dict[str, Any]:
-    if (window := options.integer("window", 5 if kind == "moving_avg" else 0, -(2**31))) <= 0:
+def _window(options: Options, default: int) -> int:
+    window = options.integer("window", default, lowest=_LOWEST_INTEGER)
+    if window <= 0:
         raise illegal("[window] must be a positive, non-zero integer.")
-    if kind == "moving_avg":
-        settings = Options("settings", options.object("settings"))
-        function = _MODELS[options.choice("model", _MODELS, "simple")]
-        alpha = settings.number("alpha", 0.3, 0, 1) if function == "ewma" else 0
-        settings.finish()
-        options.choice("minimize", ("false",), "false")
-        return {"window": window, "function": function, "alpha": alpha}
+    return window
+
+
+def _moving_average_options(options: Options) -> dict[str, Any]:
+    window = _window(options, default=5)
+    settings = Options("settings", options.object("settings"))
+    function = _MODELS[options.choice("model", _MODELS, "simple")]
+    alpha = settings.number("alpha", 0.3, lowest=0, highest=1) if function == "ewma" else 0
+    settings.finish()
+    options.choice("minimize", ("false",), "false")
+    return {"window": window, "function": function, "alpha": alpha}
+
+
+def _moving_function_options(name: str, options: Options) -> dict[str, Any]:
+    window = _window(options, default=0)
     script = options.required("script")
     call = _WINDOW_CALL.fullmatch(script.strip()) if isinstance(script, str) else None
-    if not call or call[1] not in WINDOW_FUNCTIONS or (call[1] == "ewma") != bool(call[2]):
+    function, alpha = call.groups() if call else (None, None)
+    needs_alpha = function == "ewma"
+    if function not in WINDOW_FUNCTIONS or needs_alpha != (alpha is not None):
         raise unsupported(f"the Painless [script] in the aggregation [{name}], which is not a built-in function,")
-    shift = options.integer("shift", 0, -(2**31))
-    return {"window": window, "function": call[1], "alpha": float(call[2] or 0), "shift": shift}
+    shift = options.integer("shift", 0, lowest=_LOWEST_INTEGER)
+    return {"window": window, "function": function, "alpha": float(alpha or 0), "shift": shift}
 
 
 def check_pipelines(parent: Aggregation | None, siblings: list[Aggregation]) -> None:
     """Checks the position and the paths of the pipeline aggregations among `siblings`."""
-    for each in siblings:
-        if each.kind not in kinds.PIPELINES:
-            continue
-        subject = f"{each.kind} aggregation [{each.name}]"
-        if each.kind in kinds.SEQUENCE_PIPELINES:
-            if parent is None or parent.kind not in kinds.HISTOGRAMS:
-                raise illegal(f"{subject} must have a histogram, date_histogram or auto_date_histogram as parent")
-            if parent.options.get("min_doc_count"):
-                raise illegal(f"parent histogram of {subject} must have min_doc_count of 0")
-        elif each.kind == "bucket_sort" and (parent is None or not kinds.is_multi_bucket(parent)):
-            raise illegal(f"{subject} must be declared inside of another aggregation that has several buckets")
-        for text in each.options["paths"]:
-            _check_path(each, resolve(siblings, text))
-    evaluation_order(siblings)
+    for aggregation in siblings:
+        if aggregation.kind in kinds.PIPELINES:
+            _check_parent(aggregation, parent)
+            for text in aggregation.options["paths"]:
+                _check_path(aggregation, resolve(siblings, text))
+    evaluation_order(siblings)  # This rejects cycles.
+
+
+def _check_parent(pipeline: Aggregation, parent: Aggregation | None) -> None:
+    subject = f"{pipeline.kind} aggregation [{pipeline.name}]"
+    if pipeline.kind in kinds.SEQUENCE_PIPELINES:
+        if parent is None or parent.kind not in kinds.HISTOGRAMS:
+            raise illegal(f"{subject} must have a histogram, date_histogram or auto_date_histogram as parent")
+        if parent.options.get("min_doc_count"):
+            raise illegal(f"parent histogram of {subject} must have min_doc_count of 0")
+    elif pipeline.kind == "bucket_sort" and (parent is None or not kinds.is_multi_bucket(parent)):
+        raise illegal(f"{subject} must be declared inside of another aggregation that has several buckets")
 
 
 def _check_path(pipeline: Aggregation, path: Path) -> None:
     """Checks that a path gives one number for each bucket that the pipeline aggregation reads."""
-    steps = path.steps[:-1] if path.metric == "_bucket_count" else path.steps
-    lists = [step for step, key in steps if key is None and kinds.is_multi_bucket(step)]
-    if pipeline.kind in kinds.SIBLING_PIPELINES and (not lists or lists.pop(0) is not steps[0][0]):
-        raise illegal(
-            f"The first aggregation in the buckets_path of [{pipeline.name}] must be a multi-bucket aggregation"
-        )
-    if lists or not path.metric:
-        step = (lists or [steps[-1][0]])[0]
-        found = "Object[]"
-        if step.kind == "terms" and not path.metric:
-            found = {"i": "LongTerms", "f": "DoubleTerms"}.get(step.key[0], "StringTerms")
-        raise illegal(
-            "buckets_path must reference either a number value or a single value numeric metric aggregation, "
-            f"got: [{found}] at aggregation [{step.name}]"
-        )
+    steps = path.steps
+    if path.metric == "_bucket_count":  # It reduces the last list to a number.
+        steps = steps[:-1]
+    if pipeline.kind in kinds.SIBLING_PIPELINES:  # It iterates over the first list.
+        if not steps or not steps[0].is_bucket_list:
+            raise illegal(
+                f"The first aggregation in the buckets_path of [{pipeline.name}] must be a multi-bucket aggregation"
+            )
+        steps = steps[1:]
+    lists = [step.aggregation for step in steps if step.is_bucket_list]
+    if path.metric and not lists:
+        return
+    invalid = lists[0] if lists else path.steps[-1].aggregation
+    type_name = "Object[]"
+    if invalid.kind == "terms" and not path.metric:
+        type_name = _TERMS_CLASSES.get(field_kinds.kind_of(invalid.key), "StringTerms")
+    raise illegal(
+        "buckets_path must reference either a number value or a single value numeric metric aggregation, "
+        f"got: [{type_name}] at aggregation [{invalid.name}]"
+    )

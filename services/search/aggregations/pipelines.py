@@ -1,60 +1,53 @@
 """Computes pipeline aggregations from reduced results."""
 
 import math
-from collections.abc import Callable
-from functools import reduce
+from collections.abc import Callable, Iterator
 from graphlib import CycleError, TopologicalSorter
-from operator import mul
-from typing import Any
+from operator import itemgetter, mul
+from typing import Any, NamedTuple
 
 from services.search.aggregations import kinds
 from services.search.aggregations.formats import key_text, with_texts
 from services.search.aggregations.metrics import metric_value, percentiles_result, statistics
 from services.search.aggregations.paths import Path, resolve
+from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.ranking import sort_items
 from services.search.plan import Aggregation, Partial, SortKey
 
 Bucket = dict[str, Any]
-READ_BUCKETS_MAX = 500_000
-"""The limit on the buckets that the paths of one request read. Only formatting checks the deadline."""
-WINDOW_VALUES_MAX = 2_000_000
-"""The limit on the values that the moving functions of one request read."""
-WINDOW_FUNCTIONS: dict[str, Callable[[list[float], float], float]] = {
-    "min": lambda values, _: min(values),
-    "max": lambda values, _: max(values),
-    "sum": lambda values, _: sum(values),
-    "unweightedAvg": lambda values, _: sum(values) / len(values),
-    # OpenSearch's total weight is one more than the sum of the weights.
-    "linearWeightedAvg": lambda values, _: (
-        sum(map(mul, values, range(1, len(values) + 1))) / (1 + len(values) * (len(values) + 1) / 2)
-    ),
-    "ewma": lambda values, alpha: reduce(lambda average, value: alpha * value + (1 - alpha) * average, values),
-}
+_Results = Iterator[tuple[int, float | None]]
+"""The position of each bucket that gets a result, with its value."""
+WINDOW_FUNCTIONS = ("min", "max", "sum", "unweightedAvg", "linearWeightedAvg", "ewma")
 
 
-def evaluation_order(siblings: list[Aggregation]) -> list[tuple[Aggregation, list[Path]]]:
-    """Returns the pipeline aggregations with their paths, each after those that it reads. Raises SearchError."""
-    found = {
-        each.name: (each, [resolve(siblings, text) for text in each.options["paths"]])
-        for each in siblings
-        if each.kind in kinds.PIPELINES
-    }
-    if not found:
+class Pipeline(NamedTuple):
+    """A pipeline aggregation with its resolved paths. Only a `bucket_sort` can have more or fewer than one."""
+
+    aggregation: Aggregation
+    paths: list[Path]
+
+
+def evaluation_order(siblings: list[Aggregation]) -> list[Pipeline]:
+    """Returns the pipeline aggregations, each after those that it reads. Raises SearchError."""
+    pipelines = {}
+    inputs = {}
+    for aggregation in siblings:
+        if aggregation.kind in kinds.PIPELINES:
+            paths = [resolve(siblings, text) for text in aggregation.options["paths"]]
+            pipelines[aggregation.name] = Pipeline(aggregation, paths)
+            inputs[aggregation.name] = [path.steps[0].aggregation.name for path in paths if path.steps]
+    if not pipelines:
         return []
-    graph = {name: [path.steps[0][0].name for path in paths if path.steps] for name, (_, paths) in found.items()}
     try:
-        ordered = [found[name] for name in TopologicalSorter(graph).static_order() if name in found]
+        names = list(TopologicalSorter(inputs).static_order())
     except CycleError as error:
-        raise SearchError(
-            ILLEGAL_ARGUMENT, f"Cyclical dependency found with pipeline aggregator [{error.args[1][0]}]"
-        ) from None
-    return sorted(ordered, key=lambda pair: pair[0].kind == "bucket_sort")
-
-
-def _keyed_buckets(result: dict[str, Any]) -> list[tuple[str, Bucket]]:
-    buckets = result["buckets"]
-    return list(buckets.items()) if isinstance(buckets, dict) else [(key_text(each), each) for each in buckets]
+        _, cycle = error.args
+        reason = f"Cyclical dependency found with pipeline aggregator [{cycle[0]}]"
+        raise SearchError(ILLEGAL_ARGUMENT, reason) from None
+    ordered = [pipelines[name] for name in names if name in pipelines]
+    # A sort removes buckets, so it follows all others.
+    return sorted(ordered, key=lambda pipeline: pipeline.aggregation.kind == "bucket_sort")
 
 
 class Pipelines:
@@ -62,26 +55,17 @@ class Pipelines:
 
     def __init__(self, name: Callable[[Aggregation], str]) -> None:
         self._name = name
-        self._window_values = 0
-        self._read_buckets = 0
-
-    def _count_buckets(self, count: int) -> None:
-        self._read_buckets += count
-        if self._read_buckets > READ_BUCKETS_MAX:
-            reason = f"the pipeline aggregations read more than {READ_BUCKETS_MAX} buckets; request less at once"
-            raise SearchError(ILLEGAL_ARGUMENT, reason)
 
     def value(self, bucket: Bucket, path: Path) -> Any:
         """Returns the value at a path, or None if there is none."""
-        self._count_buckets(1)
+        check_deadline()
         for aggregation, key in path.steps:
-            found = bucket.get(self._name(aggregation))
-            if found is not None and key is not None:
-                self._count_buckets(len(found["buckets"]))
-                found = dict(_keyed_buckets(found)).get(key)
-            if found is None:
+            result = bucket.get(self._name(aggregation))
+            if result is not None and key is not None:
+                result = dict(_keyed_buckets(result)).get(key)
+            if result is None:
                 return None
-            bucket = found
+            bucket = result
         match path.metric:
             case "_count":
                 return bucket["doc_count"]
@@ -89,86 +73,141 @@ class Pipelines:
                 return bucket.get("key")
             case "_bucket_count":
                 return len(bucket["buckets"])
-        return metric_value(path.steps[-1][0], bucket, path.metric)
+        return metric_value(path.steps[-1].aggregation, bucket, path.metric)
 
-    def _input(self, bucket: Bucket, path: Path, gaps: str) -> float | None:
-        """Returns the number at a path. An empty bucket is a gap, unless the path is a document count."""
+    def _input(self, bucket: Bucket, path: Path, gap_policy: str) -> float | None:
+        """Returns the number at a path. An empty bucket is a gap, unless the path is its document count."""
         value = self.value(bucket, path)
         if not isinstance(value, int | float | None):
             raise SearchError(ILLEGAL_ARGUMENT, "buckets_path must reference a number value")
-        is_empty = not bucket["doc_count"] and gaps != "keep_values" and (path.metric != "_count" or path.steps)
-        if value is None or is_empty or not math.isfinite(value):
-            return 0.0 if gaps == "insert_zeros" else None
+        is_document_count = path.metric == "_count" and not path.steps
+        is_gap = not bucket["doc_count"] and gap_policy != "keep_values" and not is_document_count
+        if is_gap or value is None or not math.isfinite(value):
+            return 0.0 if gap_policy == "insert_zeros" else None
         return float(value)
 
     def sibling(self, aggregation: Aggregation, path: Path, results: dict[str, Any]) -> dict[str, Any]:
         """Returns the result of an aggregation such as `max_bucket`. `results` has those of its siblings."""
         options = aggregation.options
-        inner = Path(path.steps[1:], path.metric)
-        buckets = _keyed_buckets(results[self._name(path.steps[0][0])])
-        inputs = [(key, self._input(bucket, inner, options["gaps"])) for key, bucket in buckets]
+        buckets = _keyed_buckets(results[self._name(path.steps[0].aggregation)])
+        path_in_bucket = Path(path.steps[1:], path.metric)
+        inputs = [(key, self._input(bucket, path_in_bucket, options["gaps"])) for key, bucket in buckets]
         values = sorted(value for _, value in inputs if value is not None)
         if aggregation.kind == "percentiles_bucket":
-            positions = [math.floor(percent / 100 * (len(values) - 1) + 0.5) for percent in options["percents"]]
-            return percentiles_result(aggregation, [values[at] if values else None for at in positions])
-        summary = [sum(values), values[0], values[-1], sum(map(mul, values, values))] if values else []
+            return percentiles_result(aggregation, [_nearest_rank(values, percent) for percent in options["percents"]])
+        summary = []
+        if values:
+            summary = [sum(values), values[0], values[-1], sum(map(mul, values, values))]
         result = statistics(aggregation, [Partial(len(values), summary)])
         if aggregation.kind in ("min_bucket", "max_bucket"):
             result["keys"] = [key for key, value in inputs if value is not None and value == result["value"]]
         return result
 
     def sort(self, aggregation: Aggregation, paths: list[Path], buckets: list[Bucket]) -> list[Bucket]:
-        """Returns the buckets that a `bucket_sort` keeps."""
+        """Returns the buckets that a `bucket_sort` keeps. It drops those that have a gap."""
         options = aggregation.options
+        rows = []
+        for bucket in buckets:
+            values = [self._sort_value(bucket, path, options["gaps"]) for path in paths]
+            if None not in values:
+                rows.append((values, bucket))
+        sort_items(rows, [SortKey("", "", descending) for descending in options["descending"]], itemgetter(0))
+        start = options["start"]
+        return [bucket for _, bucket in rows[start : start + options["size"]]]
 
-        def values(bucket: Bucket) -> list[Any]:
-            return [
-                self.value(bucket, path) if path.metric == "_key" else self._input(bucket, path, options["gaps"])
-                for path in paths
-            ]
-
-        rows = [(own, bucket) for bucket in buckets if None not in (own := values(bucket))]
-        sort_items(rows, [SortKey("", "", each) for each in options["descending"]], lambda row: row[0])
-        return [bucket for _, bucket in rows[options["start"] : options["start"] + options["size"]]]
+    def _sort_value(self, bucket: Bucket, path: Path, gap_policy: str) -> Any:
+        if path.metric == "_key":
+            return self.value(bucket, path)
+        return self._input(bucket, path, gap_policy)
 
     def extend(self, aggregation: Aggregation, path: Path, buckets: list[Bucket]) -> None:
         """Adds the values of an aggregation such as `derivative` to the buckets of a histogram."""
         options = aggregation.options
         name = self._name(aggregation)
-        gaps = "insert_zeros" if aggregation.kind == "cumulative_sum" else options["gaps"]
-        values = [self._input(bucket, path, gaps) for bucket in buckets]
-        present = [value for value in values if value is not None]
-        total = 0.0
-        seen = 0
-        for at, (bucket, value) in enumerate(zip(buckets, values, strict=True)):
-            result: float | None
-            if aggregation.kind == "cumulative_sum":
-                result = total = total + (value or 0.0)
-            elif "window" in options:
-                seen += value is not None
-                if value is None or (seen == 1 and aggregation.kind == "moving_avg"):
-                    continue
-                result = self._window(options, present, seen - 1 + options.get("shift", 0))
-            elif at < (lag := options.get("lag", 1)):
-                continue
-            else:
-                result = None if value is None or (earlier := values[at - lag]) is None else value - earlier
-                if result is None and aggregation.kind == "serial_diff":
-                    continue
-            bucket[name] = {"value": result}
+        inputs = [self._input(bucket, path, options["gaps"]) for bucket in buckets]
+        if aggregation.kind == "cumulative_sum":
+            results = _cumulative_sums(inputs)
+        elif aggregation.kind in ("moving_avg", "moving_fn"):
+            results = _moving_values(aggregation, inputs)
+        else:
+            results = _differences(aggregation, inputs)
+        for position, value in results:
+            result: dict[str, Any] = {"value": value}
             if "unit_ms" in options:
-                units = (bucket["key"] - buckets[at - 1]["key"]) / (options["unit_ms"] or 1)
-                bucket[name]["normalized_value"] = None if result is None else result / units
-            with_texts(aggregation, bucket[name])
+                interval_ms = buckets[position]["key"] - buckets[position - 1]["key"]
+                units = interval_ms / (options["unit_ms"] or 1)
+                result["normalized_value"] = None if value is None else value / units
+            with_texts(aggregation, result)
             if aggregation.meta is not None:
-                bucket[name]["meta"] = aggregation.meta
+                result["meta"] = aggregation.meta
+            buckets[position][name] = result
 
-    def _window(self, options: dict[str, Any], values: list[float], end: int) -> float | None:
-        window = values[max(0, end - options["window"]) : max(0, end)]
-        self._window_values += len(window)
-        if self._window_values > WINDOW_VALUES_MAX:
-            reason = f"the moving functions read more than {WINDOW_VALUES_MAX} values; use a smaller [window]"
-            raise SearchError(ILLEGAL_ARGUMENT, reason)
-        if not window:
-            return 0.0 if options["function"] == "sum" else None
-        return WINDOW_FUNCTIONS[options["function"]](window, options["alpha"])
+
+def _keyed_buckets(result: dict[str, Any]) -> list[tuple[str, Bucket]]:
+    buckets = result["buckets"]
+    if isinstance(buckets, dict):
+        return list(buckets.items())
+    return [(key_text(bucket), bucket) for bucket in buckets]
+
+
+def _nearest_rank(ascending: list[float], percent: float) -> float | None:
+    if not ascending:
+        return None
+    return ascending[math.floor(percent / 100 * (len(ascending) - 1) + 0.5)]
+
+
+def _cumulative_sums(inputs: list[float | None]) -> _Results:
+    total = 0.0
+    for position, value in enumerate(inputs):
+        if value is not None:
+            total += value
+        yield position, total
+
+
+def _differences(aggregation: Aggregation, inputs: list[float | None]) -> _Results:
+    """Computes a `derivative` or a `serial_diff`. At a gap, the former has a null and the latter has no result."""
+    lag = aggregation.options.get("lag", 1)
+    for position in range(lag, len(inputs)):
+        value = inputs[position]
+        earlier = inputs[position - lag]
+        if value is not None and earlier is not None:
+            yield position, value - earlier
+        elif aggregation.kind == "derivative":
+            yield position, None
+
+
+def _moving_values(aggregation: Aggregation, inputs: list[float | None]) -> _Results:
+    """Computes a function of the values before each bucket. Gaps are skipped, and have no result."""
+    options = aggregation.options
+    positions = [position for position, value in enumerate(inputs) if value is not None]
+    values = [value for value in inputs if value is not None]
+    for rank, position in enumerate(positions):
+        check_deadline()
+        if rank == 0 and aggregation.kind == "moving_avg":
+            continue
+        end = max(0, rank + options.get("shift", 0))
+        start = max(0, end - options["window"])
+        yield position, _window_value(options, values[start:end])
+
+
+def _window_value(options: dict[str, Any], window: list[float]) -> float | None:
+    if not window:
+        return 0.0 if options["function"] == "sum" else None
+    match options["function"]:
+        case "min":
+            return min(window)
+        case "max":
+            return max(window)
+        case "sum":
+            return sum(window)
+        case "unweightedAvg":
+            return sum(window) / len(window)
+        case "linearWeightedAvg":
+            weights = range(1, len(window) + 1)
+            weighted_sum: float = sum(map(mul, window, weights))
+            return weighted_sum / (1 + sum(weights))  # OpenSearch's total weight is one too high.
+    alpha: float = options["alpha"]
+    average = window[0]
+    for value in window[1:]:
+        average = alpha * value + (1 - alpha) * average
+    return average

@@ -6,11 +6,14 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from services.search.engine import memory
 from services.search.engine.columns import Array, expand_ranges, offsets_of
 from services.search.errors import SearchError
 
-ENTRIES_MAX = 5_000_000
-"""The limit on the entries that one aggregation has in memory at once, as a document can be in many buckets."""
+ENTRY_BYTES = 100
+"""The memory for a pair of a document and a bucket or value, in all arrays that an aggregation derives from it."""
+_DENSE_RATIO = 8
+"""Integers are counted instead of sorted if their range is less than this many times their number."""
 
 
 class TooManyEntriesError(SearchError):
@@ -22,7 +25,8 @@ def check_entries(count: float, stored: int) -> None:
 
     That number must not count the entries of a parent, or else each level of aggregations would raise the limit.
     """
-    if count > (limit := max(ENTRIES_MAX, 4 * stored)):
+    limit = memory.items_max(ENTRY_BYTES, stored)
+    if count > limit:
         reason = f"an aggregation has more than {limit} pairs of a document and a bucket or value"
         raise TooManyEntriesError("circuit_breaking_exception", reason, 429)
 
@@ -41,8 +45,12 @@ class Selection(NamedTuple):
 
     def part(self, start: int, end: int) -> "Selection":
         """Returns the documents of a range of the buckets."""
-        own = self.take(np.flatnonzero((self.owners >= start) & (self.owners < end)))
-        return own._replace(owners=own.owners - start, size=end - start)
+        part = self.where((self.owners >= start) & (self.owners < end))
+        return part._replace(owners=part.owners - start, size=end - start)
+
+    def where(self, mask: Array) -> "Selection":
+        """Returns the entries that a mask selects."""
+        return self.take(np.flatnonzero(mask))
 
     def counts(self) -> Array:
         return np.bincount(self.owners, minlength=self.size)
@@ -68,7 +76,11 @@ class Keys(NamedTuple):
 
 
 class Groups(NamedTuple):
-    """Buckets, ordered by their owners, with the entries of the parent's selection that they contain."""
+    """Buckets, ordered by their owners, with the entries of the parent's selection that they contain.
+
+    `owners`, `codes` and `counts` have an item for each bucket. `positions` and `numbers` have one for each member,
+    which is a pair of an entry and a bucket that contains it.
+    """
 
     owners: Array
     codes: Array
@@ -81,33 +93,50 @@ class Groups(NamedTuple):
     @classmethod
     def of(cls, selection: Selection, keys: Keys, empty: Array | None = None) -> "Groups":
         """Returns a bucket for each key of each owner. Every owner has one for the codes in `empty`."""
-        size = max(1, keys.size)
-        combined = keys.codes if selection.size == 1 else selection.owners[keys.positions] * size + keys.codes
+        # A pair of an owner and a code is one integer.
+        radix = max(1, keys.size)
+        pairs = keys.codes
+        if selection.size != 1:
+            pairs = selection.owners[keys.positions] * radix + keys.codes
         if empty is not None:
             check_entries(selection.size * len(empty), 0)
-            combined = np.concatenate([combined, (np.arange(selection.size)[:, None] * size + empty).ravel()])
-        distinct, numbers = enumerate_values(combined)
+            empty_pairs = np.add.outer(np.arange(selection.size) * radix, empty)
+            pairs = np.concatenate([pairs, empty_pairs.ravel()])
+        distinct, numbers = enumerate_values(pairs)
         numbers = numbers[: len(keys.codes)]
-        owners, codes = np.divmod(distinct, size)
-        return cls(owners, codes, np.bincount(numbers, minlength=len(distinct)), keys.positions, numbers)
+        owners, codes = np.divmod(distinct, radix)
+        counts = np.bincount(numbers, minlength=len(distinct))
+        return cls(owners, codes, counts, keys.positions, numbers)
 
-    def take(self, kept: Array) -> "Groups":
+    def take(self, buckets: Array) -> "Groups":
         """Returns the buckets with the given numbers, which must be ordered by owner."""
-        renumbered = np.full(len(self.codes), -1)
-        renumbered[kept] = np.arange(len(kept))
-        members = np.flatnonzero((numbers := renumbered[self.numbers]) >= 0)
-        return Groups(self.owners[kept], self.codes[kept], self.counts[kept], self.positions[members], numbers[members])
+        new_numbers = np.full(len(self.codes), -1)
+        new_numbers[buckets] = np.arange(len(buckets))
+        numbers = new_numbers[self.numbers]
+        members = np.flatnonzero(numbers >= 0)
+        return Groups(
+            self.owners[buckets], self.codes[buckets], self.counts[buckets], self.positions[members], numbers[members]
+        )
+
+    def at_least(self, count: int) -> "Groups":
+        """Returns the buckets that have at least `count` documents."""
+        return self.take(np.flatnonzero(self.counts >= count))
 
     def selection(self, parent: Selection) -> Selection:
+        """Returns the documents of these buckets, for their sub-aggregations."""
         scores = None if parent.scores is None else parent.scores[self.positions]
         return Selection(parent.rows[self.positions], self.numbers, len(self.codes), scores)
 
 
 def enumerate_values(values: Array) -> tuple[Array, Array]:
     """Returns the distinct values in order, and the position of each value among them."""
-    if values.dtype.kind == "i" and len(values) and int(values.max()) - (lowest := int(values.min())) < 8 * len(values):
-        is_present = np.bincount(offsets := values - lowest) > 0
-        return np.flatnonzero(is_present) + lowest, (np.cumsum(is_present) - 1)[offsets]
+    if values.dtype == np.int64 and len(values):
+        lowest = int(values.min())
+        if int(values.max()) - lowest < _DENSE_RATIO * len(values):
+            offsets = values - lowest
+            is_present = np.bincount(offsets) > 0
+            ranks = np.cumsum(is_present) - 1
+            return np.flatnonzero(is_present) + lowest, ranks[offsets]
     return np.unique(values, return_inverse=True)
 
 
@@ -120,7 +149,8 @@ def first_of_each(owners: Array, criteria: list[Array], limit: int) -> Array:
 
 def split(items: list[Any], owners: Array, size: int) -> list[list[Any]]:
     """Returns the items of each owner, given that the owners ascend."""
-    return [items[start:end] for start, end in pairwise(np.searchsorted(owners, np.arange(size + 1)).tolist())]
+    offsets = np.searchsorted(owners, np.arange(size + 1))
+    return [items[start:end] for start, end in pairwise(offsets.tolist())]
 
 
 def join(left: Array, right: Array, stored: int) -> tuple[Array, Array]:
@@ -129,8 +159,8 @@ def join(left: Array, right: Array, stored: int) -> tuple[Array, Array]:
         return right, right
     starts = np.minimum(np.searchsorted(right, left), len(right) - 1)
     # The end of each run of equal values. A second search would take several times longer.
-    ends = np.append(np.flatnonzero(right[1:] != right[:-1]) + 1, len(right))
-    ends = np.repeat(ends, np.diff(ends, prepend=0))
+    run_ends = np.append(np.flatnonzero(right[1:] != right[:-1]) + 1, len(right))
+    ends = np.repeat(run_ends, np.diff(run_ends, prepend=0))
     counts = np.where(right[starts] == left, ends[starts] - starts, 0)
     check_entries(counts.sum(), stored)
     return np.repeat(np.arange(len(left)), counts), expand_ranges(starts, counts)

@@ -14,7 +14,9 @@ from services.search.engine.term_matching import REGEXP_BYTES_MAX
 from services.search.query.regexp import compile_regexp
 
 _STRING_SEED = 31
-
+"""The seed with which OpenSearch hashes terms for partitions."""
+_PATTERN_MEMORY_FACTOR = 4
+"""A pattern for runs of lines gets this many times the memory of a pattern for one term."""
 WINDOW_BYTES = 4096
 """The text that RE2 searches between two checks of the deadline. A large pattern takes up to 0.5 ms per byte."""
 
@@ -26,19 +28,23 @@ def _rotated(words: Array, bits: int) -> Array:
 def _hash_strings(terms: list[str]) -> Array:
     """Returns the 32-bit MurmurHash3 of each term, with which OpenSearch assigns it to a partition."""
     encoded = [term.encode() for term in terms]
-    lengths = np.array([len(each) for each in encoded], np.int64)
-    sizes = (lengths + 3) // 4
-    words = np.frombuffer(b"".join([each + bytes(-len(each) % 4) for each in encoded]), "<u4")
-    words = _rotated(words * np.uint32(0xCC9E2D51), 15) * np.uint32(0x1B873593)
+    lengths = np.array([len(term) for term in encoded], np.int64)
+    word_counts = (lengths + 3) // 4
+    padded = b"".join([term + bytes(-len(term) % 4) for term in encoded])
+    words = _rotated(np.frombuffer(padded, "<u4") * np.uint32(0xCC9E2D51), 15) * np.uint32(0x1B873593)
+    first_words = np.cumsum(word_counts) - word_counts
+
+    # Each round mixes the next 32-bit word into the hash of every term that has one.
     hashes: Array = np.full(len(terms), _STRING_SEED, np.uint32)
-    starts = np.cumsum(sizes) - sizes
-    active = np.flatnonzero(sizes)
-    position = 0
-    while len(active):
-        mixed = hashes[active] ^ words[starts[active] + position]
-        position += 1
-        hashes[active] = np.where(lengths[active] >= 4 * position, _rotated(mixed, 13) * 5 + 0xE6546B64, mixed)
-        active = active[sizes[active] > position]
+    unfinished = np.flatnonzero(word_counts)
+    rounds = 0
+    while len(unfinished):
+        mixed = hashes[unfinished] ^ words[first_words[unfinished] + rounds]
+        rounds += 1
+        is_whole_word = lengths[unfinished] >= 4 * rounds
+        hashes[unfinished] = np.where(is_whole_word, _rotated(mixed, 13) * 5 + 0xE6546B64, mixed)
+        unfinished = unfinished[word_counts[unfinished] > rounds]
+
     hashes ^= lengths.astype(np.uint32)
     hashes = (hashes ^ (hashes >> 16)) * np.uint32(0x85EBCA6B)
     hashes = (hashes ^ (hashes >> 13)) * np.uint32(0xC2B2AE35)
@@ -50,7 +56,7 @@ def _hash_numbers(numbers: list[Any]) -> Array:
     """Returns Stafford's 64-bit mix 9 of each number, which OpenSearch uses for the same purpose."""
     values = np.array(numbers)
     bits = values.view(np.int64)
-    if values.dtype.kind == "f":
+    if values.dtype == np.float64:  # Lucene's sortable form inverts the other bits of a negative float.
         bits = bits ^ ((bits >> 63) & (2**63 - 1))
     bits = bits.view(np.uint64)
     bits = (bits ^ (bits >> 32)) * np.uint64(0x4CD6944C5CC20B6D)
@@ -60,61 +66,79 @@ def _hash_numbers(numbers: list[Any]) -> Array:
 
 def _windows(lines: bytes) -> Iterator[tuple[int, int]]:
     """Yields the spans of consecutive groups of whole lines."""
-    end = 0
-    while (start := end) < len(lines):
-        end = lines.find(b"\n", start + WINDOW_BYTES) + 1 or len(lines)
+    start = 0
+    while start < len(lines):
+        line_feed = lines.find(b"\n", start + WINDOW_BYTES)
+        end = len(lines) if line_feed < 0 else line_feed + 1
         yield start, end
+        start = end
 
 
 def _matching_lines(pattern: str, lines: bytes) -> Array:
     """Returns whether a pattern matches each line. One search finds a run of lines, which saves a call for each."""
     options = re2.Options()
-    options.max_mem = 4 * REGEXP_BYTES_MAX
+    options.max_mem = _PATTERN_MEMORY_FACTOR * REGEXP_BYTES_MAX
     options.log_errors = False
-    options.never_capture = options.never_nl = True  # Only `\C` then matches a line feed.
+    options.never_capture = True
+    options.never_nl = True  # Only `\C` then matches a line feed.
     compiled = re2.compile(rf"(?m)^(?:(?:{pattern})$\C)+".encode(), options)
     re2.purge()
-    runs = (run for start, end in until_deadline(_windows(lines)) for run in compiled.finditer(lines, start, end))
-    ends = np.flatnonzero(np.frombuffer(lines, np.uint8) == ord("\n"))
-    edges = np.array([edge for run in runs for edge in run.span()], np.int64)
-    matches: Array = np.searchsorted(edges, ends, "right") % 2 == 1
-    return matches
+    run_edges: list[int] = []
+    for start, end in until_deadline(_windows(lines)):
+        for run in compiled.finditer(lines, start, end):
+            run_edges += run.span()
+    # A line is within a run if an odd number of edges precede its line feed.
+    line_feeds = np.flatnonzero(np.frombuffer(lines, np.uint8) == ord("\n"))
+    preceding_edges = np.searchsorted(np.array(run_edges, np.int64), line_feeds, "right")
+    return np.asarray(preceding_edges % 2 == 1)
+
+
+def _as_lines(terms: list[str]) -> bytes:
+    return "\n".join([*terms, ""]).encode()
 
 
 def _matching(text: str, terms: list[str]) -> Array:
     """Returns whether a regular expression matches each term."""
     query = compile_regexp("", text)
-    result = np.ones(len(terms), bool)
-    lines = "\n".join([*terms, ""]).encode()
-    multiline = [at for at, term in enumerate(terms) if "\n" in term] if lines.count(b"\n") > len(terms) else []
-    if multiline:
-        lines = "\n".join([*("" if "\n" in term else term for term in terms), ""]).encode()
+    lines = _as_lines(terms)
+    multiline = []
+    if lines.count(b"\n") > len(terms):  # Terms that contain a line feed are matched one by one.
+        multiline = [position for position, term in enumerate(terms) if "\n" in term]
+        lines = _as_lines(["" if "\n" in term else term for term in terms])
+    matches = np.ones(len(terms), bool)
     for pattern in (query.pattern, *query.others):
-        result &= _matching_lines(pattern, lines)
-    result[multiline] = [query.matches(terms[at]) for at in until_deadline(multiline)]
-    return result
+        matches &= _matching_lines(pattern, lines)
+    for position in until_deadline(multiline):
+        matches[position] = query.matches(terms[position])
+    return matches
 
 
 def _are_listed(terms: list[Any], listed: list[Any]) -> Array:
     """Returns whether each term is in a list. Numbers are sorted, because chosen ones can make a set quadratic."""
-    if not terms:
-        return np.zeros(0, bool)
     if type(terms[0]) is str:
-        return np.fromiter(map({each for each in listed if type(each) is str}.__contains__, terms), bool, len(terms))
-    numbers = sorted(each for each in listed if isinstance(each, int | float))
-    starts, ends = (np.fromiter(map(partial(find, numbers), terms), int) for find in (bisect_left, bisect_right))
+        strings = {value for value in listed if type(value) is str}
+        return np.fromiter(map(strings.__contains__, terms), bool, len(terms))
+    numbers = sorted(value for value in listed if isinstance(value, int | float))
+    starts = np.fromiter(map(partial(bisect_left, numbers), terms), int)
+    ends = np.fromiter(map(partial(bisect_right, numbers), terms), int)
     return starts < ends
 
 
 def accepted(options: dict[str, Any], terms: list[Any]) -> Array:
     """Returns whether the options accept each of the terms."""
-    result = np.ones(len(terms), bool)
-    if terms and "partition" in options:
+    mask = np.ones(len(terms), bool)
+    if not terms:
+        return mask
+    if "partition" in options:
         number, count = options["partition"]
-        result &= (_hash_strings(terms) if type(terms[0]) is str else _hash_numbers(terms)) % count == number
-    for key, wanted in (("include", True), ("exclude", False)):
-        if options[key] is not None:
-            result &= _are_listed(terms, options[key]) == wanted
-        if f"{key}_pattern" in options:
-            result &= _matching(options[f"{key}_pattern"], terms) == wanted
-    return result
+        hashes = _hash_strings(terms) if type(terms[0]) is str else _hash_numbers(terms)
+        mask &= hashes % count == number
+    if options["include"] is not None:
+        mask &= _are_listed(terms, options["include"])
+    if "include_pattern" in options:
+        mask &= _matching(options["include_pattern"], terms)
+    if options["exclude"] is not None:
+        mask &= ~_are_listed(terms, options["exclude"])
+    if "exclude_pattern" in options:
+        mask &= ~_matching(options["exclude_pattern"], terms)
+    return mask

@@ -1,20 +1,23 @@
 """Reads the values of a selection, and converts them to the keys of buckets."""
 
 import math
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from services.search.aggregations import kinds
-from services.search.aggregations.grids import TILE_BITS
-from services.search.aggregations.intervals import BUCKETS_MAX, Intervals, too_many_buckets
-from services.search.aggregations.selection import Keys, check_entries, enumerate_values, join
+from services.search.aggregations.grids import GEOHASH_DIGIT_BITS, TILE_BITS
+from services.search.aggregations.intervals import BUCKETS_MAX, EXACT_STEPS, Intervals, too_many_buckets
+from services.search.aggregations.selection import Keys, check_entries, enumerate_values
 from services.search.engine.columns import Array, Column, expand_ranges
 from services.search.engine.interface import Snapshot
 from services.search.mapping.dates import NANOS_PER_MS
 from services.search.mapping.geo import decode_point
 from services.search.plan import Aggregation
+
+_SAFE_MAGNITUDE = 2**62
+"""Values are clipped to this magnitude, so that rounding them cannot overflow 64 bits."""
 
 
 class Values(NamedTuple):
@@ -28,6 +31,21 @@ class Values(NamedTuple):
         return Values(self.positions[selected], self.values[selected], self.terms)
 
 
+def read_values(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Values:
+    """Returns the values of an aggregation's field. A row without any has the option `missing`, if that is set."""
+    column = _read_column(snapshot, aggregation.key, rows)
+    values = column.values
+    if aggregation.type == "date_nanos":
+        values = values // NANOS_PER_MS
+    elif kinds.is_float(aggregation):
+        values = values.astype(np.float64, copy=False)
+    field_values = Values(column.owners, values, column.terms)
+    missing = aggregation.options["missing"]
+    if missing is None:
+        return field_values
+    return _with_missing(field_values, column, missing)
+
+
 def _read_column(snapshot: Snapshot, key: str, rows: Array) -> Column:
     """Reads each row once, and checks the number of values before it copies them for the rows that repeat."""
     if np.all(rows[1:] > rows[:-1]):
@@ -39,205 +57,178 @@ def _read_column(snapshot: Snapshot, key: str, rows: Array) -> Column:
     return column.take(positions)
 
 
-def read_values(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Values:
-    """Returns the values of an aggregation's field. A row without any has the option `missing`, if that is set."""
-    column = _read_column(snapshot, aggregation.key, rows)
-    positions = column.owners
-    values = column.values
-    terms = column.terms
-    if aggregation.type == "date_nanos":
-        values = values // NANOS_PER_MS
-    elif kinds.is_float(aggregation):
-        values = values.astype(np.float64, copy=False)
-    if (missing := aggregation.options["missing"]) is not None and len(absent := np.flatnonzero(column.counts == 0)):
-        if terms is not None:
-            at = bisect_left(terms, missing)
-            if terms[at : at + 1] != [missing]:
-                terms = [*terms[:at], missing, *terms[at:]]
-                values = values + (values >= at)
-            missing = at
-        elif values.dtype.kind == "i" and (missing % 1 or not -(2**63) <= missing < 2**63):
-            values = values.astype(np.float64)
-        gaps = column.offsets[absent]
-        positions = np.insert(positions, gaps, absent)
-        values = np.insert(values, gaps, missing)
-    return Values(positions, values, terms)
+def _with_missing(field_values: Values, column: Column, missing: Any) -> Values:
+    """Adds the value `missing` for each row of the column that has none."""
+    empty_rows = np.flatnonzero(column.counts == 0)
+    if not len(empty_rows):
+        return field_values
+    positions, values, terms = field_values
+    if terms is not None:
+        ordinal = bisect_left(terms, missing)
+        if ordinal == len(terms) or terms[ordinal] != missing:
+            terms = [*terms[:ordinal], missing, *terms[ordinal:]]
+            values = np.where(values >= ordinal, values + 1, values)
+        missing = ordinal
+    elif values.dtype == np.int64 and not _is_long(missing):
+        values = values.astype(np.float64)
+    places = column.offsets[empty_rows]
+    return Values(np.insert(positions, places, empty_rows), np.insert(values, places, missing), terms)
 
 
-def value_keys(found: Values, *, repeats: bool = False) -> Keys:
-    """Returns each value as a key. With `repeats`, a value that a document repeats is kept."""
-    distinct, codes = enumerate_values(found.values)
-
-    def decode(own: Array) -> list[Any]:
-        values: list[Any] = distinct[own].tolist()
-        return values if found.terms is None else list(map(found.terms.__getitem__, values))
-
-    keys = Keys(found.positions, codes, len(distinct), decode)
-    return keys if repeats else keys.distinct()
-
-
-def rounded_dates(intervals: Intervals, values: Array) -> Array:
-    """Returns the key of each date's bucket."""
-    values = np.clip(values, -(2**62), 2**62).astype(np.int64, copy=False)
-    if step := intervals.step():
-        rounded: Array = values - (values - step[1]) % step[0]
-        return rounded
-    ordered = np.sort(values)
-    at = 0
-    firsts = []
-    keys = []
-    while at < len(ordered):
-        firsts.append(first := int(ordered[at]))
-        keys.append(key := intervals.key(first))
-        at = int(ordered.searchsorted(max(intervals.next_key(key), first + 1)))
-    return np.array(keys, np.int64)[np.searchsorted(np.array(firsts, np.int64), values, "right") - 1]
-
-
-def _rounded(aggregation: Aggregation, values: Array) -> Array:
-    options = aggregation.options
-    if aggregation.kind == "date_histogram":
-        return rounded_dates(Intervals(options), values)
-    steps = np.floor((values - options["offset"]) / options["width"])
-    if not np.all(np.abs(steps) < 2**50):
-        raise too_many_buckets()
-    keys: Array = steps * options["width"] + options["offset"]
-    return keys
-
-
-def _hard_bounds(aggregation: Aggregation) -> tuple[float, float]:
-    """Returns the inclusive limits of the keys. A date histogram excludes the bucket of its upper bound."""
-    options = aggregation.options
-    lower, upper = options.get("hard_bounds", (None, None))
-    if aggregation.kind == "date_histogram":
-        intervals = Intervals(options | {"offset": 0})
-        lower, upper = (None if each is None else intervals.key(each) - at for at, each in enumerate((lower, upper)))
-    else:
-        lower, upper = (None if each is None else each + options["offset"] for each in (lower, upper))
-    return -math.inf if lower is None else lower, math.inf if upper is None else upper
-
-
-def _range_histogram(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Values:
-    """Returns the keys of all buckets that the ranges of a range field overlap."""
-    lowest, highest = (
-        default if each is None else each
-        for each, default in zip(aggregation.options.get("hard_bounds", (None, None)), (-(2**62), 2**62), strict=True)
-    )
-    columns = [[_read_column(snapshot, key, rows) for key in pair] for pair in aggregation.options["range_keys"]]
-    positions = np.concatenate([lower.owners for lower, _ in columns])
-    lowers, uppers = (np.concatenate([pair[side].values for pair in columns]) for side in (0, 1))
-    lowers = np.maximum(lowers, lowest)
-    uppers = np.minimum(uppers, highest)
-    if not len(kept := np.flatnonzero(lowers <= uppers)):
-        return Values(kept, kept)
-    intervals = Intervals(aggregation.options)
-    if (
-        edges := intervals.edges(intervals.key(lowers[kept].min().item()), uppers[kept].max().item(), BUCKETS_MAX)
-    ) is None:
-        raise too_many_buckets()
-    starts, ends = (np.searchsorted(edges, _rounded(aggregation, each[kept])) for each in (lowers, uppers))
-    check_entries((counts := ends - starts + 1).sum(), snapshot.row_count)
-    pairs = np.unique(np.repeat(positions[kept], counts) * len(edges) + expand_ranges(starts, counts))
-    return Values(pairs // len(edges), np.array(edges)[pairs % len(edges)])
-
-
-def _cells(aggregation: Aggregation, found: Values) -> Values:
-    """Returns the code of each point's cell in a grid."""
-    precision = aggregation.options["precision"]
-    latitudes, longitudes = decode_point(found.values)
-    if aggregation.kind == "geotile_grid":
-        sines = np.sin(np.radians(latitudes))
-        shares = (longitudes + 180) / 360, 0.5 - np.log((1 + sines) / (1 - sines)) / (4 * math.pi)
-        x, y = (np.clip(np.floor(each * 2**precision), 0, 2**precision - 1).astype(np.int64) for each in shares)
-        codes = x << TILE_BITS | y
-    else:
-        halves = (found.values & 0xFFFFFFFF, (found.values >> 32) + 2**31)
-        codes = np.zeros_like(found.values)
-        for bit in range(5 * precision):
-            codes = codes << 1 | halves[bit % 2] >> (31 - bit // 2) & 1
-    order = np.lexsort((codes, found.positions))
-    if "box" in aggregation.options:
-        (north, west), (south, east) = aggregation.options["box"]
-        after = longitudes >= west
-        before = longitudes <= east
-        inside = (after | before if west > east else after & before) & (latitudes >= south) & (latitudes <= north)
-        order = order[inside[order]]
-    return Values(found.positions, codes).take(order)
+def _is_long(number: float) -> bool:
+    return number % 1 == 0 and -(2**63) <= number < 2**63
 
 
 def read_keys(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Keys:
     """Returns the keys of a histogram, a grid or an aggregation on terms."""
     if "range_keys" in aggregation.options:
         return value_keys(_range_histogram(snapshot, aggregation, rows))
-    found = read_values(snapshot, aggregation, rows)
+    keys = read_values(snapshot, aggregation, rows)
     if aggregation.kind in kinds.HISTOGRAMS:
-        found = Values(found.positions, _rounded(aggregation, found.values))
+        keys = Values(keys.positions, _rounded(aggregation, keys.values))
     elif aggregation.kind in kinds.GRIDS:
-        found = _cells(aggregation, found)
+        keys = _cells(aggregation, keys)
     if "hard_bounds" in aggregation.options:
-        lower, upper = _hard_bounds(aggregation)
-        found = found.take((found.values >= lower) & (found.values <= upper))
-    return value_keys(found)
+        lowest, highest = _key_bounds(aggregation)
+        keys = keys.take((keys.values >= lowest) & (keys.values <= highest))
+    return value_keys(keys)
 
 
-def ordered_for_composite(source: Aggregation, keys: Keys, size: int) -> tuple[Keys, float]:
-    """Returns the keys of `size` rows with codes in a composite source's order, and the code of its `after` value.
+def value_keys(field_values: Values, *, repeats: bool = False) -> Keys:
+    """Returns each value as a key. With `repeats`, a value that a document repeats is kept."""
+    distinct, codes = enumerate_values(field_values.values)
+    terms = field_values.terms
 
-    That code has a fraction if no key equals the value.
-    """
-    options = source.options
-    count = keys.size
-    absent_code = 0 if kinds.is_missing_first(source) else count + 1
+    def decode(wanted: Array) -> list[Any]:
+        values: list[Any] = distinct[wanted].tolist()
+        return values if terms is None else list(map(terms.__getitem__, values))
 
-    def arranged(codes: Any) -> Any:
-        """The codes 0 and `count + 1` are reserved for the missing key."""
-        return count - codes if options["descending"] else codes + 1
-
-    def decode(own: Array) -> list[Any]:
-        present = iter(keys.decode((count - own if options["descending"] else own - 1)[own != absent_code]))
-        return [None if code == absent_code else next(present) for code in own.tolist()]
-
-    positions = keys.positions
-    codes = arranged(keys.codes)
-    after = float(absent_code)
-    if options["missing_bucket"]:
-        absent = np.flatnonzero(np.bincount(positions, minlength=size) == 0)
-        gaps = np.searchsorted(positions, absent)
-        positions = np.insert(positions, gaps, absent)
-        codes = np.insert(codes, gaps, absent_code)
-    if "after" in options:
-        lower, upper = (
-            search(range(count), options["after"], key=lambda code: keys.decode(np.array([code]))[0])
-            for search in (bisect_left, bisect_right)
-        )
-        after = arranged(lower if lower < upper else lower - 0.5)
-    return Keys(positions, codes, count + 2, decode), after
+    keys = Keys(field_values.positions, codes, len(distinct), decode)
+    return keys if repeats else keys.distinct()
 
 
-def combined_keys(parts: list[Keys], stored: int, after: list[float] | None = None) -> Keys:
-    """Returns each combination of one key from every part as a list. With `after`, only the later ones are kept.
+def rounded_dates(intervals: Intervals, dates: Array) -> Array:
+    """Returns the key of each date's bucket."""
+    dates = np.clip(dates, -_SAFE_MAGNITUDE, _SAFE_MAGNITUDE).astype(np.int64, copy=False)
+    if (step := intervals.step()) is not None:
+        rounded: Array = dates - (dates - step.origin_ms) % step.width_ms
+        return rounded
+    # The widths vary, so the first date of each occupied bucket is rounded in Python.
+    ascending = np.sort(dates)
+    first_dates = []
+    keys = []
+    position = 0
+    while position < len(ascending):
+        first_date = int(ascending[position])
+        key = intervals.key(first_date)
+        first_dates.append(first_date)
+        keys.append(key)
+        next_start = max(intervals.next_key(key), first_date + 1)
+        position = int(ascending.searchsorted(next_start))
+    buckets = np.searchsorted(np.array(first_dates, np.int64), dates, "right") - 1
+    return np.array(keys, np.int64)[buckets]
 
-    `stored` is the argument of `check_entries`.
-    """
-    positions = parts[0].positions
-    columns = [parts[0].codes]
-    for part in parts[1:]:
-        left, right = join(positions, part.positions, stored)
-        positions = positions[left]
-        columns = [*(each[left] for each in columns), part.codes[right]]
-    if after is not None:
-        is_later = np.zeros(len(positions), bool)
-        for column, bound in zip(reversed(columns), reversed(after), strict=True):
-            is_later = (column > bound) | ((column == bound) & is_later)
-        positions = positions[is_later]
-        columns = [each[is_later] for each in columns]
-    distinct = codes = np.zeros(len(positions), np.int64)
-    for part, column in zip(parts, columns, strict=True):
-        distinct, codes = enumerate_values(codes * part.size + column)
-    examples = np.empty(len(distinct), np.int64)
-    examples[codes] = np.arange(len(codes))
 
-    def decode(own: Array) -> list[Any]:
-        values = [part.decode(column[examples[own]]) for part, column in zip(parts, columns, strict=True)]
-        return list(map(list, zip(*values, strict=True)))
+def _rounded(aggregation: Aggregation, values: Array) -> Array:
+    """Returns the key of each value's bucket in a histogram."""
+    options = aggregation.options
+    if aggregation.kind == "date_histogram":
+        return rounded_dates(Intervals(options), values)
+    steps = np.floor((values - options["offset"]) / options["width"])
+    if not np.all(np.abs(steps) < EXACT_STEPS):
+        raise too_many_buckets()
+    keys: Array = steps * options["width"] + options["offset"]
+    return keys
 
-    return Keys(positions, codes, len(distinct), decode)
+
+def _key_bounds(aggregation: Aggregation) -> tuple[float, float]:
+    """Returns the lowest and the highest key that the option `hard_bounds` allows."""
+    options = aggregation.options
+    lower, upper = options["hard_bounds"]
+    if aggregation.kind == "date_histogram":
+        intervals = Intervals(options | {"offset": 0})
+        lowest = -math.inf if lower is None else intervals.key(lower)
+        highest = math.inf if upper is None else intervals.key(upper) - 1  # The bucket of the bound is excluded.
+    else:
+        lowest = -math.inf if lower is None else lower + options["offset"]
+        highest = math.inf if upper is None else upper + options["offset"]
+    return lowest, highest
+
+
+def _range_histogram(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> Values:
+    """Returns the keys of all buckets that the ranges of a range field overlap."""
+    positions, lowers, uppers = _read_ranges(snapshot, aggregation, rows)
+    if not len(positions):
+        return Values(positions, positions)
+    intervals = Intervals(aggregation.options)
+    edges = intervals.edges(intervals.key(lowers.min().item()), uppers.max().item(), BUCKETS_MAX)
+    if edges is None:
+        raise too_many_buckets()
+    first_buckets = np.searchsorted(edges, _rounded(aggregation, lowers))
+    last_buckets = np.searchsorted(edges, _rounded(aggregation, uppers))
+    counts = last_buckets - first_buckets + 1
+    check_entries(counts.sum(), snapshot.row_count)
+    # A pair of a position and a bucket is one integer. Several ranges of a document can overlap the same bucket.
+    pairs = np.unique(np.repeat(positions, counts) * len(edges) + expand_ranges(first_buckets, counts))
+    positions, buckets = np.divmod(pairs, len(edges))
+    return Values(positions, np.array(edges)[buckets])
+
+
+def _read_ranges(snapshot: Snapshot, aggregation: Aggregation, rows: Array) -> tuple[Array, Array, Array]:
+    """Returns the position, lower bound and upper bound of each range of a field, clipped to `hard_bounds`."""
+    range_keys = aggregation.options["range_keys"]
+    lower_columns = [_read_column(snapshot, lower_key, rows) for lower_key, _ in range_keys]
+    upper_columns = [_read_column(snapshot, upper_key, rows) for _, upper_key in range_keys]
+    positions = np.concatenate([column.owners for column in lower_columns])
+    lowers = np.concatenate([column.values for column in lower_columns])
+    uppers = np.concatenate([column.values for column in upper_columns])
+    lowest, highest = aggregation.options.get("hard_bounds", (None, None))
+    lowers = np.maximum(lowers, -_SAFE_MAGNITUDE if lowest is None else lowest)
+    uppers = np.minimum(uppers, _SAFE_MAGNITUDE if highest is None else highest)
+    overlaps = lowers <= uppers
+    return positions[overlaps], lowers[overlaps], uppers[overlaps]
+
+
+def _cells(aggregation: Aggregation, points: Values) -> Values:
+    """Returns the code of each point's cell in a grid."""
+    precision = aggregation.options["precision"]
+    latitudes, longitudes = decode_point(points.values)
+    if aggregation.kind == "geotile_grid":
+        codes = _tile_codes(latitudes, longitudes, precision)
+    else:
+        codes = _geohash_codes(points.values, precision)
+    order = np.lexsort((codes, points.positions))
+    if "box" in aggregation.options:
+        (north, west), (south, east) = aggregation.options["box"]
+        if west > east:  # The box crosses the date line.
+            between_meridians = (longitudes >= west) | (longitudes <= east)
+        else:
+            between_meridians = (longitudes >= west) & (longitudes <= east)
+        inside = between_meridians & (latitudes >= south) & (latitudes <= north)
+        order = order[inside[order]]
+    return Values(points.positions, codes).take(order)
+
+
+def _tile_codes(latitudes: Array, longitudes: Array, zoom: int) -> Array:
+    """Returns the tile of each point in the Web Mercator projection."""
+    tiles = 2**zoom
+
+    def tile_numbers(shares: Array) -> Array:
+        return np.asarray(np.clip(np.floor(shares * tiles), 0, tiles - 1), np.int64)
+
+    sines = np.sin(np.radians(latitudes))
+    columns = tile_numbers((longitudes + 180) / 360)
+    rows = tile_numbers(0.5 - np.log((1 + sines) / (1 - sines)) / (4 * math.pi))
+    return (columns << TILE_BITS) | rows
+
+
+def _geohash_codes(points: Array, precision: int) -> Array:
+    """Interleaves the highest bits of the two 32-bit halves of each encoded point, starting with the longitude."""
+    longitudes = points & 0xFFFFFFFF
+    latitudes = (points >> 32) + 2**31
+    codes = np.zeros_like(points)
+    for bit in range(GEOHASH_DIGIT_BITS * precision):
+        coordinates = latitudes if bit % 2 else longitudes
+        shift = 31 - bit // 2
+        codes = (codes << 1) | ((coordinates >> shift) & 1)
+    return codes

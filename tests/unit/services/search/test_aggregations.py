@@ -7,8 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from services.search.aggregations import bucket_collection, collection, selection
+from services.search.aggregations import bucket_collection, collection, reduction, selection
 from services.search.aggregations.term_filters import accepted
+from services.search.engine import memory
 from services.search.engine import query as q
 from services.search.engine.deadline import run_with_deadline
 from services.search.engine.real.index import TantivyIndexes
@@ -201,14 +202,11 @@ def test_too_many_entries_are_collected_in_parts_or_rejected(load, monkeypatch):
     ranges = on("range", "m", {"s": on("sum", "m")}, ranges=[{"from": n} for n in range(15)])
     body = {"aggs": {"terms": terms, "ranges": on("terms", "m", {"r": ranges})}}
     expected = search(body)
-    monkeypatch.setattr(selection, "ENTRIES_MAX", 10)
+    monkeypatch.setattr(memory, "QUERY_BYTES_MAX", 10 * selection.ENTRY_BYTES)
     monkeypatch.setattr(bucket_collection, "LISTED_BATCH_ENTRIES", 100)
     assert search(body) == expected
     with pytest.raises(SearchError, match="pairs of a document"):
         search({"aggs": {"a": {"multi_terms": {"terms": [{"field": "m"}] * 2}}}})
-    monkeypatch.setattr(bucket_collection, "SPLITS_MAX", 5)
-    with pytest.raises(SearchError, match="pairs of a document"):
-        search(body)
 
 
 def test_a_pattern_selects_the_same_terms_in_one_search_as_one_by_one(monkeypatch):
@@ -279,7 +277,7 @@ def test_a_plan_that_older_nodes_would_misread_is_marked(small, body, is_marked)
 @pytest.mark.parametrize("field", ["k", "n"])
 def test_a_shard_returns_only_the_first_terms_in_any_order(load, monkeypatch, field):
     monkeypatch.setattr(bucket_collection, "UNPRUNED_TERMS_MAX", 50)
-    monkeypatch.setattr(collection, "EXACT_TERMS_MAX", 50)
+    monkeypatch.setattr(collection, "COUNTED_VALUES_MAX", 50)
     numbers = [*range(100, 300), 250]
     index, search = load(f"many-{field}", DEFINITION, [{"k": str(n), "n": n, "m": -n} for n in numbers], 1)
     for order, first in (
@@ -333,19 +331,40 @@ def test_damaged_requests_fail_only_with_a_search_error(generated):
     assert 30 < answered < 150
 
 
-@pytest.mark.parametrize(
-    ("limit", "value", "reason"),
-    [("pipelines.READ_BUCKETS_MAX", 5, "more than 5 buckets"), ("reduction.AGGREGATIONS_BYTES_MAX", 50_000, "exceed")],
-)
-def test_the_work_and_the_keys_of_pipelines_are_limited(small, monkeypatch, limit, value, reason):
+def test_the_keys_of_pipelines_count_toward_the_size_of_the_results(small, monkeypatch):
     def search(count):
-        pipelines = {f"p{at}": {"max_bucket": {"buckets_path": "t>_count"}} for at in range(count)}
+        pipelines = {f"p{number}": {"max_bucket": {"buckets_path": "t>_count"}} for number in range(count)}
         return small[1]({"aggs": {"t": on("terms", "absent", missing="x" * 9000), **pipelines}})
 
-    monkeypatch.setattr(f"services.search.aggregations.{limit}", value)
+    monkeypatch.setattr(reduction, "AGGREGATIONS_BYTES_MAX", 50_000)
     assert search(5)["p4"] == {"value": 5, "keys": ["x" * 9000]}
-    with pytest.raises(SearchError, match=reason):
+    with pytest.raises(SearchError, match="exceed"):
         search(6)
+
+
+def test_percents_count_toward_the_size_of_the_results(small, monkeypatch):
+    body = {"aggs": {"p": on("percentiles", "n", percents=[number / 20 for number in range(2000)])}}
+    assert len(small[1](body)["p"]["values"]) == 2000
+    monkeypatch.setattr(reduction, "AGGREGATIONS_BYTES_MAX", 50_000)
+    with pytest.raises(SearchError, match="exceed"):
+        small[1](body)
+
+
+def test_a_pipeline_checks_the_deadline_for_each_input_and_window(small):
+    index, _ = small
+    moving = {"moving_fn": {"buckets_path": "_count", "window": 1000, "script": "MovingFunctions.sum(values)"}}
+    plan = compile_search("small", index.mapping, {"aggs": {"h": on("histogram", "n", interval=1)}}, 0)
+    with_pipeline = compile_search(
+        "small", index.mapping, {"aggs": {"h": on("histogram", "n", {"p": moving}, interval=1)}}, 0
+    )
+
+    def count_checks(plan):
+        shards = [ShardSearch(shard.snapshot, index.mapping, plan).execute().aggregations for shard in index.shards]
+        checks = []
+        run_with_deadline(lambda: checks.append(1), lambda: reduction.Reducer(False).reduce(plan.aggregations, shards))
+        return len(checks)
+
+    assert count_checks(with_pipeline) >= count_checks(plan) + 2 * 20
 
 
 def test_the_background_of_nested_terms_is_the_nested_documents(aggregate):
