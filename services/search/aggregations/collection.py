@@ -79,6 +79,8 @@ class Collector:
         """Returns None if the field has too many distinct values for the index to count them exactly."""
         size = aggregation.options["size"]
         shard_size = aggregation.options["shard_size"]
+        ranked: list[tuple[int, q.Value]] = []
+        other_count = 0
         for limit in (SPARE_TERMS_FACTOR * shard_size, COUNTED_VALUES_MAX):
             pairs, other_count = self._snapshot.value_counts(query, aggregation.key, limit)
             if other_count + len(pairs) > COUNTED_VALUES_MAX:

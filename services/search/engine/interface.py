@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
 ResultT = TypeVar("ResultT")
 
-WRITE_THREADS = 3
-"""The number of indexes that can be written at a time."""
 Address: TypeAlias = Any
 """The opaque position of a document. It is valid only in the snapshot that returned it."""
 Tokens: TypeAlias = list[tuple[str, int]]

@@ -21,7 +21,6 @@ from runtime.real.interrupts import run_interruptibly
 from services.search.engine.deadline import timed_out
 from services.search.engine.field_kinds import FLOAT, ID_KEY, INDEXED_KINDS, INTEGER, KEYWORD, TEXT, kind_of
 from services.search.engine.interface import (
-    WRITE_THREADS,
     Change,
     Entry,
     IndexBusy,
@@ -55,6 +54,8 @@ WRITER_BYTES_PER_SLOT = 2500
 """The memory that an empty writer counts for a slot. A writer that starts full writes a segment for each document."""
 BURST_DOCUMENTS = 50
 """The documents that the writer receives together: few enough for the CPU's cache, and enough to wake it rarely."""
+WRITE_THREADS = 3
+"""The number of indexes that can be opened, written or closed at a time."""
 SEARCH_THREADS = 2
 QUEUED_SEARCHES_MAX = 1000
 INLINE_S_MAX = 0.025
