@@ -1,6 +1,7 @@
 """Typed access to the JSON objects of a request."""
 
 import json
+import math
 import re
 from collections import Counter
 from collections.abc import Collection
@@ -16,12 +17,13 @@ from structures.json_values import decode_json_value
 
 JSON_DEPTH_MAX = 100
 PATTERN_LENGTH_MAX = 32_768
+"""The length of a pattern of fields or indexes."""
 _SHORT_PART_LENGTH_MAX = 256
-_STARS = re.compile(r"\*\*+")
 DIAGNOSED_BYTES_MAX = 64 << 10
 """The size up to which JSON is parsed again to name a duplicate key."""
 _decode_floats_as_text = msgspec.json.Decoder(float_hook=str).decode
-_TRIMMED = bytes(range(33)).decode()
+_STARS = re.compile(r"\*\*+")
+_SPACE_AND_CONTROL_CHARACTERS = "".join(map(chr, range(ord(" ") + 1)))
 
 
 def decode_json(data: bytes, error_type: str = PARSING, *, floats_as_text: bool = False) -> Any:
@@ -39,35 +41,52 @@ def decode_json(data: bytes, error_type: str = PARSING, *, floats_as_text: bool 
 def reject_duplicate_keys(data: bytes, value: Any) -> None:
     """Raises SearchError if an object in `data` repeats a key. `value` is the decoded `data`."""
     # The decoder keeps only the last entry, and every entry that it drops has a colon.
+    if _count_colons(data) == msgspec.json.encode(value).count(b":"):
+        return
+    keys = _duplicate_keys(data) if len(data) <= DIAGNOSED_BYTES_MAX else []
+    if keys:
+        raise SearchError(PARSING, f"duplicate key [{keys[0]}] in an object")
+    raise SearchError(PARSING, "duplicate key in an object")
+
+
+def _count_colons(data: bytes) -> int:
+    """Returns the number of colons in JSON, including those that its strings write as escapes."""
     colons = data.count(b":")
     if b"\\u003" in data:
-        colons += data.replace(b"\\\\", b"").replace(b"\\u003A", b"\\u003a").count(b"\\u003a")
-    if colons == msgspec.json.encode(value).count(b":"):
-        return
-    keys: list[str] = []
+        without_escaped_backslashes = data.replace(b"\\\\", b"")
+        colons += without_escaped_backslashes.count(b"\\u003a")
+        colons += without_escaped_backslashes.count(b"\\u003A")
+    return colons
+
+
+def _duplicate_keys(data: bytes) -> list[str]:
+    duplicates: list[str] = []
 
     def collect(entries: list[tuple[str, Any]]) -> None:
-        keys.extend(key for key, count in Counter(key for key, _ in entries).items() if count > 1)
+        counts = Counter(key for key, _ in entries)
+        duplicates.extend(key for key, count in counts.items() if count > 1)
 
-    if len(data) <= DIAGNOSED_BYTES_MAX:
-        with suppress(ValueError, RecursionError):  # The limit on depth does not cover a dropped entry.
-            json.loads(data, object_pairs_hook=collect)
-    raise SearchError(PARSING, f"duplicate key [{keys[0]}] in an object" if keys else "duplicate key in an object")
+    with suppress(ValueError, RecursionError):  # The limit on depth does not cover a dropped entry.
+        json.loads(data, object_pairs_hook=collect)
+    return duplicates
 
 
 def trim(text: str) -> str:
     """Removes leading and trailing spaces and control characters, as Java's `String.trim` does."""
-    return text.strip(_TRIMMED)
+    return text.strip(_SPACE_AND_CONTROL_CHARACTERS)
 
 
 def split_list(text: str) -> list[str]:
     """Returns the entries of a list setting that is written with commas."""
-    return [*filter(None, map(str.strip, text.split(",")))]
+    entries = [entry.strip() for entry in text.split(",")]
+    return [entry for entry in entries if entry]
 
 
 def as_list(value: Any) -> list[Any]:
     """Returns a list unchanged, None as an empty list, and any other value as a list of one element."""
-    return value if isinstance(value, list) else [] if value is None else [value]
+    if isinstance(value, list):
+        return value
+    return [] if value is None else [value]
 
 
 def as_text(value: Any, error_type: str = PARSING) -> str:
@@ -82,7 +101,9 @@ def as_text(value: Any, error_type: str = PARSING) -> str:
 def parse_seconds(text: str) -> float:
     """Returns a duration such as `2m` in seconds. Raises SearchError."""
     try:
-        return parse_duration(text[:-1] + "h") * 24e-9 if text.endswith("d") else parse_duration(text) * 1e-9
+        if text.endswith("d"):  # `parse_duration` has no unit for days, and returns nanoseconds.
+            return parse_duration(text.removesuffix("d") + "h") * 24e-9
+        return parse_duration(text) * 1e-9
     except ValueError:
         raise SearchError(ILLEGAL_ARGUMENT, f"failed to parse the duration [{text}]") from None
 
@@ -107,23 +128,31 @@ def check_patterns(patterns: list[str]) -> list[str]:
 
 def glob_matches(pattern: str, name: str) -> bool:
     """Returns whether `name` matches a pattern in which only `*` is special."""
-    if len(pattern) > len(name) and len(pattern) - pattern.count("*") > len(name):
-        return False
+    if len(pattern) > len(name):
+        literal_length = len(pattern) - pattern.count("*")
+        if literal_length > len(name):
+            return False
     if "**" in pattern:
         pattern = _STARS.sub("*", pattern)
-    first, *rest = pattern.split("*")
-    if not rest or not name.startswith(first):
+    parts = pattern.split("*")
+    if len(parts) == 1:
         return name == pattern
-    at = len(first)
-    for part in rest[:-1]:
-        if (at := find_text(name, part, at)) < 0:
+    if not name.startswith(parts[0]):
+        return False
+    position = len(parts[0])
+    for part in parts[1:-1]:
+        position = name.find(part, position)
+        if position < 0:
             return False
-        at += len(part)
-    return name[at:].endswith(rest[-1])
+        position += len(part)
+    return name.endswith(parts[-1], position)
 
 
 class Options:
-    """A JSON object that records which keys were read, so that `finish` can reject all others."""
+    """A JSON object that records which keys were read, so that `finish` can reject all others.
+
+    Reading a key removes it from `unread`. A null is equivalent to an absent key. An invalid value raises SearchError.
+    """
 
     __slots__ = ("_error_type", "name", "unread")
 
@@ -137,47 +166,67 @@ class Options:
     def error(self, problem: str) -> SearchError:
         return SearchError(self._error_type, f"[{self.name}] {problem}")
 
+    def has(self, key: str) -> bool:
+        """Returns whether an unread key has a value, without reading it."""
+        return self.unread.get(key) is not None
+
     def get(self, key: str, default: Any = None) -> Any:
         value = self.unread.pop(key, None)
         return default if value is None else value
 
     def required(self, key: str) -> Any:
-        if (value := self.get(key)) is None:
+        if (value := self.unread.pop(key, None)) is None:
             raise self.error(f"requires [{key}]")
         return value
 
     def text(self, key: str, default: str | None = None) -> str:
         """Returns a string. The key is required if there is no default."""
-        if (value := self.unread.pop(key, None)) is None:
-            return self.required(key) if default is None else default
+        value = self.unread.pop(key, None)
+        if value is None:
+            if default is None:
+                raise self.error(f"requires [{key}]")
+            return default
         return value if type(value) is str else as_text(value, self._error_type)
 
     def texts(self, key: str) -> list[str]:
-        return [as_text(each, self._error_type) for each in as_list(self.get(key))]
+        """Returns a list of strings. One value need not be in an array."""
+        return [as_text(value, self._error_type) for value in as_list(self.get(key))]
 
     def choice(self, key: str, choices: Collection[str], default: str) -> str:
-        if (value := self.text(key, default).lower()) not in choices:
+        """Returns one of the lowercase `choices`. The request can write it in any case."""
+        value = self.text(key, default).lower()
+        if value not in choices:
             raise unsupported(f"[{self.name}] option [{key}] with the value [{value}]", self._error_type)
         return value
 
     def flag(self, key: str, default: bool = False) -> bool:
-        return self.choice(key, ("true", "false"), str(default)) == "true" if key in self.unread else default
+        if key not in self.unread:
+            return default
+        return self.choice(key, ("true", "false"), str(default)) == "true"
 
     def number(self, key: str, default: float, lowest: float = 0, highest: float = 2**31 - 1) -> float:
+        """Returns a number from `lowest` to `highest`. The default need not be in that range."""
         if (value := self.unread.pop(key, None)) is None:
             return default
         try:
-            if lowest <= (number := float(value)) <= highest:
-                return number
+            number = float(value)
         except (TypeError, ValueError, OverflowError):
-            pass
+            number = math.nan  # It is in no range.
+        if lowest <= number <= highest:
+            return number
         raise self.error(f"option [{key}] must be a number between {lowest} and {highest}")
 
     def integer(self, key: str, default: int, lowest: int = 0, highest: int = 2**31 - 1) -> int:
-        return int(self.number(key, default, lowest, highest)) if key in self.unread else default
+        """Returns the result of `number` without its fractional part."""
+        if key not in self.unread:
+            return default
+        return int(self.number(key, default, lowest, highest))
 
     def object(self, key: str) -> dict[str, Any]:
-        return Options(key, self.get(key, {}), self._error_type).unread if key in self.unread else {}
+        """Returns a copy of an inner object, which is empty by default."""
+        if key not in self.unread:
+            return {}
+        return Options(key, self.get(key, {}), self._error_type).unread
 
     def only_entry(self) -> tuple[str, Any]:
         """Removes and returns the only unread entry."""

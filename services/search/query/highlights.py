@@ -1,108 +1,148 @@
 """Compiles `highlight`. Each field gets only the clauses that it needs, because an encoded plan repeats them."""
 
 from collections.abc import Iterator
-from functools import cache
 from typing import Any
 
 import msgspec
+from msgspec import Struct
 from msgspec.structs import replace
 
 from services.search.engine import query as q
-from services.search.errors import unsupported
 from services.search.mapping.fields import Field
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import setting_limit
 from services.search.options import Options, as_list
 from services.search.plan import ANALYZED_LENGTH_MAX, Highlight
 from services.search.query.dsl import QueryCompiler
-from services.search.query.returned_fields import PATTERNS_MAX
+from services.search.query.leaves import STRING_TYPES
+from services.search.query.limits import TAG_LENGTH_MAX
+from services.search.query.returned_fields import FIELD_BYTES, PATTERNS_MAX
 
-HIGHLIGHT_BYTES_MAX = 16 << 20
-"""The limit on the encoded clauses of all highlighted fields."""
-_HINTS = (
+ANY_FIELD = ""
+"""The field of the clauses that apply to every highlighted field."""
+Leaf = q.Term | q.Terms | q.Wildcard | q.Fuzzy | q.Regexp | q.Phrase
+_IGNORED_OPTIONS = (
     "boundary_chars", "boundary_max_scan", "boundary_scanner", "boundary_scanner_locale", "force_source", "fragmenter",
     "phrase_limit",
 )  # fmt: skip
-ANY_FIELD = ""
-Leaf = q.Term | q.Terms | q.Wildcard | q.Fuzzy | q.Regexp | q.Phrase
+
+
+class _FieldClauses(Struct, frozen=True):
+    """The distinct clauses that are highlighted in one field."""
+
+    query: q.Query
+    encoded_bytes: int
+
+
+_NO_CLAUSES = _FieldClauses(q.NOTHING, 0)
 
 
 def highlighted_leaves(query: q.Query) -> Iterator[Leaf]:
     """Yields the clauses whose terms are highlighted."""
     match query:
-        case q.Bool() | q.DisMax():
-            for each in query.queries if isinstance(query, q.DisMax) else query.must + query.filter + query.should:
-                yield from highlighted_leaves(each)
+        case q.Bool():
+            for clause in query.must + query.filter + query.should:
+                yield from highlighted_leaves(clause)
+        case q.DisMax():
+            for clause in query.queries:
+                yield from highlighted_leaves(clause)
         case q.Boost() | q.Computed():
             yield from highlighted_leaves(query.query)
         case q.Term() | q.Terms() | q.Wildcard() | q.Fuzzy() | q.Regexp() | q.Phrase():
             yield query
 
 
-def clauses_by_field(query: q.Query, *, any_field: bool) -> dict[str, tuple[q.Query, int]]:
-    """Returns the distinct clauses of each field, or of `ANY_FIELD`, as one query with its encoded size."""
-    found: dict[str, dict[bytes, q.Query]] = {}
-    for each in highlighted_leaves(query):
-        leaf = replace(each, field=ANY_FIELD) if any_field else each
-        found.setdefault(leaf.field, {})[msgspec.msgpack.encode(leaf)] = leaf
-    return {key: (q.Bool(should=tuple(own.values())), sum(map(len, own))) for key, own in found.items()}
-
-
-def _has_offsets(mapping: Mapping, field: Field) -> bool:
-    """Returns whether OpenSearch stores the offsets of a field's terms, so that it need not analyze the text again."""
-    definition = mapping.definition
-    for name in field.name.split("."):
-        definition = (definition.get("properties") or definition.get("fields") or {}).get(name, {})
-    return "offsets" in f"{definition.get('index_options')} {definition.get('term_vector')}"
-
-
 def compile_highlights(compiler: QueryCompiler, body: dict[str, Any], query: q.Query) -> list[Highlight]:
-    """Returns the highlighting of each selected text or keyword field."""
+    """Returns the highlighting of each selected text or keyword field. The last pattern that selects it applies."""
     if not body:
         return []
-    found = {}
-    sizes = {}
     mapping = compiler.mapping
     index_length_max = setting_limit(mapping.settings, "highlight.max_analyzed_offset")
-    main_clauses = cache(lambda any_field: clauses_by_field(query, any_field=any_field))
-    entries = [item for each in as_list(body.pop("fields", None)) for item in Options("fields", each).unread.items()]
-    for pattern, own in entries[:PATTERNS_MAX]:
-        options = Options("highlight", body | Options("highlight", own).unread)
-        own_query = options.get("highlight_query")
+    entries: list[tuple[str, Any]] = []
+    for fields in as_list(body.pop("fields", None)):
+        entries.extend(Options("fields", fields).unread.items())
+
+    highlights = {}
+    clause_bytes = {}
+    main_clauses: dict[bool, dict[str, _FieldClauses]] = {}  # The key is `any_field`.
+    for pattern, field_body in entries[:PATTERNS_MAX]:
+        options = Options("highlight", body | Options("highlight", field_body).unread)
         any_field = not options.flag("require_field_match", True)
-        if own_query is None:
-            clauses = main_clauses(any_field)
+        if (highlight_query := options.get("highlight_query")) is not None:
+            clauses = _clauses_by_field(compiler.compile(highlight_query), any_field=any_field)
         else:
-            clauses = clauses_by_field(compiler.compile(own_query), any_field=any_field)
-        is_styled = options.choice("tags_schema", ("default", "styled"), "default") == "styled"
-        kind = options.text("type", "unified")
-        length_max = options.integer("max_analyzer_offset", options.integer("max_analyzed_offset", 0, 1), 1)
-        settings = Highlight(
-            "",
-            q.NOTHING,
-            any_field,
-            [*options.texts("pre_tags"), '<em class="hlt1">' if is_styled else "<em>"][0][:256],
-            [*options.texts("post_tags"), "</em>"][0][:256],
-            options.integer("fragment_size", 100, -1),
-            options.integer("number_of_fragments", 5),
-            options.integer("no_match_size", 0),
-            options.choice("encoder", ("default", "html"), "default") == "html",
-            trim=kind not in ("plain", "fvh"),
-            by_score=options.text("order", "") == "score",
-            length_max=min(length_max or ANALYZED_LENGTH_MAX, ANALYZED_LENGTH_MAX),
-        )
-        options.finish(*_HINTS)
-        compiler.needs_marker |= not settings.trim or settings.by_score or bool(length_max)
-        is_limited = index_length_max < settings.length_max
+            if any_field not in main_clauses:
+                main_clauses[any_field] = _clauses_by_field(query, any_field=any_field)
+            clauses = main_clauses[any_field]
+        highlighter = options.text("type", "unified")
+        template = _read_template(compiler, options, highlighter, any_field=any_field)
+
         for field in mapping.matching(pattern):
-            if field.type in ("text", "keyword"):
-                own_clauses, sizes[field.name] = clauses.get(ANY_FIELD if any_field else field.key, (q.NOTHING, 0))
-                found[field.name] = replace(settings, field=field.name, query=own_clauses)
-                if is_limited and (kind == "plain" or not _has_offsets(mapping, field)):
-                    found[field.name] = replace(found[field.name], length_max=index_length_max, rejects_longer=True)
-    compiler.highlight_bytes += sum(sizes.values())
-    if compiler.highlight_bytes > HIGHLIGHT_BYTES_MAX:
-        raise unsupported(
-            f"highlighting with more than {HIGHLIGHT_BYTES_MAX >> 20} MiB of terms for all fields together"
-        )
-    return list(found.values())
+            if field.type not in STRING_TYPES:
+                continue
+            field_clauses = clauses.get(ANY_FIELD if any_field else field.key, _NO_CLAUSES)
+            highlight = replace(template, field=field.name, query=field_clauses.query)
+            if index_length_max < template.length_max and _is_analyzed_again(mapping, field, highlighter):
+                highlight = replace(highlight, length_max=index_length_max, rejects_longer=True)
+            highlights[field.name] = highlight
+            clause_bytes[field.name] = field_clauses.encoded_bytes
+    compiler.count_field_bytes(FIELD_BYTES * len(highlights) + sum(clause_bytes.values()))
+    return list(highlights.values())
+
+
+def _read_template(compiler: QueryCompiler, options: Options, highlighter: str, *, any_field: bool) -> Highlight:
+    """Returns the highlighting that the options describe, without a field and a query."""
+    is_styled = options.choice("tags_schema", ("default", "styled"), "default") == "styled"
+    default_pre_tag = '<em class="hlt1">' if is_styled else "<em>"
+    # Elasticsearch and OpenSearch spell this option differently. 0 means that the request has neither.
+    requested_length = options.integer("max_analyzed_offset", 0, 1)
+    requested_length = options.integer("max_analyzer_offset", requested_length, 1)
+    template = Highlight(
+        field="",
+        query=q.NOTHING,
+        any_field=any_field,
+        pre_tag=_first_tag(options, "pre_tags", default_pre_tag),
+        post_tag=_first_tag(options, "post_tags", "</em>"),
+        fragment_size=options.integer("fragment_size", 100, -1),
+        fragments=options.integer("number_of_fragments", 5),
+        no_match_size=options.integer("no_match_size", 0),
+        escape_html=options.choice("encoder", ("default", "html"), "default") == "html",
+        trim=highlighter not in ("plain", "fvh"),
+        by_score=options.text("order", "") == "score",
+        length_max=min(requested_length or ANALYZED_LENGTH_MAX, ANALYZED_LENGTH_MAX),
+    )
+    options.finish(*_IGNORED_OPTIONS)
+    if not template.trim or template.by_score or requested_length:
+        compiler.needs_marker = True
+    return template
+
+
+def _first_tag(options: Options, key: str, default: str) -> str:
+    tags = options.texts(key)
+    return tags[0][:TAG_LENGTH_MAX] if tags else default
+
+
+def _clauses_by_field(query: q.Query, *, any_field: bool) -> dict[str, _FieldClauses]:
+    """Returns the clauses of a query by the key of their field, or all of them under `ANY_FIELD`."""
+    leaves_by_field: dict[str, dict[bytes, q.Query]] = {}
+    for original in highlighted_leaves(query):
+        leaf = replace(original, field=ANY_FIELD) if any_field else original
+        leaves_by_encoding = leaves_by_field.setdefault(leaf.field, {})
+        leaves_by_encoding[msgspec.msgpack.encode(leaf)] = leaf
+    clauses = {}
+    for key, leaves_by_encoding in leaves_by_field.items():
+        encoded_bytes = sum(len(encoding) for encoding in leaves_by_encoding)
+        clauses[key] = _FieldClauses(q.Bool(should=tuple(leaves_by_encoding.values())), encoded_bytes)
+    return clauses
+
+
+def _is_analyzed_again(mapping: Mapping, field: Field, highlighter: str) -> bool:
+    """Returns whether OpenSearch analyzes a text to highlight it, instead of reading stored offsets."""
+    if highlighter == "plain":
+        return True
+    definition = mapping.definition
+    for name in field.name.split("."):
+        children = definition.get("properties") or definition.get("fields") or {}
+        definition = children.get(name, {})
+    has_offsets = any("offsets" in str(definition.get(key)) for key in ("index_options", "term_vector"))
+    return not has_offsets

@@ -1,15 +1,20 @@
 """Compiles `intervals` and span queries to rules, and to the query for the documents that have their terms."""
 
-from math import prod
 from typing import Any
+
+from msgspec import Struct
 
 from services.search.engine import query as q
 from services.search.errors import PARSING, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.fields import Field
 from services.search.options import Options, as_list
-from services.search.query import leaves as build
+from services.search.query.field_queries import field_options
+from services.search.query.full_text import Path, text_paths
+from services.search.query.leaves import Leaves, normalized
+from services.search.query.limits import check_depth
+from services.search.query.match_options import MatchOptions, edit_distance, read_analyzer
 from services.search.query.regexp import parse_flags
-from services.search.query.wildcards import wildcard_parts
+from services.search.query.wildcards import parse_wildcard, prefix_pattern
 
 SPAN_QUERIES = ("span_term", "span_multi", "span_or", "span_near")
 _RELATIONS = (
@@ -17,169 +22,209 @@ _RELATIONS = (
     "after",
 )  # fmt: skip
 _PATTERN_KEYS = {"prefix": "prefix", "wildcard": "pattern", "regexp": "pattern", "fuzzy": "term"}
+"""The option that has the text of each interval rule that matches several terms."""
 
 
-def _alternatives(rule: q.Rule) -> int:
-    """Returns an upper bound for the combinations of choices that are evaluated separately."""
-    match rule:
-        case q.Choice():
-            return 1 + sum(_alternatives(each) for each in rule.rules if not _is_one_position(each))
-        case q.Sequence():
-            return prod(map(_alternatives, rule.rules))
-        case q.Relation():
-            return _alternatives(rule.source) + _alternatives(rule.other) - 1
-    return 1
+class _Arrangement(Struct, frozen=True):
+    """The order of the parts of an interval, and the positions that may lie between them, or -1 for any number."""
+
+    is_ordered: bool
+    gaps_max: int
+
+    def sequence(self, rules: list[q.Rule]) -> q.Rule:
+        return q.Sequence(rules, self.is_ordered, self.gaps_max)
 
 
-def _is_one_position(rule: q.Rule) -> bool:
-    return isinstance(rule, q.Occurrence) and not rule.skipped
+def compile_intervals(leaves: Leaves, name: str, options: Options) -> q.Query:
+    """Compiles the rule of an `intervals` query on a field."""
+    leaves.count_clauses()
+    body = {key: options.get(key) for key in list(options.unread) if key != "boost"}
+    field = _text_field(leaves, name)
+    rule = _interval(leaves, field, body, depth=0)
+    return q.Positional(_candidates(rule), field.name, rule, is_span=False)
+
+
+def compile_span(leaves: Leaves, options: Options) -> q.Query:
+    """Compiles one of `SPAN_QUERIES`."""
+    compiler = _SpanCompiler(leaves)
+    rule = compiler.compile(options, depth=0)
+    if isinstance(rule, q.Occurrence):  # The position of a single term does not matter.
+        return _candidates(rule)
+    assert compiler.field is not None
+    return q.Positional(_candidates(rule), compiler.field.name, rule, is_span=True)
 
 
 def _candidates(rule: q.Rule) -> q.Query:
+    """Returns a query for the documents that have the terms of a rule, at any positions."""
     match rule:
         case q.Occurrence(q.Terms(field, values)):
-            return q.any_of([q.Term(field, str(each)) for each in values])
+            return q.any_of([q.Term(field, str(value)) for value in values])
         case q.Occurrence():
             return rule.terms
         case q.Choice():
-            return q.any_of([*map(_candidates, rule.rules)])
+            return q.any_of([_candidates(choice) for choice in rule.rules])
         case q.Sequence():
-            return q.Bool(must=tuple(map(_candidates, rule.rules)))
+            return q.Bool(must=tuple(_candidates(part) for part in rule.rules))
     source = _candidates(rule.source)
-    return source if rule.relation.startswith("not_") else q.filtered(source, _candidates(rule.other))
+    if rule.relation.startswith("not_"):
+        return source
+    return q.filtered(source, _candidates(rule.other))
 
 
-class _Compiler:
-    """Compiles the rules of one query, all of which concern one text field."""
+def _text_field(leaves: Leaves, name: str) -> Field:
+    """Returns a text field, or a substitute without values if it is unmapped."""
+    if (field := leaves.mapping.field(name)) is None:
+        analyzer = leaves.mapping.analysis.default_search_analyzer()
+        return Field(name, "text", f"t:{name}", search_analyzer=analyzer)
+    if field.type != "text" or not field.searchable:
+        raise SearchError(QUERY_SHARD, f"Cannot run a query on positions of the field [{name}], which is not text")
+    return field
 
-    def __init__(self, leaves: build.Leaves) -> None:
+
+def _rule_options(leaves: Leaves, body: Any, depth: int) -> Options:
+    """Counts a rule of the form `{KIND: OPTIONS}` as a clause, and returns its options under the name of its kind."""
+    check_depth(depth)
+    leaves.count_clauses()
+    kind, arguments = Options("query", body).only_entry()
+    return Options(kind, arguments)
+
+
+def _pattern(leaves: Leaves, field: Field, text: str, options: Options) -> q.Rule:
+    """Compiles a `prefix`, `wildcard`, `regexp` or `fuzzy` rule."""
+    if options.name == "fuzzy":
+        return _fuzzy(leaves, field, text, options)
+    ignore_case = options.flag("case_insensitive")
+    if options.name == "regexp":
+        flags = parse_flags(options.text("flags", ""))
+        terms = leaves.regexp(field, text, flags, ignore_case=ignore_case)
+    else:
+        pattern = parse_wildcard(text) if options.name == "wildcard" else prefix_pattern(text)
+        terms = leaves.wildcard(field, pattern, ignore_case=ignore_case, spans_words=False)
+    assert isinstance(terms, q.Terms | q.Wildcard | q.Regexp)
+    return q.Occurrence(terms)
+
+
+def _fuzzy(leaves: Leaves, field: Field, text: str, options: Options) -> q.Rule:
+    match_options = MatchOptions(
+        fuzziness=options.text("fuzziness", "AUTO"),
+        prefix_length=options.integer("prefix_length", 0),
+        transpositions=options.flag("transpositions", True),
+    )
+    leaves.fuzzy(field, text, match_options)  # It counts the term toward the limits.
+    edits = edit_distance(text, match_options.fuzziness)
+    if edits == 0:
+        return q.Occurrence(q.Terms(field.key, [text]))
+    return q.Occurrence(q.Fuzzy(field.key, text, edits, match_options.prefix_length, match_options.transpositions))
+
+
+def _interval(leaves: Leaves, field: Field, body: Any, depth: int) -> q.Rule:
+    options = _rule_options(leaves, body, depth)
+    kind = options.name
+    if kind in _PATTERN_KEYS:
+        text = normalized(field, options.text(_PATTERN_KEYS[kind]))
+        rule = _pattern(leaves, field, text, options)
+    elif kind == "match":
+        rule = _match(leaves, field, options)
+    elif kind in ("any_of", "all_of"):
+        rules = [_interval(leaves, field, inner, depth + 1) for inner in as_list(options.get("intervals"))]
+        if not rules:
+            raise options.error("requires [intervals]")
+        rule = q.Choice(rules) if kind == "any_of" else _read_arrangement(options).sequence(rules)
+    else:
+        raise unsupported(f"the interval rule [{kind}]", PARSING)
+
+    if (restriction := options.get("filter")) is not None:
+        relation, other = Options("filter", restriction).only_entry()
+        if relation not in _RELATIONS:
+            raise unsupported(f"the interval filter [{relation}]", PARSING)
+        rule = q.Relation(rule, relation, _interval(leaves, field, other, depth + 1))
+    options.finish()
+    return rule
+
+
+def _read_arrangement(options: Options) -> _Arrangement:
+    default_mode = "ordered" if options.flag("ordered") else "unordered"
+    mode = options.choice("mode", ("ordered", "unordered"), default_mode)
+    return _Arrangement(is_ordered=mode == "ordered", gaps_max=options.integer("max_gaps", -1, -1))
+
+
+def _match(leaves: Leaves, field: Field, options: Options) -> q.Rule:
+    arrangement = _read_arrangement(options)
+    match_options = MatchOptions(analyzer=read_analyzer(leaves.mapping, options))
+    rules = []
+    for path in text_paths(field, options.text("query"), match_options, is_phrase=True):
+        leaves.count_clauses(sum(len(terms) for terms in path.values()))
+        rules.append(_path_rule(field, path, arrangement))
+    return rules[0] if len(rules) == 1 else q.Choice(rules)
+
+
+def _path_rule(field: Field, path: Path, arrangement: _Arrangement) -> q.Rule:
+    if not path:
+        return q.Occurrence(q.NOTHING)
+    if len(path) == 1:
+        [terms] = path.values()
+        return q.Occurrence(q.Terms(field.key, list(terms)))
+    words: list[q.Rule] = []
+    next_position = 0
+    for position, terms in path.items():
+        words.append(q.Occurrence(q.Terms(field.key, list(terms)), skipped=position - next_position))
+        next_position = position + 1
+    return arrangement.sequence(words)
+
+
+class _SpanCompiler:
+    """Compiles one span query, all of whose clauses must concern the same text field."""
+
+    def __init__(self, leaves: Leaves) -> None:
         self._leaves = leaves
-        self._field: Field | None = None
+        self.field: Field | None = None
+        """The field of the clauses so far."""
 
-    def select(self, name: str) -> Field:
-        """Returns the field, or a substitute without values if it is unmapped."""
-        analyzer = self._leaves.mapping.analysis.default_search_analyzer()
-        field = self._leaves.mapping.field(name) or Field(name, "text", f"t:{name}", search_analyzer=analyzer)
-        if field.type != "text" or not field.searchable:
-            raise SearchError(QUERY_SHARD, f"Cannot run a query on positions of the field [{name}], which is not text")
-        if self._field is not None and self._field.name != field.name:
-            raise SearchError(QUERY_SHARD, "Clauses must have same field.")
-        self._field = field
-        return field
-
-    def query(self, rule: q.Rule, *, is_span: bool) -> q.Query:
-        assert self._field is not None
-        self._leaves.count_clauses(_alternatives(rule))
-        return q.Positional(_candidates(rule), self._field.name, rule, is_span)
-
-    def _options(self, body: Any, depth: int) -> Options:
-        if depth > build.DEPTH_MAX:
-            raise SearchError(PARSING, f"the query is nested more than {build.DEPTH_MAX} levels deep")
-        self._leaves.count_clauses()
-        return Options(*Options("query", body).only_entry())
-
-    def _pattern(self, field: Field, text: str, options: Options) -> q.Rule:
-        """Compiles a `prefix`, `wildcard`, `regexp` or `fuzzy` rule."""
-        leaves = self._leaves
-        ignore_case = options.name != "fuzzy" and options.flag("case_insensitive")
-        if options.name == "fuzzy":
-            fuzziness = options.text("fuzziness", "AUTO")
-            prefix_length = options.integer("prefix_length", 0)
-            match = build.MatchOptions("or", "", fuzziness, prefix_length, options.flag("transpositions", True))
-            leaves.fuzzy(field, text, match)  # It enforces the limits.
-            edits = build.edit_distance(text, fuzziness) * (len(text) <= build.FUZZY_LENGTH_MAX)
-            fuzzy = q.Fuzzy(field.key, text, edits, prefix_length, match.transpositions)
-            return q.Occurrence(fuzzy if edits else q.Terms(field.key, [text]))
-        if options.name == "regexp":
-            terms = leaves.regexp(field, text, parse_flags(options.text("flags", "")), ignore_case=ignore_case)
-        else:
-            prefix: list[list[str | None]] = [list(text), []]
-            parts = wildcard_parts(text) if options.name == "wildcard" else prefix
-            terms = leaves.wildcard(field, parts, ignore_case, spans_words=False)
-        assert isinstance(terms, q.Terms | q.Wildcard | q.Regexp)
-        return q.Occurrence(terms)
-
-    def interval(self, field: Field, body: Any, depth: int) -> q.Rule:
-        options = self._options(body, depth)
-        rule: q.Rule
-        if options.name in _PATTERN_KEYS:
-            rule = self._pattern(
-                field, self._leaves.normalized(field, options.text(_PATTERN_KEYS[options.name])), options
-            )
-        elif options.name == "match":
-            rule = self._match(field, options)
-        elif options.name in ("any_of", "all_of"):
-            if not (rules := [self.interval(field, each, depth + 1) for each in as_list(options.get("intervals"))]):
-                raise options.error("requires [intervals]")
-            rule = q.Choice(rules) if options.name == "any_of" else q.Sequence(rules, *self._arrangement(options))
-        else:
-            raise unsupported(f"the interval rule [{options.name}]", PARSING)
-        if (restriction := options.get("filter")) is not None:
-            relation, other = Options("filter", restriction).only_entry()
-            if relation not in _RELATIONS:
-                raise unsupported(f"the interval filter [{relation}]", PARSING)
-            rule = q.Relation(rule, relation, self.interval(field, other, depth + 1))
-        options.finish()
-        return rule
-
-    def _arrangement(self, options: Options) -> tuple[bool, int]:
-        mode = options.choice("mode", ("ordered", "unordered"), "ordered" if options.flag("ordered") else "unordered")
-        return mode == "ordered", options.integer("max_gaps", -1, -1)
-
-    def _match(self, field: Field, options: Options) -> q.Rule:
-        name = options.text("analyzer", "")
-        arrangement = self._arrangement(options)
-        match = build.MatchOptions(analyzer=self._leaves.mapping.analysis.analyzer(name) if name else None)
-        paths: list[q.Rule] = []
-        for positions in self._leaves.paths(field, options.text("query"), match, is_phrase=True):
-            self._leaves.count_clauses(sum(map(len, positions.values())))
-            words: list[q.Rule] = [
-                q.Occurrence(q.Terms(field.key, [*terms]), at - previous - 1 if len(positions) > 1 else 0)
-                for previous, (at, terms) in zip([-1, *positions], positions.items(), strict=False)
-            ]
-            paths.append(q.Sequence(words, *arrangement) if len(words) > 1 else [*words, q.Occurrence(q.NOTHING)][0])
-        return paths[0] if len(paths) == 1 else q.Choice(paths)
-
-    def span(self, options: Options, depth: int) -> q.Rule:
+    def compile(self, options: Options, depth: int) -> q.Rule:
         """Compiles a span query, except for its `boost`."""
-        if options.name in ("span_or", "span_near"):
-            rules = []
-            for each in as_list(options.get("clauses")):
-                rules.append(self.span(own := self._options(each, depth), depth + 1))
-                own.number("boost", 1, 1, 1)
-                own.finish()
-            if not rules:
-                raise options.error("requires [clauses]")
-            if options.name == "span_or":
-                return q.Choice(rules)
-            return q.Sequence(rules, options.flag("in_order", True), options.integer("slop", 0))
-        if options.name == "span_multi":
-            options = self._options(options.required("match"), depth)
-            if options.name not in _PATTERN_KEYS:
-                raise unsupported(f"a [{options.name}] query within [span_multi]", PARSING)
-        elif options.name != "span_term":
-            raise unsupported(f"the span query [{options.name}]", PARSING)
-        name, value = options.only_entry()
-        field = self.select(name)
-        own = Options(options.name, value if isinstance(value, dict) else {"value": value})
-        text = own.text("term" if "term" in own.unread else "value")
-        rule = (
-            self._pattern(field, text, own) if own.name in _PATTERN_KEYS else q.Occurrence(q.Terms(field.key, [text]))
-        )
-        own.number("boost", 1, 1, 1)
-        own.finish()
+        match options.name:
+            case "span_term":
+                return self._leaf(options)
+            case "span_multi":
+                inner = _rule_options(self._leaves, options.required("match"), depth)
+                if inner.name not in _PATTERN_KEYS:
+                    raise unsupported(f"a [{inner.name}] query within [span_multi]", PARSING)
+                return self._leaf(inner)
+            case "span_or":
+                return q.Choice(self._clauses(options, depth))
+            case "span_near":
+                rules = self._clauses(options, depth)
+                return q.Sequence(rules, options.flag("in_order", True), options.integer("slop", 0))
+        raise unsupported(f"the span query [{options.name}]", PARSING)
+
+    def _clauses(self, options: Options, depth: int) -> list[q.Rule]:
+        rules = []
+        for body in as_list(options.get("clauses")):
+            clause = _rule_options(self._leaves, body, depth)
+            rules.append(self.compile(clause, depth + 1))
+            _finish_unboosted(clause)
+        if not rules:
+            raise options.error("requires [clauses]")
+        return rules
+
+    def _leaf(self, query: Options) -> q.Rule:
+        """Compiles `span_term`, or the query within `span_multi`."""
+        name, body = query.only_entry()
+        field = _text_field(self._leaves, name)
+        if self.field is not None and self.field.name != field.name:
+            raise SearchError(QUERY_SHARD, "Clauses must have same field.")
+        self.field = field
+        options = field_options(query.name, body)
+        text = options.text("term" if "term" in options.unread else "value")
+        if options.name in _PATTERN_KEYS:
+            rule = _pattern(self._leaves, field, text, options)
+        else:
+            rule = q.Occurrence(q.Terms(field.key, [text]))
+        _finish_unboosted(options)
         return rule
 
 
-def compile_intervals(leaves: build.Leaves, name: str, options: Options) -> q.Query:
-    """Compiles the rule of an `intervals` query on a field."""
-    compiler = _Compiler(leaves)
-    body = {key: options.get(key) for key in [*options.unread] if key != "boost"}
-    return compiler.query(compiler.interval(compiler.select(name), body, 0), is_span=False)
-
-
-def compile_span(leaves: build.Leaves, options: Options) -> q.Query:
-    """Compiles one of `SPAN_QUERIES`."""
-    compiler = _Compiler(leaves)
-    rule = compiler.span(options, 0)
-    return _candidates(rule) if isinstance(rule, q.Occurrence) else compiler.query(rule, is_span=True)
+def _finish_unboosted(options: Options) -> None:
+    """Rejects the unread options of an inner span, except for a `boost` of 1."""
+    options.number("boost", 1, 1, 1)
+    options.finish()

@@ -20,19 +20,11 @@ from services.search.query.sort import check_doc_values, compile_after, compile_
 
 __all__ = ["PATTERNS_MAX", "check_doc_values", "compile_page", "field_value"]
 
-FIELD_BYTES = 150
-FIELDS_MAX = 200_000
 _HIT_OPTIONS = frozenset((
     "_source", "docvalue_fields", "explain", "fields", "highlight", "script_fields", "search_after",
     "seq_no_primary_term", "sort", "stored_fields", "track_scores", "version",
 ))  # fmt: skip
-
-
-def _reject_script_fields(mapping: Mapping, scripts: dict[str, Any]) -> None:
-    if len(scripts) > (limit := setting_limit(mapping.settings, "max_script_fields")):
-        raise limit_exceeded("script_fields", "max_script_fields", limit, len(scripts))
-    if scripts:
-        raise unsupported("[script_fields], which requires Painless scripts,")
+_DEFAULT_SORT = [SortKey(SCORE, "long", descending=True)]
 
 
 def compile_page(
@@ -40,43 +32,60 @@ def compile_page(
 ) -> Page:
     """Reads the options of a search, of `top_hits` or of `inner_hits` that concern its hits.
 
-    `query` is highlighted. If it is `NOTHING`, the request's query is. `scope` is the nested path of the hits.
+    `query` is highlighted. If it is `NOTHING`, the request's query is. `size` is the default number of hits, and
+    `window` the limit on `from + size`. `scope` is the nested path of the hits.
     """
-    mapping = compiler.mapping
-    if (start := options.integer("from", 0, -(2**31))) < 0:
+    start = options.integer("from", 0, -(2**31))
+    if start < 0:
         raise SearchError(ILLEGAL_ARGUMENT, f"[from] parameter cannot be negative, found [{start}]")
-    if start + (size := options.integer("size", size)) > window:
-        reason = f"Result window is too large, from + size must be less than or equal to: [{window}] but was "
-        reason += f"[{start + size}]. See the scroll api for a more efficient way to request large data sets."
+    size = options.integer("size", size)
+    if start + size > window:
+        reason = (
+            f"Result window is too large, from + size must be less than or equal to: [{window}] but was "
+            f"[{start + size}]. See the scroll api for a more efficient way to request large data sets."
+        )
         raise SearchError(ILLEGAL_ARGUMENT, reason)
     if _HIT_OPTIONS.isdisjoint(options.unread):
         return Page(start, size)
-    _reject_script_fields(mapping, options.object("script_fields"))
+
+    _reject_script_fields(compiler.mapping, options.object("script_fields"))
     sort = compile_sort(compiler, options.get("sort"), scope)
-    after = options.get("search_after")
-    if after is not None and start:
-        raise SearchError(ILLEGAL_ARGUMENT, "`from` parameter must be set to 0 when `search_after` is used.")
-    if after is None and sort == [SortKey(SCORE, "long", True)]:
+    after = None
+    if (after_values := options.get("search_after")) is not None:
+        if start:
+            raise SearchError(ILLEGAL_ARGUMENT, "`from` parameter must be set to 0 when `search_after` is used.")
+        after = compile_after(compiler.mapping, sort, as_list(after_values))
+    elif sort == _DEFAULT_SORT:
         sort = []
     explain = options.flag("explain")
+    highlighted_query = compiler.main_query if query is NOTHING else query
+    highlights = compile_highlights(compiler, options.object("highlight"), highlighted_query)
+    version = options.flag("version")
+    seq_no = options.flag("seq_no_primary_term")
+    is_sorted_by_score = not sort or any(key.key == SCORE for key in sort)
     page = Page(
         start,
         size,
         sort,
-        None if after is None else compile_after(mapping, sort, as_list(after)),
-        highlights=compile_highlights(
-            compiler, options.object("highlight"), compiler.main_query if query is NOTHING else query
-        ),
-        version=options.flag("version"),
-        seq_no=(seq_no := options.flag("seq_no_primary_term")),
+        after,
+        highlights=highlights,
+        version=version,
+        seq_no=seq_no,
         primary_term=compiler.primary_term if seq_no else 1,
-        scores=options.flag("track_scores") or explain or not sort or any(key.key == SCORE for key in sort),
+        scores=options.flag("track_scores") or explain or is_sorted_by_score,
         explain=explain,
     )
-    page = with_returned_fields(page, compiler.leaves.index, mapping, options)
-    compiler.option_bytes += FIELD_BYTES * (len(page.highlights) + len(page.fields))
-    if compiler.option_bytes > FIELD_BYTES * FIELDS_MAX:
-        raise unsupported(f"highlighting or returning more than {FIELDS_MAX} fields in all kinds of hits together")
+    page = with_returned_fields(page, compiler, options)
     has_metadata = any(name in page.docvalue_fields for name in METADATA_DOC_VALUES)
-    compiler.needs_marker |= bool(explain or page.formats or not page.ids or has_metadata)
+    if explain or page.formats or not page.ids or has_metadata:
+        compiler.needs_marker = True
     return page
+
+
+def _reject_script_fields(mapping: Mapping, scripts: dict[str, Any]) -> None:
+    if not scripts:
+        return
+    limit = setting_limit(mapping.settings, "max_script_fields")
+    if len(scripts) > limit:
+        raise limit_exceeded("script_fields", "max_script_fields", limit, len(scripts))
+    raise unsupported("[script_fields], which requires Painless scripts,")

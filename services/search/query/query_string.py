@@ -1,25 +1,22 @@
 """A depth-limited parser for Lucene's query syntax. tantivy's own parser overflows its stack on deep nesting."""
 
 import re
-from collections.abc import Callable
-from functools import partial
-from typing import Any, TypeAlias
+from contextlib import nullcontext
+from enum import Enum, auto
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from services.search.engine import query as q
-from services.search.errors import QUERY_SHARD, SearchError, unsupported
-from services.search.mapping.fields import Field
-from services.search.mapping.settings import setting_flag
+from services.search.errors import QUERY_SHARD, SearchError
 from services.search.options import Options
-from services.search.query import leaves as build
-from services.search.query.wildcards import normalize_wildcard, wildcard_parts
+from services.search.query.combining import boosted, parse_boost, with_minimum
+from services.search.query.field_selection import select_fields
+from services.search.query.leaves import Leaves
+from services.search.query.limits import DEPTH_MAX, check_text_length
+from services.search.query.query_string_values import Target, ValueBuilder
+from services.search.query.wildcards import has_wildcards
 
-_Fields: TypeAlias = list[tuple[Field, float]]
-_EXISTS: _Fields = []
-"""Stands for the field `_exists_`, whose values are the names of fields."""
-_OBJECT = "object"
-"""The type of a field that stands for an object. Only the value `*` matches it."""
 _WORD = re.compile(r'(?:\\.|[^\s\\()\[\]{}:^~"!/])+|!(?=\s)', re.DOTALL)
 _QUOTED = re.compile(r'"((?:\\.|[^"\\])*)"', re.DOTALL)
 _REGEXP = re.compile(r"/((?:\\/|[^/])*)/")
@@ -27,259 +24,261 @@ _RANGE = re.compile(r'([\[{])\s*("[^"]*"|[^\s"\]}]+)\s+TO\s+("[^"]*"|[^\s"\]}]+)
 _COMPARISON = re.compile(r"([<>]=?)(?!=)((?:\\.|[^\s()^])+)", re.DOTALL)
 _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
 _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
-_SUFFIX = re.compile(r"([~^])([\d.]{0,9})")
-_SPECIAL = r'[-\\+!():^\[\]"{}~*?|&/]'
+_BOOST = re.compile(r"\^([\d.]{0,9})")
+_TILDE = re.compile(r"~([\d.]{0,9})")
+_SPECIAL_CHARACTER = re.compile(r'[-\\+!():^\[\]"{}~*?|&/]')
+_ESCAPED_CHARACTER = re.compile(r"\\(.)", re.DOTALL)
 _EMPTY_GROUP = re.compile(r"\s*\)")
-_ASTERISK = re.compile(r'\*(?![^\s()\[\]{}:^~"!/])')
-_ENDS_WORDS = re.compile(f"[:^~]|{_ASTERISK.pattern}")
+_LONE_ASTERISK = re.compile(r'\*(?![^\s()\[\]{}:^~"!/])')
+_ENDS_PLAIN_WORDS = re.compile(f"[:^~]|{_LONE_ASTERISK.pattern}")
 """A token that keeps the preceding word out of a run of plain words."""
 _SPACE = re.compile(r"\s+")
-_KEYWORDS = ("AND", "OR", "NOT", "&&", "||")
-_OPERATORS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
+_AND = ("AND", "&&")
+_OR = ("OR", "||")
+_KEYWORDS = (*_AND, *_OR, "NOT")
+_NEGATIONS = ("NOT", "-", "!")
+_PREFIX_OPERATORS = ("+", "-", "!", "<", ">")
+_COMPARISON_BOUNDS = {">": "gt", ">=": "gte", "<": "lt", "<=": "lte"}
+_BRACKET_BOUNDS = {"{": "gt", "[": "gte", "}": "lt", "]": "lte"}
 
 
-def _unescape(text: str) -> str:
-    return re.sub(r"(?s)\\(.)", r"\1", text)
+class _Occur(Enum):
+    """The role of a clause in its group."""
+
+    MUST = auto()
+    SHOULD = auto()
+    MUST_NOT = auto()
 
 
-def _is_pattern(text: str) -> bool:
-    return len(parts := wildcard_parts(text)) > 1 or None in parts[0]
+class _Clause(Struct):
+    """A clause of a group. The conjunction that follows it can change `occur`."""
+
+    occur: _Occur
+    query: q.Query
 
 
-class _Parser:
-    def __init__(self, leaves: build.Leaves, options: Options) -> None:
-        self._leaves = leaves
-        self._text = options.text("query")
-        if options.flag("escape"):
-            self._text = re.sub(_SPECIAL, r"\\\g<0>", self._text)
-        self._at = 0
-        self.fields, self._all_fields = self._resolve(options.texts("default_field"), options.texts("fields"))
-        self._fuzziness = options.text("fuzziness", "AUTO")
-        self._slop = options.integer("phrase_slop", 0, 0, 10_000)
-        adds_scores = options.choice("type", ("best_fields", "most_fields"), "best_fields") == "most_fields"
-        self._tie_breaker = options.number("tie_breaker", int(adds_scores), 0, 1)
-        self._allows_leading_wildcard = options.flag("allow_leading_wildcard", True)
-        self._zone = options.text("time_zone", "")
-        self._quote_suffix = options.text("quote_field_suffix", "")
-        if setting_flag(leaves.mapping.settings, "query_string.lenient"):
-            options.unread.setdefault("lenient", True)
-        self._analyzes_prefixes = options.flag("analyze_wildcard")
-        self._options = replace(
-            leaves.match_options(options, "default_operator"),
-            prefix_length=options.integer("fuzzy_prefix_length", 0),
-            expansions=options.integer("fuzzy_max_expansions", q.DEFAULT_EXPANSIONS, 1),
-        )
-        if len(self._text) > build.QUERY_TEXT_LENGTH_MAX:
-            raise unsupported(f"a query text of more than {build.QUERY_TEXT_LENGTH_MAX} characters")
-
-    def _resolve(self, names: list[str], patterns: list[str]) -> tuple[_Fields, bool]:
-        """Returns the selected fields, and whether they are all fields. Only `names` can select objects."""
-        fields, is_all = self._leaves.weighted_fields(patterns + names)
-        objects = [(Field(name, _OBJECT, ""), 1.0) for name in names if name and name in self._leaves.mapping.objects]
-        return fields + objects, is_all
-
-    def _take(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
-        if match := pattern.match(self._text, self._at):
-            self._at = match.end()
-        return match
-
-    def _take_text(self, text: str) -> bool:
-        found = self._text.startswith(text, self._at)
-        self._at += found * len(text)
-        return found
-
-    def _error(self, problem: str) -> SearchError:
-        return SearchError(QUERY_SHARD, f"Failed to parse query: {problem} at column {self._at + 1} of [{self._text}]")
-
-    def group(self, fields: _Fields, depth: int) -> q.Query | None:
-        """Parses clauses up to the end of the group, with the precedence rules of Lucene's classic parser."""
-        if depth > build.DEPTH_MAX:
-            raise self._error(f"parentheses are nested more than {build.DEPTH_MAX} levels deep")
-        clauses: list[tuple[str, q.Query]] = []
-        default_and = self._options.operator == "and"
-        start = self._at
-        modifier = ""
-        if depth and _EMPTY_GROUP.match(self._text, start):  # Omitting it would widen the query.
-            raise self._error("expected a term")
-        while True:
-            is_first = self._at == start
-            self._take(_SPACE)
-            if self._take_text(")") if depth else self._at == len(self._text):
-                break
-            self._leaves.count_clauses()
-            if words := self._plain_words():
-                query = self._match(fields, fields is self.fields and self._all_fields, words)
-                parts = query.must + query.should if isinstance(query, q.Bool) else [query] if query else []
-                clauses += [("+" if default_and else "", each) for each in parts]
-                continue
-            conjunction = match[0] if not is_first and (match := self._take(_CONJUNCTION)) else ""
-            self._take(_SPACE)
-            modifier = match[0] if (match := self._take(_MODIFIER)) else ""
-            self._take(_SPACE)
-            is_negated = modifier not in ("", "+")
-            with self._leaves.negation(is_negated):
-                query = self._clause(fields, depth)
-            is_and = conjunction in ("AND", "&&")
-            is_or = conjunction in ("OR", "||")
-            if clauses and clauses[-1][0] != "-" and (is_and or (is_or and default_and)):
-                clauses[-1] = ("+" if is_and else "", clauses[-1][1])
-            required = not is_or if default_and else modifier == "+" or is_and
-            if query is None:
-                continue
-            if is_negated:
-                clauses.append(("-", query))
-            else:
-                clauses.append(("+" if required else "", query))
-        if not clauses:
-            return None
-        must, should, must_not = (tuple(each for own, each in clauses if own == sign) for sign in ("+", "", "-"))
-        if len(clauses) == 1 and not must_not and not modifier:
-            return clauses[0][1]
-        return q.Bool(must if must or should else (q.All(),), (), should, must_not, int(bool(should and not must)))
-
-    def _plain_words(self) -> str:
-        """Consumes and returns a run of two or more plain words, if any. Lucene analyzes it as one text."""
-        words = []
-        start = self._at
-        end = self._at
-        while (word := self._take(_WORD)) and word[0][0] not in "+-!<>" and word[0] not in _KEYWORDS:
-            self._take(_SPACE)
-            if _is_pattern(word[0]) or _ENDS_WORDS.match(self._text, self._at) or self._take(_CONJUNCTION):
-                break
-            words.append(word[0])
-            end = self._at
-        self._at = end if len(words) > 1 else start
-        return " ".join(words) if len(words) > 1 else ""
-
-    def _clause(self, fields: _Fields, depth: int) -> q.Query | None:
-        start = self._at
-        if (word := self._take(_WORD)) and word[0][0] not in "<>" and self._take_text(":"):
-            self._take(_SPACE)
-            fields, is_all = (_EXISTS, False) if word[0] == "_exists_" else self._resolve([_unescape(word[0])], [])
-            if is_all and fields == self.fields:  # A group recognizes the default fields by identity.
-                fields = self.fields
-        else:
-            is_all = fields is self.fields and self._all_fields
-            self._at = start
-        query = self.group(fields, depth + 1) if self._take_text("(") else self._value(fields, is_all)
-        if self._text.startswith("^", self._at) and (boost := self._take(_SUFFIX)) and query is not None:
-            return build.boosted(query, build.parse_boost(boost[2]))
-        return query
-
-    def _tilde(self) -> str | None:
-        suffix = self._take(_SUFFIX) if self._text.startswith("~", self._at) else None
-        return suffix[2] if suffix else None
-
-    def _on_fields(self, fields: _Fields, is_all: bool, make: Callable[[Field], q.Query | None]) -> q.Query | None:
-        fields = [pair for pair in fields if pair[0].type != _OBJECT]
-        queries = []
-        has_failed = False
-        for field, boost in fields:
-            try:
-                if (query := make(field)) is not None:
-                    queries.append(build.boosted(query, boost))
-            except SearchError as error:
-                is_lenient = is_all or self._options.lenient or len(fields) > 1
-                if error.error_type != QUERY_SHARD or not is_lenient:
-                    raise
-                has_failed = True
-        # A clause without terms is omitted, but an invalid one matches nothing.
-        return build.best_of(queries, self._tie_breaker) if queries or has_failed or not fields else None
-
-    def _match(self, fields: _Fields, is_all: bool, text: str, kind: str = "match", **changes: Any) -> q.Query | None:
-        text, options = _unescape(text), replace(self._options, **changes)
-        if fields is _EXISTS:
-            return self._leaves.exists(text)
-
-        def make(field: Field) -> q.Query | None:
-            if kind == "bool_prefix":
-                return self._leaves.analyzed_prefix(field, text, options)
-            if self._zone and field.type.startswith("date"):
-                return self._range({"gte": text, "lte": text}, field)
-            return self._leaves.match(field, text, options, kind)
-
-        return self._on_fields(fields, is_all, make)
-
-    def _bounds(self, fields: _Fields) -> dict[str, str] | None:
-        if span := self._take(_RANGE):
-            ends = {"gte" if span[1] == "[" else "gt": span[2], "lte" if span[4] == "]" else "lt": span[3]}
-            return {key: self._bound(end) for key, end in ends.items() if end != "*"}
-        comparison = self._take(_COMPARISON)
-        return {_OPERATORS[comparison[1]]: self._bound(comparison[2])} if comparison else None
-
-    def _bound(self, text: str) -> str:
-        is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
-        return _unescape(text[1:-1] if is_quoted else text)
-
-    def _normalized(self, field: Field, text: str) -> str:
-        return self._leaves.normalized(field, text, self._options.analyzer)
-
-    def _range(self, bounds: dict[str, str], field: Field) -> q.Query:
-        if not bounds and field.type == "text" and field.searchable:  # Unlike `*`, `[* TO *]` requires a term.
-            return self._leaves.wildcard(field, [[], []])
-        return self._leaves.range(
-            field, {key: self._normalized(field, end) for key, end in bounds.items()}, "", self._zone
-        )
-
-    def _value(self, fields: _Fields, is_all: bool) -> q.Query | None:
-        leaves = self._leaves
-        on_fields = partial(self._on_fields, fields, is_all)
-        if quoted := self._take(_QUOTED):
-            slop = Options("query_string", {"slop": self._tilde() or None}).integer("slop", self._slop, 0, 10_000)
-            if self._quote_suffix and fields:
-                fields = [(leaves.suffixed(field, self._quote_suffix), boost) for field, boost in fields]
-            return self._match(fields, is_all, quoted[1], "phrase", slop=slop)
-        if (bounds := self._bounds(fields)) is not None:
-            return on_fields(partial(self._range, bounds))
-        if regexp := self._take(_REGEXP):
-            if leaves.is_strict:  # The negation of an invalid pattern must not match everything.
-                leaves.regexp(Field("", "keyword", "k:"), regexp[1])
-            return on_fields(lambda field: leaves.regexp(field, self._normalized(field, regexp[1])))
-        if not (word := self._take(_WORD)) or (text := word[0]) in _KEYWORDS:
-            raise self._error("expected a term")
-        if text == "*":
-            if is_all:
-                return q.All()
-            return build.best_of(
-                [build.boosted(leaves.exists(f.name), boost) for f, boost in fields], self._tie_breaker
-            )
-        if (edits := self._tilde()) is not None:
-            fuzzy = replace(self._options, fuzziness=edits or self._fuzziness)
-            query = on_fields(lambda field: leaves.fuzzy(field, self._normalized(field, _unescape(text)), fuzzy))
-            return query and q.Boost(query, 1.0)  # `minimum_should_match` must not apply to its inner clauses.
-        if fields is _EXISTS or not _is_pattern(text):
-            return self._match(fields, is_all, text)
-        if text[0] in "*?" and not self._allows_leading_wildcard:
-            raise self._error("'*' or '?' not allowed as first character in WildcardQuery")
-        if self._analyzes_prefixes and text[-1] == "*" and not _is_pattern(text[:-1]):
-            return self._match(fields, is_all, text[:-1], "bool_prefix")
-        return on_fields(lambda field: leaves.wildcard(field, self._pattern(field, text)))
-
-    def _pattern(self, field: Field, text: str) -> list[list[str | None]]:
-        """Returns a normalized pattern. As in OpenSearch, the query's analyzer does not apply to a keyword."""
-        analyzer = self._options.analyzer if field.type == "text" else None
-        normalize = partial(self._leaves.normalized, field, own=analyzer)
-        if text[-1] == "*" and not _is_pattern(text[:-1]):
-            return [list(normalize(_unescape(text[:-1]))), []] if text[:-1] else [[], []]
-        return wildcard_parts(normalize_wildcard(text, normalize))
-
-
-def with_minimum(query: q.Query, minimum: str) -> q.Query:
-    """Applies `minimum_should_match` to the outermost clauses, also if they are boosted together."""
-    if isinstance(query, q.Boost) and query.factor != 1 and not query.constant:
-        return replace(query, query=with_minimum(query.query, minimum))
-    if isinstance(query, q.Bool):
-        return replace(query, minimum=max(query.minimum, build.minimum_should_match(minimum, len(query.should))))
-    return query
-
-
-def parse_query_string(leaves: build.Leaves, options: Options) -> q.Query:
+def parse_query_string(leaves: Leaves, options: Options) -> q.Query:
     """Compiles the body of a `query_string` query."""
     minimum = options.text("minimum_should_match", "").strip()
     options.choice("enable_position_increments", ("true",), "true")
     options.integer("max_determinized_states", 0)
-    parser = _Parser(leaves, options)
-    query = parser.group(parser.fields, 0)
+    text = options.text("query")
+    if options.flag("escape"):
+        text = _SPECIAL_CHARACTER.sub(r"\\\g<0>", text)
+    target = _select(leaves, options.texts("default_field"), options.texts("fields"))
+    builder = ValueBuilder(leaves, options)
+    check_text_length(text)
+    query = _Parser(leaves, builder, text, target).parse()
     if query is None:
         return q.NOTHING
-    return with_minimum(query, minimum) if minimum else query
+    return with_minimum(query, minimum)
+
+
+def _select(leaves: Leaves, names: list[str], patterns: list[str]) -> Target:
+    """Returns the fields that the names and the patterns select. Only `names` can select objects."""
+    selection = select_fields(leaves, patterns + names)
+    objects = [name for name in names if name and name in leaves.mapping.objects]
+    return Target(selection.fields, objects, selection.is_all)
+
+
+def _unescape(text: str) -> str:
+    return _ESCAPED_CHARACTER.sub(r"\1", text)
+
+
+def _unquote(bound: str) -> str:
+    is_quoted = len(bound) > 1 and bound.startswith('"') and bound.endswith('"')
+    return _unescape(bound[1:-1] if is_quoted else bound)
+
+
+class _Parser:
+    """Parses the text with the precedence rules of Lucene's classic parser. A query of None has no terms."""
+
+    def __init__(self, leaves: Leaves, builder: ValueBuilder, text: str, default_target: Target) -> None:
+        self._leaves = leaves
+        self._builder = builder
+        self._text = text
+        self._position = 0
+        self._default_target = default_target
+        self._is_and_by_default = builder.options.operator == "and"
+
+    def parse(self) -> q.Query | None:
+        return self._group(self._default_target, depth=0)
+
+    def _take(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
+        """Consumes and returns a match at the current position, if there is one."""
+        if match := pattern.match(self._text, self._position):
+            self._position = match.end()
+        return match
+
+    def _take_text(self, text: str) -> bool:
+        if not self._text.startswith(text, self._position):
+            return False
+        self._position += len(text)
+        return True
+
+    def _take_operator(self, pattern: re.Pattern[str]) -> str:
+        """Consumes an operator and the space after it. Returns an empty string if there is none."""
+        match = self._take(pattern)
+        self._take(_SPACE)
+        return match[0] if match else ""
+
+    def _error(self, problem: str) -> SearchError:
+        reason = f"Failed to parse query: {problem} at column {self._position + 1} of [{self._text}]"
+        return SearchError(QUERY_SHARD, reason)
+
+    def _group(self, target: Target, depth: int) -> q.Query | None:
+        """Parses clauses up to the closing parenthesis, or at depth 0 up to the end of the text."""
+        if depth > DEPTH_MAX:
+            raise self._error(f"parentheses are nested more than {DEPTH_MAX} levels deep")
+        start = self._position
+        if depth > 0 and _EMPTY_GROUP.match(self._text, start):  # Omitting it would widen the query.
+            raise self._error("expected a term")
+        clauses: list[_Clause] = []
+        modifier = ""
+        while True:
+            is_first = self._position == start
+            self._take(_SPACE)
+            is_complete = self._take_text(")") if depth > 0 else self._position == len(self._text)
+            if is_complete:
+                break
+            self._leaves.count_clauses()
+            if words := self._plain_words():
+                self._add_words(clauses, self._builder.match(target, _unescape(words)))
+                continue
+            conjunction = "" if is_first else self._take_operator(_CONJUNCTION)
+            modifier = self._take_operator(_MODIFIER)
+            with self._leaves.negation() if modifier in _NEGATIONS else nullcontext():
+                query = self._clause(target, depth)
+            if clauses:
+                self._apply_conjunction(clauses[-1], conjunction)
+            if query is not None:
+                clauses.append(_Clause(self._occur(conjunction, modifier), query))
+        return _combine(clauses, ends_with_modifier=bool(modifier))
+
+    def _add_words(self, clauses: list[_Clause], query: q.Query | None) -> None:
+        """Adds the query for a run of plain words. If it is a `Bool`, each word becomes a clause of the group."""
+        if query is None:
+            return
+        occur = _Occur.MUST if self._is_and_by_default else _Occur.SHOULD
+        words = query.must + query.should if isinstance(query, q.Bool) else (query,)
+        clauses.extend(_Clause(occur, word) for word in words)
+
+    def _apply_conjunction(self, previous: _Clause, conjunction: str) -> None:
+        """Changes the role of the clause before `AND` or `OR`, unless it is negated."""
+        if previous.occur is _Occur.MUST_NOT:
+            return
+        if conjunction in _AND:
+            previous.occur = _Occur.MUST
+        elif conjunction in _OR and self._is_and_by_default:
+            previous.occur = _Occur.SHOULD
+
+    def _occur(self, conjunction: str, modifier: str) -> _Occur:
+        """Returns the role of the clause after a conjunction and a modifier, either of which can be empty."""
+        if modifier in _NEGATIONS:
+            return _Occur.MUST_NOT
+        if self._is_and_by_default:
+            return _Occur.SHOULD if conjunction in _OR else _Occur.MUST
+        if modifier == "+" or conjunction in _AND:
+            return _Occur.MUST
+        return _Occur.SHOULD
+
+    def _plain_words(self) -> str:
+        """Consumes and returns a run of two or more plain words, if any. Lucene analyzes it as one text."""
+        words = []
+        start = self._position
+        end = start
+        while match := self._take(_WORD):
+            word = match[0]
+            if word.startswith(_PREFIX_OPERATORS) or word in _KEYWORDS or has_wildcards(word):
+                break
+            self._take(_SPACE)
+            if self._take(_ENDS_PLAIN_WORDS) or self._take(_CONJUNCTION):
+                break
+            words.append(word)
+            end = self._position
+        if len(words) < 2:
+            self._position = start
+            return ""
+        self._position = end
+        return " ".join(words)
+
+    def _clause(self, target: Target, depth: int) -> q.Query | None:
+        """Parses a group or a value, with an optional field name before it and an optional boost after it."""
+        name = self._field_name()
+        if name == "_exists_":
+            target = Target([], is_exists=True)
+        elif name:
+            target = _select(self._leaves, [_unescape(name)], [])
+        if self._take_text("("):
+            if target.is_all and target != self._default_target:
+                # Within a group, only the default fields can count as all fields.
+                target = replace(target, is_all=False)
+            query = self._group(target, depth + 1)
+        else:
+            query = self._value(target)
+        boost = self._take(_BOOST)
+        if query is None or boost is None:
+            return query
+        return boosted(query, parse_boost(boost[1]))
+
+    def _field_name(self) -> str:
+        """Consumes `NAME:` and returns the name. Returns an empty string if the clause has none."""
+        start = self._position
+        word = self._take(_WORD)
+        if word and not word[0].startswith(("<", ">")) and self._take_text(":"):
+            self._take(_SPACE)
+            return word[0]
+        self._position = start
+        return ""
+
+    def _value(self, target: Target) -> q.Query | None:
+        builder = self._builder
+        if quoted := self._take(_QUOTED):
+            tilde = self._take(_TILDE)
+            return builder.phrase(target, _unescape(quoted[1]), slop_text=tilde[1] if tilde else "")
+        if (bounds := self._bounds()) is not None:
+            return builder.range(target, bounds)
+        if regexp := self._take(_REGEXP):
+            return builder.regexp(target, regexp[1])
+        match = self._take(_WORD)
+        if match is None or match[0] in _KEYWORDS:
+            raise self._error("expected a term")
+        word = match[0]
+        if word == "*":
+            return builder.any_value(target)
+        if tilde := self._take(_TILDE):
+            return builder.fuzzy(target, _unescape(word), fuzziness=tilde[1])
+        if target.is_exists or not has_wildcards(word):
+            return builder.match(target, _unescape(word))
+        if word.startswith(("*", "?")) and not builder.allows_leading_wildcard:
+            raise self._error("'*' or '?' not allowed as first character in WildcardQuery")
+        if word.endswith("*") and not has_wildcards(word[:-1]):
+            return builder.prefix(target, _unescape(word[:-1]))
+        return builder.wildcard(target, word)
+
+    def _bounds(self) -> dict[str, str] | None:
+        """Consumes a range such as `[1 TO *}` or a comparison such as `>=1`, if any, and returns its bounds."""
+        if span := self._take(_RANGE):
+            opening, lower, upper, closing = span.groups()
+            ends = {_BRACKET_BOUNDS[opening]: lower, _BRACKET_BOUNDS[closing]: upper}
+            return {operator: _unquote(end) for operator, end in ends.items() if end != "*"}
+        if comparison := self._take(_COMPARISON):
+            symbol, end = comparison.groups()
+            return {_COMPARISON_BOUNDS[symbol]: _unquote(end)}
+        return None
+
+
+def _combine(clauses: list[_Clause], *, ends_with_modifier: bool) -> q.Query | None:
+    """Returns the query for the clauses of a group."""
+    if not clauses:
+        return None
+    must = tuple(clause.query for clause in clauses if clause.occur is _Occur.MUST)
+    should = tuple(clause.query for clause in clauses if clause.occur is _Occur.SHOULD)
+    must_not = tuple(clause.query for clause in clauses if clause.occur is _Occur.MUST_NOT)
+    if len(clauses) == 1 and not must_not and not ends_with_modifier:
+        return clauses[0].query
+    if must:
+        return q.Bool(must=must, should=should, must_not=must_not)
+    if should:
+        return q.Bool(should=should, must_not=must_not, minimum=1)
+    return q.Bool(must=(q.All(),), must_not=must_not)

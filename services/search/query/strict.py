@@ -12,19 +12,22 @@ from services.search.mapping.mapping import Mapping
 
 _RESTRICTIONS = ("field", "fields", "default_field", "operator", "default_operator")
 """The options for which a search treats an empty value like the widest one."""
-_SIDES = (("gt", "gte", "from"), ("lt", "lte", "to"))
+_BOUND_KEYS = (("gt", "gte", "from"), ("lt", "lte", "to"))
+"""The options that set the lower and the upper bound of a range."""
 _WITH_FIELD_KEY = ("terms", "geo_bounding_box", "geo_distance", "geo_polygon", "knn")
 """The types in which a key is the name of a field, and not that of an option."""
 
 
 def _cancels_a_bound(options: dict[str, Any]) -> bool:
     """Returns whether a null, `from` or `to` replaces an earlier bound of a range."""
-    for side in _SIDES:
-        keys = [key for key in options if key in side]
-        if any(options[key] is not None for key in keys[:-1]):
-            last = keys[-1]
-            if options[last] is None or last in ("from", "to"):
-                return True
+    for side_keys in _BOUND_KEYS:
+        given_keys = [key for key in options if key in side_keys]
+        if not given_keys:
+            continue
+        *earlier_keys, last_key = given_keys
+        has_earlier_bound = any(options[key] is not None for key in earlier_keys)
+        if has_earlier_bound and (options[last_key] is None or last_key in ("from", "to")):
+            return True
     return False
 
 

@@ -2,34 +2,64 @@
 
 import re
 from collections.abc import Callable
+from typing import TypeAlias
 
 from services.search.engine.deadline import check_deadline
 
+Pattern: TypeAlias = list[list[str | None]]
+"""The characters of the parts between the `*` of a pattern. None stands for `?`."""
+
 PATTERN_LENGTH_MAX = 1000
-_WILDCARD_PIECE = re.compile(r"\\.?|([^\\*?]+)", re.DOTALL)
+_ESCAPE_OR_LITERAL = re.compile(r"\\.?|(?P<literal>[^\\*?]+)", re.DOTALL)
 
 
-def wildcard_parts(pattern: str) -> list[list[str | None]]:
+def parse_wildcard(text: str) -> Pattern:
     """Splits a pattern at each `*`. A backslash escapes the next character."""
-    parts: list[list[str | None]] = [[]]
-    characters = iter(pattern)
+    pattern: Pattern = [[]]
+    characters = iter(text)
     for character in characters:
         if character == "*":
-            parts.append([])
+            pattern.append([])
+        elif character == "?":
+            pattern[-1].append(None)
+        elif character == "\\":
+            pattern[-1].append(next(characters, "\\"))
         else:
-            parts[-1].append(None if character == "?" else next(characters, "\\") if character == "\\" else character)
-    return parts
+            pattern[-1].append(character)
+    return pattern
 
 
-def normalize_wildcard(pattern: str, normalize: Callable[[str], str]) -> str:
+def has_wildcards(text: str) -> bool:
+    """Returns whether a text has a `*` or `?` that is not escaped."""
+    pattern = parse_wildcard(text)
+    return len(pattern) > 1 or None in pattern[0]
+
+
+def literal_pattern(text: str) -> Pattern:
+    """Returns the pattern that matches exactly a text."""
+    return [list(text)]
+
+
+def prefix_pattern(text: str) -> Pattern:
+    """Returns the pattern that matches every term that starts with a text."""
+    return [list(text), []]
+
+
+def is_prefix_pattern(pattern: Pattern) -> bool:
+    """Returns whether the only wildcard of a pattern is a final `*`."""
+    return len(pattern) == 2 and not pattern[1] and None not in pattern[0]
+
+
+def normalize_wildcard(text: str, normalize: Callable[[str], str]) -> str:
     """Normalizes each literal part of a pattern. As in OpenSearch, an escaped character remains as it is."""
 
     def convert(piece: re.Match[str]) -> str:
-        if not piece[1]:
+        if not piece["literal"]:
             return piece[0]
         check_deadline()
-        return normalize(piece[1])
+        return normalize(piece["literal"])
 
-    if len(pattern) > 2 * PATTERN_LENGTH_MAX:  # It is rejected later, and can have too many parts.
-        return pattern
-    return _WILDCARD_PIECE.sub(convert, pattern)
+    # Even if all its characters are escaped, such a pattern is too long. It is rejected without this work.
+    if len(text) > 2 * PATTERN_LENGTH_MAX:
+        return text
+    return _ESCAPE_OR_LITERAL.sub(convert, text)

@@ -1,124 +1,142 @@
-"""The completion suggester. It reads the keywords with the prefix from the term dictionary, and then few documents."""
+"""The completion suggester. It reads the keywords with the prefix from the term dictionary, and then few documents.
 
-from bisect import bisect_left
+A keyword consists of the analyzed form of an input, `END_OF_FORM`, and a `Suggestion` in JSON.
+"""
+
 from collections.abc import Callable, Iterator
-from itertools import takewhile
-from operator import eq, itemgetter
+from operator import itemgetter
+from typing import Any
 
 import msgspec
+from msgspec import Struct
 
 from services.search.engine import query as q
-from services.search.engine.deadline import check_deadline, until_deadline
+from services.search.engine.deadline import until_deadline
 from services.search.engine.interface import COUNT_NONE, Snapshot
 from services.search.execution.ranking import Ranked
 from services.search.mapping.completion import Suggestion, decode_suggestion
 from services.search.mapping.fields import NODE
 from services.search.plan import Hit
-from services.search.suggest.messages import CompletionSuggester, ContextFilter, Entry, Fuzziness, Option
+from services.search.suggest.fuzzy_prefixes import fuzzy_ranges
+from services.search.suggest.messages import END_OF_FORM, CompletionSuggester, ContextFilter, Entry, Option
 
-_LAST_CHARACTER = "\U0010ffff"
-_decode_all = msgspec.json.Decoder(list[Suggestion]).decode
-
-
-def fuzzy_ranges(keywords: list[str], prefix: str, rules: Fuzziness) -> Iterator[tuple[int, int, str]]:
-    """Yields each range of the sorted keywords that starts with a variant of `prefix`, and that variant.
-
-    All keywords must have the exact part of the prefix. They are traversed as a trie, with one row of the edit
-    distance matrix for each character. A row ends with the first column that must exceed the allowed edits.
-    """
-    exact = prefix[: rules.prefix_length]
-    rest = prefix[rules.prefix_length :]
-    first_row = [*range(min(len(rest), rules.edits + 1) + 1)]
-    pending = [(0, len(keywords), exact, first_row, first_row)]
-    while pending:
-        check_deadline()
-        start, end, path, before, row = pending.pop()
-        if row[-1] <= rules.edits:
-            yield start, end, path
-            continue
-        while start < end:
-            character = keywords[start][len(path)]
-            stop = end
-            if character != _LAST_CHARACTER:
-                stop = bisect_left(keywords, path + chr(ord(character) + 1), start, end)
-            swapped = character + path[-1] if rules.transpositions and len(path) > len(exact) else None
-            following = [row[0] + 1]
-            for at, own in enumerate(rest[: len(row) - 1]):
-                cost = min(row[at] + (own != character), row[at + 1] + 1, following[at] + 1)
-                following.append(min(cost, before[at - 1] + 1) if at and rest[at - 1 : at + 1] == swapped else cost)
-            if len(row) <= len(rest):
-                following.append(rules.edits + 1)
-            if character != "\0" and min(following) <= rules.edits:  # A NUL ends the analyzed form.
-                pending.append((start, stop, path + character, row, following))
-            start = stop
+_decode_suggestions = msgspec.json.Decoder(list[Suggestion]).decode
 
 
-def _matches(snapshot: Snapshot, suggester: CompletionSuggester) -> Iterator[tuple[list[str], int]]:
-    """Yields lists of matching keywords, each with its boost: the length of a fuzzy match's common prefix, or 0."""
-    rules = suggester.fuzziness
-    for prefix in suggester.prefixes:
-        is_fuzzy = rules is not None and len(prefix) >= rules.min_length
-        terms = snapshot.terms(suggester.key, prefix[: rules.prefix_length] if rules and is_fuzzy else prefix)
-        keywords = list(map(itemgetter(0), terms))
-        if suggester.pattern is not None:
-            keywords = [
-                each for each in until_deadline(keywords) if suggester.pattern.matches(each.rpartition("\0")[0])
-            ]
-        if rules is None or not is_fuzzy:
-            yield keywords, len(prefix) if rules else 0
-        elif keywords:
-            keywords.sort()
-            for start, end, variant in fuzzy_ranges(keywords, prefix, rules):
-                yield keywords[start:end], sum(takewhile(bool, map(eq, variant, prefix)))
+class _Choice(Struct, frozen=True):
+    """A document with its best input."""
 
-
-def _accepted(filters: list[ContextFilter], suggestion: Suggestion) -> Iterator[tuple[str, str, float]]:
-    """Yields the name, the value and the boost of each context of an input that a filter accepts."""
-    for each in until_deadline(filters):
-        for value in suggestion.contexts.get(each.name, ()):
-            if value.startswith(each.value) if each.is_prefix else value == each.value:
-                yield each.name, value, each.boost
-
-
-def _candidates(snapshot: Snapshot, suggester: CompletionSuggester) -> list[tuple[float, str, str]]:
-    """Returns the negated score, the text and the keyword of each matching input, best first."""
-    found = []
-    for keywords, boost in _matches(snapshot, suggester):
-        suggestions = _decode_all("[" + ",".join([each.rpartition("\0")[2] for each in keywords]) + "]")
-        for keyword, suggestion in zip(keywords, suggestions, strict=True):
-            factor: float = boost
-            if suggester.contexts:
-                if not (boosts := [each for _, _, each in _accepted(suggester.contexts, suggestion)]):
-                    continue
-                factor += max(boosts)
-            found.append((-(suggestion.weight * factor or suggestion.weight or factor), suggestion.text, keyword))
-    found.sort()
-    return found
+    text: str
+    keyword: str
+    document: Ranked
 
 
 def complete(snapshot: Snapshot, suggester: CompletionSuggester, fetch: Callable[[list[Ranked]], list[Hit]]) -> Entry:
     """Returns the best input of each of the best documents."""
-    chosen: dict[q.Value, tuple[str, str, Ranked]] = {}
-    texts = set()
-    for negated, text, keyword in _candidates(snapshot, suggester):
-        if len(chosen) == suggester.size:
-            break
-        # The dictionary also has the keywords of deleted documents.
-        for node, address in snapshot.top_by(
-            q.Terms(suggester.key, [keyword]), NODE, False, suggester.size, COUNT_NONE
-        )[1]:
-            if node not in chosen and text not in texts and len(chosen) < suggester.size:
-                chosen[node] = (text, keyword, Ranked([], float(-negated), address))
-                if suggester.skip_duplicates:
-                    texts.add(text)
+    choices = _choose_documents(snapshot, suggester)
+    hits = fetch([choice.document for choice in choices])
     options = []
-    for (text, keyword, match), hit in zip(chosen.values(), fetch([each[2] for each in chosen.values()]), strict=True):
-        contexts: dict[str, set[str]] = {}
-        accepted = sorted(_accepted(suggester.contexts, decode_suggestion(keyword)[1]), key=lambda each: -each[2])
-        for name, value, _ in accepted[: 1 if suggester.skip_duplicates else None]:
-            contexts.setdefault(name, set()).add(value)
-        head = {"text": text} | (
-            {"contexts": {name: sorted(own) for name, own in contexts.items()}} if contexts else {}
-        )
-        options.append(Option(text, match.score or 0.0, hit=msgspec.json.encode(head)[:-1] + b"," + hit.json[1:]))
+    for choice, hit in zip(choices, hits, strict=True):
+        details: dict[str, Any] = {"text": choice.text}
+        if contexts := _matched_contexts(suggester, choice.keyword):
+            details["contexts"] = contexts
+        # The option is one JSON object with the members of both.
+        encoded = msgspec.json.encode(details).removesuffix(b"}") + b"," + hit.json.removeprefix(b"{")
+        options.append(Option(choice.text, choice.document.score or 0.0, hit=encoded))
     return Entry(options)
+
+
+def _choose_documents(snapshot: Snapshot, suggester: CompletionSuggester) -> list[_Choice]:
+    choices_by_node: dict[q.Value, _Choice] = {}
+    skipped_texts = set()
+    for negated_score, text, keyword in _candidates(snapshot, suggester):
+        # The dictionary also has the keywords of deleted documents, so there may be no document.
+        _, documents = snapshot.top_by(q.Terms(suggester.key, [keyword]), NODE, False, suggester.size, COUNT_NONE)
+        for node, address in documents:
+            if node in choices_by_node or text in skipped_texts:
+                continue
+            choices_by_node[node] = _Choice(text, keyword, Ranked([], float(-negated_score), address))
+            if len(choices_by_node) == suggester.size:
+                return list(choices_by_node.values())
+            if suggester.skip_duplicates:
+                skipped_texts.add(text)
+    return list(choices_by_node.values())
+
+
+def _candidates(snapshot: Snapshot, suggester: CompletionSuggester) -> list[tuple[float, str, str]]:
+    """Returns the negated score, the text and the keyword of each matching input, best first.
+
+    A short prefix can match most inputs, and tuples are the fastest to build and to sort.
+    """
+    candidates = []
+    for keywords, prefix_boost in _matching_keywords(snapshot, suggester):
+        encoded = [keyword.rpartition(END_OF_FORM)[2] for keyword in keywords]
+        suggestions = _decode_suggestions("[" + ",".join(encoded) + "]")
+        for keyword, suggestion in zip(keywords, suggestions, strict=True):
+            boost: float = prefix_boost
+            if suggester.contexts:
+                context_boosts = [accepting.boost for accepting, _ in _accepted(suggester.contexts, suggestion)]
+                if not context_boosts:
+                    continue
+                boost += max(context_boosts)
+            # As in Lucene, a weight or a boost of 0 leaves the other as the score.
+            weight = suggestion.weight
+            score = weight * boost if weight and boost else weight + boost
+            candidates.append((-score, suggestion.text, keyword))
+    candidates.sort()
+    return candidates
+
+
+def _matching_keywords(snapshot: Snapshot, suggester: CompletionSuggester) -> Iterator[tuple[list[str], int]]:
+    """Yields lists of matching keywords, each with its boost: the length of a fuzzy match's common prefix, or 0."""
+    fuzziness = suggester.fuzziness
+    for prefix in suggester.prefixes:
+        if fuzziness is None:
+            yield _keywords(snapshot, suggester, prefix), 0
+        elif len(prefix) < fuzziness.min_length:
+            yield _keywords(snapshot, suggester, prefix), len(prefix)
+        elif keywords := _keywords(snapshot, suggester, prefix[: fuzziness.prefix_length]):
+            keywords.sort()
+            for start, end, variant in fuzzy_ranges(keywords, prefix, fuzziness):
+                yield keywords[start:end], _common_prefix_length(variant, prefix)
+
+
+def _common_prefix_length(first: str, second: str) -> int:
+    length = min(len(first), len(second))
+    for position in range(length):
+        if first[position] != second[position]:
+            return position
+    return length
+
+
+def _keywords(snapshot: Snapshot, suggester: CompletionSuggester, prefix: str) -> list[str]:
+    """Returns the keywords that have a prefix, and that match the suggester's pattern if it has one."""
+    keywords = list(map(itemgetter(0), snapshot.terms(suggester.key, prefix)))
+    if suggester.pattern is None:
+        return keywords
+    matching = []
+    for keyword in until_deadline(keywords):
+        analyzed_form = keyword.rpartition(END_OF_FORM)[0]
+        if suggester.pattern.matches(analyzed_form):
+            matching.append(keyword)
+    return matching
+
+
+def _accepted(filters: list[ContextFilter], suggestion: Suggestion) -> Iterator[tuple[ContextFilter, str]]:
+    """Yields each filter with each context value of an input that it accepts."""
+    for context_filter in until_deadline(filters):
+        for value in suggestion.contexts.get(context_filter.name, ()):
+            if value == context_filter.value or (context_filter.is_prefix and value.startswith(context_filter.value)):
+                yield context_filter, value
+
+
+def _matched_contexts(suggester: CompletionSuggester, keyword: str) -> dict[str, list[str]]:
+    """Returns the accepted values of an input by the name of their context, starting with the highest boost."""
+    _, suggestion = decode_suggestion(keyword)
+    accepted = sorted(_accepted(suggester.contexts, suggestion), key=lambda match: -match[0].boost)
+    if suggester.skip_duplicates:
+        accepted = accepted[:1]
+    values_by_name: dict[str, set[str]] = {}
+    for context_filter, value in accepted:
+        values_by_name.setdefault(context_filter.name, set()).add(value)
+    return {name: sorted(values) for name, values in values_by_name.items()}

@@ -6,6 +6,9 @@ from msgspec import Struct
 
 from services.search.engine.query import Regexp
 
+END_OF_FORM = "\0"
+"""Separates the analyzed form of a completion input from the encoded suggestion in its keyword."""
+
 
 class Spelling(Struct, frozen=True):
     """Selects the terms of the index field `key` that can replace a word. The names are those of the options."""

@@ -4,12 +4,12 @@ from collections.abc import Callable
 from functools import lru_cache
 from math import ceil
 
+from services.search.engine import field_kinds
 from services.search.engine import query as q
 from services.search.engine.deadline import until_deadline
 from services.search.engine.interface import Snapshot
 from services.search.suggest.messages import Option, Spelling
 
-WORD_LENGTH_MAX = 255
 CACHED_FREQUENCIES_MAX = 65_536
 ORDERS: dict[str, Callable[[Option], tuple[float, float, str]]] = {
     "score": lambda option: (-option.score, -option.frequency, option.text),
@@ -24,42 +24,71 @@ class Dictionary:
         self.snapshot = snapshot
         self.documents = snapshot.count(q.All())
         self.frequency = lru_cache(CACHED_FREQUENCIES_MAX)(self._frequency)
-        self._last_terms: tuple[str, str, list[tuple[str, int]]] = ("", "", [])
-
-    def _frequency(self, key: str, term: str) -> int:
-        """Returns the number of documents that contain a term."""
-        return self.snapshot.count(q.Term(key, term) if key[0] == "t" else q.Terms(key, [term]))
-
-    def _terms(self, key: str, prefix: str) -> list[tuple[str, int]]:
-        if self._last_terms[:2] != (key, prefix):
-            self._last_terms = (key, prefix, self.snapshot.terms(key, prefix))
-        return self._last_terms[2]
+        self._cached_key_and_prefix = ("", "")
+        self._cached_terms: list[tuple[str, int]] = []
 
     def corrections(self, word: str, rules: Spelling, frequency_above: int = 0) -> list[Option]:
         """Returns the best terms within the edit distance that more than `frequency_above` documents contain."""
-        if not rules.min_word_length <= len(word) <= WORD_LENGTH_MAX:
+        if len(word) < rules.min_word_length:
             return []
-        own = self._frequency(rules.key, word)  # Bypasses the cache, so that the snapshot checks the deadline.
-        own_max = rules.max_term_freq if rules.max_term_freq >= 1 else ceil(rules.max_term_freq * self.documents)
-        if own > own_max or (own and rules.suggest_mode == "missing"):
+        word_frequency = self._frequency(rules.key, word)  # Bypasses the cache, so that the deadline is checked.
+        if self._is_spelled_correctly(word_frequency, rules):
             return []
-        threshold = int(rules.min_doc_freq) if rules.min_doc_freq >= 1 else int(rules.min_doc_freq * self.documents) - 1
-        frequency_above = max(frequency_above, threshold, own if rules.suggest_mode == "popular" else 0)
-        # Two edits always keep the first character.
-        matchers = [q.Fuzzy("", word, edits, edits - 1) for edits in range(1, rules.max_edits + 1)]
-        absent = frozenset(word).difference
-        edits_max = rules.max_edits
-        length = len(word)
-        candidates = [
-            term
-            for term, _ in self._terms(rules.key, word[: rules.prefix_length])
-            if abs(len(term) - length) <= edits_max and len(absent(term)) <= edits_max and term and term != word
-        ]
+        frequency_above = max(frequency_above, self._frequency_threshold(word_frequency, rules))
+        # A term with two edits must keep the first character.
+        matchers = [q.Fuzzy("", word, edits, prefix_length=edits - 1) for edits in range(1, rules.max_edits + 1)]
         options = []
-        for term in until_deadline(candidates):
-            if edits := next((each.distance for each in matchers if each.matches(term)), 0):
-                score = 1 - edits / min(len(term), length)
-                # The dictionary's frequencies include deleted documents, which differ among the replicas.
-                if score >= rules.accuracy and (frequency := self.frequency(rules.key, term)) > frequency_above:
-                    options.append(Option(term, score, frequency))
-        return sorted(options, key=ORDERS[rules.sort])[: rules.size]
+        for term in until_deadline(self._candidates(word, rules)):
+            edits = next((matcher.distance for matcher in matchers if matcher.matches(term)), None)
+            if edits is None:
+                continue
+            score = 1 - edits / min(len(term), len(word))
+            if score < rules.accuracy:
+                continue
+            # The frequencies in the list of terms include deleted documents, which differ among the replicas.
+            frequency = self.frequency(rules.key, term)
+            if frequency > frequency_above:
+                options.append(Option(term, score, frequency))
+        options.sort(key=ORDERS[rules.sort])
+        return options[: rules.size]
+
+    def _frequency(self, key: str, term: str) -> int:
+        """Returns the number of documents that contain a term."""
+        query = q.Term(key, term) if field_kinds.is_text(key) else q.Terms(key, [term])
+        return self.snapshot.count(query)
+
+    def _is_spelled_correctly(self, word_frequency: int, rules: Spelling) -> bool:
+        if word_frequency > 0 and rules.suggest_mode == "missing":
+            return True
+        if rules.max_term_freq >= 1:
+            return word_frequency > rules.max_term_freq
+        return word_frequency > ceil(rules.max_term_freq * self.documents)  # The option is a fraction.
+
+    def _frequency_threshold(self, word_frequency: int, rules: Spelling) -> int:
+        """Returns the frequency that a correction must exceed."""
+        threshold = int(rules.min_doc_freq)
+        if rules.min_doc_freq < 1:  # The option is a fraction.
+            threshold = int(rules.min_doc_freq * self.documents) - 1
+        if rules.suggest_mode == "popular":
+            return max(threshold, word_frequency)
+        return threshold
+
+    def _candidates(self, word: str, rules: Spelling) -> list[str]:
+        """Returns the other terms with the word's prefix, except those that two cheap tests show to be too distant."""
+        edits = rules.max_edits
+        word_length = len(word)
+        characters = frozenset(word)
+        candidates = []
+        for term, _ in self._terms(rules.key, word[: rules.prefix_length]):
+            if abs(len(term) - word_length) > edits or len(characters.difference(term)) > edits:
+                continue
+            if term and term != word:
+                candidates.append(term)
+        return candidates
+
+    def _terms(self, key: str, prefix: str) -> list[tuple[str, int]]:
+        """Returns the terms with a prefix. The words of a text often share it, so the last list is cached."""
+        if self._cached_key_and_prefix != (key, prefix):
+            self._cached_terms = self.snapshot.terms(key, prefix)
+            self._cached_key_and_prefix = (key, prefix)
+        return self._cached_terms

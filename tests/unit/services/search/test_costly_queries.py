@@ -2,6 +2,7 @@
 
 import tracemalloc
 from contextlib import closing
+from functools import partial
 from itertools import count
 from unittest.mock import Mock
 
@@ -9,13 +10,14 @@ import pytest
 import tantivy
 
 from services.search.coordinator.cursors import TimedSnapshot
-from services.search.engine.deadline import run_with_deadline
+from services.search.engine.deadline import run_with_deadline, run_within
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.execution import column_ranking
 from services.search.execution.search import ShardSearch
 from services.search.mapping import analysis, word_delimiter
 from services.search.mapping.date_patterns import date_pattern
+from services.search.mapping.mapping import Mapping
 from services.search.query.request import compile_search
 from tests.unit.services.search.local_index import LocalIndex
 
@@ -93,9 +95,9 @@ async def test_only_a_median_holds_all_distances(tmp_path, monkeypatch):
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", definition).load([{"place": ["0,2", "0,4", "0,12"]}])
         assert await degrees("median") == 3.5
-        monkeypatch.setattr(column_ranking, "MEDIAN_DISTANCES_MAX", 5)
+        monkeypatch.setattr(column_ranking, "REQUEST_BYTES_MAX", 500)
         assert [await degrees(mode) for mode in ("min", "max", "avg")] == [1, 12, 5.5]
-        with pytest.raises(SearchError, match="5 distances"):
+        with pytest.raises(SearchError, match="distances"):
             await degrees("median")
 
 
@@ -126,11 +128,42 @@ async def test_highlighting_a_repeated_word_has_limited_memory_and_time(tmp_path
     ],
 )
 async def test_a_large_pattern_gets_no_native_automaton(tmp_path, monkeypatch, clause, count):
-    monkeypatch.setattr("services.search.engine.real.snapshot.Native", native := Mock(wraps=tantivy.Query))
+    monkeypatch.setattr("services.search.engine.real.translation.Native", native := Mock(wraps=tantivy.Query))
     with closing(TantivyIndexes(lambda name: str(tmp_path / name))) as indexes:
         index = await LocalIndex(indexes, "a", {}).load([{"text": "ab" * 15}])
         assert index.shards[0].snapshot.count(compile_search("a", index.mapping, {"query": clause}, 0).query) == count
     assert not native.regex_query.called
+
+
+def fields_of_type(kind):
+    return Mapping({}, {"properties": {f"f{number}": {"type": kind} for number in range(100)}})
+
+
+def test_the_deadline_ends_the_analysis_of_a_text_without_terms_in_many_fields():
+    body = {"query": {"multi_match": {"query": "...", "fields": [f"f{number}" for number in range(100)]}}}
+    with pytest.raises(SearchError, match="time limit"):
+        run_within(count().__next__, 150, partial(compile_search, "a", fields_of_type("text"), body, 0))
+
+
+@pytest.mark.parametrize(
+    ("kind", "hit_options"),
+    [
+        ("text", {"highlight": {"fields": {"*": {}}}}),
+        ("text", {"highlight": {"fields": {"f0": {}}, "highlight_query": {"term": {"f0": "a" * 15_000}}}}),
+        ("text", {"fields": ["*"]}),
+        ("long", {"docvalue_fields": [{"field": "f0", "format": "0" * width} for width in range(1, 100)]}),
+    ],
+    ids=["highlighted fields", "highlighted terms", "fields", "formats"],
+)
+def test_the_fields_of_all_hits_share_the_memory_of_a_request(monkeypatch, kind, hit_options):
+    def compile_top_hits(names):
+        aggregations = {name: {"top_hits": hit_options} for name in names}
+        compile_search("a", fields_of_type(kind), {"aggs": aggregations}, 0)
+
+    monkeypatch.setattr("services.search.query.dsl.REQUEST_BYTES_MAX", 20_000)
+    compile_top_hits(["first"])
+    with pytest.raises(SearchError, match="highlighted and returned fields exceed"):
+        compile_top_hits(["first", "second"])
 
 
 def test_a_very_long_word_is_not_stemmed():

@@ -5,8 +5,7 @@ from itertools import chain, combinations, count, product
 
 import pytest
 
-from services.search.catalog.alias_filters import FilterValidator
-from services.search.catalog.store import build_index
+from services.search.catalog.definitions import build_index
 from services.search.coordinator.cursors import TimedSnapshot
 from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
@@ -196,9 +195,7 @@ def test_a_mapping_update_cannot_change_the_root():
 
 @pytest.mark.parametrize("source", [{"enabled": True}, {"includes": ["*"]}, {"excludes": None}, {}, None])
 def test_a_creation_request_keeps_the_excludes_of_a_legacy_template(source):
-    built = build_index(
-        "a", [{"mappings": {"_source": each}} for each in ({"excludes": ["a"]}, source)], FilterValidator(float)
-    )
+    built = build_index("a", [{"mappings": {"_source": each}} for each in ({"excludes": ["a"]}, source)])
     assert Mapping(built.settings, built.mappings).visible_source(b'{"a":1,"b":2}') == b'{"b":2}'
 
 
@@ -213,7 +210,7 @@ async def test_a_phrase_with_slop_keeps_its_scores_in_a_sort(index):
 
 
 async def test_a_named_query_can_have_many_distinct_scores(index, monkeypatch):
-    monkeypatch.setattr("services.search.engine.real.snapshot.EXPANSION_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("services.search.engine.memory.QUERY_BYTES_MAX", 1 << 20)
     own = await LocalIndex(index.indexes, "b", {}).load([{"u": at} for at in range(600)])
     query = {"function_score": {"field_value_factor": {"field": "u"}, "_name": "a"}}
     hits = (await own.search({"query": query, "size": 2, "include_named_queries_score": True}))["hits"]["hits"]

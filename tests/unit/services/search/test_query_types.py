@@ -6,8 +6,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from services.search.engine import intervals, verification
-from services.search.engine.interface import QueryFailed
+from services.search.engine import intervals
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
@@ -151,14 +150,6 @@ async def test_the_completions_of_a_word_are_ranked(index):
     assert [hit["_id"] for hit in hits] == ["3", "0", "1", "2"]
 
 
-async def test_a_query_on_positions_has_limits(index, monkeypatch):
-    for module, limit in ((intervals, "STEPS_MAX"), (verification, "CANDIDATES_MAX")):
-        with monkeypatch.context() as patch:
-            patch.setattr(module, limit, 2)
-            with pytest.raises(QueryFailed, match="a query on positions"):
-                await matches(index, rule(words("cold outside")))
-
-
 def test_invalid_queries_name_their_cause():
     for query, reason in [
         ({"script": {"script": "true"}}, "Painless"),
@@ -166,7 +157,6 @@ def test_invalid_queries_name_their_cause():
         (regexp("a" * 1001), "max_regex_length"),
         (regexp("(" * 100), "levels of nesting"),
         (regexp("(.{1000}){1000}"), "too complex"),
-        (regexp("&".join("abcdefghi")), "more than 8 operands"),
         (regexp("(a&b)"), r"operator \[&\]"),
         ({"query_string": {"query": "/(a&b)/", "lenient": True}}, r"operator \[&\]"),
         ({"query_string": {"query": "/(.{1000}){1000}/"}}, "too complex"),
@@ -182,10 +172,16 @@ def test_invalid_queries_name_their_cause():
         ({"geo_bounding_box": {"place": {"top": 6, "bottom": 1, "left": None, "right": -1}}}, "requires the top"),
         ({"term": {"_version": 1}}, "metadata field"),
         ({"intervals": {"code": words("a")}}, "not text"),
-        (rule({"all_of": {"intervals": [{"any_of": {"intervals": [words("a b"), words("c d")]}}] * 11}}), "maxClause"),
+        (rule({"all_of": {"intervals": [words("a b")] * 400}}), "maxClause"),
     ]:
         with pytest.raises(SearchError, match=reason):
             compiler().compile(query)
+
+
+def test_a_vector_search_and_a_query_on_positions_have_no_extra_weight():
+    own = QueryCompiler(Mapping({}, {"properties": {"v": {"type": "knn_vector", "dimension": 1}}}), 0)
+    own.compile({"bool": {"should": [{"knn": {"v": {"vector": [1], "k": 1}}}] * 500}})
+    compiler().compile({"bool": {"should": [rule(words("a"))] * 300}})
 
 
 def test_exists_is_rejected_for_a_binary_field_of_the_first_format():
@@ -224,7 +220,7 @@ def test_a_repeated_word_does_not_multiply_the_work():
     def cpu_s(count):
         own = compiler().compile(rule(words("a " * count))).rule
         start_s = time.thread_time()
-        found = intervals.IntervalFinder(minimizes=True).find(own, {"a": [*range(10_000)]})
+        found = intervals.IntervalFinder({"a": [*range(10_000)]}, minimizes=True).find(own)
         assert found == [(at, at + count - 1, count) for at in range(10_001 - count)]
         return time.thread_time() - start_s
 

@@ -197,13 +197,6 @@ def test_a_comparison_includes_escaped_characters():
     assert on_keyword(r"v:<New\ York\(NY\)") == on_keyword('v:{* TO "New York(NY)"}')
 
 
-def test_the_analyzed_text_of_all_fields_is_limited(monkeypatch):
-    monkeypatch.setattr("services.search.query.leaves.ANALYZED_CHARACTERS_MAX", 10)
-    plan({"multi_match": {"query": "." * 5}}, is_strict=False)
-    with pytest.raises(SearchError, match="analyzes more than 10 characters"):
-        plan({"multi_match": {"query": "." * 6}}, is_strict=False)
-
-
 def test_exists_is_rejected_for_a_stored_field_whose_path_is_too_long_for_a_mark():
     name = "\U0001d41a" * 16_383
     mapping = Mapping({}, {"properties": {name: {"type": "text"}}})

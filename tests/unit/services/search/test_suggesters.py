@@ -7,7 +7,7 @@ import pytest
 from services.search.engine import query as q
 from services.search.engine.real.index import TantivyIndexes
 from services.search.errors import SearchError
-from services.search.suggest.completions import fuzzy_ranges
+from services.search.suggest.fuzzy_prefixes import fuzzy_ranges
 from services.search.suggest.messages import Fuzziness
 from tests.unit.services.search.local_index import LocalIndex
 

@@ -7,10 +7,10 @@ from contextlib import closing
 import pytest
 
 from services.search.coordinator.local_searches import INLINE_COST_MAX
-from services.search.engine import computed
+from services.search.engine import memory
 from services.search.engine import query as q
 from services.search.engine.interface import QueryFailed
-from services.search.engine.real import snapshot as search_snapshot
+from services.search.engine.real import translation
 from services.search.engine.real.index import TantivyIndexes
 from tests.unit.services.search.local_index import LocalIndex
 
@@ -130,7 +130,8 @@ async def test_a_phrase_prefix_matches_max_expansions_terms(tmp_path, words, ter
     ids=lambda clause: next(iter(clause)),
 )
 async def test_clauses_share_a_limit_on_the_terms_that_they_select(tmp_path, monkeypatch, clause):
-    monkeypatch.setattr(search_snapshot, "EXPANSION_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(translation, "POSITIONS_SHARE", 256)  # The phrases must not run separately.
+    monkeypatch.setattr(memory, "QUERY_BYTES_MAX", 1 << 20)
     documents = [{"raw": f"a{n}", "text": f"order a{n}", "parts": {"name": "bolt"}} for n in range(1000)]
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", INDEX).load(documents)
@@ -151,7 +152,7 @@ async def test_nested_scores_are_exact_and_their_matches_are_limited(tmp_path, m
         on_arrays = await scores([clause] * 5)
         assert len(set(as_terms.values())) > 150
         assert on_arrays == pytest.approx({key: 5 * score for key, score in as_terms.items()})
-        monkeypatch.setattr(computed, "RESOLVED_ROWS_MAX", 2000)
+        monkeypatch.setattr(memory, "QUERY_BYTES_MAX", 32_000)
         with pytest.raises(QueryFailed, match="too many documents"):
             await scores([clause] * 11)
 
@@ -209,10 +210,13 @@ async def test_a_phrase_with_slop_does_not_take_exponential_memory(tmp_path):
     ],
 )
 async def test_tantivy_gets_no_long_phrase_with_slop_on_repeated_terms(tmp_path, monkeypatch, analyzer, repeats):
+    def record(snapshot, phrase):
+        lengths.append(len(phrase.terms))
+        return original(snapshot, phrase)
+
     lengths = []
-    original = search_snapshot.TantivySnapshot._scored
-    record = lambda own, query: lengths.append(len(getattr(query, "terms", ""))) or original(own, query)  # noqa: E731
-    monkeypatch.setattr(search_snapshot.TantivySnapshot, "_scored", record)
+    original = translation._phrase_query
+    monkeypatch.setattr(translation, "_phrase_query", record)
     monkeypatch.setattr("services.search.engine.verification.PHRASE_CANDIDATES_MAX", 0)
     filters = {"synonyms": {"type": "synonym", "synonyms": ["b, y"]}}
     definition = {
@@ -229,18 +233,18 @@ async def test_tantivy_gets_no_long_phrase_with_slop_on_repeated_terms(tmp_path,
 @pytest.mark.parametrize("is_array", [False, True])
 async def test_the_phrases_on_a_long_text_run_separately_with_the_same_hits(tmp_path, monkeypatch, is_array):
     async def search(bytes_max):
-        monkeypatch.setattr(search_snapshot, "POSITION_BYTES_MAX", bytes_max)
+        monkeypatch.setattr(memory, "QUERY_BYTES_MAX", bytes_max)
         separate.clear()
         return {hit["_id"]: hit["_score"] for hit in (await index.search({"query": query}))["hits"]["hits"]}
 
-    def count(snapshot, node, *arguments, **options):
+    def count(translator, node, *arguments, **options):
         if isinstance(node, q.Phrase | q.DisMax):
             separate.append(node)
-        return original(snapshot, node, *arguments, **options)
+        return original(translator, node, *arguments, **options)
 
     separate = []
-    original = search_snapshot.TantivySnapshot._computed
-    monkeypatch.setattr(search_snapshot.TantivySnapshot, "_computed", count)
+    original = translation._Translator._computed
+    monkeypatch.setattr(translation._Translator, "_computed", count)
     phrases = [{"match_phrase": {"text": each}} for each in ("a b", "b a", "b x1")]
     query = {"bool": {"should": [*phrases, {"match_phrase_prefix": {"text": {"query": "b x", "slop": 1}}}]}}
     long = {"text": "a b " * 20_000} if not is_array else {"text": ["a b " * 10_000] * 2}
@@ -248,7 +252,7 @@ async def test_the_phrases_on_a_long_text_run_separately_with_the_same_hits(tmp_
         index = await LocalIndex(indexes, "a", INDEX).load([long, *({"text": f"a b x{n}"} for n in range(4))])
         together = await search(1 << 30)
         assert (len(together), separate) == (5, [])
-        assert await search(1 << 20) == pytest.approx(together)
+        assert await search(2 << 20) == pytest.approx(together)
         assert separate
 
 
@@ -260,8 +264,8 @@ async def test_short_documents_do_not_hide_the_cost_of_a_phrase_on_a_long_text(t
 
 
 async def test_a_long_text_does_not_affect_the_phrases_of_another_field(tmp_path, monkeypatch):
-    monkeypatch.setattr(search_snapshot.TantivySnapshot, "_computed", None)
-    monkeypatch.setattr(search_snapshot, "POSITION_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(translation._Translator, "_computed", None)
+    monkeypatch.setattr(memory, "QUERY_BYTES_MAX", 2 << 20)
     definition = {"mappings": {"properties": {"title": {"type": "text"}, "title:body": {"type": "text"}}}}
     query = {"bool": {"should": [{"match_phrase": {"title": f"a {word}"}} for word in "bcd"]}}
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
@@ -272,7 +276,7 @@ async def test_a_long_text_does_not_affect_the_phrases_of_another_field(tmp_path
 async def test_the_expansions_of_a_phrase_prefix_on_long_texts_run_separately(tmp_path, monkeypatch):
     documents = [{"text": "a " * 20_000 + f"x{n:02}"} for n in range(8)]
     query = {"match_phrase_prefix": {"text": {"query": "a a a x", "slop": 1}}}
-    monkeypatch.setattr(search_snapshot, "POSITION_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(memory, "QUERY_BYTES_MAX", 2 << 20)
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", INDEX).load(documents)
         assert await count_matches(index, query) == 8
@@ -290,4 +294,4 @@ async def test_a_short_text_with_many_terms_is_marked_as_long(tmp_path):
     }
     with closing(TantivyIndexes(lambda directory: str(tmp_path / directory))) as indexes:
         index = await LocalIndex(indexes, "a", definition).load([{"t": "z " * 300}])
-        assert max(each.snapshot._phrases.long_texts["t:t"].longest for each in index.shards) >= 2 * 8 * 300
+        assert max(each.snapshot.phrases.long_texts["t:t"].longest for each in index.shards) >= 2 * 8 * 300
