@@ -22,57 +22,79 @@ from lab.checkers.model_interface import (
 )
 
 _NULL = "null"
+_WRITING_CALLS = ("write", "cas")
 UNOBSERVED_VALUE = "an unobserved value"
 """The placeholder for written values that no read returned. As invalid JSON, it equals no real value."""
 
 
 class RegisterModel:
-    """A model of a register with canonical JSON states and the calls `read`, `write`, `cas` and `differs`."""
+    """A model of a register with canonical JSON states and the calls `read`, `write`, `cas` and `differs`.
+
+    A call is `("read", value)`, `("write", value)`, `("cas", old, new)`, or `("differs", old)` for a `cas` that found
+    another value. The value that a call expects is therefore its second item, and the value that it writes is its last.
+    """
 
     def initial_state(self) -> State:
         return _NULL
 
     def step(self, state: State, call: Call) -> Sequence[State]:
+        """Returns the state after a call, or nothing if the call is impossible in `state`."""
         kind = call[0]
         if kind == "write":
             return (call[1],)
-        if kind == "read":
-            return (state,) if state == call[1] else ()
-        if kind == "cas":
-            return (call[2],) if state == call[1] else ()
-        return (state,) if state != call[1] else ()
+        is_expected = state == call[1]
+        if kind == "read" and is_expected:
+            return (state,)
+        if kind == "cas" and is_expected:
+            return (call[2],)
+        if kind == "differs" and not is_expected:
+            return (state,)
+        return ()
 
     def observed_values(self, call: Call) -> Iterable[StateValue]:
         """Returns the value that a call reads or compares, plus ANY_VALUE for a failed comparison."""
-        if call[0] == "write":
+        kind = call[0]
+        if kind == "write":
             return ()
-        own = (0, str(call[1]))
-        return (ANY_VALUE, own) if call[0] == "differs" else (own,)
+        expected = _state_value(call[1])
+        if kind == "differs":
+            return (ANY_VALUE, expected)
+        return (expected,)
 
     def written_value(self, call: Call) -> StateValue | None:
-        return (0, str(call[-1])) if call[0] in ("write", "cas") else None
+        if call[0] in _WRITING_CALLS:
+            return _state_value(call[-1])
+        return None
 
     def required_values(self, call: Call) -> Iterable[StateValue]:
-        return ((0, str(call[1])),) if call[0] in ("read", "cas") and call[1] != _NULL else ()
+        if call[0] in ("read", "cas") and call[1] != _NULL:
+            return (_state_value(call[1]),)
+        return ()
 
     def possible_writes(self, call: Call) -> Iterable[StateValue]:
-        return ((0, str(call[-1])),) if call[0] in ("write", "cas") else ()
+        if call[0] in _WRITING_CALLS:
+            return (_state_value(call[-1]),)
+        return ()
 
     def as_confirmed_write(self, call: Call, written: StateValue) -> Call | None:
         """Returns the call unchanged: a `write` or successful `cas` has only one possible effect."""
         return call
 
     def anonymize_unobserved(self, call: Call, named: AbstractSet[StateValue]) -> Call:
-        return call if (0, str(call[-1])) in named else (*call[:-1], UNOBSERVED_VALUE)
+        if _state_value(call[-1]) in named:
+            return call
+        return (*call[:-1], UNOBSERVED_VALUE)
 
     def relaxed_histories(self, items: Sequence[SearchItem]) -> Sequence[tuple[tuple[SearchItem, ...], Model]]:
         return ()
 
     def describe(self, call: Call) -> str:
-        kind, *values = (str(part) for part in call)
+        kind = call[0]
         if kind == "cas":
-            return f"cas {values[0]} to {values[1]}"
-        return f"cas from {values[0]} refused" if kind == "differs" else f"{kind} {values[0]}"
+            return f"cas {call[1]} to {call[2]}"
+        if kind == "differs":
+            return f"cas from {call[1]} refused"
+        return f"{kind} {call[1]}"
 
     def describe_state(self, state: State) -> str:
         return str(state)
@@ -80,13 +102,20 @@ class RegisterModel:
 
 def register_subhistories(history: History, *, with_cas: bool) -> list[SubHistory]:
     """Returns one sub-history per key. Raises ModelMismatch."""
-    by_key: dict[str, list[SearchItem]] = defaultdict(list)
-    machine = RegisterModel()
+    items_by_key: dict[str, list[SearchItem]] = defaultdict(list)
+    model = RegisterModel()
     for operation in history.operations:
         call = _parse_call(operation, with_cas=with_cas)
-        if call is not None:
-            by_key[canonical_json(operation.key)].append(SearchItem(operation, call, operation.outcome == "info"))
-    return [SubHistory(_describe_key(key), tuple(items), machine) for key, items in by_key.items()]
+        if call is None:
+            continue
+        is_indeterminate = operation.outcome == "info"
+        items_by_key[canonical_json(operation.key)].append(SearchItem(operation, call, is_indeterminate))
+    return [SubHistory(_describe_key(key), tuple(items), model) for key, items in items_by_key.items()]
+
+
+def _state_value(value: object) -> StateValue:
+    """Returns a value of the register's only part, which has the number 0."""
+    return (0, str(value))
 
 
 def _describe_key(key: str) -> str:
@@ -94,17 +123,30 @@ def _describe_key(key: str) -> str:
 
 
 def _parse_call(operation: Operation, *, with_cas: bool) -> Call | None:
+    """Returns the call of an operation, or None if the operation has no effect and gives no information."""
     if operation.f == "read":
-        return ("read", canonical_json(operation.output)) if operation.outcome == "ok" else None
+        if operation.outcome != "ok":
+            return None
+        return ("read", canonical_json(operation.output))
     if operation.f == "write":
-        return ("write", canonical_json(operation.input)) if operation.outcome != "fail" else None
+        if operation.outcome == "fail":
+            return None
+        return ("write", canonical_json(operation.input))
     if operation.f != "cas":
-        raise ModelMismatch(operation, f"a register supports only read, write{' and cas' if with_cas else ''}")
+        supported = "read, write and cas" if with_cas else "read, write"
+        raise ModelMismatch(operation, f"a register supports only {supported}")
     if not with_cas:
         raise ModelMismatch(operation, "a plain register does not support cas; use --model cas-register")
+    return _parse_cas(operation)
+
+
+def _parse_cas(operation: Operation) -> Call | None:
     if not isinstance(operation.input, list) or len(operation.input) != 2:
         raise ModelMismatch(operation, "the value of cas must be [old, new]")
-    old, new = (canonical_json(part) for part in operation.input)
+    old = canonical_json(operation.input[0])
+    new = canonical_json(operation.input[1])
+    if operation.outcome == "fail":
+        return None
     if operation.outcome == "ok" and operation.output is False:
         return ("differs", old)
-    return ("cas", old, new) if operation.outcome != "fail" else None
+    return ("cas", old, new)

@@ -11,11 +11,19 @@ YEAR_MAX = 2199
 SATURDAY = 5
 SUNDAY = 6
 """Weekdays are numbered as in `datetime`, from Monday = 0."""
+LAST_DAY = 0
+"""The last day of a month in `Cron.days`."""
+LAST_OCCURRENCE = -1
+"""The last occurrence of a weekday in `Cron.occurrence`."""
+
+_LEAP_YEAR = 2024
 
 _ITEM = re.compile(r"(?:(\*)|([0-9A-Z]{1,4})(?:-([0-9A-Z]{1,4}))?)(?:/([0-9]{1,4}))?")
 
 
 class _Field(NamedTuple):
+    """A field of a cron expression, with its inclusive range of values."""
+
     name: str
     low: int
     high: int
@@ -26,9 +34,11 @@ class _Field(NamedTuple):
         return ValueError(f"invalid {self.name} field: {reason}")
 
     def value(self, text: str) -> int:
+        """Parses a number or a name. Raises ValueError."""
         if text in self.names:
             return self.low + self.names.index(text)
-        if not (text.isascii() and text.isdigit() and self.low <= int(text) <= self.high):
+        is_number = text.isascii() and text.isdigit()
+        if not is_number or not self.low <= int(text) <= self.high:
             raise self.error(f"{text!r} is not a value from {self.low} to {self.high}")
         return int(text)
 
@@ -36,26 +46,44 @@ class _Field(NamedTuple):
         """Returns the sorted values of a list of ranges. A descending range wraps around, as in FRI-MON."""
         values: set[int] = set()
         for item in text.split(","):
-            if (match := _ITEM.fullmatch(item)) is None:
-                raise self.error(f"{item!r} is not a value, a range or a step")
-            star, first, last, step = match.groups()
-            low = self.low if star else self.value(first)
-            high = self.value(last) if last else self.high if star or step else low
-            if step and int(step) == 0:
-                raise self.error("the step must be at least 1")
-            end = min(self.high, self.low + len(self.names) - 1) if self.names else self.high
-            span = range(low, high + 1) if low <= high else [*range(low, end + 1), *range(self.low, high + 1)]
-            values.update(span[:: int(step or 1)])
+            values.update(self._item_values(item))
         return tuple(sorted(values))
+
+    def _item_values(self, item: str) -> Sequence[int]:
+        """Returns the values of `*`, `FIRST` or `FIRST-LAST`, each with an optional `/STEP`."""
+        match = _ITEM.fullmatch(item)
+        if match is None:
+            raise self.error(f"{item!r} is not a value, a range or a step")
+        star, first_text, last_text, step_text = match.groups()
+        first = self.low if star else self.value(first_text)
+        if last_text:
+            last = self.value(last_text)
+        elif star or step_text:
+            last = self.high
+        else:
+            last = first
+        step = int(step_text or 1)
+        if step == 0:
+            raise self.error("the step must be at least 1")
+        if first <= last:
+            return range(first, last + 1, step)
+        end = self.high
+        if self.names:
+            # In Unix cron, both 0 and 7 are Sunday. A range that wraps around must count it once.
+            end = min(end, self.low + len(self.names) - 1)
+        wrapped = [*range(first, end + 1), *range(self.low, last + 1)]
+        return wrapped[::step]
 
 
 _WEEKDAY_NAMES = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 _MINUTE = _Field("minute", 0, 59)
 _HOUR = _Field("hour", 0, 23)
 _DAY = _Field("day-of-month", 1, 31)
+_DAYS_BEFORE_LAST = _Field("day-of-month", 1, 30)
 _MONTH = _Field("month", 1, 12, ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"))
 _UNIX_WEEKDAY = _Field("day-of-week", 0, 7, _WEEKDAY_NAMES)
 _AWS_WEEKDAY = _Field("day-of-week", 1, 7, _WEEKDAY_NAMES)
+_OCCURRENCE = _Field("day-of-week", 1, 5)
 _YEAR = _Field("year", 1970, YEAR_MAX)
 _ALL_DAYS = tuple(range(1, 32))
 
@@ -82,30 +110,57 @@ class Cron:
         """Yields the matching local times at or after the minute of `start`, in order."""
         for day in self._dates_from(start.date()):
             earliest = (start.hour, start.minute) if day == start.date() else (0, 0)
-            for hour in self.hours:
-                if hour >= earliest[0]:
-                    for minute in self.minutes:
-                        if (hour, minute) >= earliest:
-                            yield datetime(day.year, day.month, day.day, hour, minute)  # noqa: DTZ001 - a local time
+            for hour, minute in self._times_from(*earliest):
+                yield datetime(day.year, day.month, day.day, hour, minute)  # noqa: DTZ001 - a local time
+
+    def _times_from(self, first_hour: int, first_minute: int) -> Iterator[tuple[int, int]]:
+        for hour in self.hours:
+            if hour < first_hour:
+                continue
+            for minute in self.minutes:
+                if hour > first_hour or minute >= first_minute:
+                    yield hour, minute
 
     def _dates_from(self, start: date) -> Iterator[date]:
+        for year, month in self._months_from(start):
+            for day in self._days_of_month(year, month):
+                candidate = date(year, month, day)
+                if candidate >= start:
+                    yield candidate
+
+    def _months_from(self, start: date) -> Iterator[tuple[int, int]]:
         for year in self.years:
-            if year >= start.year:
-                for month in self.months:
-                    if (year, month) >= (start.year, start.month):
-                        for day in self._days_of_month(year, month):
-                            if (found := date(year, month, day)) >= start:
-                                yield found
+            if year < start.year:
+                continue
+            for month in self.months:
+                if year > start.year or month >= start.month:
+                    yield year, month
 
     def _days_of_month(self, year: int, month: int) -> list[int]:
+        """Returns the matching days of one month, in order."""
         first_weekday, length = monthrange(year, month)
-        days = {day if day > 0 else length + day for day in self.days if -length < day <= length}
-        if self.nearest_weekday:
-            days = {_nearest_weekday(day, (first_weekday + day - 1) % 7, length) for day in days}
-        by_weekday = [day for day in range(1, length + 1) if (first_weekday + day - 1) % 7 in self.weekdays]
-        if self.occurrence:
-            by_weekday = by_weekday[-1:] if self.occurrence < 0 else by_weekday[self.occurrence - 1 : self.occurrence]
-        return sorted(days.union(by_weekday) if self.either_day else days.intersection(by_weekday))
+
+        def weekday_of(day: int) -> int:
+            return (first_weekday + day - 1) % 7
+
+        by_number = set()
+        for day in self.days:
+            number = day if day > 0 else length + day
+            if not 1 <= number <= length:
+                continue
+            if self.nearest_weekday:
+                number = _nearest_weekday(number, weekday_of(number), length)
+            by_number.add(number)
+
+        by_weekday = [day for day in range(1, length + 1) if weekday_of(day) in self.weekdays]
+        if self.occurrence == LAST_OCCURRENCE:
+            by_weekday = by_weekday[-1:]
+        elif self.occurrence:
+            by_weekday = by_weekday[self.occurrence - 1 : self.occurrence]
+
+        if self.either_day:
+            return sorted(by_number.union(by_weekday))
+        return sorted(by_number.intersection(by_weekday))
 
 
 def _nearest_weekday(day: int, weekday: int, month_length: int) -> int:
@@ -120,11 +175,11 @@ def parse_unix_cron(text: str) -> Cron:
     """Parses the five fields of crontab(5), and `L` as the day of the month. Raises ValueError naming the field."""
     minute, hour, day, month, weekday = _split(text, "minute hour day-of-month month day-of-week")
     cron = Cron(
-        _MINUTE.values(minute),
-        _HOUR.values(hour),
-        (0,) if day == "L" else _DAY.values(day),
-        _MONTH.values(month),
-        tuple((value - 1) % 7 for value in _UNIX_WEEKDAY.values(weekday)),
+        minutes=_MINUTE.values(minute),
+        hours=_HOUR.values(hour),
+        days=(LAST_DAY,) if day == "L" else _DAY.values(day),
+        months=_MONTH.values(month),
+        weekdays=_from_monday(_UNIX_WEEKDAY.values(weekday), _UNIX_WEEKDAY),
         either_day=not day.startswith("*") and not weekday.startswith("*"),
     )
     return _require_existing_day(cron)
@@ -133,39 +188,53 @@ def parse_unix_cron(text: str) -> Cron:
 def parse_aws_cron(text: str) -> Cron:
     """Parses the six fields inside EventBridge's `cron()`. Raises ValueError naming the field."""
     minute, hour, day, month, weekday, year = _split(text, "minute hour day-of-month month day-of-week year")
-    if (day == "?") == (weekday == "?"):
+    if [day, weekday].count("?") != 1:
         raise _AWS_WEEKDAY.error("exactly one of day-of-month and day-of-week must be ?")
-    days: Sequence[int]
-    if day == "?":
-        days = _ALL_DAYS
-    elif day in ("L", "LW"):
-        days = (0,)
-    elif day.startswith("L-"):
-        days = (-_DAY._replace(high=30).value(day[2:]),)
-    else:
-        days = (_DAY.value(day[:-1]),) if day.endswith("W") else _DAY.values(day)
-    weekdays: Sequence[int]
-    occurrence = 0
-    if "#" in weekday:
-        name, _, number = weekday.partition("#")
-        weekdays = (_AWS_WEEKDAY.value(name),)
-        occurrence = _Field(_AWS_WEEKDAY.name, 1, 5).value(number)
-    elif weekday.endswith("L") and weekday != "L":
-        weekdays = (_AWS_WEEKDAY.value(weekday[:-1]),)
-        occurrence = -1
-    else:
-        weekdays = _AWS_WEEKDAY.values({"?": "*", "L": "SAT"}.get(weekday, weekday))
+    days = _parse_aws_days(day)
+    weekdays, occurrence = _parse_aws_weekdays(weekday)
     cron = Cron(
-        _MINUTE.values(minute),
-        _HOUR.values(hour),
-        days,
-        _MONTH.values(month),
-        tuple((value - 2) % 7 for value in weekdays),
-        _YEAR.values(year),
+        minutes=_MINUTE.values(minute),
+        hours=_HOUR.values(hour),
+        days=days,
+        months=_MONTH.values(month),
+        weekdays=_from_monday(weekdays, _AWS_WEEKDAY),
+        years=_YEAR.values(year),
         nearest_weekday=day.endswith("W"),
         occurrence=occurrence,
     )
     return _require_existing_day(cron)
+
+
+def _parse_aws_days(text: str) -> Sequence[int]:
+    if text == "?":
+        return _ALL_DAYS
+    if text in ("L", "LW"):
+        return (LAST_DAY,)
+    if text.startswith("L-"):
+        return (LAST_DAY - _DAYS_BEFORE_LAST.value(text.removeprefix("L-")),)
+    if text.endswith("W"):
+        return (_DAY.value(text.removesuffix("W")),)
+    return _DAY.values(text)
+
+
+def _parse_aws_weekdays(text: str) -> tuple[Sequence[int], int]:
+    """Returns the weekdays, from Sunday = 1, and the value of `Cron.occurrence`."""
+    if text == "?":
+        return _AWS_WEEKDAY.values("*"), 0
+    if text == "L":
+        return _AWS_WEEKDAY.values("SAT"), 0
+    if "#" in text:
+        name, _, occurrence = text.partition("#")
+        return (_AWS_WEEKDAY.value(name),), _OCCURRENCE.value(occurrence)
+    if text.endswith("L"):
+        return (_AWS_WEEKDAY.value(text.removesuffix("L")),), LAST_OCCURRENCE
+    return _AWS_WEEKDAY.values(text), 0
+
+
+def _from_monday(weekdays: Sequence[int], field: _Field) -> tuple[int, ...]:
+    """Converts the values of a field that starts with Sunday to the numbers that `datetime` uses."""
+    monday = field.low + 1
+    return tuple((weekday - monday) % 7 for weekday in weekdays)
 
 
 def _split(text: str, names: str) -> list[str]:
@@ -177,7 +246,8 @@ def _split(text: str, names: str) -> list[str]:
 
 
 def _require_existing_day(cron: Cron) -> Cron:
-    longest = max(monthrange(2024, month)[1] for month in cron.months)
-    if not cron.either_day and not any(-longest < day <= longest for day in cron.days):
+    longest = max(monthrange(_LEAP_YEAR, month)[1] for month in cron.months)
+    has_existing_day = any(-longest < day <= longest for day in cron.days)
+    if not cron.either_day and not has_existing_day:
         raise _DAY.error("the day does not occur in any of the selected months")
     return cron

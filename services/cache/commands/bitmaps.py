@@ -3,6 +3,8 @@
 from functools import reduce
 from operator import and_, or_, xor
 
+import msgspec
+
 from services.cache.arguments import parse_integer
 from services.cache.commands.strings import get_mutable_string
 from services.cache.commands.table import Argv, command
@@ -21,7 +23,8 @@ def _parse_bit_offset(session: Session, argument: bytes, width: int = 0) -> int:
         offset = parse_integer(argument[1:], _BAD_OFFSET) * width
     else:
         offset = parse_integer(argument, _BAD_OFFSET)
-    if not 0 <= offset >> 3 < session.node.settings.get_int("proto-max-bulk-len"):
+    byte_index = offset >> 3
+    if not 0 <= byte_index < session.node.settings.get_int("proto-max-bulk-len"):
         raise CommandError(_BAD_OFFSET)
     return offset
 
@@ -35,14 +38,16 @@ def set_bit(session: Session, argv: Argv) -> Reply:
         raise CommandError(_BAD_BIT)
     database = session.database
     key = argv[1]
-    size = len(database.get_string(key) or b"")
-    value = get_mutable_string(database, key, (offset >> 3) + 1)
+    byte_index = offset >> 3
     mask = 0x80 >> (offset & 7)
-    before = value[offset >> 3]
-    value[offset >> 3] = before | mask if bit else before & ~mask
-    if len(value) > size or value[offset >> 3] != before:
+    old_size = len(database.get_string(key) or b"")
+    value = get_mutable_string(database, key, byte_index + 1)
+    old_bit = 1 if value[byte_index] & mask else 0
+    if bit != old_bit:
+        value[byte_index] ^= mask
+    if bit != old_bit or len(value) > old_size:
         database.notify_key_changed(key, "$", "setbit")
-    return int(before & mask > 0)
+    return old_bit
 
 
 @command("GETBIT", 3, "readonly fast", "bitmap", keys=(1, 1, 1))
@@ -50,30 +55,44 @@ def get_bit(session: Session, argv: Argv) -> Reply:
     """Returns the bit at an offset, or 0 past the end of the string."""
     offset = _parse_bit_offset(session, argv[2])
     value = session.database.get_string(argv[1]) or b""
-    return value[offset >> 3] >> (7 - (offset & 7)) & 1 if offset >> 3 < len(value) else 0
+    byte_index = offset >> 3
+    if byte_index >= len(value):
+        return 0
+    mask = 0x80 >> (offset & 7)
+    return 1 if value[byte_index] & mask else 0
 
 
 def _parse_bit_range(argv: Argv, value: bytes | bytearray, begin: int) -> tuple[int, int]:
     """Parses the range that starts at `argv[begin]` into half-open bit offsets."""
-    unit = 8
+    unit_bits = 8
     if len(argv) > begin + 2:
-        if argv[begin + 2].upper() not in {b"BIT", b"BYTE"}:
+        unit = argv[begin + 2].upper()
+        if unit == b"BIT":
+            unit_bits = 1
+        elif unit != b"BYTE":
             raise CommandError(SYNTAX)
-        unit = 1 if argv[begin + 2].upper() == b"BIT" else 8
-    length = len(value) * 8 // unit
+    length = len(value) * 8 // unit_bits
     first = parse_integer(argv[begin]) if len(argv) > begin else 0
     last = parse_integer(argv[begin + 1]) if len(argv) > begin + 1 else length - 1
-    first, last = (max(index + length, 0) if index < 0 else index for index in (first, last))
-    return first * unit, (min(last, length - 1) + 1) * unit
+    if first < 0:
+        first = max(first + length, 0)
+    if last < 0:
+        last = max(last + length, 0)
+    end = min(last + 1, length)
+    return first * unit_bits, end * unit_bits
 
 
 def _mask_bit_range(value: bytes | bytearray, first: int, end: int, outside: int) -> bytearray:
     """Returns the bytes that cover bits [`first`, `end`), with the bits out of that range set to `outside`."""
     part = bytearray(value[first >> 3 : (end + 7) >> 3])
-    before = 0xFF >> (first & 7) ^ 0xFF
-    after = (1 << (-end & 7)) - 1
-    for index, mask in ((0, before), (-1, after)):
-        part[index] = part[index] | mask if outside else part[index] & ~mask
+    bits_before = (0xFF >> (first & 7)) ^ 0xFF
+    bits_after = (1 << (-end & 7)) - 1
+    if outside:
+        part[0] |= bits_before
+        part[-1] |= bits_after
+    else:
+        part[0] &= ~bits_before
+        part[-1] &= ~bits_after
     return part
 
 
@@ -82,12 +101,18 @@ def count_bits(session: Session, argv: Argv) -> Reply:
     """Counts the set bits in a string."""
     if len(argv) > 5:
         raise CommandError(SYNTAX)
-    _parse_bit_range(argv, b"", 2)
+    _parse_bit_range(argv, b"", 2)  # A syntax error takes precedence over a key of the wrong type.
     value = session.database.get_string(argv[1]) or b""
-    if len(argv) > 3 and 0 > parse_integer(argv[2]) > parse_integer(argv[3]):
-        return 0
+    if len(argv) > 3:
+        first_index = parse_integer(argv[2])
+        last_index = parse_integer(argv[3])
+        if last_index < first_index < 0:  # The range is empty, even if both indexes are clamped to 0.
+            return 0
     first, end = _parse_bit_range(argv, value, 2)
-    return int.from_bytes(_mask_bit_range(value, first, end, 0)).bit_count() if first < end else 0
+    if first >= end:
+        return 0
+    part = _mask_bit_range(value, first, end, outside=0)
+    return int.from_bytes(part).bit_count()
 
 
 @command("BITPOS", -3, "readonly", "bitmap", keys=(1, 1, 1))
@@ -98,19 +123,24 @@ def find_bit(session: Session, argv: Argv) -> Reply:
         raise CommandError("ERR The bit argument must be 1 or 0.")
     if len(argv) > 6:
         raise CommandError(SYNTAX)
-    _parse_bit_range(argv, b"", 3)
+    _parse_bit_range(argv, b"", 3)  # A syntax error takes precedence over a missing key.
     value = session.database.get_string(argv[1])
     if value is None:
-        return -bit
+        return -1 if bit else 0
     first, end = _parse_bit_range(argv, value, 3)
     if first >= end:
         return -1
-    part = _mask_bit_range(value, first, end, 1 - bit)
+    part = _mask_bit_range(value, first, end, outside=1 - bit)
     rest = part.lstrip(b"\0" if bit else b"\xff")
     if rest:
-        byte = rest[0] if bit else rest[0] ^ 0xFF
-        return (first & ~7) + 8 * (len(part) - len(rest)) + 8 - byte.bit_length()
-    return len(value) * 8 if bit == 0 and len(argv) < 5 else -1
+        byte_index = (first >> 3) + len(part) - len(rest)
+        matching_bits = rest[0] if bit else rest[0] ^ 0xFF
+        leading_bits = 8 - matching_bits.bit_length()
+        return 8 * byte_index + leading_bits
+    has_explicit_end = len(argv) >= 5
+    if bit == 0 and not has_explicit_end:
+        return len(value) * 8  # The string counts as padded with zeros.
+    return -1
 
 
 @command("BITOP", -4, "write denyoom", "bitmap", keys=(2, -1, 1))
@@ -126,8 +156,12 @@ def bitop(session: Session, argv: Argv) -> Reply:
     values = [database.get_string(key) or b"" for key in argv[3:]]
     size = max(map(len, values))
     if size:
-        numbers = (int.from_bytes(value) << 8 * (size - len(value)) for value in values)
-        result = next(numbers) ^ ((1 << 8 * size) - 1) if name == b"NOT" else reduce(_OPERATIONS[name], numbers)
+        numbers = (int.from_bytes(value) << (8 * (size - len(value))) for value in values)
+        if name == b"NOT":
+            all_ones = (1 << (8 * size)) - 1
+            result = next(numbers) ^ all_ones
+        else:
+            result = reduce(_OPERATIONS[name], numbers)
         database.remove(target)
         database.put(target, result.to_bytes(size))
         database.notify_key_changed(target, "$", "set")
@@ -137,29 +171,47 @@ def bitop(session: Session, argv: Argv) -> Reply:
     return size
 
 
+class _FieldOperation(msgspec.Struct, frozen=True):
+    """One operation of BITFIELD. The offset and the width are in bits."""
+
+    name: bytes
+    """GET, SET or INCRBY."""
+    is_signed: bool
+    width: int
+    offset: int
+    operand: int
+    """The value of SET or the increment of INCRBY."""
+    overflow: bytes
+    """WRAP, SAT or FAIL."""
+
+
 @command("BITFIELD", -2, "write denyoom", "bitmap", keys=(1, 1, 1))
 def bitfield(session: Session, argv: Argv) -> Reply:
     """Gets, sets and increments integer fields of arbitrary width and bit offset."""
     database = session.database
     key = argv[1]
-    steps = _parse_bitfield_operations(session, argv)
-    bits = max((offset + width for name, _, width, offset, _, _ in steps if name != b"GET"), default=0)
-    before = database.get_string(key) or b""
-    if not bits:
-        return [_get_field(before, offset, width, is_signed) for _, is_signed, width, offset, _, _ in steps]
-    size = len(before)
-    value = get_mutable_string(database, key, (bits + 7) >> 3)
-    is_changed = len(value) > size
+    operations = _parse_bitfield_operations(session, argv)
+    write_ends = [operation.offset + operation.width for operation in operations if operation.name != b"GET"]
+    old_value = database.get_string(key) or b""
+    if not write_ends:
+        return [_get_field(old_value, operation) for operation in operations]
+    old_size = len(old_value)
+    value = get_mutable_string(database, key, (max(write_ends) + 7) >> 3)
+    is_changed = len(value) > old_size
     replies = list[Reply]()
-    for name, is_signed, width, offset, amount, overflow in steps:
-        old = _get_field(value, offset, width, is_signed)
-        if name == b"GET":
+    for operation in operations:
+        old = _get_field(value, operation)
+        if operation.name == b"GET":
             replies.append(old)
             continue
-        new = _apply_overflow(old + amount if name == b"INCRBY" else amount, width, is_signed, overflow)
-        replies.append(new if name == b"INCRBY" or new is None else old)
+        if operation.name == b"INCRBY":
+            new = _apply_overflow(old + operation.operand, operation)
+            replies.append(new)
+        else:
+            new = _apply_overflow(operation.operand, operation)
+            replies.append(None if new is None else old)
         if new is not None and new != old:
-            _set_field(value, offset, width, new)
+            _set_field(value, operation, new)
             is_changed = True
     if is_changed:
         database.notify_key_changed(key, "$", "setbit")
@@ -169,16 +221,16 @@ def bitfield(session: Session, argv: Argv) -> Reply:
 @command("BITFIELD_RO", -2, "readonly fast", "bitmap", keys=(1, 1, 1))
 def bitfield_ro(session: Session, argv: Argv) -> Reply:
     """Returns integer fields of arbitrary width and bit offset."""
-    if any(name != b"GET" for name, *_ in _parse_bitfield_operations(session, argv)):
+    operations = _parse_bitfield_operations(session, argv)
+    if any(operation.name != b"GET" for operation in operations):
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
     return bitfield(session, argv)
 
 
-def _parse_bitfield_operations(session: Session, argv: Argv) -> list[tuple[bytes, bool, int, int, int, bytes]]:
-    """Parses BITFIELD operations into (name, is signed, width, offset, value or increment, overflow mode)."""
-    steps = []
+def _parse_bitfield_operations(session: Session, argv: Argv) -> list[_FieldOperation]:
+    operations = []
     overflow = b"WRAP"
-    rest = list(argv[:1:-1])
+    rest = list(argv[:1:-1])  # The arguments after the key, reversed so that `pop` returns the next one.
     while rest:
         name = rest.pop().upper()
         if name == b"OVERFLOW" and rest:
@@ -186,43 +238,57 @@ def _parse_bitfield_operations(session: Session, argv: Argv) -> list[tuple[bytes
             if overflow not in {b"WRAP", b"SAT", b"FAIL"}:
                 raise CommandError("ERR Invalid OVERFLOW type specified")
             continue
-        if name not in {b"GET", b"SET", b"INCRBY"} or len(rest) < 2 + (name != b"GET"):
+        argument_count = 2 if name == b"GET" else 3
+        if name not in {b"GET", b"SET", b"INCRBY"} or len(rest) < argument_count:
             raise CommandError(SYNTAX)
-        kind = rest.pop()
-        is_signed = kind[:1] == b"i"
-        width = parse_integer(kind[1:], _BAD_FIELD_TYPE)
-        if kind[:1] not in {b"i", b"u"} or not 1 <= width <= 63 + is_signed:
+        field_type = rest.pop()
+        signedness = field_type[:1]
+        is_signed = signedness == b"i"
+        width = parse_integer(field_type[1:], _BAD_FIELD_TYPE)
+        width_max = 64 if is_signed else 63
+        if signedness not in {b"i", b"u"} or not 1 <= width <= width_max:
             raise CommandError(_BAD_FIELD_TYPE)
         offset = _parse_bit_offset(session, rest.pop(), width)
-        amount = parse_integer(rest.pop()) if name != b"GET" else 0
+        operand = 0 if name == b"GET" else parse_integer(rest.pop())
         if name == b"SET" and not is_signed:
-            amount &= (1 << 64) - 1
-        steps.append((name, is_signed, width, offset, amount, overflow))
-    return steps
+            operand &= (1 << 64) - 1  # Redis casts a negative value to an unsigned 64-bit integer.
+        operations.append(_FieldOperation(name, is_signed, width, offset, operand, overflow))
+    return operations
 
 
-def _get_field(value: bytes | bytearray, offset: int, width: int, is_signed: bool) -> int:
-    end = offset + width
-    part = value[offset >> 3 : (end + 7) >> 3].ljust(((end + 7) >> 3) - (offset >> 3), b"\0")
-    number = int.from_bytes(part) >> (-end & 7) & ((1 << width) - 1)
-    return number - (1 << width) if is_signed and number >> (width - 1) else number
+def _get_field(value: bytes | bytearray, field: _FieldOperation) -> int:
+    width = field.width
+    end_bit = field.offset + width
+    begin = field.offset >> 3
+    end = (end_bit + 7) >> 3
+    bits_after = -end_bit & 7
+    part = value[begin:end].ljust(end - begin, b"\0")
+    number = (int.from_bytes(part) >> bits_after) & ((1 << width) - 1)
+    if field.is_signed and number >> (width - 1):
+        return number - (1 << width)
+    return number
 
 
-def _set_field(value: bytearray, offset: int, width: int, number: int) -> None:
-    begin = offset >> 3
-    end = (offset + width + 7) >> 3
-    shift = -(offset + width) & 7
-    mask = (1 << width) - 1
-    others = int.from_bytes(value[begin:end]) & ~(mask << shift)
-    value[begin:end] = (others | (number & mask) << shift).to_bytes(end - begin)
+def _set_field(value: bytearray, field: _FieldOperation, number: int) -> None:
+    end_bit = field.offset + field.width
+    begin = field.offset >> 3
+    end = (end_bit + 7) >> 3
+    bits_after = -end_bit & 7
+    mask = (1 << field.width) - 1
+    other_bits = int.from_bytes(value[begin:end]) & ~(mask << bits_after)
+    field_bits = (number & mask) << bits_after
+    value[begin:end] = (other_bits | field_bits).to_bytes(end - begin)
 
 
-def _apply_overflow(number: int, width: int, is_signed: bool, overflow: bytes) -> int | None:
-    """Fits a number into `width` bits according to the overflow mode. Returns None if it overflows in FAIL mode."""
-    low = -(1 << (width - 1)) if is_signed else 0
-    high = low + (1 << width) - 1
+def _apply_overflow(number: int, field: _FieldOperation) -> int | None:
+    """Fits a number into a field according to the overflow mode. Returns None if it overflows in FAIL mode."""
+    value_count = 1 << field.width
+    low = -(value_count >> 1) if field.is_signed else 0
+    high = low + value_count - 1
     if low <= number <= high:
         return number
-    if overflow == b"FAIL":
+    if field.overflow == b"FAIL":
         return None
-    return (number - low) % (1 << width) + low if overflow == b"WRAP" else max(low, min(number, high))
+    if field.overflow == b"WRAP":
+        return low + (number - low) % value_count
+    return max(low, min(number, high))

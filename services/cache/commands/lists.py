@@ -1,6 +1,7 @@
 """List commands, including the blocking variants."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import islice
 
 from services.cache.arguments import INTEGER_MAX, parse_integer, parse_timeout_s
 from services.cache.commands.numkeys import numkeys_extractor, parse_numkeys
@@ -27,7 +28,9 @@ def push(session: Session, argv: Argv) -> Reply:
 @command("RPUSHX", -3, "write denyoom fast", "list", keys=(1, 1, 1))
 def push_if_exists(session: Session, argv: Argv) -> Reply:
     """Prepends or appends elements only if the list exists."""
-    return push(session, argv) if session.database.get_typed(argv[1], ListValue) is not None else 0
+    if session.database.get_typed(argv[1], ListValue) is None:
+        return 0
+    return push(session, argv)
 
 
 def _operates_on_list_head(argv: Argv) -> bool:
@@ -62,7 +65,9 @@ def insert(session: Session, argv: Argv) -> Reply:
     index = next(value.indexes_of(argv[3]), None)
     if index is None:
         return -1
-    value.insert(index + (where == b"AFTER"), argv[4])
+    if where == b"AFTER":
+        index += 1
+    value.insert(index, argv[4])
     database.notify_key_changed(key, "l", "linsert")
     return len(value)
 
@@ -97,8 +102,12 @@ def count_elements(session: Session, argv: Argv) -> Reply:
 def lindex(session: Session, argv: Argv) -> Reply:
     """Returns the element at an index; negative indexes count from the end."""
     value = session.database.get_typed(argv[1], ListValue)
-    index = parse_integer(argv[2]) if value is not None else 0
-    return value[index % len(value)] if value is not None and -len(value) <= index < len(value) else None
+    if value is None:
+        return None
+    index = parse_integer(argv[2])
+    if not -len(value) <= index < len(value):
+        return None
+    return value[index % len(value)]
 
 
 @command("LRANGE", 4, "readonly", "list", keys=(1, 1, 1))
@@ -107,56 +116,79 @@ def lrange(session: Session, argv: Argv) -> Reply:
     first = parse_integer(argv[2])
     last = parse_integer(argv[3])
     value = session.database.get_typed(argv[1], ListValue)
-    return [] if value is None else value.get_range(*_normalize_range(first, last, len(value)))
+    if value is None:
+        return []
+    start, end = _normalize_range(first, last, len(value))
+    return value.get_range(start, end)
 
 
 def _normalize_range(first: int, last: int, length: int) -> tuple[int, int]:
     """Converts inclusive, possibly negative indexes to a half-open range."""
-    return max(first + length if first < 0 else first, 0), min(last + length if last < 0 else last, length - 1) + 1
+    if first < 0:
+        first += length
+    if last < 0:
+        last += length
+    return max(first, 0), min(last + 1, length)
 
 
 @command("LPOS", -3, "readonly", "list", keys=(1, 1, 1))
 def lpos(session: Session, argv: Argv) -> Reply:
     """Returns the indexes of the list elements that equal a given value."""
-    numbers: dict[bytes, int] = {}
-    rest = list(argv[:2:-1])
+    options = _parse_lpos_options(argv)
+    rank = options.get(b"RANK", 1)
+    count = options.get(b"COUNT")
+    length_max = options.get(b"MAXLEN", 0)
+    if rank < -INTEGER_MAX:
+        raise CommandError(f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}")
+    value = session.database.get_typed(argv[1], ListValue)
+    if value is None:
+        return None if count is None else []
+    indexes = _matching_indexes(value, argv[2], rank, length_max)
+    if count is None:
+        return next(indexes, None)
+    if count == 0:
+        return list(indexes)
+    return list(islice(indexes, count))
+
+
+def _parse_lpos_options(argv: Argv) -> dict[bytes, int]:
+    options: dict[bytes, int] = {}
+    rest = list(argv[:2:-1])  # The arguments after the element, reversed so that `pop` returns the next one.
     while rest:
         option = rest.pop().upper()
         if option not in {b"RANK", b"COUNT", b"MAXLEN"} or not rest:
             raise CommandError(SYNTAX)
-        error_message = f"ERR {option.decode()} can't be negative"
-        numbers[option] = (
-            parse_integer(rest.pop()) if option == b"RANK" else _parse_non_negative(rest.pop(), error_message)
-        )
-        if numbers.get(b"RANK") == 0:
+        if option != b"RANK":
+            options[option] = _parse_non_negative(rest.pop(), f"ERR {option.decode()} can't be negative")
+            continue
+        options[option] = parse_integer(rest.pop())
+        if options[option] == 0:
             raise CommandError(
                 "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to "
                 "start from the end of the list"
             )
-    rank = numbers.get(b"RANK", 1)
-    count = numbers.get(b"COUNT")
-    length_max = numbers.get(b"MAXLEN", 0)
-    if rank < -INTEGER_MAX:
-        raise CommandError(f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}")
-    value = session.database.get_typed(argv[1], ListValue)
-    wanted = 1 if count is None else count or INTEGER_MAX
-    found = list[Reply]()
-    if value is not None:
-        size = len(value)
-        for number, index in enumerate(value.indexes_of(argv[2], length_max, from_end=rank < 0), 1):
-            if length_max and (size - 1 - index if rank < 0 else index) >= length_max:
-                break
-            if number >= abs(rank):
-                found.append(index)
-                if len(found) == wanted:
-                    break
-    return found if count is not None else found[0] if found else None
+    return options
 
 
-def _parse_non_negative(argument: bytes, refusal: str) -> int:
-    number = parse_integer(argument, refusal)
+def _matching_indexes(value: ListValue, element: bytes, rank: int, length_max: int) -> Iterator[int]:
+    """Yields the indexes of an element, starting with match number `rank`. A negative rank searches from the tail.
+
+    Only the first `length_max` elements in the direction of the search count, unless it is 0.
+    """
+    from_end = rank < 0
+    last_index = len(value) - 1
+    for number, index in enumerate(value.indexes_of(element, length_max, from_end=from_end), 1):
+        distance = last_index - index if from_end else index
+        if length_max and distance >= length_max:
+            return
+        if number >= abs(rank):
+            yield index
+
+
+def _parse_non_negative(argument: bytes, error_message: str) -> int:
+    number = parse_integer(argument, error_message)
     if number < 0:
-        raise CommandError(refusal)
+        raise CommandError(error_message)
     return number
 
 
@@ -170,8 +202,10 @@ def remove(session: Session, argv: Argv) -> Reply:
     key = argv[1]
     count = parse_integer(argv[2])
     value = database.get_typed(key, ListValue)
-    removed = 0 if value is None else value.remove(argv[3], count)
-    if value is not None and removed:
+    if value is None:
+        return 0
+    removed = value.remove(argv[3], count)
+    if removed:
         database.notify_elements_removed(key, value, "l", "lrem")
     return removed
 
@@ -185,7 +219,8 @@ def trim(session: Session, argv: Argv) -> Reply:
     last = parse_integer(argv[3])
     value = database.get_typed(key, ListValue)
     if value is not None:
-        value.trim(*_normalize_range(first, last, len(value)))
+        start, end = _normalize_range(first, last, len(value))
+        value.trim(start, end)
         database.notify_elements_removed(key, value, "l", "ltrim")
     return "OK"
 
@@ -196,14 +231,13 @@ def pop(session: Session, argv: Argv) -> Reply:
     """Removes and returns elements from the head or tail of a list."""
     if len(argv) > 3:
         raise CommandError(f"ERR wrong number of arguments for '{argv[0].decode().lower()}' command")
-    count = _parse_non_negative(argv[2], _NOT_POSITIVE) if len(argv) == 3 else None
+    has_count = len(argv) == 3
+    count = _parse_non_negative(argv[2], _NOT_POSITIVE) if has_count else 1
     value = session.database.get_typed(argv[1], ListValue)
     if value is None:
-        return None if count is None else NULL_ARRAY_REPLY
-    popped = _pop_elements(
-        session.database, argv[1], value, 1 if count is None else count, is_first=_operates_on_list_head(argv)
-    )
-    return popped[0] if count is None else popped
+        return NULL_ARRAY_REPLY if has_count else None
+    popped = _pop_elements(session.database, argv[1], value, count, is_first=_operates_on_list_head(argv))
+    return popped if has_count else popped[0]
 
 
 def _pop_elements(database: Database, key: bytes, value: ListValue, count: int, *, is_first: bool) -> list[bytes]:
@@ -219,13 +253,11 @@ def _pop_elements(database: Database, key: bytes, value: ListValue, count: int, 
 # ---- Moving and multi-key pops
 
 
-_SIDES = {b"LEFT": True, b"RIGHT": False}
-
-
 def _is_left_side(side: bytes) -> bool:
-    if side.upper() not in _SIDES:
+    side = side.upper()
+    if side not in {b"LEFT", b"RIGHT"}:
         raise CommandError(SYNTAX)
-    return _SIDES[side.upper()]
+    return side == b"LEFT"
 
 
 @command("LMOVE", 5, "write denyoom", "list", keys=(1, 2, 1))
@@ -235,17 +267,20 @@ def move(session: Session, argv: Argv) -> Reply:
     database = session.database
     source_key = argv[1]
     target_key = argv[2]
-    from_first, to_first = map(_is_left_side, argv[3:] or (b"RIGHT", b"LEFT"))
+    source_side, target_side = argv[3:] or (b"RIGHT", b"LEFT")
+    from_first = _is_left_side(source_side)
+    to_first = _is_left_side(target_side)
     source = database.get_typed(source_key, ListValue)
     if source is None:
         return None
-    database.get_typed(target_key, ListValue)
+    database.get_typed(target_key, ListValue)  # A target of the wrong type must fail before the source changes.
     [element] = _pop_elements(database, source_key, source, 1, is_first=from_first)
     _push(database, target_key, [element], is_first=to_first)
     return element
 
 
 def _parse_mpop_arguments(argv: Argv, position: int) -> tuple[list[bytes], bool, int]:
+    """Parses the arguments of LMPOP or BLMPOP. Returns the keys, whether LEFT was given, and the count."""
     keys, rest = parse_numkeys(argv, position)
     if not rest:
         raise CommandError(SYNTAX)
@@ -281,10 +316,10 @@ def blocking_pop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     timeout_s = parse_timeout_s(argv[-1])
     keys = argv[1:-1]
     is_first = _operates_on_list_head(argv)
-    found = _pop_from_first_nonempty(session.database, keys, is_first, 1)
-    if found is None:
+    popped = _pop_from_first_nonempty(session.database, keys, is_first, 1)
+    if popped is None:
         return BlockOnKeys(keys, timeout_s)
-    key, [element] = found
+    key, [element] = popped
     session.keyspace.rewrites.append((b"LPOP" if is_first else b"RPOP", key))
     return [key, element]
 
@@ -293,14 +328,17 @@ def blocking_pop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
 @command("BLMPOP", -5, "write blocking", "list", find_keys=numkeys_extractor(2))
 def lmpop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Pops elements from the first non-empty list; BLMPOP blocks until one is available."""
-    waits = argv[0].upper() == b"BLMPOP"
-    timeout_s = parse_timeout_s(argv[1]) if waits else 0
-    keys, is_first, count = _parse_mpop_arguments(argv, 1 + waits)
-    found = _pop_from_first_nonempty(session.database, keys, is_first, count)
-    if found is None:
-        return BlockOnKeys(keys, timeout_s) if waits else NULL_ARRAY_REPLY
-    session.keyspace.rewrites.append((b"LPOP" if is_first else b"RPOP", found[0], b"%d" % len(found[1])))
-    return found
+    is_blocking = argv[0].upper() == b"BLMPOP"
+    timeout_s = parse_timeout_s(argv[1]) if is_blocking else 0
+    numkeys_position = 2 if is_blocking else 1
+    keys, is_first, count = _parse_mpop_arguments(argv, numkeys_position)
+    popped = _pop_from_first_nonempty(session.database, keys, is_first, count)
+    if popped is None:
+        return BlockOnKeys(keys, timeout_s) if is_blocking else NULL_ARRAY_REPLY
+    key, elements = popped
+    replicated_command = b"LPOP" if is_first else b"RPOP"
+    session.keyspace.rewrites.append((replicated_command, key, b"%d" % len(elements)))
+    return popped
 
 
 @command("BLMOVE", 6, "write denyoom noscript blocking", "list", keys=(1, 2, 1))
@@ -308,13 +346,14 @@ def lmpop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
 def blocking_move(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Moves an element between lists, blocking until one is available."""
     timeout_s = parse_timeout_s(argv[-1])
-    inner = (argv[0].upper()[1:], *argv[1:-1])
     if session.database.get_typed(argv[1], ListValue) is None:
-        return BlockOnKeys(argv[1:2], timeout_s, otherwise=NULL_ARRAY_REPLY if session.may_wait else None)
+        empty_reply = NULL_ARRAY_REPLY if session.may_wait else None
+        return BlockOnKeys(argv[1:2], timeout_s, otherwise=empty_reply)
+    non_blocking_argv = (argv[0].upper().removeprefix(b"B"), *argv[1:-1])
     try:
-        element = move(session, inner)
-    except WrongType as wrong:
+        element = move(session, non_blocking_argv)
+    except WrongType as error:
         # The destination has the wrong type, so fail instead of staying blocked.
-        raise CommandError(str(wrong)) from None
-    session.keyspace.rewrites.append(inner)
+        raise CommandError(str(error)) from None
+    session.keyspace.rewrites.append(non_blocking_argv)
     return element

@@ -25,11 +25,14 @@ def _connected_replicas(node: NodeBase, protocol: str) -> list[tuple[NodeEndpoin
     if topology is None:
         return []
     masters = topology.slot_ranges() if protocol == "cluster" else {}
-    return [
-        (endpoint, progress)
-        for member, progress in topology.links.replicas().items()
-        if member not in masters and (endpoint := topology.endpoint(member, protocol)) is not None and endpoint.is_alive
-    ]
+    replicas = []
+    for member, progress in topology.links.replicas().items():
+        if member in masters:
+            continue
+        endpoint = topology.endpoint(member, protocol)
+        if endpoint is not None and endpoint.is_alive:
+            replicas.append((endpoint, progress))
+    return replicas
 
 
 def _is_link_up(node: NodeBase) -> bool:
@@ -44,9 +47,12 @@ def replication_info_fields(node: NodeBase, protocol: str = "redis") -> Mapping[
     """Returns the replication section of INFO for the port of a protocol: `redis` or `cluster`."""
     master = _reported_master(node, protocol)
     replicas = _connected_replicas(node, protocol)
-    fields: dict[str, object] = {"role": "master" if master is None else "slave"}
-    if master is not None:
-        fields |= {
+    fields: dict[str, object]
+    if master is None:
+        fields = {"role": "master"}
+    else:
+        fields = {
+            "role": "slave",
             "master_host": master.host.decode(),
             "master_port": master.port,
             "master_link_status": "up" if _is_link_up(node) else "down",
@@ -56,8 +62,9 @@ def replication_info_fields(node: NodeBase, protocol: str = "redis") -> Mapping[
         }
     fields["connected_slaves"] = len(replicas)
     for number, (endpoint, progress) in enumerate(replicas):
+        state = "online" if progress.is_online else "send_bulk"
         fields[f"slave{number}"] = (
-            f"ip={endpoint.host.decode()},port={endpoint.port},state={'online' if progress.is_online else 'send_bulk'},"
+            f"ip={endpoint.host.decode()},port={endpoint.port},state={state},"
             f"offset={progress.offset},lag={int(progress.lag_s)}"
         )
     return fields | {
@@ -74,15 +81,9 @@ def role(session: Session, _: Argv) -> Reply:
     protocol = "redis" if session.cluster is None else "cluster"
     master = _reported_master(node, protocol)
     if master is not None:
-        return [
-            b"slave",
-            master.host,
-            master.port,
-            b"connected" if _is_link_up(node) else b"connect",
-            _replication_offset(node),
-        ]
-    replicas = [
-        [endpoint.host, b"%d" % endpoint.port, b"%d" % each.offset]
-        for endpoint, each in _connected_replicas(node, protocol)
-    ]
+        link_state = b"connected" if _is_link_up(node) else b"connect"
+        return [b"slave", master.host, master.port, link_state, _replication_offset(node)]
+    replicas = []
+    for endpoint, progress in _connected_replicas(node, protocol):
+        replicas.append([endpoint.host, b"%d" % endpoint.port, b"%d" % progress.offset])
     return [b"master", _replication_offset(node), replicas]

@@ -18,21 +18,25 @@ _ADD_OPTIONS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 @command("ZADD", -4, "write denyoom fast", "sorted_set", keys=(1, 1, 1))
 def add(session: Session, argv: Argv) -> Reply:
     """Adds members with their scores to a sorted set, or updates the scores of existing members."""
-    begin = 2
+    first_score = 2
     options = set[bytes]()
-    while begin < len(argv) and (option := argv[begin].upper()) in _ADD_OPTIONS:
+    while first_score < len(argv):
+        option = argv[first_score].upper()
+        if option not in _ADD_OPTIONS:
+            break
         options.add(option)
-        begin += 1
-    if begin == len(argv) or (len(argv) - begin) % 2:
+        first_score += 1
+    pairs = argv[first_score:]
+    if not pairs or len(pairs) % 2:
         raise CommandError(SYNTAX)
     if options:
         if options.issuperset((b"NX", b"XX")):
             raise CommandError("ERR XX and NX options at the same time are not compatible")
         if len(options & {b"NX", b"GT", b"LT"}) > 1:
             raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
-        if b"INCR" in options and len(argv) - begin > 2:
+        if b"INCR" in options and len(pairs) > 2:
             raise CommandError("ERR INCR option supports a single increment-element pair")
-    return add_members(session, argv[1], argv[begin:], options)
+    return add_members(session, argv[1], pairs, options)
 
 
 @command("ZINCRBY", 4, "write denyoom fast", "sorted_set", keys=(1, 1, 1))
@@ -45,42 +49,58 @@ def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) 
     """Implements ZADD for alternating scores and members."""
     database = session.database
     scores = list(map(parse_float, pairs[::2]))
+    members = pairs[1::2]
+    increments = b"INCR" in options
     value = database.get_typed(key, SortedSet)
-    adds = 0
-    increases = b"INCR" in options
     if value is None:
         if b"XX" in options:
-            return None if increases else 0
-        value = SortedSet()
+            return None if increments else 0
         if not options:
-            value = SortedSet.from_pairs(dict(zip(pairs[1::2], scores, strict=True)).items())
-        database.put(key, value)
-        if value:
+            score_by_member = dict(zip(members, scores, strict=True))
+            value = SortedSet.from_pairs(score_by_member.items())
+            database.put(key, value)
             database.notify_key_changed(key, "z", "zadd")
             return len(value)
-    changes = 0
-    is_done = False
-    for member, score in zip(pairs[1::2], scores, strict=True):
-        if options and (before := value.score(member)) is not None:
-            if increases:
-                score += before  # noqa: PLW2901
-                if math.isnan(score):
-                    raise CommandError("ERR resulting score is not a number (NaN)")
-            if b"NX" in options or (b"GT" in options and score <= before) or (b"LT" in options and score >= before):
-                continue
-        elif b"XX" in options:
+        value = SortedSet()
+        database.put(key, value)
+
+    added = 0
+    updated = 0
+    stored_score = None
+    for member, given_score in zip(members, scores, strict=True):
+        score = _score_to_store(value.score(member), given_score, options) if options else given_score
+        if score is None:
             continue
-        had = value.put(member, score)
-        is_done = True
-        if had is None:
-            adds += 1
-        elif had != score:
-            changes += 1
-    if adds or changes:
-        database.notify_key_changed(key, "z", "zincr" if increases else "zadd")
-    if increases:
-        return score if is_done else None
-    return adds + changes if b"CH" in options else adds
+        old_score = value.put(member, score)
+        stored_score = score
+        if old_score is None:
+            added += 1
+        elif old_score != score:
+            updated += 1
+    if added or updated:
+        database.notify_key_changed(key, "z", "zincr" if increments else "zadd")
+    if increments:
+        return stored_score
+    if b"CH" in options:
+        return added + updated
+    return added
+
+
+def _score_to_store(old_score: float | None, score: float, options: set[bytes]) -> float | None:
+    """Applies the options of ZADD to one member. Returns None if they forbid the write."""
+    if old_score is None:
+        return None if b"XX" in options else score
+    if b"INCR" in options:
+        score += old_score
+        if math.isnan(score):
+            raise CommandError("ERR resulting score is not a number (NaN)")
+    if b"NX" in options:
+        return None
+    if b"GT" in options and score <= old_score:
+        return None
+    if b"LT" in options and score >= old_score:
+        return None
+    return score
 
 
 @command("ZREM", -3, "write fast", "sorted_set", keys=(1, 1, 1))
@@ -112,8 +132,11 @@ def score_of_member(session: Session, argv: Argv) -> Reply:
 @command("ZMSCORE", -3, "readonly fast", "sorted_set", keys=(1, 1, 1))
 def scores_of_members(session: Session, argv: Argv) -> Reply:
     """Returns the scores of members."""
+    members = argv[2:]
     value = session.database.get_typed(argv[1], SortedSet)
-    return [None] * (len(argv) - 2) if value is None else list(map(value.score, argv[2:]))
+    if value is None:
+        return [None] * len(members)
+    return list(map(value.score, members))
 
 
 @command("ZRANK", -3, "readonly fast", "sorted_set", keys=(1, 1, 1))
@@ -122,30 +145,38 @@ def rank(session: Session, argv: Argv) -> Reply:
     """Returns the rank of a member in ascending or descending score order."""
     if len(argv) > 4:
         raise CommandError(f"ERR wrong number of arguments for '{argv[0].decode().lower()}' command")
-    if len(argv) == 4 and argv[3].upper() != b"WITHSCORE":
+    with_score = len(argv) == 4
+    if with_score and argv[3].upper() != b"WITHSCORE":
         raise CommandError(SYNTAX)
+    missing_reply = NULL_ARRAY_REPLY if with_score else None
     value = session.database.get_typed(argv[1], SortedSet)
-    entry = None if value is None else value.entry(argv[2])
-    if value is None or entry is None:
-        return NULL_ARRAY_REPLY if len(argv) == 4 else None
-    found = value.rank(entry)
+    if value is None:
+        return missing_reply
+    entry = value.entry(argv[2])
+    if entry is None:
+        return missing_reply
+    position = value.rank(entry)
     if argv[0].upper() == b"ZREVRANK":
-        found = len(value) - 1 - found
-    return [found, score_of(entry)] if len(argv) == 4 else found
+        position = len(value) - 1 - position
+    if with_score:
+        return [position, score_of(entry)]
+    return position
 
 
 @command("ZRANDMEMBER", -2, "readonly", "sorted_set", keys=(1, 1, 1))
 def random_members(session: Session, argv: Argv) -> Reply:
     """Returns random members of a sorted set (ZRANDMEMBER)."""
-    return random_members_reply(
-        session, parse_sample_options(argv, b"WITHSCORES"), session.database.get_typed(argv[1], SortedSet)
-    )
+    options = parse_sample_options(argv, b"WITHSCORES")
+    value = session.database.get_typed(argv[1], SortedSet)
+    return random_members_reply(session, options, value)
 
 
 @command("ZSCAN", -3, "readonly", "sorted_set", keys=(1, 1, 1))
 def scan_members(session: Session, argv: Argv) -> Reply:
     """Returns the next cursor and a batch of members with their scores."""
-    return scan_collection(parse_cursor(argv[2]), session.database.get_typed(argv[1], SortedSet), argv, b"NOSCORES")
+    cursor = parse_cursor(argv[2])
+    value = session.database.get_typed(argv[1], SortedSet)
+    return scan_collection(cursor, value, argv, b"NOSCORES")
 
 
 # ---- pops
@@ -158,13 +189,21 @@ def pop(session: Session, argv: Argv) -> Reply:
     is_highest = argv[0].upper().endswith(b"MAX")
     if len(argv) > 3:
         raise CommandError(SYNTAX)
+    has_count = len(argv) == 3
     error_message = "ERR value is out of range, must be positive"
-    count = parse_integer(argv[2], error_message) if len(argv) == 3 else 1
+    count = parse_integer(argv[2], error_message) if has_count else 1
     if count < 0:
         raise CommandError(error_message)
     value = session.database.get_typed(argv[1], SortedSet)
-    popped = [] if value is None or not count else _pop(session, argv[1], value, count, is_highest=is_highest)
-    return PairsReply(popped) if len(argv) == 3 else [word for pair in popped for word in pair]
+    popped = []
+    if value is not None and count > 0:
+        popped = _pop(session, argv[1], value, count, is_highest=is_highest)
+    if has_count:
+        return PairsReply(popped)
+    if not popped:
+        return []
+    [(member, score)] = popped
+    return [member, score]
 
 
 def _pop(session: Session, key: bytes, value: SortedSet, count: int, *, is_highest: bool) -> list[tuple[bytes, float]]:
@@ -174,7 +213,8 @@ def _pop(session: Session, key: bytes, value: SortedSet, count: int, *, is_highe
     entries = value.entries(start, start + count)
     value.remove_rank_range(start, start + count)
     session.database.notify_elements_removed(key, value, "z", "zpopmax" if is_highest else "zpopmin")
-    return [(member_of_entry(entry), score_of(entry)) for entry in (reversed(entries) if is_highest else entries)]
+    in_pop_order = reversed(entries) if is_highest else entries
+    return [(member_of_entry(entry), score_of(entry)) for entry in in_pop_order]
 
 
 @command("BZPOPMIN", -3, "write noscript fast blocking", "sorted_set", keys=(1, -2, 1))
@@ -182,18 +222,24 @@ def _pop(session: Session, key: bytes, value: SortedSet, count: int, *, is_highe
 def blocking_pop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Pops the lowest or highest member of the first non-empty sorted set, blocking until one is available."""
     timeout_s = parse_timeout_s(argv[-1])
+    keys = argv[1:-1]
     is_highest = argv[0].upper().endswith(b"MAX")
-    found = _pop_from_first_nonempty(session, argv[1:-1], 1, is_highest=is_highest)
-    return BlockOnKeys(argv[1:-1], timeout_s) if found is None else [found[0], *found[1][0]]
+    popped = _pop_from_first_nonempty(session, keys, 1, is_highest=is_highest)
+    if popped is None:
+        return BlockOnKeys(keys, timeout_s)
+    key, [(member, score)] = popped
+    return [key, member, score]
 
 
 def _pop_from_first_nonempty(
     session: Session, keys: Sequence[bytes], count: int, *, is_highest: bool
 ) -> tuple[bytes, list[tuple[bytes, float]]] | None:
+    """Returns the first key that exists and the members popped from it, or None if no key exists."""
     for key in keys:
         value = session.database.get_typed(key, SortedSet)
         if value is not None:
-            session.keyspace.rewrites.append((b"ZPOPMAX" if is_highest else b"ZPOPMIN", key, b"%d" % count))
+            replicated_command = b"ZPOPMAX" if is_highest else b"ZPOPMIN"
+            session.keyspace.rewrites.append((replicated_command, key, b"%d" % count))
             return key, _pop(session, key, value, count, is_highest=is_highest)
     return None
 
@@ -202,27 +248,30 @@ def _pop_from_first_nonempty(
 @command("BZMPOP", -5, "write blocking", "sorted_set", find_keys=numkeys_extractor(2))
 def zmpop(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
     """Pops members from the first non-empty sorted set; BZMPOP blocks until one is available."""
-    waits = argv[0].upper() == b"BZMPOP"
-    keys, count, is_highest = _parse_mpop_arguments(argv, 1 + waits)
-    timeout_s = parse_timeout_s(argv[1]) if waits else 0
-    found = _pop_from_first_nonempty(session, keys, count, is_highest=is_highest)
-    if found is None:
-        return BlockOnKeys(keys, timeout_s) if waits else NULL_ARRAY_REPLY
-    return found
+    is_blocking = argv[0].upper() == b"BZMPOP"
+    numkeys_position = 2 if is_blocking else 1
+    keys, count, is_highest = _parse_mpop_arguments(argv, numkeys_position)
+    timeout_s = parse_timeout_s(argv[1]) if is_blocking else 0
+    popped = _pop_from_first_nonempty(session, keys, count, is_highest=is_highest)
+    if popped is not None:
+        return popped
+    if is_blocking:
+        return BlockOnKeys(keys, timeout_s)
+    return NULL_ARRAY_REPLY
 
 
 def _parse_mpop_arguments(argv: Argv, position: int) -> tuple[list[bytes], int, bool]:
     """Parses the arguments of ZMPOP or BZMPOP. Returns the keys, the count, and whether MAX was given."""
     keys, options = parse_numkeys(argv, position)
-    end = options[0].upper() if options else b""
-    if (
-        end not in (b"MIN", b"MAX")
-        or len(options) not in (1, 3)
-        or (len(options) == 3 and options[1].upper() != b"COUNT")
-    ):
+    if not options or options[0].upper() not in (b"MIN", b"MAX"):
+        raise CommandError(SYNTAX)
+    is_highest = options[0].upper() == b"MAX"
+    if len(options) == 1:
+        return keys, 1, is_highest
+    if len(options) != 3 or options[1].upper() != b"COUNT":
         raise CommandError(SYNTAX)
     error_message = "ERR count should be greater than 0"
-    count = parse_integer(options[2], error_message) if len(options) == 3 else 1
+    count = parse_integer(options[2], error_message)
     if count < 1:
         raise CommandError(error_message)
-    return keys, count, end == b"MAX"
+    return keys, count, is_highest

@@ -7,13 +7,18 @@ import math
 import re
 import struct
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Literal
 
 INTEGER_BYTES_MAX = 32
 RESULTS_MAX = 7900
 """Maximum number of values that one call returns to Lua, whose stack has 8,000 slots for a C function."""
 _OPTION = re.compile(rb"(.)([0-9]{0,9})", re.DOTALL)
 _SIZES = {b"b": 1, b"h": 2, b"i": 4, b"l": 8, b"t": 8, b"f": 4, b"d": 8}
+_WORD_MASK = 0xFFFFFFFF
+_SIGN_BIT = 0x80000000
+_MSGPACK_FLOAT32 = 0xCA
+_MSGPACK_FLOAT64 = 0xCB
+_BYTE_ORDERS: dict[str, Literal["little", "big"]] = {"<": "little", ">": "big"}
 
 
 def to_number(value: Any, position: int, name: bytes) -> float:
@@ -28,59 +33,85 @@ def to_number(value: Any, position: int, name: bytes) -> float:
 def _to_string(value: Any, position: int, name: str) -> bytes:
     if value is None:
         raise ValueError(f"bad argument #{position} to '{name}' (string expected, got no value)")
-    return value if isinstance(value, bytes) else b"%.14g" % float(value)
+    if isinstance(value, bytes):
+        return value
+    return b"%.14g" % float(value)
 
 
 def run_bit_operation(name: bytes, *arguments: Any) -> int | bytes:
     """Runs a function of the `bit` library on 32-bit integers, and returns a signed result."""
-    numbers = [to_number(value, position, name) for position, value in enumerate(arguments or (None,), 1)]
-    first, *others = [round(each) & 0xFFFFFFFF if math.isfinite(each) else 0 for each in numbers]
-    shift = others[0] & 31 if others else 0
+    if not arguments:
+        arguments = (None,)  # The conversion reports the missing argument.
+    words = []
+    for position, value in enumerate(arguments, 1):
+        number = to_number(value, position, name)
+        words.append(round(number) & _WORD_MASK if math.isfinite(number) else 0)
+    word, *operands = words
+    shift = operands[0] & 31 if operands else 0
     match name:
         case b"band":
-            for other in others:
-                first &= other
+            for operand in operands:
+                word &= operand
         case b"bor":
-            for other in others:
-                first |= other
+            for operand in operands:
+                word |= operand
         case b"bxor":
-            for other in others:
-                first ^= other
+            for operand in operands:
+                word ^= operand
         case b"bnot":
-            first = ~first
+            word = ~word
         case b"lshift":
-            first <<= shift
+            word <<= shift
         case b"rshift":
-            first >>= shift
+            word >>= shift
         case b"arshift":
-            first = _to_int32(first) >> shift
+            word = _to_int32(word) >> shift
         case b"rol":
-            first = first << shift | first >> 32 - shift
+            word = (word << shift) | (word >> (32 - shift))
         case b"ror":
-            first = first >> shift | first << 32 - shift
+            word = (word >> shift) | (word << (32 - shift))
         case b"bswap":
-            first = int.from_bytes(first.to_bytes(4, "little"), "big")
+            word = int.from_bytes(word.to_bytes(4, "little"), "big")
         case b"tohex":
-            digits = _to_int32(others[0]) if others else 8
-            text = b"%08x" % first if digits >= 0 else b"%08X" % first
-            return text[8 - min(abs(digits), 8) :]
-    return _to_int32(first)
+            digits = _to_int32(operands[0]) if operands else 8
+            return _to_hex(word, digits)
+    return _to_int32(word)
+
+
+def _to_hex(word: int, digits: int) -> bytes:
+    """Returns the last `abs(digits)` of the word's eight hexadecimal digits, in upper case if `digits` is negative."""
+    text = b"%08x" % word
+    if digits < 0:
+        text = text.upper()
+    omitted = max(0, len(text) - abs(digits))
+    return text[omitted:]
 
 
 def _to_int32(word: int) -> int:
-    return ((word & 0xFFFFFFFF) ^ 0x80000000) - 0x80000000
+    """Interprets the low 32 bits as a two's complement integer."""
+    return ((word & _WORD_MASK) ^ _SIGN_BIT) - _SIGN_BIT
 
 
 def encode_msgpack_float(value: float) -> bytes:
     """Encodes a float in MessagePack, in single precision if that is exact."""
-    if not math.isfinite(value) or (abs(value) < 3e38 and struct.unpack(">f", struct.pack(">f", value))[0] == value):
-        return struct.pack(">Bf", 0xCA, value)
-    return struct.pack(">Bd", 0xCB, value)
+    if _is_exact_in_single_precision(value):
+        return struct.pack(">Bf", _MSGPACK_FLOAT32, value)
+    return struct.pack(">Bd", _MSGPACK_FLOAT64, value)
+
+
+def _is_exact_in_single_precision(value: float) -> bool:
+    if not math.isfinite(value):
+        return True
+    if abs(value) >= 3e38:  # Packing a much larger value would overflow.
+        return False
+    return unpack_float(struct.pack(">f", value)) == value
 
 
 def unpack_float(data: bytes) -> float:
     """Decodes a MessagePack float of four or eight bytes."""
-    return float(struct.unpack(">f" if len(data) == 4 else ">d", data)[0])
+    layout = ">f" if len(data) == 4 else ">d"
+    [value] = struct.unpack(layout, data)
+    return float(value)
 
 
 def _parse_format(template: Any, name: str) -> Iterator[tuple[bytes, int, int, str]]:
@@ -90,19 +121,22 @@ def _parse_format(template: Any, name: str) -> Iterator[tuple[bytes, int, int, s
     for match in _OPTION.finditer(_to_string(template, 1, name)):
         letter = match[1]
         digits = match[2]
-        count = int(digits) if digits else -1
+
         if letter in b"<>=":
             order = ">" if letter == b">" else "<"
         elif letter == b"!":
-            alignment = count if digits else 8
+            alignment = int(digits) if digits else 8
             if alignment < 1 or alignment & (alignment - 1):
                 raise ValueError("alignment is not a power of 2")
         elif letter in b"cs":
-            yield letter, count if digits or letter == b"s" else 1, 1, order
+            default_size = 1 if letter == b"c" else -1
+            size = int(digits) if digits else default_size
+            yield letter, size, 1, order
         elif letter == b"x":
             yield letter, 1, 1, order
         elif letter.lower() in _SIZES and letter not in b"FDt":
-            size = count if digits and letter in b"iI" else _SIZES[letter.lower()]
+            has_explicit_size = digits and letter in b"iI"
+            size = int(digits) if has_explicit_size else _SIZES[letter.lower()]
             if not 1 <= size <= INTEGER_BYTES_MAX:
                 raise ValueError(f"integral size {size} is larger than limit of {INTEGER_BYTES_MAX}")
             yield letter, size, min(size, alignment), order
@@ -118,70 +152,83 @@ def _padding_size(offset: int, alignment: int) -> int:
 def pack(template: Any = None, *values: Any) -> bytes:
     """Implements Lua's `struct.pack`: encodes values as bytes according to the format string `template`."""
     data = bytearray()
-    given = iter(enumerate(values, 2))
+    arguments = enumerate(values, 2)  # Lua counts from 1, and the template is the first argument.
+    missing_argument = (len(values) + 2, None)
     for letter, size, alignment, order in _parse_format(template, "pack"):
         data += bytes(_padding_size(len(data), alignment))
         if letter == b"x":
             data.append(0)
             continue
-        position, value = next(given, (len(values) + 2, None))
+        position, value = next(arguments, missing_argument)
         if letter in b"cs":
-            if type(value) is not bytes:
-                value = b"%.14g" % to_number(value, position, b"pack")
-            if len(value) < size:
-                raise ValueError(
-                    f"bad argument #{position + 1} to 'pack' (string too short)"
-                )  # Off by one, as in Redis.
-            data += value[:size] if size > 0 else value
+            data += _pack_string(value, position, size)
             if letter == b"s":
                 data.append(0)
             continue
-        value = to_number(value, position, b"pack")
+        number = to_number(value, position, b"pack")
         if letter in b"fd":
-            try:
-                data += struct.pack(order + letter.decode(), value)
-            except OverflowError:
-                data += struct.pack(order + letter.decode(), math.copysign(math.inf, value))
+            data += _pack_float(order + letter.decode(), number)
         else:
-            whole = int(value) if math.isfinite(value) else 0
-            data += (whole % (1 << 8 * size)).to_bytes(size, "little" if order == "<" else "big")
+            integer = int(number) if math.isfinite(number) else 0
+            unsigned = integer % (1 << (8 * size))
+            data += unsigned.to_bytes(size, _BYTE_ORDERS[order])
     return bytes(data)
+
+
+def _pack_string(value: Any, position: int, size: int) -> bytes:
+    """Returns the first `size` bytes of a string argument, or all of them unless `size` is positive."""
+    text = value if type(value) is bytes else b"%.14g" % to_number(value, position, b"pack")
+    if len(text) < size:
+        # The position is off by one, as in Redis.
+        raise ValueError(f"bad argument #{position + 1} to 'pack' (string too short)")
+    return text[:size] if size > 0 else text
+
+
+def _pack_float(layout: str, number: float) -> bytes:
+    try:
+        return struct.pack(layout, number)
+    except OverflowError:
+        return struct.pack(layout, math.copysign(math.inf, number))
 
 
 def unpack(template: Any = None, source: Any = None, start: Any = 1, *_ignored: Any) -> tuple[Any, ...]:
     """Implements Lua's `struct.unpack`: returns the decoded values, followed by the next position."""
     template = _to_string(template, 1, "unpack")
     data = _to_string(source, 2, "unpack")
-    offset = to_number(start, 3, b"unpack")
-    at = int(offset) - 1 if math.isfinite(offset) else -1
-    if at < 0:
+    position = to_number(start, 3, b"unpack")
+    if not math.isfinite(position) or position < 1:
         raise ValueError("bad argument #3 to 'unpack' (offset must be 1 or greater)")
+    offset = int(position) - 1
     values: list[Any] = []
-    for letter, fixed, alignment, order in _parse_format(template, "unpack"):
-        at += _padding_size(at, alignment)
-        size = fixed
+    for letter, declared_size, alignment, order in _parse_format(template, "unpack"):
+        offset += _padding_size(offset, alignment)
+        size = declared_size
         if letter == b"s":
-            size = data.find(b"\0", at) - at + 1
-            if size <= 0:
+            terminator = data.find(b"\0", offset)
+            if terminator < 0:
                 raise ValueError("unfinished string in data")
+            size = terminator + 1 - offset
         elif letter == b"c" and size == 0:
             if not values or type(values[-1]) is bytes:
                 raise ValueError("format 'c0' needs a previous size")
             length = values.pop()
             size = int(length) if math.isfinite(length) else -1
-        if not 0 <= size <= len(data) - at:
+        if not 0 <= size <= len(data) - offset:
             raise ValueError("bad argument #2 to 'unpack' (data string too short)")
-        part = data[at : at + size]
-        at += size
-        if letter in b"cs":
-            values.append(part[:-1] if letter == b"s" else part)
+        part = data[offset : offset + size]
+        offset += size
+        if letter == b"s":
+            values.append(part[:-1])
+        elif letter == b"c":
+            values.append(part)
         elif letter in b"fd":
-            values.append(struct.unpack(order + letter.decode(), part)[0])
+            values += struct.unpack(order + letter.decode(), part)
         elif letter != b"x":
-            values.append(float(int.from_bytes(part, "little" if order == "<" else "big", signed=letter.islower())))
+            integer = int.from_bytes(part, _BYTE_ORDERS[order], signed=letter.islower())
+            values.append(float(integer))
         if len(values) > RESULTS_MAX:
             raise ValueError("stack overflow (too many results)")
-    return (*values, at + 1)
+    return (*values, offset + 1)
 
 
 def packed_size(template: Any = None, *_ignored: Any) -> int:

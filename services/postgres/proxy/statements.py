@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import islice, pairwise
+from operator import itemgetter
 
 from cluster.pipeline.core import UNKNOWN
 
@@ -22,6 +23,10 @@ _SYNONYMS = {"END": "COMMIT", "START": "BEGIN", "ABORT": "ROLLBACK", "VALUES": "
 _QUERIES = ROW_WRITES | {"SELECT", "VALUES", "TABLE"}
 _BEFORE_TABLE = frozenset({"INTO", "FROM", "ONLY", "TABLE", "IF", "NOT", "EXISTS", "LATERAL"})
 _LEVELS = ("serializable", "repeatable", "committed")
+_LEVEL_DISTANCE = 40
+"""The number of characters after the word `isolation` that are searched for a level."""
+_TABLE_WORDS = 12
+"""The number of words that are searched for a table's name, including the keywords and schemas before it."""
 _ESCAPED = r"'(?>[^'\\]++|\\.?|'')*+'?"
 _TOKEN = re.compile(
     rf"""(?>\s++|--[^\n\r]*+)*+(?:
@@ -63,13 +68,19 @@ class Statement:
 
 def scan(query: bytes) -> tuple[Statement, ...]:
     """Returns the statements of a query, which may be truncated."""
-    return _scan_cached(query) if len(query) <= CACHED_BYTES_MAX else _scan_large_cached(query)
+    if len(query) <= CACHED_BYTES_MAX:
+        return _scan_cached(query)
+    return _scan_large_cached(query)
 
 
 def isolation_level(text: str) -> str:
     """Returns the isolation level that a statement or the startup options name, or an empty string."""
-    _, found, rest = text.lower().rpartition("isolation")
-    return next((level for level in _LEVELS if found and level in rest[:40]), "")
+    _, keyword, rest = text.lower().rpartition("isolation")
+    if keyword:
+        for level in _LEVELS:
+            if level in rest[:_LEVEL_DISTANCE]:
+                return level
+    return ""
 
 
 def _scan(query: bytes) -> tuple[Statement, ...]:
@@ -84,67 +95,101 @@ def _split(query: bytes) -> Iterator[tuple[list[str], list[int]]]:
     """Yields the words and symbols of each statement in upper case, their offsets, and its end. A literal is `'`."""
     words: list[str] = []
     offsets: list[int] = []
-    position = depth = 0
-    while found := _TOKEN.match(query, position):
-        kind = found.lastgroup or ""
-        position = found.end()
-        text = b"'" if kind == "literal" else found[kind].upper() if kind == "word" else found[kind]
-        word = text.decode(errors="replace")
+    position = 0
+    depth = 0  # The open parentheses and blocks. A semicolon within them does not end the statement.
+    while token := _TOKEN.match(query, position):
+        kind = token.lastgroup or ""
+        position = token.end()
+        if kind == "literal":
+            word = "'"
+        elif kind == "word":
+            word = token[kind].upper().decode(errors="replace")
+        else:
+            word = token[kind].decode(errors="replace")
+
         if word == "/*":
-            nesting = 1
-            while nesting and (mark := _COMMENT_MARK.search(query, position)):
-                nesting = nesting + (1 if mark[0] == b"/*" else -1)
-                position = mark.end()
-            position = len(query) if nesting else position
-        elif word != ";" or depth > 0:
-            # The body of an SQL function (BEGIN ATOMIC ... END) contains semicolons.
-            depth += word in ("(", "CASE") or (word == "ATOMIC" and words[-1:] == ["BEGIN"])
-            depth -= word in (")", "END") and depth > 0
-            words.append(word)
-            offsets.append(found.start(kind))
-            if word == "VALUES" and (rows := _PLAIN_ROWS.match(query, position)):
+            position = _end_of_comment(query, position)
+            continue
+        if word == ";" and depth == 0:
+            if words:
+                yield words, [*offsets, position]
+                words = []
+                offsets = []
+            continue
+
+        # The body of an SQL function (BEGIN ATOMIC ... END) contains semicolons.
+        if word in ("(", "CASE") or (word == "ATOMIC" and words[-1:] == ["BEGIN"]):
+            depth += 1
+        elif word in (")", "END") and depth > 0:
+            depth -= 1
+        words.append(word)
+        offsets.append(token.start(kind))
+        if word == "VALUES":
+            rows = _PLAIN_ROWS.match(query, position)
+            if rows:
                 position = rows.end()
-        elif words:
-            yield words, [*offsets, position]
-            words = []
-            offsets = []
     if words:
         yield words, [*offsets, len(query)]
+
+
+def _end_of_comment(query: bytes, position: int) -> int:
+    """Returns the position after the block comment that is open at `position`. Block comments can be nested."""
+    nesting = 1
+    for mark in _COMMENT_MARK.finditer(query, position):
+        if mark[0] == b"/*":
+            nesting += 1
+        else:
+            nesting -= 1
+        if nesting == 0:
+            return mark.end()
+    return len(query)
 
 
 def _describe(query: bytes, words: list[str], offsets: list[int]) -> Statement:
     verb = _SYNONYMS.get(words[0], words[0])
     offset = offsets[0]
-    text = query[offsets[0] : offsets[-1]]
+    end = offsets[-1]
     if verb in _QUERIES or verb in ("WITH", "("):
         return _describe_query(words, offset)
     if verb in ("COMMIT", "ROLLBACK"):
         is_prepared = "PREPARED" in words
-        ends = not is_prepared and "TO" not in words
+        ends_transaction = not is_prepared and "TO" not in words
         is_chained = words[-2:] == ["AND", "CHAIN"]
-        return Statement(verb, offset, is_write=is_prepared, ends_transaction=ends, is_chained=is_chained)
+        return Statement(verb, offset, is_write=is_prepared, ends_transaction=ends_transaction, is_chained=is_chained)
     if verb in ("BEGIN", "SET"):
+        isolation = isolation_level(query[offset:end].decode("latin-1"))
         is_for_session = "CHARACTERISTICS" in words or "DEFAULT_TRANSACTION_ISOLATION" in words
-        return Statement(verb, offset, isolation=isolation_level(text.decode("latin-1")), is_for_session=is_for_session)
+        return Statement(verb, offset, isolation=isolation, is_for_session=is_for_session)
     if verb in ("PREPARE", "EXECUTE"):
-        body = query[offsets[words.index("AS") + 1] : offsets[-1]] if verb == "PREPARE" and "AS" in words else b""
-        return Statement(verb, offset, name="".join(_table_at(words, 1)).encode(), body=body)
-    start = 1 if verb in ("COPY", "TRUNCATE", "LOCK") else words.index("TABLE") if "TABLE" in words[:4] else 0
+        name = "".join(_table_at(words, 1))
+        body = b""
+        if verb == "PREPARE" and "AS" in words:
+            body_offset = offsets[words.index("AS") + 1]
+            body = query[body_offset:end]
+        return Statement(verb, offset, name=name.encode(), body=body)
+    if verb not in VERBS:
+        return Statement(UNKNOWN, offset)
+
+    tables: tuple[str, ...] = ()
+    if verb in ("COPY", "TRUNCATE", "LOCK"):
+        tables = _table_at(words, 1)
+    elif "TABLE" in words[:4]:  # As in CREATE GLOBAL TEMPORARY TABLE.
+        tables = _table_at(words, words.index("TABLE"))
     is_load = verb == "COPY" and words[1:2] != ["("] and "FROM" in words
-    tables = _table_at(words, start) if start and verb in VERBS else ()
-    return Statement(verb if verb in VERBS else UNKNOWN, offset, tables, is_load or verb in WRITES, not is_load)
+    return Statement(verb, offset, tables, is_write=is_load or verb in WRITES, is_idempotent=not is_load)
 
 
 def _describe_query(words: list[str], offset: int) -> Statement:
+    """Describes a query or a write of rows. Its verb is that of the first clause in the fewest parentheses."""
     verb = UNKNOWN
     verb_depth = len(words)
-    levels = [""]  # The verb in each open parenthesis, or SET within assignments.
+    levels = [""]  # The verb in each open parenthesis, or SET within assignments. It is never empty.
     written: list[str] = []
-    read: list[tuple[int, str]] = []
-    aliases: set[str] = set()
+    read: list[tuple[int, str]] = []  # The depth and the name of each table that is read.
+    aliases: set[str] = set()  # The names that WITH defines.
     inserts = 0
-    accumulates = False
-    for at, (previous, word) in enumerate(pairwise(["(", *words])):
+    accumulates = False  # Whether an assignment may depend on the old value, as in SET n = n + 1.
+    for index, (previous, word) in enumerate(pairwise(["(", *words])):
         if word == "(":
             levels.append("")
         elif word == ")" and len(levels) > 1:
@@ -157,10 +202,11 @@ def _describe_query(words: list[str], offset: int) -> Statement:
                 verb = _SYNONYMS.get(word, word)
                 verb_depth = len(levels)
             if word in ROW_WRITES:
-                written += _table_at(words, at + 1)
-                inserts += word == "INSERT"
+                written += _table_at(words, index + 1)
+            if word == "INSERT":
+                inserts += 1
         elif levels[-1] == "WITH" and previous in ("WITH", "RECURSIVE", ","):
-            aliases.update(_table_at(words, at))
+            aliases.update(_table_at(words, index))
         elif levels[-1] == "WITH" and word == "SELECT":  # It follows a SEARCH or CYCLE clause.
             verb_depth = len(levels)
             levels[-1] = word
@@ -171,24 +217,42 @@ def _describe_query(words: list[str], offset: int) -> Statement:
             levels[-1] = "UPDATE"
         elif word in ("+", "-", "|") and previous not in ("=", ",", "(") and "SET" in levels[-4:]:
             accumulates = True
-        if (word == "FROM" and levels[-1] == "SELECT" and previous != "DISTINCT") or word == levels[-1] == "TABLE":
-            read += [(len(levels), name) for name in _table_at(words, at + 1, is_call_possible=True)]
-    main = [name for _, name in sorted(read, key=lambda each: each[0]) if name not in aliases][:1]
+
+        is_from_clause = word == "FROM" and levels[-1] == "SELECT" and previous != "DISTINCT"
+        if is_from_clause or (word == "TABLE" and levels[-1] == "TABLE"):
+            names = _table_at(words, index + 1, is_call_possible=True)
+            read += [(len(levels), name) for name in names]
+
+    tables = tuple(dict.fromkeys(written)) if written else _outermost_table(read, aliases)
     is_idempotent = not accumulates and inserts <= words.count("CONFLICT")
-    return Statement(verb, offset, tuple(dict.fromkeys(written or main)), bool(written), is_idempotent)
+    return Statement(verb, offset, tables, is_write=bool(written), is_idempotent=is_idempotent)
 
 
-def _table_at(words: list[str], at: int, *, is_call_possible: bool = False) -> tuple[str, ...]:
+def _outermost_table(read: list[tuple[int, str]], aliases: set[str]) -> tuple[str, ...]:
+    """Returns the first name of the least depth that is not an alias, or nothing."""
+    for _, name in sorted(read, key=itemgetter(0)):
+        if name not in aliases:
+            return (name,)
+    return ()
+
+
+def _table_at(words: list[str], start: int, *, is_call_possible: bool = False) -> tuple[str, ...]:
     """Returns the name that follows any keywords at a position, or nothing. Only a system schema is kept."""
-    words = words[at : at + 12]
-    at = 0
-    while at < len(words) and words[at] in _BEFORE_TABLE:
-        at += 1
+    words = words[start : start + _TABLE_WORDS]
+    index = 0
+    while index < len(words) and words[index] in _BEFORE_TABLE:
+        index += 1
     schema = ""
-    while words[at + 1 : at + 2] == ["."]:
-        schema = words[at].strip('"').lower()
-        at = at + 2
-    if at >= len(words) or not _NAME.match(words[at]) or (is_call_possible and words[at + 1 : at + 2] == ["("]):
+    while words[index + 1 : index + 2] == ["."]:
+        schema = words[index].strip('"').lower()
+        index += 2
+    if index >= len(words) or not _NAME.match(words[index]):
         return ()
-    name = words[at][1:-1].replace('""', '"') if words[at][0] == '"' else words[at].encode().lower().decode()
-    return (f"{schema}.{name}" if schema == "information_schema" else name,)
+    if is_call_possible and words[index + 1 : index + 2] == ["("]:
+        return ()
+    word = words[index]
+    # PostgreSQL converts only the ASCII letters of an unquoted name to lower case, as `bytes.lower` does.
+    name = word[1:-1].replace('""', '"') if word[0] == '"' else word.encode().lower().decode()
+    if schema == "information_schema":
+        return (f"{schema}.{name}",)
+    return (name,)
