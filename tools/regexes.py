@@ -226,22 +226,32 @@ def _find_ambiguous_text(graph: Automaton, one: int, other: int, closed: set[int
     came: dict[tuple[int, int, int], tuple[tuple[int, int, int], int]] = {}
     left = deque([begin])
     while left and end not in came:
-        at = left.popleft()
-        for a in graph.next[at[0]]:
-            for b in graph.next[at[1]] - closed:
-                both = graph.sets[a] & graph.sets[b] & ~_END
-                if both:
-                    for c in graph.next[at[2]]:
-                        common = both & graph.sets[c]
-                        if common and (a, b, c) not in came:
-                            came[a, b, c] = at, common
-                            left.append((a, b, c))
+        state = left.popleft()
+        for successor, common in _joint_steps(graph, state, closed):
+            if successor not in came:
+                came[successor] = state, common
+                left.append(successor)
     text = ""
     node = end
     while node in came and (node != begin or not text):
         node, common = came[node]
         text = _sample_character(common) + text
     return text
+
+
+def _joint_steps(
+    graph: Automaton, state: tuple[int, int, int], closed: set[int]
+) -> Iterator[tuple[tuple[int, int, int], int]]:
+    """Yields the positions that three paths reach with one character, and the set of such characters."""
+    first, second, third = state
+    for a in graph.next[first]:
+        for b in graph.next[second] - closed:
+            both = graph.sets[a] & graph.sets[b] & ~_END
+            if not both:
+                continue
+            for c in graph.next[third]:
+                if common := both & graph.sets[c]:
+                    yield (a, b, c), common
 
 
 def _sample_character(characters: int) -> str:

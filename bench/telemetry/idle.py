@@ -84,7 +84,12 @@ def measure_idle(folder: Path, seconds: float, scrapes: int) -> tuple[list[IdleC
                 for meter, system in zip(meters, systems, strict=True)
             ]
             if seconds >= 2 * INTERVAL_S:
-                for url in (orrery.urls[0], prometheus.url):
-                    if (scraped := sum(query(url, "up").values())) < len(targets):
-                        raise SystemExit(f"{url} scraped {scraped:.0f} targets instead of {len(targets)}")
+                _require_all_scraped([orrery.urls[0], prometheus.url], len(targets))
     return costs, _to_dataset(recordings)
+
+
+def _require_all_scraped(urls: list[str], target_count: int) -> None:
+    for url in urls:
+        scraped = sum(query(url, "up").values())
+        if scraped < target_count:
+            raise SystemExit(f"{url} scraped {scraped:.0f} targets instead of {target_count}")

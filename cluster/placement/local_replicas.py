@@ -69,11 +69,12 @@ class LocalReplicas:
         ]
 
     def _placements(self) -> Iterator[tuple[ShardSet[Any], int, Placement]]:
-        if self._view.table.shards:
-            for state in self.states:
-                for group in state.known_groups():
-                    if (placement := self._view.table.shards.get(group)) is not None:
-                        yield state, group, placement
+        if not self._view.table.shards:
+            return
+        for state in self.states:
+            for group in state.known_groups():
+                if (placement := self._view.table.shards.get(group)) is not None:
+                    yield state, group, placement
 
     # Following the table
 

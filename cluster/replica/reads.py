@@ -106,13 +106,14 @@ class ReadIndexRounds:
     def on_confirmed(self, states: Sequence[ReadState], applied_index: int) -> None:
         """Handles ReadIndex responses, and completes the waiting reads whose read index is already applied."""
         for index, context in states:
-            found = self._in_flight.pop(context, None)
-            if found is not None:
-                if self._confirm_only:
-                    for waiter in found.waiters:
-                        if waiter in self._confirm_only and not waiter.done():
-                            waiter.set_result(None)
-                self._confirmed.append((index, found.waiters))
+            request = self._in_flight.pop(context, None)
+            if request is None:
+                continue
+            if self._confirm_only:
+                for waiter in request.waiters:
+                    if waiter in self._confirm_only and not waiter.done():
+                        waiter.set_result(None)
+            self._confirmed.append((index, request.waiters))
         self.on_applied(applied_index)
 
     def on_applied(self, index: int) -> None:

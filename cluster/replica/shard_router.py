@@ -113,13 +113,15 @@ class ShardRouter:
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, {METHOD: handler}),))
 
     async def _serve(self, call: ShardCall, _: object) -> ShardReply:
-        if call.action != "probe":
-            for handler in self.handlers:
-                try:
-                    if (reply := await handler(call)) is not None:
-                        return reply
-                except DECODE_ERRORS as error:  # A later release has sent a new query.
-                    return ShardReply(error=(UnknownCommand.__name__, str(error)), leader=self._member_id)
+        if call.action == "probe":
+            return ShardReply()
+        for handler in self.handlers:
+            try:
+                reply = await handler(call)
+            except DECODE_ERRORS as error:  # A later release has sent a new query.
+                return ShardReply(error=(UnknownCommand.__name__, str(error)), leader=self._member_id)
+            if reply is not None:
+                return reply
         return ShardReply()
 
     def leader(self, group: int) -> int:

@@ -140,16 +140,17 @@ class Store:
             return None
 
     def _request(self, worker: str, name: str, state: SiblingSet, change: Change | None) -> SiblingSet | None:
+        if self._is_isolated:
+            return None
         body = msgspec.json.encode({"name": name, "state": state.to_bytes(), "change": change})
         with suppress(ClientError):
-            if not self._is_isolated:
-                for peer in self._services.find(worker):
-                    connection = HTTPConnection(peer.address, timeout=TIMEOUT_S)
-                    with suppress(OSError, HTTPException), closing(connection):
-                        connection.request("POST", f"/replicas/{worker}", body)
-                        response = connection.getresponse()
-                        if response.status == 200:
-                            return SiblingSet.from_bytes(bytes.fromhex(json.load(response)))
-                        if change is not None and response.status != 503:  # After 503, try the worker's next address.
-                            raise RequestError(response.status, json.load(response)["error"])
+            for peer in self._services.find(worker):
+                connection = HTTPConnection(peer.address, timeout=TIMEOUT_S)
+                with suppress(OSError, HTTPException), closing(connection):
+                    connection.request("POST", f"/replicas/{worker}", body)
+                    response = connection.getresponse()
+                    if response.status == 200:
+                        return SiblingSet.from_bytes(bytes.fromhex(json.load(response)))
+                    if change is not None and response.status != 503:  # After 503, try the worker's next address.
+                        raise RequestError(response.status, json.load(response)["error"])
         return None

@@ -20,14 +20,19 @@ class Robots:
             name = name.strip().lower()
             value = value.strip()
             if name == "user-agent":
-                agents = (set() if has_rules else agents) | ({value.lower()} & {AGENT, "*"})
-                has_rules = False
-                groups.setdefault(value.lower(), [])
+                if has_rules:  # This line starts a new group.
+                    agents = set()
+                    has_rules = False
+                agent = value.lower()
+                if agent in (AGENT, "*"):
+                    agents.add(agent)
+                groups.setdefault(agent, [])
             elif name in ("allow", "disallow", "crawl-delay"):
                 has_rules = True
-                if value:
-                    for agent in agents:
-                        groups[agent].append((name, value))
+                if not value:
+                    continue
+                for agent in agents:
+                    groups[agent].append((name, value))
         lines = groups.get(AGENT, groups.get("*", []))
         delays = [value for name, value in lines if name == "crawl-delay" and re.fullmatch(r"\d+(\.\d+)?", value)]
         self.delay_s = min(max(map(float, delays), default=0.0), DELAY_S_MAX)

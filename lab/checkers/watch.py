@@ -99,10 +99,7 @@ def _collect_changes(operations: list[Operation]) -> _HistoryWrites:
         call, keys = parse_call_with_keys(operation)
         if call is None:
             if operation.outcome == "fail":
-                asked, _ = parse_call_with_keys(replace(operation, output=None, outcome="info", completed=NEVER))
-                if asked is not None:
-                    for change, _ in _changes_of_call(asked, keys):
-                        changes.failed[change].append(operation)
+                _record_failed_changes(changes, operation, keys)
             continue
         for change, sure in _changes_of_call(call, keys):
             if call.revision is not None and sure:
@@ -111,6 +108,15 @@ def _collect_changes(operations: list[Operation]) -> _HistoryWrites:
                 changes.open[change].append(operation)
     changes.revisions = sorted(changes.by_revision)
     return changes
+
+
+def _record_failed_changes(changes: _HistoryWrites, operation: Operation, keys: list[str]) -> None:
+    """Records the changes that a failed operation would have made."""
+    call, _ = parse_call_with_keys(replace(operation, output=None, outcome="info", completed=NEVER))
+    if call is None:
+        return
+    for change, _ in _changes_of_call(call, keys):
+        changes.failed[change].append(operation)
 
 
 def _changes_of_call(call: KvCall, keys: list[str]) -> list[tuple[Change, bool]]:

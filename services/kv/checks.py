@@ -154,11 +154,7 @@ def _check_duplicate_writes(
         if not puts.isdisjoint(nested_puts):
             raise errors.RequestRejected(errors.DUPLICATE_KEY)
         if deletions:
-            for key in nested_puts:
-                if deletions.intersects(key, key + b"\0"):
-                    raise errors.RequestRejected(errors.DUPLICATE_KEY)
-                if effort.should_yield(_INTERVAL_UNITS):
-                    yield
+            yield from _reject_deleted_keys(nested_puts, deletions, effort)
         puts |= nested_puts
         for low, high, _ in chain(success_deletions, failure_deletions):
             if high is not None:
@@ -174,6 +170,14 @@ def _check_duplicate_writes(
                 raise errors.RequestRejected(errors.DUPLICATE_KEY)
             puts.add(key)
     return puts, deletions
+
+
+def _reject_deleted_keys(keys: set[bytes], deletions: IntervalTree[int], effort: WorkBudget) -> Steps[None]:
+    for key in keys:
+        if deletions.intersects(key, key + b"\0"):
+            raise errors.RequestRejected(errors.DUPLICATE_KEY)
+        if effort.should_yield(_INTERVAL_UNITS):
+            yield
 
 
 def _add_deleted_range(deletions: IntervalTree[int], low: bytes, high: bytes) -> None:

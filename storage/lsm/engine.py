@@ -114,13 +114,14 @@ class LsmEngine(EngineCore):
             stride = len(keys) // SAMPLES_PER_LAYER + 1
             for key in keys[::stride]:
                 yield key, stride * table.meta.size_bytes // len(separators)
-        if with_memtables:
-            for memtable in (self._active, *self._frozen):
-                # The stride is odd because records that are written together often come in pairs.
-                stride = (len(memtable.entries) // SAMPLES_PER_LAYER) | 1
-                for key, entry in islice(memtable.entries.items(), 0, None, stride):
-                    if low <= key < high:
-                        yield key, stride * (len(key) + entry_size(entry))
+        if not with_memtables:
+            return
+        for memtable in (self._active, *self._frozen):
+            # The stride is odd because records that are written together often come in pairs.
+            stride = (len(memtable.entries) // SAMPLES_PER_LAYER) | 1
+            for key, entry in islice(memtable.entries.items(), 0, None, stride):
+                if low <= key < high:
+                    yield key, stride * (len(key) + entry_size(entry))
 
     # Backpressure and durability
 

@@ -168,20 +168,26 @@ class FaultInjector(Interceptor):
         resource = rule.pattern.resource
         resource_errors = list[str]()
         for name, protocol in self._pipeline.protocols.items():
-            if (support := protocol.fault_support) is None:
+            support = protocol.fault_support
+            if support is None:
                 continue
             operations[name] = []
-            if rule.pattern.matches_protocol(name):
-                for operation in protocol.operations:
-                    if operation.name == UNKNOWN or not (own_kinds := support.kinds(operation)):
-                        continue
-                    operations[name].append(operation.name)
-                    if rule.pattern._replace(resource="*").matches(name, operation.name, ()):
-                        kinds |= own_kinds
-                        if rule.kind in own_kinds and resource != "*":
-                            resource_errors.append(support.resource_error(operation, rule.kind, resource))
-                        if rule.kind in ERROR_KINDS & own_kinds:
-                            codes |= dict.fromkeys(support.error_codes(operation, rule.kind))
+            if not rule.pattern.matches_protocol(name):
+                continue
+            for operation in protocol.operations:
+                if operation.name == UNKNOWN:
+                    continue
+                supported_kinds = support.kinds(operation)
+                if not supported_kinds:
+                    continue
+                operations[name].append(operation.name)
+                if not rule.pattern._replace(resource="*").matches(name, operation.name, ()):
+                    continue
+                kinds |= supported_kinds
+                if rule.kind in supported_kinds and resource != "*":
+                    resource_errors.append(support.resource_error(operation, rule.kind, resource))
+                if rule.kind in ERROR_KINDS & supported_kinds:
+                    codes |= dict.fromkeys(support.error_codes(operation, rule.kind))
         return Coverage(
             operations,
             [kind for kind in KINDS if kind in kinds],

@@ -180,18 +180,21 @@ class ReplicasApi:
         topics = self._node.catalog.topics
         wanted = await _partitions_by_topic(request.topics, call.pacer)
         response = ListPartitionReassignmentsResponse()
-        if any(copying.values()):
-            for topic in list(topics.values()):
-                described = []
-                async for number in call.pacer.each(range(len(topic.shards))):
-                    adding = self._replicas_still_copying(topic, number, copying)
-                    if adding and (wanted is None or number in wanted.get(topic.name, ())):
-                        replicas = self._reported_replicas(topic, number)
-                        before = topic.earlier.get(number, [])
-                        removing = [broker for broker in before if broker not in explicit_assignment(topic, number)]
-                        described.append(response.Partition(number, [*replicas, *removing], adding, removing))
-                if described:
-                    response.topics.append(ByTopic(topic.name, described))
+        if not any(copying.values()):
+            return response
+        for topic in list(topics.values()):
+            described = []
+            async for number in call.pacer.each(range(len(topic.shards))):
+                adding = self._replicas_still_copying(topic, number, copying)
+                is_requested = wanted is None or number in wanted.get(topic.name, ())
+                if not adding or not is_requested:
+                    continue
+                replicas = self._reported_replicas(topic, number)
+                before = topic.earlier.get(number, [])
+                removing = [broker for broker in before if broker not in explicit_assignment(topic, number)]
+                described.append(response.Partition(number, [*replicas, *removing], adding, removing))
+            if described:
+                response.topics.append(ByTopic(topic.name, described))
         return response
 
 

@@ -30,15 +30,17 @@ class UndoLog:
         database = self._session.database
         if command.name in _ACROSS_DATABASES:
             self.is_possible = False
-        if self.is_possible:
-            for key in command.keys_of(argv):
-                db_key = (database.number, key)
-                if db_key not in self._before:
-                    value = database.peek(key)
-                    if isinstance(value, CollectionValue) and len(value) > COPIED_ELEMENTS_MAX:
-                        self.is_possible = False
-                        return
-                    self._before[db_key] = copy_of(value), database.deadlines.get(key)
+        if not self.is_possible:
+            return
+        for key in command.keys_of(argv):
+            db_key = (database.number, key)
+            if db_key in self._before:
+                continue
+            value = database.peek(key)
+            if isinstance(value, CollectionValue) and len(value) > COPIED_ELEMENTS_MAX:
+                self.is_possible = False
+                return
+            self._before[db_key] = copy_of(value), database.deadlines.get(key)
 
     def roll_back(self) -> None:
         """Restores all saved keys, if possible, and drops the script's effects so that replicas never see them."""

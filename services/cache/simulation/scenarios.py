@@ -209,21 +209,24 @@ async def _check_convergence(
 ) -> None:
     auditor = cluster.world.host("auditor")
 
+    async def audit_nodes(runtime: Runtime) -> None:
+        for node in tuple(cluster.addresses):
+            client = await Client.connect(runtime, node)
+            auditor.record_event(await workload.audit(client))
+            others = len(cluster.members) - 1
+            copies = [
+                await client.execute(("WAIT", others, 0)),
+                await client.execute(("WAITAOF", 1, others, 0)),
+            ]
+            if copies != [others, [1, others]]:
+                raise InvariantViolation("copies", f"WAIT and WAITAOF returned {copies}")
+            client.close()
+
     async def audit(runtime: Runtime) -> None:
         while True:
             try:
                 if cluster.is_merge_complete:
-                    for node in tuple(cluster.addresses):
-                        client = await Client.connect(runtime, node)
-                        auditor.record_event(await workload.audit(client))
-                        others = len(cluster.members) - 1
-                        copies = [
-                            await client.execute(("WAIT", others, 0)),
-                            await client.execute(("WAITAOF", 1, others, 0)),
-                        ]
-                        if copies != [others, [1, others]]:
-                            raise InvariantViolation("copies", f"WAIT and WAITAOF returned {copies}")
-                        client.close()
+                    await audit_nodes(runtime)
                 if cluster.is_merge_complete:
                     return
             except (OSError, NoReply):

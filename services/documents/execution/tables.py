@@ -201,10 +201,11 @@ class TableExecutor:
                 await asyncio.sleep(aligned_delay_s(RECONCILE_INTERVAL_S if is_leader else LEADERSHIP_POLL_INTERVAL_S))
                 tasks = {name: task for name, task in tasks.items() if not task.done()}
                 catalog = self._store.catalog
-                if replica.leadership.is_self:
-                    for name in catalog.pending:
-                        if name not in tasks:
-                            tasks[name] = scope.spawn(self._try_complete(catalog.tables[name]), name=name)
+                if not replica.leadership.is_self:
+                    continue
+                for name in catalog.pending:
+                    if name not in tasks:
+                        tasks[name] = scope.spawn(self._try_complete(catalog.tables[name]), name=name)
 
     async def _try_complete(self, table: Table) -> None:
         """Applies a version of a table in all shards. After a failure the catalog's leader repeats every step."""

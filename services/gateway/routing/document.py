@@ -55,19 +55,8 @@ def parse_routes(text: str, file: str = "routes") -> RouteFile:
         for key, name in route.upstreams():
             if name not in upstreams:
                 raise where.error("[[routes]]", number, key, _unknown_name_message(name, upstreams))
-        if route.auth is not None:
-            for name in route.auth.issuers:
-                if name not in issuers:
-                    raise where.error("[[routes]]", number, "auth", _unknown_name_message(name, issuers))
-        if route.auth is not None and not route.auth.has_distinct_issuers(issuers):
-            raise where.error("[[routes]]", number, "auth", "two of its issuers have the same `issuer`")
-        if route.auth is not None and route.auth.login:
-            if route.auth.login not in logins:
-                raise where.error("[[routes]]", number, "auth", _unknown_name_message(route.auth.login, logins))
-            try:
-                route.auth.check_login(logins[route.auth.login])
-            except ValueError as error:
-                raise where.error("[[routes]]", number, "auth", str(error)) from error
+        if (reason := _auth_error(route, issuers, logins)) is not None:
+            raise where.error("[[routes]]", number, "auth", reason)
         made.append(route)
     for name, login in logins.items():
         callback = login.endpoint_paths[0]
@@ -80,6 +69,27 @@ def parse_routes(text: str, file: str = "routes") -> RouteFile:
             f"{file}: it has no [[routes]]; rejected because a truncated file would remove all routes"
         )
     return RouteFile(tuple(made), upstreams, issuers, defaults, logins)
+
+
+def _auth_error(route: Route, issuers: dict[str, IssuerOptions], logins: dict[str, LoginOptions]) -> str | None:
+    """Returns the reason why a route's `auth` does not fit the file's issuers and logins, or None."""
+    auth = route.auth
+    if auth is None:
+        return None
+    for name in auth.issuers:
+        if name not in issuers:
+            return _unknown_name_message(name, issuers)
+    if not auth.has_distinct_issuers(issuers):
+        return "two of its issuers have the same `issuer`"
+    if not auth.login:
+        return None
+    if auth.login not in logins:
+        return _unknown_name_message(auth.login, logins)
+    try:
+        auth.check_login(logins[auth.login])
+    except ValueError as error:
+        return str(error)
+    return None
 
 
 def _unknown_name_message(name: str, known: Iterable[str]) -> str:

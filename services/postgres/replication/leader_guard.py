@@ -87,16 +87,22 @@ class LeaderGuard:
 
     async def _has_all_commits(self, sync: dict[str, object]) -> bool:
         """Returns whether this member is a synchronous replica, and has the WAL of any other that `sync` requires."""
-        if self._node not in (voters := _voters(sync)):
+        voters = _voters(sync)
+        if self._node not in voters:
             return self._node == sync.get("leader")
-        with suppress(TimeoutError):
+        if not sync.get("quorum"):
+            return True
+        try:
             async with asyncio.timeout(COMPARISON_S_MAX):
-                if sync.get("quorum"):
-                    for other in sorted(set(voters) - {self._node}):
-                        while not await self._has_wal_of(other):  # noqa: ASYNC110
-                            await asyncio.sleep(REPLAY_POLL_S)
-                return True
-        return False
+                for other in sorted(set(voters) - {self._node}):
+                    await self._wait_for_wal_of(other)
+        except TimeoutError:
+            return False
+        return True
+
+    async def _wait_for_wal_of(self, other: str) -> None:
+        while not await self._has_wal_of(other):  # noqa: ASYNC110
+            await asyncio.sleep(REPLAY_POLL_S)
 
     async def _has_wal_of(self, other: str) -> bool:
         with suppress(FetchFailed, msgspec.DecodeError):

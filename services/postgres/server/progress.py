@@ -38,10 +38,13 @@ class Progress:
         """Samples the position of the replay while the node is not ready. It finds none without /proc."""
         while True:
             await asyncio.sleep(SAMPLE_INTERVAL_S)
-            if not is_ready():
-                for pid in descendants(os.getpid()):
-                    if match := _REPLAY_TITLE.match(read_server_file(Path(f"/proc/{pid}/cmdline"))):
-                        self._update(f"replaying the WAL: segment {int(match[1], 16) * 256 + int(match[2], 16):,}")
+            if is_ready():
+                continue
+            for pid in descendants(os.getpid()):
+                title = read_server_file(Path(f"/proc/{pid}/cmdline"))
+                if match := _REPLAY_TITLE.match(title):
+                    segment = int(match[1], 16) * 256 + int(match[2], 16)
+                    self._update(f"replaying the WAL: segment {segment:,}")
 
     def _update(self, text: str) -> None:
         if text != self._text:

@@ -35,14 +35,16 @@ class Scan:
         equality_entries = []
         # These are not pruned with the filter, because only the key columns of an equality delete are meaningful.
         for manifest in manifests:
-            if manifest.content == ManifestContent.DELETES:
-                for entry in manifest.fetch_manifest_entry(io):
-                    self._sequence_numbers[entry.data_file.file_path] = entry.sequence_number or 0
-                    if (file := entry.data_file).content == DataFileContent.EQUALITY_DELETES:
-                        unify_nans(file)
-                        equality_entries.append(entry)
-                    else:
-                        self.position_deletes.append(file)
+            if manifest.content != ManifestContent.DELETES:
+                continue
+            for entry in manifest.fetch_manifest_entry(io):
+                file = entry.data_file
+                self._sequence_numbers[file.file_path] = entry.sequence_number or 0
+                if file.content == DataFileContent.EQUALITY_DELETES:
+                    unify_nans(file)
+                    equality_entries.append(entry)
+                else:
+                    self.position_deletes.append(file)
         self._equality_deletes = EqualityDeletes(equality_entries, metadata, self._reader)
         tasks = ManifestGroupPlanner(metadata, io, row_filter).plan_files(manifests, self._admit_entry)
         self.tasks = sorted(tasks, key=lambda task: self._sequence_numbers[task.file.file_path])

@@ -81,11 +81,13 @@ class GroupServicer(GroupsServicer):
 
     def _assigned_partitions(self, view: GroupView) -> Iterator[tuple[str, int]]:
         """Yields the partitions of the members. Clients write the assignments, which can name missing partitions."""
-        if view.group.protocol_type == CONSUMER:
-            for member in view.group.members:
-                for name, numbers in (assigned_partitions(member.assignment) or {}).items():
-                    if (topic := self._node.catalog.topics.get(name)) is not None:
-                        yield from ((name, number) for number in set(numbers) if 0 <= number < len(topic.shards))
+        if view.group.protocol_type != CONSUMER:
+            return
+        for member in view.group.members:
+            assignment = assigned_partitions(member.assignment) or {}
+            for name, numbers in assignment.items():
+                if (topic := self._node.catalog.topics.get(name)) is not None:
+                    yield from ((name, number) for number in set(numbers) if 0 <= number < len(topic.shards))
 
     def _lag(self, topic: str, number: int, offset: int) -> int:
         if offset >= 0:
