@@ -60,7 +60,8 @@ def set_fault(simulation: SimDeployment, fault: str, *, on: bool) -> None:
     elif fault == "a is gone":
         simulation.world.net.heal()
     else:
-        for name in "a" if fault.startswith("a ") else "abc":
+        affected = ["a"] if fault.startswith("a ") else ["a", "b", "c"]
+        for name in affected:
             simulation[name].status = 503 if on else 200
 
 
@@ -130,8 +131,10 @@ class Clients:
             self._idle.append((reader, writer))
             status = int(head.split()[1])
         sample = self.sample
-        sample.succeeded += status == 200
-        sample.failed += status != 200
+        if status == 200:
+            sample.succeeded += 1
+        else:
+            sample.failed += 1
         sample.slowest_s = max(sample.slowest_s, runtime.clock.monotonic_s() - start_s)
 
 

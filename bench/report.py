@@ -46,9 +46,17 @@ def format_ratio(ratio: float) -> str:
 def format_table(header: Sequence[str], rows: Iterable[Sequence[object]], text_columns: int = 1) -> str:
     """Formats a Markdown table. Columns after the first `text_columns` are right-aligned, and None is an empty cell."""
 
+    def format_cell(cell: object) -> str:
+        if cell is None:
+            return ""
+        if isinstance(cell, float):
+            return format_number(cell)
+        if isinstance(cell, int):
+            return f"{cell:,}"
+        return str(cell)
+
     def line(cells: Sequence[object]) -> str:
-        texts = ("" if cell is None else format_number(cell) if isinstance(cell, float) else cell for cell in cells)
-        return "| " + " | ".join(f"{text:,}" if isinstance(text, int) else str(text) for text in texts) + " |"
+        return "| " + " | ".join(map(format_cell, cells)) + " |"
 
     alignment = "|" + "---|" * text_columns + "--:|" * (len(header) - text_columns)
     return "\n".join([line(header), alignment, *map(line, rows)])

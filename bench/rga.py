@@ -40,7 +40,8 @@ def edit_rga(rga: RGA, edits: list[Edit]) -> list[Operation]:
 
 def edit_str(text: str, edits: list[Edit]) -> str:
     for position, value in edits:
-        text = text[:position] + value + text[position + (not value) :]
+        end = position if value else position + 1  # An empty value deletes a character.
+        text = text[:position] + value + text[end:]
     return text
 
 

@@ -80,9 +80,11 @@ async def measure(nodes: list[dict[str, Any]], schedules: int, rate: int, second
         # schedules that are not due before the window ends are therefore created first, which shows the creation rate.
         due = range(min(schedules, rate * math.ceil(WARM_UP_S + seconds + 1)))
         creation_rate = await create_schedules(range(len(due), schedules) or due, time.time() + LATER_S)
-        start_s, lead_s = 0.0, LEAD_FACTOR * len(due) / creation_rate
+        start_s = 0.0
+        lead_s = LEAD_FACTOR * len(due) / creation_rate
         while time.time() > start_s + WARM_UP_S / 3:  # A creation that ended too late is repeated.
-            start_s, lead_s = time.time() + lead_s, 2 * lead_s
+            start_s = time.time() + lead_s
+            lead_s *= 2
             await create_schedules(due, start_s)
         first_ms = int((start_s + WARM_UP_S) * 1000)
         window_ms = range(first_ms, first_ms + seconds * 1000)

@@ -113,7 +113,8 @@ async def compare(servers: Mapping[str, Server], objects: int, rounds: int) -> N
         for name, own in samples.items():
             cpu_us = median(each.cpu_us_per_request for each in own)
             rows.append((name, count, rates[name], format_ratio(rates[name] / rates[PEER]), cpu_us))
-        workload = f"objects: PUT 256 KiB in the test fixture, {count} connection{'s' * (count > 1)}"
+        noun = "connections" if count > 1 else "connection"
+        workload = f"objects: PUT 256 KiB in the test fixture, {count} {noun}"
         record_headline(Headline(workload, rates[FIXTURE], PEER, rates[PEER]))
     print_table(("server", "connections", "PutObject/s", f"ratio to {PEER}", "CPU µs per request"), rows)
 

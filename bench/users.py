@@ -209,10 +209,13 @@ def start_and_measure(variants: list[Variant], options: argparse.Namespace, cost
             if variant.sends_unused_token:
                 targets[variant] = targets[variants[0]]
                 continue
+            cluster_options = ["--profile", "small"]
+            if variant.has_users:
+                cluster_options.append("--users")
             cluster = OrreryCluster(
                 Path(folder, str(number)),
                 services=",".join(SERVICE_OF.values()),
-                options=("--profile", "small", *["--users"] * variant.has_users),
+                options=tuple(cluster_options),
                 orrery=variant.orrery,
             )
             targets[variant] = Target(stack.enter_context(closing(cluster)), has_users=variant.has_users)

@@ -115,7 +115,8 @@ def make_handler(
                 head = {"location": quote(str(target), safe=string.punctuation)}
                 status = 302
             except (RequestError, ValueError, TypeError, RecursionError, ClientError) as error:
-                status, body = _http_status(error), json.dumps({"error": str(error)}).encode()
+                status = _http_status(error)
+                body = json.dumps({"error": str(error)}).encode()
             self.send_response(status)
             for name, value in {**head, "content-length": str(len(body))}.items():
                 self.send_header(name, value)

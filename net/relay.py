@@ -107,7 +107,8 @@ class RelayEnd(asyncio.Protocol):
 
     async def start_tls(self, context: ssl.SSLContext, server_hostname: str | None = None) -> None:
         """Performs a handshake, of which the unread bytes are the beginning. Raises OSError if it fails."""
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
         tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_hostname)
         while True:

@@ -85,9 +85,11 @@ class Span:
 
     def end_with_http_status(self, status: int) -> None:
         """Records the span of an HTTP request. `status` is 0 if the request was cancelled before a response."""
-        if status:
-            self.attributes["http.response.status_code"] = status
-        self.end("cancelled" if not status else str(status) if status >= 500 else "")
+        if not status:
+            self.end("cancelled")
+            return
+        self.attributes["http.response.status_code"] = status
+        self.end(str(status) if status >= 500 else "")
 
 
 class Tracer:
@@ -132,7 +134,8 @@ class Tracer:
         return span
 
     def record_span(self, span: FinishedSpan) -> None:
-        self.dropped_spans += len(self.finished) == BUFFERED_SPANS_MAX
+        if len(self.finished) == BUFFERED_SPANS_MAX:
+            self.dropped_spans += 1
         self.finished.append(span)
         self.on_span()
 

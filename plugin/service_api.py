@@ -99,7 +99,9 @@ async def _prepend(start: bytes, rest: AsyncGenerator[bytes, None]) -> AsyncGene
 
 async def _relay_response(http: HttpClient, url: Url) -> Response:
     reply = await http.request("GET", url, [("host", url.authority)])
-    if len(start := await anext(chunks := _stream_body(reply))) <= RELAY_BUFFER_BYTES_MAX:
+    chunks = _stream_body(reply)
+    start = await anext(chunks)
+    if len(start) <= RELAY_BUFFER_BYTES_MAX:
         await chunks.aclose()
         return Response(reply.status, start, "application/json")
     length = reply.headers.get("content-length")
@@ -172,14 +174,22 @@ class ServiceApiClient:
     async def ready_node_first(self) -> list[Node]:
         """Returns the live nodes by rank, except that a ready one comes first."""
         nodes = sorted(self.live_nodes(), key=lambda node: self.rank(node.name))
-        if len(nodes) > 1:
-            for node in nodes:
-                url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
-                with suppress(OSError, HttpError):
-                    async with asyncio.timeout(READINESS_S_MAX):
-                        if (await _read_response(self.http, url))[0] == 200:
-                            return sorted(nodes, key=lambda each: each is not node)
+        if len(nodes) <= 1:
+            return nodes
+        for node in nodes:
+            if await self._is_ready(node):
+                others = [other for other in nodes if other is not node]
+                return [node, *others]
         return nodes
+
+    async def _is_ready(self, node: Node) -> bool:
+        url = Url("https" if node.certificates else "http", node.host, node.ports["admin"], "/readyz")
+        try:
+            async with asyncio.timeout(READINESS_S_MAX):
+                response = await _read_response(self.http, url)
+        except (OSError, HttpError):
+            return False
+        return response[0] == 200
 
     async def query_all_admin_ports(self, target: str) -> dict[str, Any]:
         """Queries each process's admin port and returns the responses by node. Skips unreachable processes."""

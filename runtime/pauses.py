@@ -36,5 +36,6 @@ class PauseDetector:
             self._pauses += 1
         if self._timer is not None:
             self._timer.cancel()
-        self._checked_s, self._timer = loop.time(), loop.call_later(CHECK_INTERVAL_S, self._check)
+        self._checked_s = loop.time()
+        self._timer = loop.call_later(CHECK_INTERVAL_S, self._check)
         return self._pauses

@@ -79,7 +79,11 @@ def print_rows(rows: Sequence[Mapping[str, object]], *, as_json: bool, heads: Se
 
 
 def _format_cell(value: object) -> str:
-    return "-" if value is None else " ".join(map(str, value)) if isinstance(value, list) else str(value)
+    if value is None:
+        return "-"
+    if isinstance(value, list):
+        return " ".join(map(str, value))
+    return str(value)
 
 
 class Progress:

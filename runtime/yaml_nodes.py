@@ -115,7 +115,8 @@ def _to_mapping(children: list[Node]) -> dict[str, Node]:
             raise LineError(key.line, f'duplicate key "{key.value[:64]}"')
         mapping[key.value] = Node(key.line, value.value)
     if merge := mapping.pop("<<", None):
-        for source in merge.value if isinstance(merge.value, list) else [merge]:
+        sources = merge.value if isinstance(merge.value, list) else [merge]
+        for source in sources:
             if not isinstance(source.value, dict):
                 raise LineError(merge.line, 'the merge key "<<" requires a mapping or a list of mappings')
             mapping = source.value | mapping

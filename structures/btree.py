@@ -331,7 +331,7 @@ class BTree(Generic[KeyT, ValueT]):
             children[last] = self._delete_range_from(children[last], None, high)
             del children[first + 1 : last], keys[first : last - 1]
         for index in (first + 1, first):
-            if index < len(children) > 1 and not children[index].size:
+            if len(children) > 1 and index < len(children) and not children[index].size:
                 del children[index], keys[max(0, index - 1)]
         node.size = sum(child.size for child in children)
         for index in (first + 1, first):

@@ -170,8 +170,9 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
                     self._split_next_bucket(buckets)
         else:
             buckets[index] = bucket
-            buckets.entries += start < 0
-            if BUCKET_BYTES_MAX < len(bucket) > before and len(buckets) < buckets.entries:
+            if start < 0:
+                buckets.entries += 1
+            if len(bucket) > BUCKET_BYTES_MAX and len(bucket) > before and len(buckets) < buckets.entries:
                 self._split_next_bucket(buckets)
         return previous
 
@@ -194,7 +195,7 @@ class PackedDict(msgspec.Struct, gc=False, eq=False):
             else:
                 buckets[index] = changed = b"".join((bucket, key, b"\xfe", value, b"\xff"))
                 buckets.entries += 1
-            if BUCKET_BYTES_MAX < len(changed) > len(bucket) and len(buckets) < buckets.entries:
+            if len(changed) > BUCKET_BYTES_MAX and len(changed) > len(bucket) and len(buckets) < buckets.entries:
                 self._split_next_bucket(buckets)
 
     def pop(self, key: bytes) -> bytes | None:

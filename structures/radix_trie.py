@@ -55,7 +55,8 @@ class RadixTrie(MutableMapping[str, ValueT]):
             leaf: _Node[ValueT] = _Node(key[at:])
             node.children[key[at]] = leaf
             node = leaf
-        self._count += node.entry is None
+        if node.entry is None:
+            self._count += 1
         node.entry = key, value
 
     def __delitem__(self, key: str) -> None:

@@ -204,7 +204,8 @@ def _forwarder_container(container: str, specs: list[ServiceSpec], nodes: list[N
             port = PORT_BASE + offset
             purpose = "" if name == "client" else f"{name.upper()}_"
             targets = ",".join(node.address(name) for node in nodes if node.service is spec)
-            for protocol in ("", "/udp") if spec.ports[name].has_datagrams else ("",):
+            protocols = ("", "/udp") if spec.ports[name].has_datagrams else ("",)
+            for protocol in protocols:
                 routes.append(f"{port}{protocol}={targets}")
                 ports += f'      - "127.0.0.1:${{ORRERY_{spec.name.upper()}_{purpose}PORT:-{port}}}:{port}{protocol}"\n'
     command = "".join(f"      - {json.dumps(word)}\n" for word in ["forward", "--host=0.0.0.0", "--insecure", *routes])
@@ -269,7 +270,8 @@ def _port_mappings(node: Node) -> str:
             continue
         outside = node.service.outside if port == "client" else None
         inside = node.ports[port] if outside is None else outside.standard
-        for protocol in ("", "/udp") if spec.has_datagrams else ("",):
+        protocols = ("", "/udp") if spec.has_datagrams else ("",)
+        for protocol in protocols:
             lines += f'      - "127.0.0.1:{_published_port(node, port)}:{inside}{protocol}"\n'
     return lines
 

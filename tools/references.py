@@ -44,7 +44,8 @@ def broken_references(root: Path) -> Iterator[tuple[PurePosixPath, int, str]]:
         if file.suffix not in SOURCE_SUFFIXES or file.is_relative_to(GENERATED):
             continue
         source = (root / file).read_text(encoding="utf-8")
-        for first_line, text in sorted(docstrings_in(source)) if file.suffix == ".py" else [(1, source)]:
+        passages = sorted(docstrings_in(source)) if file.suffix == ".py" else [(1, source)]
+        for first_line, text in passages:
             for match in _PATH.finditer(text):
                 if is_broken(match[1], files):
                     yield file, first_line + text.count("\n", 0, match.start()), match[1]

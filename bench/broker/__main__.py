@@ -81,11 +81,13 @@ class Workload(NamedTuple):
 
 def workloads(*, quick: bool) -> Iterator[Workload]:
     """Yields the workloads. Each consumer reads the topic that the preceding producer wrote."""
-    for size in (1024,) if quick else (1024, 100):
+    sizes = (1024,) if quick else (1024, 100)
+    for size in sizes:
         for partitions in (12, 1):
             topic = f"t{size}-{partitions} --partitions={partitions} --size={size}"
             shape = f"{size} B, {partitions} partition{'s' if partitions > 1 else ''}"
-            for acks in ("all",) if quick and partitions > 1 else ("all", "1"):
+            acks_settings = ("all",) if quick and partitions > 1 else ("all", "1")
+            for acks in acks_settings:
                 headline = PRODUCE_HEADLINES.get((size, partitions, acks), "")
                 yield Workload(
                     f"produce {shape}, acks={acks}, MB/s", f"produce {topic} --acks={acks}", headline=headline
@@ -95,7 +97,8 @@ def workloads(*, quick: bool) -> Iterator[Workload]:
             if headline:
                 name = f"consume {shape}, 10 ms of backoff, MB/s"
                 yield Workload(name, f"consume {topic} --backoff-ms=10", headline=f"{headline}, 10 ms of backoff")
-    for rate in (2000,) if quick else (200, 2000):
+    rates = (2000,) if quick else (200, 2000)
+    for rate in rates:
         for percentile in ("p50", "p99"):
             name = f"end-to-end latency at {rate:,} messages/s, {percentile}, ms"
             yield Workload(name, f"latency latency-{rate} --rate={rate}", f"{percentile}_ms")

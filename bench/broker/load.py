@@ -124,7 +124,8 @@ def wait_for_delivery(producer: Producer, consumer: Consumer, options: argparse.
             raise SystemExit(f"the consumer did not receive the first messages of {options.topic}")
         # A broker that does not know the new topic yet causes an error event, and the consumer then retries.
         message = consumer.poll(1.0)
-        received += message is not None and message.error() is None
+        if message is not None and message.error() is None:
+            received += 1
 
 
 def latency(options: argparse.Namespace) -> dict[str, float]:

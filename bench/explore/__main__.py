@@ -42,7 +42,8 @@ def test_increment(number{fixture}):
 def explore(services: str, tests: int, *, uses_fixture: bool) -> tuple[float, int]:
     """Returns the seconds that an exploration takes, and the number of its runs of a single test."""
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "test_it.py").write_text(SUITE.format(tests=tests, fixture=", clean_orrery" * uses_fixture))
+        fixture_parameter = ", clean_orrery" if uses_fixture else ""
+        Path(folder, "test_it.py").write_text(SUITE.format(tests=tests, fixture=fixture_parameter))
         options = ["--json", "--jobs=1", f"--services={services}", f"--faults={','.join(FAULTS)}"]
         pytest = [sys.executable, "-m", "pytest", "-p", "orrery.testing.plugin"]
         start_s = time.monotonic()

@@ -65,7 +65,8 @@ HEADLINE_CASES = [
 
 
 def cases(*, quick: bool) -> Iterator[Case]:
-    for size in ("1 KiB", "1 MiB") if quick else SIZES:
+    sizes = ("1 KiB", "1 MiB") if quick else SIZES
+    for size in sizes:
         for method in ("PUT", "GET"):
             for clients in CLIENTS:
                 yield Case(method, size, clients)
@@ -151,7 +152,8 @@ class StoreDriver:
         ) as process:
             assert process.stdout is not None
             for last in process.stdout:
-                finished += last == "finished\n"
+                if last == "finished\n":
+                    finished += 1
                 if finished == threads:
                     finished = 0
                     process.send_signal(signal.SIGINT)

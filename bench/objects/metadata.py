@@ -105,11 +105,11 @@ def serve(node: str, folder: Path, base: int) -> None:
 
 def run_command(processes: Sequence[subprocess.Popen[str]], command_name: str, callers: int, seconds: float) -> int:
     """Sends a command to all processes and returns their total operation count."""
+    share, remainder = divmod(callers, len(processes))
     for index, process in enumerate(processes):
         assert process.stdin is not None
-        process.stdin.write(
-            f"{command_name} {callers // len(processes) + (index < callers % len(processes))} {seconds}\n"
-        )
+        process_callers = share + 1 if index < remainder else share
+        process.stdin.write(f"{command_name} {process_callers} {seconds}\n")
         process.stdin.flush()
     return sum(int(process.stdout.readline()) for process in processes if process.stdout is not None)
 

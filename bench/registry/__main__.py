@@ -169,12 +169,15 @@ async def measure(result: Result, system: RegistryClients | RecipeClients, insta
         start_s = time.perf_counter()
         await system.count_passing(services[number % len(services)])
         latencies_s.append(time.perf_counter() - start_s)
-    result.query_p50_ms, result.query_p99_ms = quantile_ms(latencies_s, 0.5), quantile_ms(latencies_s, 0.99)
+    result.query_p50_ms = quantile_ms(latencies_s, 0.5)
+    result.query_p99_ms = quantile_ms(latencies_s, 0.99)
     if isinstance(system, RegistryClients):
         latencies_s = await asyncio.to_thread(query_http, system.addresses[0], services, queries)
-        result.http_p50_ms, result.http_p99_ms = quantile_ms(latencies_s, 0.5), quantile_ms(latencies_s, 0.99)
+        result.http_p50_ms = quantile_ms(latencies_s, 0.5)
+        result.http_p99_ms = quantile_ms(latencies_s, 0.99)
     latencies_s = await measure_delivery(system, services[0], "instance-0")
-    result.delivery_p50_ms, result.delivery_p99_ms = quantile_ms(latencies_s, 0.5), quantile_ms(latencies_s, 0.99)
+    result.delivery_p50_ms = quantile_ms(latencies_s, 0.5)
+    result.delivery_p99_ms = quantile_ms(latencies_s, 0.99)
 
 
 def query_http(address: str, services: Sequence[str], queries: int) -> list[float]:

@@ -110,8 +110,11 @@ def report(ours: dict[str, float], peer: dict[str, float]) -> None:
         verdict = _verdict(f"at least {target}", ratio >= target) if target else None
         rows.append((f"{name} (per CPU second)", ours[name], peer[name], format_ratio(ratio), verdict))
         if target:
-            condition = ", busiest node" if name == INDEXING else ", warm caches" if name in SCAN_WORKLOADS else ""
-            workload = f"search: {name}{condition}"
+            workload = f"search: {name}"
+            if name == INDEXING:
+                workload += ", busiest node"
+            elif name in SCAN_WORKLOADS:
+                workload += ", warm caches"
             record_headline(Headline(workload, ours[name], "OpenSearch", peer[name], "/CPU s"))
     for name in (IDLE_MEMORY, LOADED_MEMORY):
         ratio = ours[name] / peer[name]

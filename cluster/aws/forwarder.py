@@ -193,7 +193,8 @@ class Forwarder:
                 while await reply.stream.read(SHORT_BYTES):
                     pass
         except OSError as error:
-            node.probed_s, node.failed_s = -math.inf, self._loop.time()
+            node.probed_s = -math.inf
+            node.failed_s = self._loop.time()
             if isinstance(error, TimeoutError) and node.responded_s < began_s:
                 for timeout in node.waiting:
                     with suppress(RuntimeError):  # It has already expired.

@@ -29,5 +29,11 @@ class AwsRequest(HttpRequest):
     def finish_with(self, response: Response) -> Response:
         # AWS also uses status 403 for exceeded limits. A request with a denial is counted as denied with any status.
         status = response.status
-        self.finish(OK if status < 400 else REJECTED if status == 403 else outcome_of_http_status(status), status)
+        if status < 400:
+            outcome = OK
+        elif status == 403:
+            outcome = REJECTED
+        else:
+            outcome = outcome_of_http_status(status)
+        self.finish(outcome, status)
         return response

@@ -338,7 +338,8 @@ async def _attempt(timeout_s: float) -> AsyncIterator[asyncio.Timeout]:
     except grpc.aio.AioRpcError as error:
         error.__traceback__ = None  # It refers to the call, which keeps the error, so it would keep the request.
         reason = f"{error.code().name}: {error.details()}"
-        retryable, is_missing = error.code() not in _PERMANENT_CODES, error.code() is grpc.StatusCode.NOT_FOUND
+        retryable = error.code() not in _PERMANENT_CODES
+        is_missing = error.code() is grpc.StatusCode.NOT_FOUND
         is_full = error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
         raise DeliveryFailed(
             reason, retryable=retryable, is_target_missing=is_missing, is_target_full=is_full

@@ -162,7 +162,9 @@ class CompositeSource(EndpointSource):
         is_usable = any(endpoint.health is not EndpointHealth.UNHEALTHY for endpoint in better.endpoints)
         if not is_usable:
             # The preferred set is empty or entirely unhealthy, so the configured addresses may be more accurate.
-            return fallback if fallback.endpoints else better if better.is_known else fallback
+            if fallback.endpoints or not better.is_known:
+                return fallback
+            return better
         if not self._keeps_fallback:
             return better
         known = set(better.addresses)

@@ -86,9 +86,11 @@ class RelyingParty:
         self.callback_path, self.login_path, self.logout_path = self.paths = options.endpoint_paths
         # Browsers send cookies to all ports of a host, so the name must distinguish the clusters on that host.
         suffix = sha256(f"{options.redirect_url} {options.issuer} {options.client_id}".encode()).hexdigest()[:12]
-        is_secure = url.scheme == "https"
-        self._cookie_name = "__Host-" * is_secure + COOKIE_PREFIX + suffix
-        self._cookie_attributes = "Path=/; HttpOnly; SameSite=Lax" + "; Secure" * is_secure
+        self._cookie_name = COOKIE_PREFIX + suffix
+        self._cookie_attributes = "Path=/; HttpOnly; SameSite=Lax"
+        if url.scheme == "https":
+            self._cookie_name = f"__Host-{self._cookie_name}"
+            self._cookie_attributes += "; Secure"
         # A session contains roles, so it must not outlive the options that granted them.
         self._cipher = CookieCipher(keys, msgspec.json.encode(options, order="sorted"), random)
         self._session_cookies = SessionCookies(self._cookie_name, self._cipher)

@@ -69,7 +69,7 @@ class ClientProtocol:
         self.name = name
         self._span_prefix = span_prefix or name
         self.operations: list[Operation] = []
-        self.own_counts: Callable[[], Iterable[OperationCounts]] = tuple
+        self.own_counts: Callable[[], Iterable[OperationCounts]] = lambda: ()
         """The counters of a fast path, which count all requests of the operations that have `has_own_counts`."""
         self.fault_support: FaultSupport | None = None
         """The faults that the protocol can inject, or None if rules cannot select it."""

@@ -117,7 +117,8 @@ class AddMember(Command[MemberTable, int], tag="AddMember"):
             raise CommandRefused("MemberRemoved", f"member {member:x} was removed and cannot rejoin")
         if state.present.get(member) != (entry := MemberEntry(self.name, self.address)):
             state.present[member] = entry
-            state.version += bool(state.replicas)
+            if state.replicas:
+                state.version += 1
         return member
 
 
@@ -137,7 +138,8 @@ class RemoveMember(Command[MemberTable, None], tag="RemoveMember"):
             raise CommandRefused(STILL_NEEDED, f"moving the replicas of shards to other nodes: {len(shards)} left")
         state.removed[self.id] = state.present.pop(self.id).name
         state.zones.pop(self.id, None)
-        state.version += bool(state.replicas)
+        if state.replicas:
+            state.version += 1
         for group, each in state.shards.items():
             if self.id in each.voters:  # Every member has the shard, so no other can take the replica.
                 voters = tuple(voter for voter in each.voters if voter != self.id)
@@ -169,7 +171,9 @@ class ReadTable(Query[MemberTable, MemberTable | None], tag="ReadTable"):
     version: int
 
     def answer(self, state: MemberTable) -> MemberTable | None:
-        return None if state.version == self.version > 0 else state
+        if self.version > 0 and self.version == state.version:
+            return None
+        return state
 
 
 class ListMembers(Query[MemberTable, dict[int, MemberEntry]], tag="PresentMembers"):

@@ -57,7 +57,7 @@ class SnapshotService(BackupTimeRecorder):
         self._host = host
         self.exported_s = -inf
         """The loop time at which this process last began to export a snapshot."""
-        self.initial_shards: Callable[[], Collection[int]] = tuple
+        self.initial_shards: Callable[[], Collection[int]] = lambda: ()
         """Returns the shards that no split created, including those whose replicas are on other members."""
         self.is_in_transit: Callable[[int], bool] = lambda group: False
         """Returns whether the local replica of a group is still arriving, or is obsolete."""

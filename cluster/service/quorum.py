@@ -93,7 +93,7 @@ class RaftQuorumDetector:
         replicas: Mapping[int, Replica[Any]],
         election_s: float,
         responsive_members: Callable[[], Awaitable[Collection[int]]],
-        new_groups: Callable[[], Collection[int]] = tuple,
+        new_groups: Callable[[], Collection[int]] = lambda: (),
     ) -> None:
         """Creates a detector. `responsive_members` polls the other members. `new_groups` need no leader yet."""
         self._replicas = replicas

@@ -74,8 +74,9 @@ class ScrapeTimeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         for kind, name, text, read, labels, created_s in self._samples:
             family: Any = kind(self._prefix + name, text, labels=labels)  # type: ignore[call-arg]
-            found = read()
-            for key, value in found.items() if isinstance(found, Mapping) else (((), found),):
+            reading = read()
+            value_by_labels = reading if isinstance(reading, Mapping) else {(): reading}
+            for key, value in value_by_labels.items():
                 values = (value.buckets(), value.sum_s) if isinstance(value, Distribution) else (value,)
                 family.add_metric((key,) if isinstance(key, str) else key, *values)
             if created_s is not None:

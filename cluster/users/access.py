@@ -61,8 +61,11 @@ class Principal:
         """The current grants, or None if the credentials are revoked or expired. A change creates a new object."""
         access = self._access
         if self._epoch != access.epoch:
-            self._epoch, self._policy = access.epoch, access.compile_policy(self)
-        return None if self.expires_s and self.expires_s <= access.clock.wall_s() else self._policy
+            self._policy = access.compile_policy(self)
+            self._epoch = access.epoch
+        if self.expires_s and self.expires_s <= access.clock.wall_s():
+            return None
+        return self._policy
 
     @property
     def access(self) -> "AccessControl":

@@ -22,7 +22,9 @@ def send(channel: str, person: Person, id_: str, subject: str, text: str) -> Non
     """Sends a message. Raises OSError, ValueError, or an smtplib or http.client error if it is not accepted."""
     if channel == "mail":
         message = EmailMessage()
-        message["From"], message["To"], message["Subject"] = SENDER, person.mail, " ".join(subject.split())
+        message["From"] = SENDER
+        message["To"] = person.mail
+        message["Subject"] = " ".join(subject.split())
         message["Message-ID"] = f"<{id_}@{SENDER.partition('@')[2]}>"
         message.set_content(text)
         if not (url := urlsplit(os.environ.get("SMTP_URL", ""))).hostname:

@@ -208,7 +208,11 @@ class KvModel:
         seen = step.seen
         named = (("version", seen.version), ("create", seen.create), ("mod", seen.mod))
         rest = "".join(f" {name} {number}" for name, number in named if number is not None)
-        return f"get {key}{'?' if seen.value is None else 'absent' if seen.value == ABSENT else seen.value}{rest}"
+        if seen.value is None:
+            return f"get {key}?{rest}"
+        if seen.value == ABSENT:
+            return f"get {key}absent{rest}"
+        return f"get {key}{seen.value}{rest}"
 
     def describe_state(self, state: State) -> str:
         store = cast("Store", state)

@@ -47,7 +47,8 @@ def check_leases(history: History, limits: CheckLimits) -> Verdict:
     answered = 0
     for operation in history.operations:
         name = canonical_json(operation.key)
-        answered += operation.outcome == "ok"
+        if operation.outcome == "ok":
+            answered += 1
         _record_operation(leases.setdefault(name, _LeaseObservations(name)), operation)
     anomalies: list[Anomaly] = []
     for lease in leases.values():

@@ -87,7 +87,11 @@ class SearchItem:
     @property
     def completion_line(self) -> int:
         """The line of the history by which the operation must have taken effect, or NEVER if it is pending."""
-        return NEVER if self.pending else self.operation.completed if self.deadline is None else self.deadline
+        if self.pending:
+            return NEVER
+        if self.deadline is not None:
+            return self.deadline
+        return self.operation.completed
 
 
 @dataclass(frozen=True, slots=True)

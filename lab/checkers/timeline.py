@@ -142,7 +142,12 @@ def _draw_bar(bar: OperationBar, unit: float) -> str:
     x = _x_coordinate(bar.left, unit)
     width = max((bar.right - bar.left) * unit, 4.0)
     y = _TOP + bar.row * _ROW + (_ROW - _BAR) / 2
-    kind = "culprit" if bar.culprit else "open" if bar.operation.completed == NEVER else "op"
+    if bar.culprit:
+        kind = "culprit"
+    elif bar.operation.completed == NEVER:
+        kind = "open"
+    else:
+        kind = "op"
     characters_max = int(width / _CHARACTER)
     text = bar.label if len(bar.label) <= characters_max else bar.label[: max(characters_max - 1, 0)] + "…"
     took_ms = (bar.operation.completed_ns - bar.operation.invoked_ns) / 1e6
@@ -245,7 +250,12 @@ def render_text(anomaly: Anomaly, columns: int = 40) -> Sequence[str]:
         field[left : right + 1] = ["-"] * (right + 1 - left)
         field[left] = "|"
         field[right] = ">" if bar.operation.completed == NEVER else "|"
-        mark = f"#{bar.number}" if bar.number else "!!" if bar.culprit else "?"
+        if bar.number:
+            mark = f"#{bar.number}"
+        elif bar.culprit:
+            mark = "!!"
+        else:
+            mark = "?"
         drawn.append(f"{name:<{wide}}  {''.join(field)}  {mark:<4} {bar.label}  ({bar.operation.line_range})")
     if layout.left_out:
         drawn.insert(0, f"({layout.left_out} older operations are left out)")

@@ -438,8 +438,12 @@ class HttpConnection(HttpProtocol):
             try:
                 response = await self._handler(request)
             except Exception as error:
-                has_no_response = isinstance(error, IncompleteBody | ConnectionDropped)
-                status = error.status if isinstance(error, HttpError) else 0 if has_no_response else 500
+                if isinstance(error, HttpError):
+                    status = error.status
+                elif isinstance(error, IncompleteBody | ConnectionDropped):
+                    status = 0  # The client gets no response.
+                else:
+                    status = 500
                 raise
             status = response.status
             return response

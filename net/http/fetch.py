@@ -121,7 +121,11 @@ async def fetch(
             )
             async with await connection.send_request(request.method, request.head, request.body) as reply:
                 buffer = bytearray()
-                while (left := limits.body_bytes_max + 1 - len(buffer)) and (data := await reply.stream.read(left)):
+                # One byte beyond the limit shows that the body is cut.
+                while len(buffer) <= limits.body_bytes_max:
+                    data = await reply.stream.read(limits.body_bytes_max + 1 - len(buffer))
+                    if not data:
+                        break
                     buffer += data
                 size = len(buffer)
                 body = bytes(memoryview(buffer)[: limits.body_bytes_max])

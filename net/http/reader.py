@@ -264,8 +264,10 @@ class MessageReader(ABC, Generic[ViewT]):
         if self.remaining_bytes > 0:
             return (data,)
         self.transition("end")
-        if self.remaining_bytes:
-            data, self.unread, self.remaining_bytes = data[: self.remaining_bytes], data[self.remaining_bytes :], 0
+        if self.remaining_bytes:  # It is negative: the last bytes belong to the next message.
+            self.unread = data[self.remaining_bytes :]
+            data = data[: self.remaining_bytes]
+            self.remaining_bytes = 0
         return data, END
 
     def _parse_chunks(self, data: bytes, events: list[Any]) -> None:
@@ -431,7 +433,8 @@ class ResponseReader(MessageReader[ViewT]):
             # Fast path: a complete response with a cached head.
             end = data.find(b"\r\n\r\n") + 4
             head: IncomingResponse[ViewT] | None = self._header_parser.heads.get(data[:end])
-            if head is not None and end + (head.fields.length or 0) == len(data) > end:
+            body_bytes = len(data) - end
+            if head is not None and body_bytes > 0 and head.fields.length == body_bytes:
                 self.state = COMPLETE
                 self.has_body = True
                 self._interim = 0
@@ -484,6 +487,6 @@ class ResponseReader(MessageReader[ViewT]):
         self._validated_head_end = 0
         fields = self._parse_fields(data[line.end() : end], int(line[2]))
         reply = IncomingResponse(fields.status, fields, fields.is_keep_alive(line[1]))
-        if not fields.is_new and 200 <= fields.status not in (204, 304):
+        if not fields.is_new and fields.status >= 200 and fields.status not in (204, 304):
             add_to_cache(self._header_parser.heads, data[:end], reply)
         return reply

@@ -123,7 +123,8 @@ def encode_request_head(
     lines = [f"{method} {url.target} HTTP/1.1"]
     hosts = 0
     for name, value in headers:
-        hosts += _validate_header_name(name) == "host"
+        if _validate_header_name(name) == "host":
+            hosts += 1
         if _FORBIDDEN_VALUE.search(value):
             raise ValueError(f"the header {name} has control characters in it")
         lines.append(f"{name}: {value.strip()}")

@@ -65,7 +65,7 @@ class MessageBuffer:
             at += size
         left = self._filled = filled - at
         self._awaited = size
-        is_too_small = size > len(buffer) or filled == len(buffer) < READ_BYTES
+        is_too_small = size > len(buffer) or (filled == len(buffer) and len(buffer) < READ_BYTES)
         if is_too_small or len(buffer) > max(RETAINED_BYTES_MAX, size):
             self._buffer = bytearray(max(READ_BYTES, size))
         if at or self._buffer is not buffer:

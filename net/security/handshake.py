@@ -110,10 +110,8 @@ class ServerHandshake:
                 return b""
             if self._own_generation is None:
                 self.generation = _generation_from_nonce(received[len(HELLO) :])
-            self._nonce, self._key = (
-                _embed_generation_in_nonce(self._nonce, self.generation),
-                _derive_key(self._key, self.generation),
-            )
+            self._nonce = _embed_generation_in_nonce(self._nonce, self.generation)
+            self._key = _derive_key(self._key, self.generation)
             self._nonces = received[len(HELLO) : len(HELLO) + NONCE_BYTES] + self._nonce
             received = self._received = received[len(HELLO) + NONCE_BYTES :]
             reply = self._nonce + _compute_auth_hmac(self._key, _LISTENER, self._nonces)

@@ -71,14 +71,16 @@ def _split_pairs(text: str) -> dict[str, object]:
 def _parse_numbers(name: str, value: object) -> list[int]:
     if name not in DEFAULT_PORTS:
         raise ValueError(f"there is no port {name!r}; there are: {', '.join(sorted(DEFAULT_PORTS))}")
+    if value is False:
+        return []
+    candidates = value if isinstance(value, list | tuple) else [value]
     numbers: list[int] = []
-    if value is not False:
-        for number in value if isinstance(value, list | tuple) else [value]:
-            if type(number) is not int or not 0 < number <= PORT_MAX:
-                raise ValueError(
-                    f"{name} must be a port from 1 to {PORT_MAX}, or `off` (`false` in a file), not {number!r}"
-                )
-            numbers.append(number)
+    for number in candidates:
+        if type(number) is not int or not 0 < number <= PORT_MAX:
+            raise ValueError(
+                f"{name} must be a port from 1 to {PORT_MAX}, or `off` (`false` in a file), not {number!r}"
+            )
+        numbers.append(number)
     if len(numbers) > PORTS_PER_NAME_MAX:
         raise ValueError(f"{name} has more than {PORTS_PER_NAME_MAX} ports")
     return list(dict.fromkeys(numbers))
@@ -93,7 +95,12 @@ def chosen_numbers(choice: PortChoice | None) -> set[int]:
 
 def choose_ports(state: ClusterState, choice: PortChoice | None, *, is_running: bool) -> None:
     """Records the choice in the state. None keeps the cluster's ports. Raises OperatorError."""
-    ports = state.ports if choice is None else None if choice == "auto" else choice
+    if choice is None:
+        ports = state.ports
+    elif choice == "auto":
+        ports = None
+    else:
+        ports = choice
     if is_running and ports != state.ports:
         raise OperatorError("the cluster is running with other ports; run `orrery down` first")
     state.ports = ports

@@ -160,7 +160,9 @@ class ChunkedWriter(ChunkedReader, BackupWriter):
         async for data in split_into_chunks(pieces):
             chunk = Chunk(self._chunks.cipher.chunk_id(data), len(data))
             if not await self._is_intact(chunk):
-                self.repaired += self._stored.get(chunk_path(chunk)) not in (None, _INTACT)
+                is_damaged = self._stored.get(chunk_path(chunk)) not in (None, _INTACT)
+                if is_damaged:
+                    self.repaired += 1
                 await self._chunks.write(chunk, data)
                 self._stored.put(chunk_path(chunk), _INTACT)
                 self.new_bytes += chunk.size

@@ -111,8 +111,9 @@ async def _choose_generation(manifest: Manifest, config: ReplicatedConfig, handl
             generation = unskipped
             rejecting = others
     for node in rejecting:
+        by_release = " by this release" if skipped else ""
         print_error(
-            f"warning: {node} is running and was not restored from this backup{' by this release' * bool(skipped)}, so"
+            f"warning: {node} is running and was not restored from this backup{by_release}, so"
             f" it will reject {config.node}. To replace a lost disk, start {config.node} with an empty data directory"
             " instead"
         )

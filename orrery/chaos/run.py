@@ -67,7 +67,9 @@ def run(
     if grow_to is not None and "members" in names:
         raise OperatorError("--grow-to cannot be combined with the fault members", code=2)
     resized = [] if grow_to is None else resized_services(services or default_services(), grow_to)
-    losses = [name for name in names if name in DESTRUCTIVE_FAULTS] + ["--grow-to"] * bool(resized)
+    losses = [name for name in names if name in DESTRUCTIVE_FAULTS]
+    if resized:
+        losses.append("--grow-to")
     seed = random.randrange(SEED_MAX) if seed is None else seed
     stream = sys.stderr if as_json else sys.stdout
 

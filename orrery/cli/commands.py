@@ -90,9 +90,11 @@ def start(directory: ClusterDirectory, nodes: Sequence[str], wait: float) -> int
                 supervisor.start(node, report)
                 started.append(node)
     state = directory.require_state()
+    if wait <= 0:
+        return errors.code
     # Without the lock: when the whole cluster is down, these nodes wait for others that are yet to be started.
     deadline_s = time.monotonic() + wait
-    for node in started if wait > 0 else ():
+    for node in started:
         with errors:
             left_s = max(0.0, deadline_s - time.monotonic())
             if not supervisor.wait_ready(state, state.colocated_nodes(node), report, within_s=left_s, give_up=False):

@@ -191,7 +191,11 @@ def _check_file_system(place: Path) -> Iterator[Finding]:
 
 
 def _free_space_severity(free: int, least: int, good: int) -> str:
-    return "failure" if free < least else "warning" if free < good else "ok"
+    if free < least:
+        return "failure"
+    if free < good:
+        return "warning"
+    return "ok"
 
 
 def measure_fsync_latency_ms(place: Path) -> tuple[float, float]:

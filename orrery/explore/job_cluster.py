@@ -110,7 +110,8 @@ class JobCluster:
         if rule:
             with suppress(OperatorError):  # Without the nodes that it needs, the rule is not reached.
                 self._rule_id = FaultClient(self._nodes).add(NewRule(rule)).rules[0].id
-        self._started, self._read_s = time.time(), time.monotonic()
+        self._started = time.time()
+        self._read_s = time.monotonic()
 
     def poll(self) -> None:
         """Reads the logs from time to time, so that the nodes overwrite no entries."""

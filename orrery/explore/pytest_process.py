@@ -235,7 +235,8 @@ class PytestProcess:
             is_late = now_s > self._deadline_s
             has_exited = self._process.wait(0) is not None  # A fork of the test may keep the socket open.
             if (message := self._connection.receive(0 if is_late else POLL_S)) is not None:
-                self._late_messages += is_late
+                if is_late:
+                    self._late_messages += 1
                 return message
             if has_exited:
                 raise EOFError

@@ -77,11 +77,13 @@ def junit_targets(path: Path, template: Sequence[str]) -> list[tuple[Target, Obs
     names: set[str] = set()
     used = {key for word in template for key in _PLACEHOLDER.findall(word)}
     selects_suites = "suite_regex" in used and used.isdisjoint(("name", "name_regex"))
-    for outermost in (root,) if root.tag == "testsuite" else root:
+    outermost_suites = [root] if root.tag == "testsuite" else list(root)
+    for outermost in outermost_suites:
         for case in outermost.iter("testcase"):
             values = {key: case.get(key, "") for key in PLACEHOLDERS}
             suite = outermost.get("name") or values["name"]
-            values["name_regex"], values["suite_regex"] = _escape_regex(values["name"]), _escape_regex(suite)
+            values["name_regex"] = _escape_regex(values["name"])
+            values["suite_regex"] = _escape_regex(suite)
             command = tuple(_expand(word, values) for word in template)
             result = _result_of(case)
             if command in found:  # The template selects several tests at once.

@@ -42,7 +42,8 @@ def may_have_address(variable: str, value: str, server: Container) -> bool:
 def find_port_variables(client: Container, part: Replacement) -> list[str]:
     """Returns the variables that may have a server's port. `PORT` is the application's own."""
     ports = {str(port) for port in part.container_ports.values()}
-    return [name for name, value in client.environment.items() if value in ports and "PORT" in name.upper() != "PORT"]
+    names = [name for name, value in client.environment.items() if value in ports]
+    return [name for name in names if "PORT" in name.upper() and name.upper() != "PORT"]
 
 
 def is_port_of(host_variable: str, port_variable: str) -> bool:

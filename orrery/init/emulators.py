@@ -125,7 +125,8 @@ def _init_paths(container: Container) -> Iterator[Path]:
 def _script_texts(paths: list[Path]) -> Iterator[tuple[Path, str]]:
     for path in paths:
         with suppress(OSError):
-            for script in _list_scripts(path) if path.is_dir() else [path]:
+            scripts = _list_scripts(path) if path.is_dir() else [path]
+            for script in scripts:
                 with suppress(OperatorError):
                     yield script, read_file(script) if script.is_file() else ""
 

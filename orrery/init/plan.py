@@ -162,8 +162,9 @@ def _drop_invalid_values(part: Replacement) -> None:
     for name, value in list(part.settings.items()):
         if name in part.settings and (problem := _find_problem(f"[settings]\n{to_toml_line(name, value)}")):
             part.notes.append(f"not converted: {problem}")
-            for each in _AWS_KEYS if name in _AWS_KEYS else [name]:
-                del part.settings[each]
+            dropped_names = _AWS_KEYS if name in _AWS_KEYS else [name]
+            for dropped_name in dropped_names:
+                del part.settings[dropped_name]
     for kind, named in part.resources.items():
         for name, options in list(named.items()):
             entries = {kind: [{"name": name, **options}]} | ({"queues": [*part.queues]} if kind == "sns_topics" else {})
@@ -245,17 +246,23 @@ def _replace_load_balancers(plan: Plan, project: ComposeProject) -> None:
 def _replace_database_tools(plan: Plan, project: ComposeProject) -> None:
     """Gives the server the addresses of its PgBouncer, and reports the consoles that can no longer reach it."""
     servers = [project.containers[name] for name, part in plan.replaced.items() if postgres.SERVICE in part.services]
-    if servers:
-        for tool in [project.containers[name] for name in plan.kept]:
-            if image_name(tool) in _DATABASE_CONSOLES:
-                plan.kept[tool.name] = "it cannot reach PostgreSQL from its container; `orrery env` prints the login"
-            elif "pgbouncer" in image_name(tool) and (part := replace_pooler(tool, servers)):
-                try:
-                    _require_active_profile(project, tool)
-                    _add(plan, project, tool, part)
-                    del plan.kept[tool.name]
-                except NotReplaceable as reason:
-                    plan.kept[tool.name] = str(reason)
+    if not servers:
+        return
+    for tool in [project.containers[name] for name in plan.kept]:
+        if image_name(tool) in _DATABASE_CONSOLES:
+            plan.kept[tool.name] = "it cannot reach PostgreSQL from its container; `orrery env` prints the login"
+            continue
+        if "pgbouncer" not in image_name(tool):
+            continue
+        part = replace_pooler(tool, servers)
+        if part is None:
+            continue
+        try:
+            _require_active_profile(project, tool)
+            _add(plan, project, tool, part)
+            del plan.kept[tool.name]
+        except NotReplaceable as reason:
+            plan.kept[tool.name] = str(reason)
 
 
 def _keep_minio_rules(plan: Plan, project: ComposeProject) -> None:

@@ -255,7 +255,8 @@ def _adopt_password(init: Sequence[Path], container: Container, into: Replacemen
 def _read_scripts(paths: Sequence[Path]) -> Iterator[str]:
     for path in paths:
         with suppress(OSError):
-            for file in sorted(path.iterdir()) if path.is_dir() else [path]:
+            files = sorted(path.iterdir()) if path.is_dir() else [path]
+            for file in files:
                 with suppress(OperatorError):  # A large dump is not searched.
                     yield read_file(file) if file.suffix in (".sh", ".sql") else ""
 

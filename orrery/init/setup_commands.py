@@ -182,9 +182,11 @@ def _convert_sns(words: Sequence[str], into: Replacement) -> bool:
         return False
     options = {"attributes": {name: value for name, _, value in pairs}} if pairs else {}
     if "create-topic" in words:
-        if is_literal := bool(_LITERAL_NAME.fullmatch(name := option(words, "--name"))):
-            into.sns_topics.setdefault(name, {}).update(options)
-        return is_literal
+        topic = option(words, "--name")
+        if not _LITERAL_NAME.fullmatch(topic):
+            return False
+        into.sns_topics.setdefault(topic, {}).update(options)
+        return True
     topic, queue = (re.split("[:/]", option(words, each))[-1] for each in ("--topic-arn", "--notification-endpoint"))
     if option(words, "--protocol") != "sqs" or topic not in into.sns_topics or queue not in into.queues:
         return False

@@ -164,7 +164,12 @@ def move_messages(service: str, placement: PlacementStatus) -> list[str]:
     for shard in moving[:LISTED_MAX]:
         source = f" from {', '.join(shard.moving_from)}" if shard.moving_from else ""
         target = f" to {shard.moving_to}" if shard.moving_to else ""
-        verb = "moving" if source and target else "copying" if target else "removing"
+        if source and target:
+            verb = "moving"
+        elif target:
+            verb = "copying"
+        else:
+            verb = "removing"
         lines.append(f"{service} is {verb} a replica of shard {shard.group}{source}{target}.")
     if len(moving) > LISTED_MAX:
         lines.append(f"{service} has {len(moving) - LISTED_MAX} more moves in progress.")

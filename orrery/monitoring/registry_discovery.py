@@ -117,7 +117,8 @@ class RegistryDiscovery:
         port = int(instance["Port"])
         addresses = {name: Address(value) for name, value in instance["Meta"].items() if name in spec.ports}
         ports = {"client": port} | {name: address.port for name, address in addresses.items()}
-        for name in ("admin", PEER) if spec.has_members else ("admin",):
+        required_ports = ("admin", PEER) if spec.has_members else ("admin",)
+        for name in required_ports:
             # Releases up to 0.3 register no peer port. Assume the layout of containers or of `orrery up`.
             wanted = spec.ports[name]
             ports.setdefault(name, wanted.standard if port == spec.standard_port else port + wanted.offset)

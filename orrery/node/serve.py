@@ -71,7 +71,8 @@ def serve_all(
     try:
         bounded = LogFile(log_file) if log_file is not None else None
         parts = [load_service(service, file, environment, insecure=insecure) for service, file in wanted]
-        name, first = wanted[0][0], parts[0][1]
+        name, _ = wanted[0]
+        first = parts[0][1]
         configure_logs(name, first.node, level=first.log.level.upper())
     except (OSError, ValueError) as error:
         print(f"orrery serve: {error}", file=sys.stderr)
@@ -173,7 +174,8 @@ def _require_loopback(config: ServiceConfig) -> None:
     for key, _, value in iter_values(config):
         if not key.endswith((".listen", "_listen")):
             continue
-        for address in (value,) if isinstance(value, str) else value:
+        addresses = (value,) if isinstance(value, str) else value
+        for address in addresses:
             if address and not is_loopback(address.rpartition(":")[0]):
                 raise _InvalidStartupConfig(
                     f"{key} = {address!r} can be reached from other machines; add --insecure if that is intended"

@@ -29,21 +29,25 @@ def _expand(text: str, at: int, variables: Mapping[str, str], unset: list[str], 
     if depth > NESTING_MAX:
         raise ValueError(f"variables are nested more than {NESTING_MAX} levels deep")
     parts: list[str] = []
-    length = braces = 0
+    length = 0
+    braces = 0
     while at < len(text):
         part = text[at]
         at += 1
         if part == "}" and depth and not braces:
             return "".join(parts), at
-        if part != "$":
-            braces += (part == "{") - (part == "}")
-        elif text.startswith("$", at):
-            at += 1
-        elif text.startswith("{", at):
-            part, at = _expand_braces(text, at + 1, variables, unset, depth)
-        elif name := _NAME.match(text, at):
-            part = _look_up(name[0], variables, unset)
-            at = name.end()
+        if part == "{":
+            braces += 1
+        elif part == "}":
+            braces -= 1
+        elif part == "$":
+            if text.startswith("$", at):
+                at += 1
+            elif text.startswith("{", at):
+                part, at = _expand_braces(text, at + 1, variables, unset, depth)
+            elif name := _NAME.match(text, at):
+                part = _look_up(name[0], variables, unset)
+                at = name.end()
         parts.append(part)
         length += len(part)
         if length > EXPANDED_CHARACTERS_MAX:

@@ -170,7 +170,8 @@ class Supervisor:
                 )
         else:
             # After a failed first start, the stored ports and profile remain the defaults.
-            state.host, state.port_base = host or layout.HOST, port_base or state.port_base or layout.PORT_BASE
+            state.host = host or layout.HOST
+            state.port_base = port_base or state.port_base or layout.PORT_BASE
             state.profile = profile or state.profile or "standard"
             state.certificates = str(self.directory.certificates) if secure else ""
             state.member_ids = {}
@@ -279,7 +280,10 @@ class Supervisor:
         for name in names:
             self.children[name] = child
             known = state.nodes[name]
-            known.desired, known.pid, known.start, known.started_wall_s = "running", child.pid, start, time.time()
+            known.desired = "running"
+            known.pid = child.pid
+            known.start = start
+            known.started_wall_s = time.time()
         self.directory.save(state)
         self.directory.claim_processes(state)
 
@@ -352,7 +356,8 @@ class Supervisor:
                     CERTIFICATE, [address.host, "localhost", "127.0.0.1", "::1"]
                 )
             child = self.fork(partial(exec_console, self.directory, address), self.directory.log_path("console"))
-            state.console_pid, state.console_start = child.pid, process_start_time(child.pid) or "ended"
+            state.console_start = process_start_time(child.pid) or "ended"
+            state.console_pid = child.pid
             try:
                 self.directory.save(state)
             except BaseException:
@@ -398,26 +403,18 @@ class Supervisor:
                 processes.reap_children()
                 if not self.is_running(state.nodes[name]):
                     report(name, "failed", "red")
-                    code = self.children[name].returncode if name in self.children else None
-                    how = f" with code {code}" if code is not None and code >= 0 else ""
-                    how = f" on signal {-code}" if code is not None and code < 0 else how
-                    raise NodeFailed(name, f"{name} exited{how} before it was ready", self.log_tail(state, name))
+                    raise self._early_exit_error(state, name)
                 why = unready_reason(resolve_node(state, name))
                 if why is None:
                     del waiting[name]
                     report(name, "ready", "green")
-                else:
-                    waiting[name] = why
-                    if give_up:
-                        for step, digits in _STEP_POSITION.findall(why):
-                            if (position := int(digits.replace(",", ""))) > positions.setdefault(
-                                (name, step), position
-                            ):
-                                deadline_s = time.monotonic() + seconds
-                                positions[name, step] = position
-                    report(name, why if why.startswith(WAITING_DETAIL_PREFIX) else f"waiting: {why}", "")
-                    if len(state.colocated_nodes(name)) > 1:
-                        break  # Every request takes CPU time from the one process that is starting.
+                    continue
+                waiting[name] = why
+                if give_up and _record_progress(positions, name, why):
+                    deadline_s = time.monotonic() + seconds
+                report(name, why if why.startswith(WAITING_DETAIL_PREFIX) else f"waiting: {why}", "")
+                if len(state.colocated_nodes(name)) > 1:
+                    break  # Every request takes CPU time from the one process that is starting.
             if waiting and time.monotonic() > deadline_s:
                 if not give_up:
                     return False
@@ -428,6 +425,16 @@ class Supervisor:
                 starting = len({state.nodes[name].pid for name in waiting})
                 time.sleep(min(POLL_S, max(FIRST_POLL_S * starting, (time.monotonic() - began_s) / 50)))
         return True
+
+    def _early_exit_error(self, state: ClusterState, name: str) -> "NodeFailed":
+        code = self.children[name].returncode if name in self.children else None
+        if code is None:
+            how = ""
+        elif code >= 0:
+            how = f" with code {code}"
+        else:
+            how = f" on signal {-code}"
+        return NodeFailed(name, f"{name} exited{how} before it was ready", self.log_tail(state, name))
 
     # Stopping.
 
@@ -523,6 +530,18 @@ class NodeFailed(OperatorError):
         shown = "\n".join(f"  {writer} | {line}" for writer, line in lines) or f"  {node} printed nothing"
         super().__init__(f"{what}. The end of its log:\n{shown}")
         self.node = node
+
+
+def _record_progress(positions: dict[tuple[str, str], int], name: str, why: str) -> bool:
+    """Records the positions of the startup steps that a node reports in `why`. Returns whether any has advanced."""
+    has_advanced = False
+    for step, digits in _STEP_POSITION.findall(why):
+        position = int(digits.replace(",", ""))
+        furthest = positions.setdefault((name, step), position)
+        if position > furthest:
+            positions[name, step] = position
+            has_advanced = True
+    return has_advanced
 
 
 def _likely_cause(state: ClusterState, reasons: Mapping[str, str]) -> tuple[str, str]:

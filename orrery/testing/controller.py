@@ -319,7 +319,9 @@ class Controller:
             self._standbys.begin_reset(kept | saved)
             if not self._kill_all():
                 raise OperatorError("a server of the cluster was killed, but has not exited yet; reset it again")
-            state.member_ids, state.left = {}, []  # A node that was added before `attach` becomes an initial member.
+            # A node that was added before `attach` becomes an initial member.
+            state.member_ids = {}
+            state.left = []
             excluded = [name for name, node in state.nodes.items() if node.service in kept | saved]
             restored = restore_templates(self._directory, state, excluded)
             self._session_data.restore(state, saved - kept)

@@ -325,8 +325,10 @@ def _start_cluster(
         session: Any = config.pluginmanager.get_plugin("orrery-explore-session")
         if cluster._attached_dir and getattr(session, "data_dir", None) == cluster._attached_dir:
             cluster._read_log = session.read_log
-        if (data_dir := cluster._attached_dir) and (explorer := _explorer_of(config, data_dir)):
-            return cluster._attach_lazily(data_dir, explorer.describe_cluster())
+        if cluster._attached_dir:
+            explorer = _explorer_of(config, cluster._attached_dir)
+            if explorer:
+                return cluster._attach_lazily(cluster._attached_dir, explorer.describe_cluster())
         cluster.__enter__()
         if cluster._attached_dir:  # An earlier session may have used it.
             cluster._request("discard_session_data")

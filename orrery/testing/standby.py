@@ -144,7 +144,10 @@ class Standbys:
             return False
         self._supervisor.record(self._state, list(self._state.nodes), standby.process)
         needs_all = set(self._needed) == set(self._state.services) or not set(self._needed) <= set(standby.first)
-        standby.send(TAKE_OVER, *[START_ALL] * needs_all)
+        if needs_all:
+            standby.send(TAKE_OVER, START_ALL)
+        else:
+            standby.send(TAKE_OVER)
         if standby.wait_for(SERVING_ALL if needs_all else SERVING, self._timeout_s, self._check):
             require_standard_ports_held(self._supervisor.directory, self._state)
             return True
@@ -156,7 +159,8 @@ class Standbys:
 
     def end_reset(self) -> None:
         """Records that the nodes have started. Later changes of their files, even by seed steps, are a test's."""
-        self._inputs, self._reset_s = _stat_inputs(self._supervisor.directory, self._state), time.monotonic()
+        self._inputs = _stat_inputs(self._supervisor.directory, self._state)
+        self._reset_s = time.monotonic()
 
     def start_all(self) -> None:
         """Waits until the services that start on demand are ready, because admin requests have short timeouts."""

@@ -78,7 +78,8 @@ class RestoreCheck(ABC):
         self.stopping = True
 
     def on_backup_started(self) -> None:
-        self.required, self._began_ns = self.acknowledged, self._now_ns()
+        self.required = self.acknowledged
+        self._began_ns = self._now_ns()
 
     def on_backup_completed(self) -> None:
         self._ended_ns = self._now_ns()

@@ -32,7 +32,8 @@ class _CpuTimer:
         self._stop = threading.Event()
 
     def start(self) -> None:
-        self._handled_cpu_s, self._stop = time.process_time(), threading.Event()
+        self._handled_cpu_s = time.process_time()
+        self._stop = threading.Event()
         signal.signal(signal.SIGPROF, self._on_signal)
         signal.siginterrupt(signal.SIGPROF, False)
         signal.setitimer(signal.ITIMER_PROF, CPU_INTERVAL_S, CPU_INTERVAL_S)

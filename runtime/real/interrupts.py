@@ -97,7 +97,8 @@ def interrupt_overdue_steps() -> None:
             now_s = time.thread_time() if thread == caller else time.process_time()
             if step.seen_s is None:
                 step.seen_s = now_s
-            step.overdue_pulses += now_s - step.seen_s >= step.limit_s
+            if now_s - step.seen_s >= step.limit_s:
+                step.overdue_pulses += 1
             if step.overdue_pulses < GRACE_PULSES or _must_finish(sys._current_frames().get(thread)):
                 continue
             if thread == caller:

@@ -58,7 +58,7 @@ class SharedPortsNet:
         self._directory = directory
         self._are_free = are_free
         self._tasks: set[asyncio.Task[None]] = set()
-        self.accept_delay_s: Callable[[], float] = float
+        self.accept_delay_s: Callable[[], float] = lambda: 0.0
         """A function that returns the seconds for which this process lets others accept a connection first."""
 
     async def listen(

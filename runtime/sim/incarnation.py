@@ -88,7 +88,12 @@ class Incarnation:
         self.context.run(OWNER.set, self)
 
     def __repr__(self) -> str:
-        state = "paused" if self.paused else "alive" if self.alive else "ended"
+        if self.paused:
+            state = "paused"
+        elif self.alive:
+            state = "alive"
+        else:
+            state = "ended"
         return f"<Incarnation {self.name} {state}>"
 
     def add_task(self, task: "SimTask[Any]") -> None:

@@ -92,7 +92,12 @@ class SimHost(NetworkHost):
         net.add_host(self)
 
     def __repr__(self) -> str:
-        state = "running" if self.process is not None else "on" if self.powered else "off"
+        if self.process is not None:
+            state = "running"
+        elif self.powered:
+            state = "on"
+        else:
+            state = "off"
         return f"<SimHost {self.name} {state}>"
 
     def boot(self, main: Main) -> "asyncio.Future[None]":

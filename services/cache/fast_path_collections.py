@@ -17,6 +17,8 @@ from services.cache.values.sorted_set import SortedSet
 from services.cache.values.value import BULK_BUILD_ARGUMENTS_MIN
 
 _COUNTS = tuple(b":%d\r\n" % count for count in range(BULK_BUILD_ARGUMENTS_MIN))
+_ZERO = _COUNTS[0]
+_ONE = _COUNTS[1]
 _LEFT = frozenset({b"LPUSH", b"lpush", b"LPOP", b"lpop"})
 
 
@@ -91,7 +93,8 @@ def pop(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
         length = len(value)
         while count < length and done + count < len(calls) and calls[done + count] == argv:
             count += 1
-        for element in value.pop_head(count) if is_left else value.pop_tail(count):
+        elements = value.pop_head(count) if is_left else value.pop_tail(count)
+        for element in elements:
             replies += b"$%d\r\n" % len(element), element, b"\r\n"
             session.reply_bytes += len(element)
         if count == length:
@@ -126,7 +129,8 @@ def execute_sadd_batch(session: Session, calls: Sequence[Argv], replies: list[by
                 effect.append(member)
                 added += 1
         replies.append(_COUNTS[added])
-        writes += added > 0
+        if added:
+            writes += 1
         done += 1
     _record_writes(session, "sadd", effects, writes)
     return done
@@ -150,7 +154,8 @@ def set_fields(session: Session, calls: Sequence[Argv], replies: list[bytes]) ->
             effect = [b"HSET", argv[1]]
             effects.append(effect)
         if is_single:
-            replies.append(_COUNTS[value.put(argv[2], argv[3]) is None])
+            previous = value.put(argv[2], argv[3])
+            replies.append(_ONE if previous is None else _ZERO)
         else:
             replies.append(_COUNTS[list(map(value.put, argv[2::2], argv[3::2])).count(None)])
         effect += argv[2:]
@@ -184,7 +189,7 @@ def execute_zadd_batch(session: Session, calls: Sequence[Argv], replies: list[by
         if before != score:
             effect += argv[2:]
             writes += 1
-        replies.append(_COUNTS[before is None])
+        replies.append(_ONE if before is None else _ZERO)
         done += 1
     _record_writes(session, "zadd", effects, writes)
     return done

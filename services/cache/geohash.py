@@ -124,12 +124,12 @@ class SearchArea:
         radius_m = self.width_m / 2 if self.height_m is None else math.hypot(self.width_m, self.height_m) / 2
         shift = 0
         if radius_m:
-            bits = (
-                math.ceil(math.log2(GRID_HALF_WIDTH_M / radius_m))
-                - 1
-                - (abs(self.latitude) > 66)
-                - (abs(self.latitude) > 80)
-            )
+            bits = math.ceil(math.log2(GRID_HALF_WIDTH_M / radius_m)) - 1
+            # Cells become narrower towards the poles, so the search needs larger ones there.
+            if abs(self.latitude) > 66:
+                bits -= 1
+            if abs(self.latitude) > 80:
+                bits -= 1
             shift = BITS_PER_COORDINATE - max(1, min(bits, BITS_PER_COORDINATE))
         edges = (
             (column, west - 1),
@@ -144,7 +144,11 @@ class SearchArea:
         for right, above in _NEIGHBOURS:
             x = (column >> shift) + right
             y = (row >> shift) + above
-            if west - 1 >> shift <= x <= east + 1 >> shift and max(south - 1, 0) >> shift <= y <= north + 1 >> shift:
-                for each in (x % around, around) if x % around == 0 else (x % around,):
-                    starts[_interleave_bits(each << shift, y << shift)] = None
+            is_column_in_area = (west - 1) >> shift <= x <= (east + 1) >> shift
+            is_row_in_area = max(south - 1, 0) >> shift <= y <= (north + 1) >> shift
+            if not (is_column_in_area and is_row_in_area):
+                continue
+            starts[_interleave_bits((x % around) << shift, y << shift)] = None
+            if x % around == 0:  # Longitude 180 has a column of its own, at the same place as the first one.
+                starts[_interleave_bits(around << shift, y << shift)] = None
         return [(start, start + (1 << 2 * shift)) for start in starts]

@@ -117,10 +117,12 @@ def _set_sparse_register(value: bytearray, index: int, zeros: int) -> bool:
     try:
         while True:
             code = value[position]
-            length = (
-                (code & 3) + 1 if code & 0x80 else code + 1 if code < 0x40 else (code & 63) << 8 | value[position + 1]
-            )
-            length += 0x40 <= code < 0x80
+            if code & 0x80:
+                length = (code & 3) + 1
+            elif code < 0x40:
+                length = code + 1
+            else:
+                length = ((code & 63) << 8 | value[position + 1]) + 1
             if index < begin + length:
                 break
             begin += length
@@ -204,9 +206,9 @@ def merge_registers(one: bytes, other: bytes) -> bytes:
     """Returns the per-register maximum, which represents the union."""
     a = int.from_bytes(one)
     b = int.from_bytes(other)
-    is_greater = (a | _TOP_BITS) - b & _TOP_BITS
-    mask = is_greater | is_greater - (is_greater >> 7)
-    return (a & mask | b & ~mask).to_bytes(REGISTERS)
+    greater_bits = ((a | _TOP_BITS) - b) & _TOP_BITS  # The top bit of each byte in which `a` is at least `b`.
+    mask = greater_bits | (greater_bits - (greater_bits >> 7))
+    return ((a & mask) | (b & ~mask)).to_bytes(REGISTERS)
 
 
 def invalidate_cached_count(value: bytearray) -> None:

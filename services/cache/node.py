@@ -122,9 +122,12 @@ class Node(NodeBase):
         self.keyspace.missed_keys = [] if "m" in events and published is not None else None
         if published is not None:
             listeners.append(published)
-        self.keyspace.listener = (
-            _chain_listeners(*listeners) if len(listeners) > 1 else listeners[0] if listeners else None
-        )
+        if not listeners:
+            self.keyspace.listener = None
+        elif len(listeners) == 1:
+            self.keyspace.listener = listeners[0]
+        else:
+            self.keyspace.listener = _chain_listeners(*listeners)
         limits_us = (
             self.settings.get_int("slowlog-log-slower-than"),
             self.settings.get_int("latency-monitor-threshold") * 1000,
@@ -223,7 +226,8 @@ class Node(NodeBase):
         assert command is not None
         usage = self.keyspace.statistics.usages[command.name]
         usage.calls += 1
-        usage.failed += isinstance(reply, CommandError)
+        if isinstance(reply, CommandError):
+            usage.failed += 1
         usage.record_duration(took_us)
         if took_us >= self._slow_us:
             self._record_slow_command(session, command, argv, took_us)
@@ -376,7 +380,9 @@ class Node(NodeBase):
             if wait.reply is not None and not reply.cancelled() and reply.exception() is None:
                 # `calls` omits such a command. The primary counts a forwarded one.
                 is_forwarded = session.cluster is not None and isinstance(reply.result(), EncodedReply)
-                self.keyspace.statistics.usages[session.command].request_offset += not is_forwarded
+                usage = self.keyspace.statistics.usages[session.command]
+                if not is_forwarded:
+                    usage.request_offset += 1
 
         reply.add_done_callback(on_done)
         return reply

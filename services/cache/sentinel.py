@@ -222,13 +222,17 @@ class Sentinel(Node):
 
 def _describe_node(place: NodeEndpoint, role: bytes) -> dict[bytes, Reply]:
     """Returns the fields that SENTINEL reports for every kind of node. A node's name is its address."""
-    is_down = not place.is_alive and not role.startswith(b"s_down")
+    flags = role
+    if not place.is_alive and not role.startswith(b"s_down"):
+        flags = b"s_down," + flags
+    if not place.is_connected:
+        flags += b",disconnected"
     return {
         b"name": b"%b:%d" % (place.host, place.port),
         b"ip": place.host,
         b"port": b"%d" % place.port,
         b"runid": place.id,
-        b"flags": b"s_down," * is_down + role + b",disconnected" * (not place.is_connected),
+        b"flags": flags,
     }
 
 

@@ -67,4 +67,11 @@ def parse_plain_put(command: bytes) -> tuple[bytes, bytes] | None:
 
 def _field_prefix_bytes(size: int) -> int:
     """Returns the size of the tag and length prefix of a field whose total size is `size`."""
-    return 2 if size < 0x82 else 3 if size < 0x4003 else 4 if size < 0x200004 else 5
+    # The tag takes one byte, and each byte of the length holds seven bits.
+    if size < 2 + (1 << 7):
+        return 2
+    if size < 3 + (1 << 14):
+        return 3
+    if size < 4 + (1 << 21):
+        return 4
+    return 5

@@ -60,11 +60,14 @@ class EtcdFaultSupport(GrpcFaultSupport):
         if kind != ERROR:
             return _TIMEOUTS if proposes else ()
         reads = operation.name in _LINEARIZABLE_READS
-        return (
-            "NoLeader",
-            *(("LeaderChanged",) if reads else ()),
-            *(("TooManyRequests", *_TIMEOUTS) if proposes else ("Timeout",) if reads else ()),
-        )
+        codes = ["NoLeader"]
+        if reads:
+            codes.append("LeaderChanged")
+        if proposes:
+            codes += ("TooManyRequests", *_TIMEOUTS)
+        elif reads:
+            codes.append("Timeout")
+        return tuple(codes)
 
     def has_resources(self, operation: Operation, kind: FaultKind) -> bool:
         return kind == COMPACTED or super().has_resources(operation, kind)

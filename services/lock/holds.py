@@ -376,7 +376,8 @@ class SessionLocks:
                 own.mark_removed()
         hold = own.holds.get(hold_id)
         if hold is not None:
-            self.context.counters.holders -= hold.is_told
+            if hold.is_told:
+                self.context.counters.holders -= 1
             self._untrack_hold(own, hold)
         return was_there
 

@@ -86,7 +86,11 @@ class PostgresApi(PostgresServicer):
 
     def _role_of(self, member: str) -> str:
         roles = self._routing.roles
-        return "primary" if member == roles.primary else "replica" if member in roles.replicas else ""
+        if member == roles.primary:
+            return "primary"
+        if member in roles.replicas:
+            return "replica"
+        return ""
 
     async def _sample(self) -> str:
         """Reads the statistics of the databases. Returns the error, or an empty string."""

@@ -193,7 +193,10 @@ class MemoryCatalogue:
             del self._records[key]
         else:
             self._records[key] = StoredRecord(value, revision, lease)
-        self._counts[key.kind] += (value is not None) - (before is not None)
+        if before is None and value is not None:
+            self._counts[key.kind] += 1
+        elif before is not None and value is None:
+            self._counts[key.kind] -= 1
         old = None if before is None or isinstance(before.value, UnreadableRecord) else before.value
         new = None if isinstance(value, UnreadableRecord) else value
         kind = key.kind

@@ -37,7 +37,11 @@ _KIND = "service"
 def serialize_route_changes(caller: Caller, plan: WritePlan, catalogue: MemoryCatalogue) -> None:
     """Adds the markers of a plan's routes, so that it is checked again if an overlapping route is added first."""
     for write in list(plan.writes.values()):
-        if not isinstance(instance := write.value, Instance) or not (targets := _route_targets(instance.tags)):
+        instance = write.value
+        if not isinstance(instance, Instance):
+            continue
+        targets = _route_targets(instance.tags)
+        if not targets:
             continue
         held = _route_targets(_own_tags(instance, catalogue.services()))
         is_checked = not caller.allows("write", None, _KIND)

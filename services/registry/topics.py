@@ -39,7 +39,8 @@ class TopicIndexes:
 
     def wake(self, topics: set[WatchTopic] | None = None) -> None:
         """Wakes each waiter of `topics` (all if None) once its topic's index exceeds the index that it waits on."""
-        for topic in tuple(self._waiting) if topics is None else topics & self._waiting.keys():
+        awaited_topics = tuple(self._waiting) if topics is None else topics & self._waiting.keys()
+        for topic in awaited_topics:
             index = self.index(topic)
             for waiter, above in self._waiting[topic].items():
                 if index > above and not waiter.done():

@@ -70,7 +70,7 @@ class Catalog:
         random: Randomness,
         *,
         purge_delay_s: float = 0.0,
-        reject_reason: Callable[[], str] = str,
+        reject_reason: Callable[[], str] = lambda: "",
     ) -> None:
         """Creates the catalog. `reject_reason` returns a message while the members' disks are full."""
         self.files = files

@@ -46,7 +46,8 @@ class SortedRun:
     def boundary_keys(self, low: bytes | None, high: bytes | None, count: int, *, reverse: bool = False) -> list[bytes]:
         fences: list[bytes] = []
         tables = self._tables_in_range(low, high)
-        for table in reversed(tables) if reverse else tables:
+        in_order = reversed(tables) if reverse else tables
+        for table in in_order:
             fences += table.boundary_keys(low, high, count - len(fences), reverse=reverse)
             if len(fences) == count:
                 break

@@ -64,7 +64,8 @@ async def read_needle(read: ReadAt, key: bytes, place: NeedleAddress, start: int
         if first == 0:
             # Read the header and the data in one call.
             whole = memoryview(await read(max(begin, blocks_end), offset))
-            head, blocks = whole[:begin], whole[begin:]
+            head = whole[:begin]
+            blocks = whole[begin:]
         else:
             head = memoryview(await read(begin, offset))
             blocks = memoryview(await read(max(0, blocks_end - blocks_start), offset + blocks_start))

@@ -266,7 +266,8 @@ class KvClient:
             try:
                 answer = await attempt(current.stubs, min(left_s, ATTEMPT_S_MAX))
             except grpc.aio.AioRpcError as error:
-                code, message = error.code(), error.details() or error.code().name
+                code = error.code()
+                message = error.details() or code.name
                 definite &= bool(getattr(error, "definite", False)) or message in _NOT_PROPOSED_MESSAGES
                 if code not in _FAILOVER_CODES:
                     self.is_reachable = True

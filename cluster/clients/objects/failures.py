@@ -46,7 +46,8 @@ def parse_error_response(status: int, headers: Headers, body: bytes) -> S3Failur
         code = str(status)
         message = ""
     else:
-        code, message = error.child_text("Code") or str(status), error.child_text("Message") or ""
+        code = error.child_text("Code") or str(status)
+        message = error.child_text("Message") or ""
         region = error.child_text("Region") or region
     if (status >= 500 and status != _NOT_IMPLEMENTED) or status < 300:
         return S3OutcomeUnknown(message, status, code)

@@ -157,7 +157,8 @@ def tick(core: RaftState, *, delay_election: bool) -> None:
     """Advances the election timer of a non-leader. `delay_election` adds `election_ticks` to the timeout."""
     timeout = core.election_timeout + (core.config.election_ticks if delay_election else 0)
     core.election_elapsed += 1
-    core.lease_left -= core.lease_left > 0
+    if core.lease_left > 0:
+        core.lease_left -= 1
     if core.election_elapsed >= timeout and core.tracker.is_voter(core.id):
         core.election_elapsed = 0
         maybe_campaign(core)

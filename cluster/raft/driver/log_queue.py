@@ -37,7 +37,10 @@ def _entries_of_one_record(log: MemoryLog) -> list[LogEntry] | None:
     first = log.first_index()
     end = log.last_index() + 1
     entries = log.entries(first, end, REWRITE_BYTES_MAX)
-    return entries if len(entries) == end - first <= ENTRIES_COUNT_MAX else None
+    is_whole_log = len(entries) == end - first
+    if is_whole_log and len(entries) <= ENTRIES_COUNT_MAX:
+        return entries
+    return None
 
 
 class WriteCompletion(NamedTuple):

@@ -125,8 +125,10 @@ class SnapshotLifecycle:
         self.take_snapshot(group)
         if (taking := self._taking.get(group.group_id)) is not None:
             await asyncio.wait([taking])
-        is_covered = log.first_index() <= log.snapshot().index == group.snapshot.index == applied_index
-        if is_covered and self._host.is_open(group) and not group.is_writing:
+        snapshot_index = log.snapshot().index
+        is_snapshot_current = snapshot_index == applied_index and group.snapshot.index == applied_index
+        has_covered_entries = log.first_index() <= snapshot_index
+        if is_snapshot_current and has_covered_entries and self._host.is_open(group) and not group.is_writing:
             await self._drop_trailing_entries(group).wait()
 
     def compact_through(self, group: RaftGroup, index: int) -> None:

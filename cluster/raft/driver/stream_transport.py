@@ -323,7 +323,8 @@ class _Peer:
                 return
             except OSError:
                 pass
-            self._counters.connect_failures += failures > 0
+            if failures > 0:
+                self._counters.connect_failures += 1
             self._drop_queue()
             self._transport.report_unreachable(self._target)
             await asyncio.sleep(self._transport.backoff_s(failures))

@@ -89,7 +89,9 @@ async def inject_faults(
             await asyncio.sleep(random.expovariate(1 / gap_s))
             if len(active) >= at_once_max:
                 continue
-            nemesis, hold_s = random.choice(menu)(), random.uniform(0, hold_s_max)
+            create_nemesis = random.choice(menu)
+            nemesis = create_nemesis()
+            hold_s = random.uniform(0, hold_s_max)
             task = group.create_task(hold_fault(nemesis, hold_s), name=nemesis.name)
             active.add(task)
             task.add_done_callback(active.discard)

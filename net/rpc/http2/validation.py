@@ -29,7 +29,12 @@ def validation_error(block: HeaderBlock, kind: int) -> str | None:
 
 def _field_list_error(block: HeaderBlock, kind: int) -> str | None:
     pseudo: dict[bytes, bytes] = {}
-    allowed = _REQUEST_PSEUDO if kind == REQUEST else _RESPONSE_PSEUDO if kind == RESPONSE else frozenset()
+    if kind == REQUEST:
+        allowed = _REQUEST_PSEUDO
+    elif kind == RESPONSE:
+        allowed = _RESPONSE_PSEUDO
+    else:
+        allowed = frozenset()
     regular = False
     for name, value in block.fields:
         if not _NAME(name):

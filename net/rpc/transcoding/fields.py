@@ -91,7 +91,9 @@ def _setter_for_field(field: FieldDescriptor) -> TextSetter:
     parse_wrapped = scalar_parser(kind.fields_by_name["value"], from_text=True) if kind.full_name in _WRAPPERS else None
 
     def set_message_field(message: Message, texts: Sequence[str]) -> None:
-        for text in texts if is_repeated else texts[-1:]:
+        if not is_repeated:
+            texts = texts[-1:]
+        for text in texts:
             value = getattr(message, name)
             part = value.add() if is_repeated else value
             if parse_wrapped is None:

@@ -96,7 +96,11 @@ def _read_library_call(logger: object, frame: FrameType) -> tuple[int, list[obje
 
 
 def _items_of(value: Any) -> list[object]:
-    return list(value.values()) if type(value) is dict else list(value) if type(value) is tuple else [value]
+    if type(value) is dict:
+        return list(value.values())
+    if type(value) is tuple:
+        return list(value)
+    return [value]
 
 
 def _is_forwarded(frame: FrameType | None) -> bool:

@@ -160,7 +160,8 @@ def find_cause(rerun: Rerun) -> Cause:
         return SLOW
     if rerun.was_retried:
         return RETRY_WAS_NOT_ENOUGH
-    writes = [entry for entry in rerun.requests[: count + is_applied] if is_applied_write(entry)]
+    applied_count = count + 1 if is_applied else count
+    writes = [entry for entry in rerun.requests[:applied_count] if is_applied_write(entry)]
     if any(entry.operation in ACKNOWLEDGEMENTS for entry in writes):
         return ACKNOWLEDGED_EARLY
     if faulted in writes:

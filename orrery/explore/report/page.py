@@ -124,9 +124,15 @@ def _render_timeline(rerun: Rerun) -> Iterator[_Markup]:
     for entry in rerun.requests:
         offset_s = entry.time - start_s
         bar = f"margin-left:{offset_s / span_s:.1%};width:{entry.duration_s / span_s:.1%}"
+        if entry.fault:
+            row_class = "faulted"
+        elif entry.outcome in ("ok", "received"):
+            row_class = ""
+        else:
+            row_class = "error"
         yield _tag(
             "tr",
             *(_tag("td", cell) for cell in (f"{offset_s:.3f} s", name_entry(entry), describe_outcome(entry))),
             _tag("td", _tag("div", class_="bar", style=bar, title=f"{entry.duration_s * 1000:.1f} ms"), class_="track"),
-            class_="faulted" if entry.fault else "" if entry.outcome in ("ok", "received") else "error",
+            class_=row_class,
         )

@@ -98,7 +98,11 @@ class Summary:
 
     @property
     def exit_code(self) -> int:
-        return HAS_FINDINGS if self.findings else NOT_EXPLORED if self.problem else CLEAN
+        if self.findings:
+            return HAS_FINDINGS
+        if self.problem:
+            return NOT_EXPLORED
+        return CLEAN
 
     def conclusion(self) -> list[str]:
         """Returns the sentences that end a report."""

@@ -66,7 +66,10 @@ def _format_requests(rerun: Rerun) -> Iterator[str]:
 
 def name_entry(entry: LogEntry) -> str:
     """Returns a request's operation and its first resources."""
-    return " ".join([f"{entry.protocol}:{entry.operation}", *entry.resources[:3], *["…"] * (len(entry.resources) > 3)])
+    words = [f"{entry.protocol}:{entry.operation}", *entry.resources[:3]]
+    if len(entry.resources) > 3:
+        words.append("…")
+    return " ".join(words)
 
 
 def describe_outcome(entry: LogEntry) -> str:

@@ -123,8 +123,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._host = str(peer[0])
             self._peer = join_address(self._host, peer[1])
         own_address = None
-        if (file := self._port.published_address_file) and (local := transport.get_extra_info("sockname")):
-            own_address = partial(address_for_client, file, self._host, join_address(*local[:2]))
+        if file := self._port.published_address_file:
+            local = transport.get_extra_info("sockname")
+            if local:
+                own_address = partial(address_for_client, file, self._host, join_address(*local[:2]))
         if self._port.new_session is not None:
             self._session = self._port.new_session(self, transport)
         self._client = Client(self._host, id(self), self._session, own_address)

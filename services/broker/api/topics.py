@@ -99,13 +99,12 @@ class TopicsApi:
         topic = self._node.catalog.topics.get(requested.name)
         answer.topic_id = topic.id if topic is not None else NO_UUID
         answer.num_partitions = partitions
-        answer.replication_factor = (
-            len(requested.assignments[0].broker_ids)
-            if requested.assignments
-            else requested.replication_factor
-            if requested.replication_factor > 0
-            else min(REPLICAS_MIN, len(self._node.numbers()))
-        )
+        if requested.assignments:
+            answer.replication_factor = len(requested.assignments[0].broker_ids)
+        elif requested.replication_factor > 0:
+            answer.replication_factor = requested.replication_factor
+        else:
+            answer.replication_factor = min(REPLICAS_MIN, len(self._node.numbers()))
         answer.configs = _DEFAULT_CONFIGS
         if configs:
             answer.configs = [

@@ -434,7 +434,8 @@ class ConsumerGroup:
             self.leader = ""
             self._store_generation(now_ms)
             return
-        self.state, self.protocol = GroupState.COMPLETING, self._select_protocol()
+        self.protocol = self._select_protocol()
+        self.state = GroupState.COMPLETING
         if self.leader not in joined:
             self.leader = next(iter(joined))
         self._members_awaiting_sync = set(joined)

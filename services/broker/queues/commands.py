@@ -421,7 +421,8 @@ class UpdateMove(QueueCommand[MoveTask], tag="UpdateMove"):
         task = next((each for each in queue.record.move_tasks if each.id == self.task_id), None)
         if task is None:
             raise CommandRefused("NO_MOVE", self.name)
-        state.transfers += bool(self.copied)
+        if self.copied:
+            state.transfers += 1
         task.moved += sum(queue.acknowledge(each.number, each.lease, self.now_ms) for each in self.copied)
         if task.status is MoveStatus.RUNNING:
             task.status = MoveStatus.COMPLETED if task.moved >= task.total else self.status

@@ -204,7 +204,7 @@ class Queue:
         message = self.record.messages.get(update.number)
         if message is None:
             return LeaseOutcome.NOT_FOUND
-        is_latest = 0 < update.lease == message.lease
+        is_latest = update.lease > 0 and update.lease == message.lease
         if update.lease_ms is None:
             is_held = message.state is MessageState.LEASED and message.deadline_ms > now_ms
             if not is_latest or (message.group is not None and not is_held):
@@ -222,7 +222,7 @@ class Queue:
     def acknowledge(self, number: int, lease: int, now_ms: int) -> bool:
         """Deletes a message. Succeeds even after the lease expires, unless the message has been delivered again."""
         message = self.record.messages.get(number)
-        if message is None or not 0 < lease == message.lease:
+        if message is None or lease <= 0 or lease != message.lease:
             return False
         if number in self.record.predecessors and message.state is MessageState.BEHIND:
             return False  # An earlier message of the group may be with another consumer by now.

@@ -65,7 +65,7 @@ class ShardDisk:
         self.partitions = Partitions(store, found.partitions)
         self.index = found.index
         self.replica_metadata = found.note
-        self.save_sections: Callable[[], dict[int, bytes]] = dict
+        self.save_sections: Callable[[], dict[int, bytes]] = lambda: {}  # noqa: PIE807
         self.pause = store.pause
         self.close = store.close
         self._disk = disk

@@ -72,7 +72,9 @@ class TransactionalIdState(msgspec.Struct):
 
     @property
     def current_or_next_transaction(self) -> int:
-        return self.transaction + (self.status is not TransactionStatus.ONGOING)
+        if self.status is TransactionStatus.ONGOING:
+            return self.transaction
+        return self.transaction + 1
 
 
 class TransactionTable(msgspec.Struct):

@@ -162,13 +162,14 @@ class BrokerConnection(asyncio.Protocol):
         self._last += 1
         writer = MessageWriter()
         writer.tail += _HEADER.pack(api.key, version, self._last) + _INT16.pack(len(self._client_id)) + self._client_id
-        # Flexible headers end with tagged fields: none here.
-        writer.tail += bytes(is_flexible)
+        if is_flexible:
+            writer.tail += b"\0"  # A flexible header ends with the number of its tagged fields.
         parts = encode(request, version, writer)
         self._transport.writelines([_SIZE.pack(sum(map(len, parts))), *parts])
         future = self._waiting[self._last] = asyncio.get_running_loop().create_future()
         data = memoryview(await future)
-        return cast("MessageT", decode(request.response, data[4 + is_flexible :], version))
+        header_bytes = 5 if is_flexible else 4  # The correlation ID, and the number of tagged fields.
+        return cast("MessageT", decode(request.response, data[header_bytes:], version))
 
     def close(self) -> None:
         """Closes the connection. Pending calls raise ConnectionError."""

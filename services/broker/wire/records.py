@@ -123,13 +123,18 @@ def encode_batch(
     payload = bytearray()
     for number, record in enumerate(records):
         payload += _encode_record(record, record.timestamp - base_timestamp, number)
+    attributes = int(compression)
+    if is_transactional:
+        attributes |= TRANSACTIONAL
+    if is_control:
+        attributes |= CONTROL
     header = BatchHeader(
         base_offset=0,
         length=0,
         leader_epoch=-1,
         magic=MAGIC,
         crc=0,
-        attributes=compression | TRANSACTIONAL * is_transactional | CONTROL * is_control,
+        attributes=attributes,
         last_offset_delta=len(records) - 1,
         base_timestamp=base_timestamp,
         max_timestamp=max(record.timestamp for record in records),

@@ -44,7 +44,10 @@ def get_all_fields(session: Session, argv: Argv) -> Reply:
 def get_fields_or_values(session: Session, argv: Argv) -> Reply:
     """Returns all fields (HKEYS) or all values (HVALS)."""
     value = get_hash_for_read(session, argv[1])
-    return [] if value is None else value.members_and_values()[argv[0].upper() == b"HVALS"]
+    if value is None:
+        return []
+    fields, values = value.members_and_values()
+    return values if argv[0].upper() == b"HVALS" else fields
 
 
 @command("HLEN", 2, "readonly fast", "hash", keys=(1, 1, 1))

@@ -67,7 +67,8 @@ def flush_databases(session: Session, argv: Argv) -> Reply:
     """Removes all keys of the database, or of all databases."""
     if len(argv) > 2 or (len(argv) == 2 and argv[1].upper() not in {b"SYNC", b"ASYNC"}):
         raise CommandError(SYNTAX)
-    for database in session.keyspace.databases if argv[0].upper() == b"FLUSHALL" else [session.database]:
+    databases = session.keyspace.databases if argv[0].upper() == b"FLUSHALL" else [session.database]
+    for database in databases:
         session.keyspace.notify_before_replace(database)
         database.clear()
     session.node.tracker.invalidate_all()

@@ -48,7 +48,8 @@ def _parse_options(argv: Argv, *, stores: bool) -> _SortOptions:
         elif option == b"ALPHA":
             order.is_text = True
         elif option == b"LIMIT" and len(rest) > 1:
-            order.start, order.count = parse_integer(rest.pop()), parse_integer(rest.pop())
+            order.start = parse_integer(rest.pop())
+            order.count = parse_integer(rest.pop())
         elif option == b"BY" and rest:
             order.by = rest.pop()
         elif option == b"GET" and rest:
@@ -65,7 +66,13 @@ def _parse_options(argv: Argv, *, stores: bool) -> _SortOptions:
 def sort(session: Session, argv: Argv) -> Reply:
     """Sorts a list, set or sorted set, and returns or stores the result."""
     order = _parse_options(argv, stores=argv[0].upper() == b"SORT")
-    option = "BY" if order.by is not None and b"*" in order.by else "GET" if order.shown else ""
+    # The option, if any, that reads other keys.
+    if order.by is not None and b"*" in order.by:
+        option = "BY"
+    elif order.shown:
+        option = "GET"
+    else:
+        option = ""
     if option and session.is_in_cluster_mode:
         raise CommandError(f"ERR {option} option of SORT denied in Cluster mode.")
     if (

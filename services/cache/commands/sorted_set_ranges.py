@@ -107,7 +107,9 @@ def _select_range(
         return [], with_scores
     start, stop = ranks(value)
     if from_end and by is _parse_rank_range:
-        start, stop = len(value) - stop, len(value) - start
+        reversed_start = start
+        start = len(value) - stop
+        stop = len(value) - reversed_start
     if offset or limit >= 0:
         if offset < 0:
             return [], with_scores

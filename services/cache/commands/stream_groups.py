@@ -148,7 +148,12 @@ def create_group(session: Session, argv: Argv) -> Reply:
     makes_stream, read = _parse_group_options(argv, creates=True)
     key = argv[2]
     stream = session.database.get_typed(key, Stream) if makes_stream else _require_xgroup_stream(session, argv)
-    last_id = (0 if stream is None else stream.last_id) if argv[4] == b"$" else parse_stream_id(argv[4])
+    if argv[4] != b"$":
+        last_id = parse_stream_id(argv[4])
+    elif stream is None:
+        last_id = 0
+    else:
+        last_id = stream.last_id
     if stream is None:
         stream = Stream()
         session.database.put(key, stream)
@@ -330,7 +335,9 @@ def claim_entries(session: Session, argv: Argv) -> Reply:
             continue
         if before is not None and idle_ms and now_ms - before.delivered_ms < idle_ms:
             continue
-        deliveries = (1 if before is None else before.deliveries) + (b"JUSTID" not in flags)
+        deliveries = 1 if before is None else before.deliveries
+        if b"JUSTID" not in flags:
+            deliveries += 1
         if numbers.get(b"RETRYCOUNT", -1) >= 0:
             deliveries = numbers[b"RETRYCOUNT"]
         if _claim(session, claims, stream, group, entry_id, before, PendingEntry(consumer, delivered_ms, deliveries)):
@@ -383,8 +390,12 @@ def xautoclaim(session: Session, argv: Argv) -> Reply:
         exists = stream.entries.get(entry_id) is not None
         if exists and idle_ms and now_ms - before.delivered_ms < idle_ms:
             continue
-        now = PendingEntry(argv[3], now_ms, before.deliveries + (not only_ids))
-        (claimed if _claim(session, claims, stream, group, entry_id, before, now) else deleted).append(entry_id)
+        deliveries = before.deliveries if only_ids else before.deliveries + 1
+        now = PendingEntry(argv[3], now_ms, deliveries)
+        if _claim(session, claims, stream, group, entry_id, before, now):
+            claimed.append(entry_id)
+        else:
+            deleted.append(entry_id)
     replicate_claims(session, argv[1], argv[2], claims)
     return [
         format_stream_id(next_id),

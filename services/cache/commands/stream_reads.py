@@ -75,7 +75,9 @@ def _parse_read_options(argv: Argv, name: str) -> _ReadOptions:
                     f"ERR The {option.decode()} option is only supported by XREADGROUP. You called XREAD instead."
                 )
             if option == b"GROUP":
-                read.group, read.consumer, read.has_group = rest.pop(), rest.pop(), True
+                read.group = rest.pop()
+                read.consumer = rest.pop()
+                read.has_group = True
             else:
                 read.acknowledges = False
         else:
@@ -119,7 +121,11 @@ def xread(session: Session, argv: Argv) -> "Reply | BlockOnKeys":
 
 def _parse_last_seen_id(stream: Stream | None, arg: bytes) -> int:
     if arg in {b"$", b"+"}:
-        return 0 if stream is None else stream.last_id - (arg == b"+" and stream.last_id > 0)
+        if stream is None:
+            return 0
+        if arg == b"+" and stream.last_id > 0:
+            return stream.last_id - 1
+        return stream.last_id
     if arg == b">":
         raise CommandError(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."

@@ -1,5 +1,6 @@
 """Commands for string values."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from xxhash import xxh3_64_hexdigest
@@ -67,7 +68,9 @@ def _set_conditionally(session: Session, argv: Argv, options: "_Options") -> Rep
     )
     if is_met:
         _store_and_replicate_as_set(session.database, argv[1], argv[2], options)
-    return before if b"GET" in options.names else "OK" if is_met else None
+    if b"GET" in options.names:
+        return before
+    return "OK" if is_met else None
 
 
 def _store_and_replicate_as_set(database: Database, key: bytes, value: bytes, options: "_Options") -> None:
@@ -190,10 +193,17 @@ def get_and_expire(session: Session, argv: Argv) -> Reply:
 @command("MGET", -2, "readonly fast", "string", keys=(1, -1, 1))
 def mget(session: Session, argv: Argv) -> Reply:
     """Returns the values of keys, with null for missing or non-string keys."""
-    values = map(session.database.lookup, argv[1:])
-    return collect_reply(
-        session, (each if type(each) is bytes else bytes(each) if type(each) is bytearray else None for each in values)
-    )
+    return collect_reply(session, _strings_or_nulls(session.database, argv[1:]))
+
+
+def _strings_or_nulls(database: Database, keys: Argv) -> Iterator[bytes | None]:
+    for value in map(database.lookup, keys):
+        if type(value) is bytes:
+            yield value
+        elif type(value) is bytearray:
+            yield bytes(value)
+        else:
+            yield None
 
 
 @command("MSET", -3, "write denyoom", "string", keys=(1, -1, 2))

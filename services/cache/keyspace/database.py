@@ -218,7 +218,8 @@ class Database:
         while old:  # Freeing everything in one step would block signal handlers, and with them the heartbeats.
             old.pop()
         self.count = 0
-        self.deadlines, self.field_deadlines = self._new_expiry_index(), self._new_expiry_index()
+        self.deadlines = self._new_expiry_index()
+        self.field_deadlines = self._new_expiry_index()
 
     def _new_expiry_index(self) -> ExpiryIndex:
         # The index must not refer to this database, which holds the replaced keys after a `swap`.
@@ -493,15 +494,20 @@ class Keyspace:
 
     def expire_due(self, limit: int) -> bool:
         """Deletes up to `limit` expired keys per database. Returns whether more may be due."""
+        if self.frozen is not None or self.now_ms < self.expiry_held_until_ms:
+            return False
         is_more = False
         served = self.served_shards
-        if self.frozen is None and self.now_ms >= self.expiry_held_until_ms:
-            for database in self.databases:
-                if database.deadlines and (served is None or served[SHARDS] or not database.number):
-                    due = database.deadlines.pop_expired(self.now_ms, limit, None if database.number else served)
-                    for key in due:
-                        self.expire(database, key)
-                    is_more |= len(due) == limit
-                if database.field_deadlines and (served is None or served[SHARDS] or not database.number):
-                    is_more |= self._expire_due_fields(database, limit, None if database.number else served)
+        serves_other_databases = served is None or served[SHARDS]
+        for database in self.databases:
+            if database.number and not serves_other_databases:
+                continue
+            shards = None if database.number else served  # Only database 0 is divided into shards.
+            if database.deadlines:
+                due = database.deadlines.pop_expired(self.now_ms, limit, shards)
+                for key in due:
+                    self.expire(database, key)
+                is_more |= len(due) == limit
+            if database.field_deadlines:
+                is_more |= self._expire_due_fields(database, limit, shards)
         return is_more

@@ -115,15 +115,14 @@ def _write(reply: Reply, protocol: int, add: Callable[[bytes], None]) -> None:
             for message in reply:
                 _write(message, protocol, add)
         case _:
-            sign = (
-                b"*"
-                if protocol == 2
-                else b"~"
-                if type(reply) is SetReply
-                else b">"
-                if type(reply) is PushMessage
-                else b"*"
-            )
+            if protocol == 2:
+                sign = b"*"
+            elif type(reply) is SetReply:
+                sign = b"~"
+            elif type(reply) is PushMessage:
+                sign = b">"
+            else:
+                sign = b"*"
             add(b"%b%d\r\n" % (sign, len(reply)))
             for element in reply:
                 if type(element) is bytes and (size := len(element)) < len(_BULK_FORMATS):

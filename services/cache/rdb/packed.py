@@ -38,7 +38,13 @@ def decode_listpack(data: bytes) -> Iterator[bytes]:
             element, position = _read_integer(data, position + 1, _LISTPACK_INTEGER_BYTES.get(code, 0))
         yield element
         # Skip the back length. Redis 7 pads it with a zero byte for the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1.
-        position += 1 if position - begin < 128 else ((position - begin).bit_length() + 6) // 7 + (not data[position])
+        entry_bytes = position - begin
+        if entry_bytes < 128:
+            position += 1
+        else:
+            if data[position] == 0:
+                position += 1
+            position += (entry_bytes.bit_length() + 6) // 7
 
 
 def encode_listpack(body: bytes, count: int) -> bytes:

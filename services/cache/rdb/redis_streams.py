@@ -23,7 +23,12 @@ from services.cache.values.stream import (
     Stream,
 )
 
-STREAM_5_0, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8 = STREAM_TYPES = 15, 19, 21, 26, 27
+STREAM_5_0 = 15
+STREAM_7_0 = 19
+STREAM_7_2 = 21
+STREAM_8_6 = 26
+STREAM_8_8 = 27
+STREAM_TYPES = (STREAM_5_0, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8)
 """The RDB type codes for streams, named after the Redis release that introduced each."""
 NODE_ENTRIES_MAX = 100
 NODE_BYTES_MAX = 64 << 10
@@ -139,7 +144,9 @@ def read_stream(reader: RdbReader, kind: int) -> Stream:
         raise MalformedRdb("the stream's length or last ID does not match its entries")
     stream.last_id = last_id
     if kind >= STREAM_7_0:
-        _, stream.deleted_id, stream.added = _read_id(reader), _read_id(reader), _read_counter(reader)
+        _read_id(reader)  # The ID of the first entry, which is already known.
+        stream.deleted_id = _read_id(reader)
+        stream.added = _read_counter(reader)
     for _ in range(reader.read_length()):
         name = reader.read_string()
         if name in stream.groups:

@@ -73,7 +73,12 @@ def encode_value(value: object) -> bytes:
 
 def encode_dump(value: object) -> bytes:
     """Returns the DUMP payload of a value."""
-    version = VERSION_7_4 if type(value) is ExpiringHash else VERSION_7_0 if type(value) is Stream else VERSION_5_0
+    if type(value) is ExpiringHash:
+        version = VERSION_7_4
+    elif type(value) is Stream:
+        version = VERSION_7_0
+    else:
+        version = VERSION_5_0
     return _with_footer(encode_value_parts(value), version)
 
 

@@ -141,7 +141,9 @@ class CommandForwarder:
             return
         node = self._state.node
         session = Session(node, node.next_client_id())
-        session.protocol, session.user, session.cluster = protocol, self._superuser, ClusterView(self._topology)
+        session.protocol = protocol
+        session.user = self._superuser
+        session.cluster = ClusterView(self._topology)
         node.keyspace.update_time()
         try:
             reply = node.run(session, argv)

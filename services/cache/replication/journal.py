@@ -121,7 +121,7 @@ class Journal:
 
     def call_when_replicated(self, then: Callable[[], None]) -> None:
         """Runs the callback once all writes executed so far are committed."""
-        batch = self._batches + bool(self._buffered)
+        batch = self._batches + 1 if self._buffered else self._batches
         if batch > self._committed:
             self._held.append((batch, then))
         else:
@@ -299,7 +299,8 @@ class Journal:
             return
         self._uncommitted_bytes -= len(effects.data)
         self._proposed_bytes -= len(effects.data)
-        self._committed += effects.is_last
+        if effects.is_last:
+            self._committed += 1
         if self._parts:
             self._propose_parts()
         self._flush_if_idle()

@@ -54,7 +54,9 @@ class PrimaryRole:
             return ""
         state = self._state
         leader = self._replica.leadership.leader
-        return (state.address or None) if state.primary == leader != self._replica.member_id else None
+        if leader != state.primary or leader == self._replica.member_id:
+            return None
+        return state.address or None
 
     def propose_new_epoch(self) -> None:
         """Proposes this node as the primary of a new epoch if it is the Raft leader. Cancels earlier requests."""

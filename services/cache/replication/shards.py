@@ -31,7 +31,12 @@ class ServedShards:
         roles = self._state.roles
         holders = self._state.delegations.of_shards
         is_primary = roles.role is Role.PRIMARY
-        own = 0 if is_primary else roles.stream if roles.role in DELEGATES else None
+        if is_primary:
+            own = 0
+        elif roles.role in DELEGATES:
+            own = roles.stream
+        else:
+            own = None
         self.leaving = {shard for shard in self.leaving if holders[shard] == own}
         flags = bytes([*(each == own and shard not in self.leaving for shard, each in enumerate(holders)), is_primary])
         served = None if flags == ALL or roles.role is Role.PARTITIONED else flags

@@ -153,7 +153,8 @@ class ConnectionFaults:
     def _postpone(self) -> "asyncio.Future[Reply]":
         statistics = self._session.keyspace.statistics  # The command counts when it is resumed.
         statistics.commands -= 1
-        statistics.cluster_commands -= self._session.cluster is not None
+        if self._session.cluster is not None:
+            statistics.cluster_commands -= 1
         self._session.commands -= 1
         self.postponed = asyncio.get_running_loop().create_future()
         return self.postponed

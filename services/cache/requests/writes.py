@@ -69,7 +69,10 @@ class WriteSummary:
         for option, value in _expiry_options(command.name, argv):
             if option in _TIME_UNITS and is_integer(value):
                 unit_ms, is_absolute = _TIME_UNITS[option]
-                expiry_s = (int(value) * unit_ms - now_ms * is_absolute) / 1000
+                expiry_ms = int(value) * unit_ms
+                if is_absolute:
+                    expiry_ms -= now_ms
+                expiry_s = expiry_ms / 1000
                 if expiry_s > 0:
                     self.expiry_s = min(expiry_s, self.expiry_s or expiry_s)
 
@@ -105,8 +108,13 @@ def _leading_options(words: Argv) -> Iterator[bytes]:
 
 def _xadd_id(argv: Argv) -> bytes:
     position = 2
-    while position + 1 < len(argv) and (arity := _XADD_OPTION_ARITY.get(argv[position].upper())) is not None:
-        position += 1 + arity + (argv[position + 1] in (b"~", b"="))
+    while position + 1 < len(argv):
+        arity = _XADD_OPTION_ARITY.get(argv[position].upper())
+        if arity is None:
+            break
+        if argv[position + 1] in (b"~", b"="):
+            arity += 1
+        position += 1 + arity
     return argv[position] if position < len(argv) else b""
 
 

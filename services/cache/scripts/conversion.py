@@ -72,7 +72,9 @@ def reply_from_tokens(tokens: Iterator[Any], script_protocol: int, client_protoc
         if type(token) is bytes or type(token) is int:
             return token
         if type(token) is bool:
-            return token if script_protocol == 3 else 1 if token else None
+            if script_protocol == 3:
+                return token
+            return 1 if token else None
         if token.is_integer():  # lupa passes integers near the 64-bit limits as floats.
             return int(token)
         match next(tokens):
@@ -99,7 +101,8 @@ def _read_scalar(tag: bytes, fields: Iterator[Any], protocol: int) -> Reply:
             error.is_counted = next(fields)
             return error
         case b"double":
-            number, is_negative = float(next(fields)), next(fields)  # lupa converts -0.0 to the integer 0.
+            number = float(next(fields))
+            is_negative = next(fields)  # lupa converts -0.0 to the integer 0.
             return math.copysign(number, -1) if is_negative else number
         case b"big_number":
             digits: bytes = next(fields).translate(_SPACES)

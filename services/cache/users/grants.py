@@ -111,7 +111,12 @@ class GrantSelector(AclSelector):
             if is_held and not any(denied.allows("execute", name) for name in names):
                 self._allowed.add(command.name)
         self.allows_all = len(self._allowed) == len(commands)
-        self.keys = {b"*": "R" * self._reads_all + "W" * self._writes_all}
+        key_access = ""
+        if self._reads_all:
+            key_access += "R"
+        if self._writes_all:
+            key_access += "W"
+        self.keys = {b"*": key_access}
         if held[Access.READ_ALL_CHANNELS] and policy.allows("write", None, "channel"):
             self.channels = {b"*": None}
 

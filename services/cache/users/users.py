@@ -49,7 +49,8 @@ class User:
         self.is_enabled = other.is_enabled
         self.needs_password = other.needs_password
         self.passwords = {**other.passwords}
-        self.is_sanitized, self.selectors = other.is_sanitized, [selector.copy() for selector in other.selectors]
+        self.is_sanitized = other.is_sanitized
+        self.selectors = [selector.copy() for selector in other.selectors]
         self.is_unrestricted = any(selector.is_unrestricted for selector in self.selectors)
 
     def apply_rule(self, rule: bytes) -> None:

@@ -168,7 +168,8 @@ class StreamIdMap(Generic[ValueT]):
         """Yields the IDs and values in an inclusive range. The map must not change during iteration."""
         first = max(bisect_right(self._firsts, low) - 1, 0)
         stop = bisect_right(self._firsts, high)
-        for number in range(stop - 1, first - 1, -1) if from_end else range(first, stop):
+        block_numbers = range(stop - 1, first - 1, -1) if from_end else range(first, stop)
+        for number in block_numbers:
             ids, values = self._read_block(number)
             part = slice(bisect_left(ids, low), bisect_right(ids, high))
             ids = ids[part]
@@ -331,7 +332,8 @@ class Stream(CollectionValue, gc=False, eq=True):
         first_id = self.entries.first_id
         if entry_id > self.last_id or entry_id > first_id or self.deleted_id >= first_id:
             return None
-        return self.added - len(self.entries) + (entry_id == first_id)
+        trimmed = self.added - len(self.entries)
+        return trimmed + 1 if entry_id == first_id else trimmed
 
     def has_tombstones_from(self, entry_id: int) -> bool:
         """Returns whether XDEL may have deleted an entry at or after an ID."""

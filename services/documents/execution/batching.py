@@ -49,7 +49,8 @@ class _Queue:
 
     async def wait_for_writes(self, expected: int, delay_s: float) -> None:
         """Waits up to `delay_s` for the expected number of writes, and then until there is at least one."""
-        if len(self.writes) < expected >= COMMIT_SIBLINGS_MIN:
+        has_enough_writers = expected >= COMMIT_SIBLINGS_MIN
+        if has_enough_writers and len(self.writes) < expected:
             self.wanted = expected
             self.is_ready.clear()
             await wait_for_event(self.is_ready, delay_s)
@@ -79,8 +80,10 @@ class _Round:
 
     async def join(self, delay_s: float) -> None:
         """Waits up to `delay_s` until the clients of the last round have all sent their next writes."""
-        if self.queued < self._expected >= COMMIT_SIBLINGS_MIN:
-            await wait_for_event(started := self._started, delay_s)
+        has_enough_writers = self._expected >= COMMIT_SIBLINGS_MIN
+        if has_enough_writers and self.queued < self._expected:
+            started = self._started
+            await wait_for_event(started, delay_s)
             if not started.is_set():
                 self._start()
 

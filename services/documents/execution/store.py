@@ -68,7 +68,7 @@ class Store:
     disk_full_reason: Callable[[], str]
     is_supported: Callable[[str], Awaitable[bool]]
     """Returns whether all members support a feature."""
-    deletion_reject_reason: Callable[[], str] = str
+    deletion_reject_reason: Callable[[], str] = lambda: ""
 
     @property
     def catalog(self) -> Catalog:

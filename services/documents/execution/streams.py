@@ -212,7 +212,9 @@ class StreamExecutor:
         position = _position_of(stream, shard.group, request.sequence)
         if position is None or not first <= position < end:
             raise invalid("Invalid SequenceNumber for the shard")
-        return position + (request.iterator_type == "AFTER_SEQUENCE_NUMBER")
+        if request.iterator_type == "AFTER_SEQUENCE_NUMBER":
+            return position + 1
+        return position
 
     async def _get_records(self, iterator: Iterator, limit: int) -> Response:
         stream = self._find(iterator.table_name, iterator.label)

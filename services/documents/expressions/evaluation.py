@@ -347,7 +347,12 @@ def project(item: Item, paths: Iterable[Path]) -> Item:
         for length in range(1, len(path) + 1):
             prefix = path[:length]
             if prefix not in containers:
-                child = value if length == len(path) else {"M": {}} if isinstance(path[length], str) else {"L": []}
+                if length == len(path):
+                    child = value
+                elif isinstance(path[length], str):
+                    child = {"M": {}}
+                else:
+                    child = {"L": []}
                 if isinstance(prefix[-1], int):
                     container.append(child)
                 else:

@@ -49,7 +49,9 @@ def count_copies(action: Action) -> int:
     if not action.operand or action.operand[-1].op in ("+", "-"):
         return 0
     paths = [step.path for step in action.operand if step.op == "path"]
-    return len(paths) - (action.path in paths)
+    if action.path in paths:
+        return len(paths) - 1
+    return len(paths)
 
 
 def join(op: str, programs: list[Program]) -> Program:

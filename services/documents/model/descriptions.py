@@ -149,9 +149,15 @@ def describe_change(
         if image is not None and marker in view:
             change[member] = raw_item(image)
             change["SizeBytes"] += stored_size(image)
+    if old is None:
+        event_name = "INSERT"
+    elif new is None:
+        event_name = "REMOVE"
+    else:
+        event_name = "MODIFY"
     return {
         "eventID": table.id.hex() + sequence,
-        "eventName": "INSERT" if old is None else "REMOVE" if new is None else "MODIFY",
+        "eventName": event_name,
         "eventVersion": "1.1",
         "eventSource": "aws:dynamodb",
         "awsRegion": table.region,

@@ -62,7 +62,9 @@ def add_numbers(left: str, right: str, *, subtract: bool = False) -> str:
 
 def number_size(number: str) -> int:
     """Returns the bytes that a canonical number counts toward the size of an item."""
-    return (len(number.replace(".", "").strip("-0")) + 1) // 2 + 1 + (number[0] == "-")
+    significant_digits = len(number.replace(".", "").strip("-0"))
+    size = 1 + (significant_digits + 1) // 2
+    return size + 1 if number[0] == "-" else size
 
 
 def encode_number(number: str) -> bytes:

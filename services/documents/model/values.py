@@ -65,7 +65,11 @@ def _decode_binary(content: str) -> bytes:
 def ordered(value: Value) -> Any:
     """Returns a Python object that sorts as the scalar value does. Code point order equals UTF-8 byte order."""
     ((kind, content),) = value.items()
-    return content if kind == "S" else Decimal(content) if kind == "N" else _decode_binary(content)
+    if kind == "S":
+        return content
+    if kind == "N":
+        return Decimal(content)
+    return _decode_binary(content)
 
 
 def make_set(kind: str, members: set[str]) -> Value:

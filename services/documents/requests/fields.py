@@ -122,7 +122,8 @@ class Fields:
 
     def check(self) -> None:
         if count := len(self._violations):
-            raise invalid(f"{count} validation error{'s' * (count > 1)} detected: {'; '.join(self._violations)}")
+            noun = "errors" if count > 1 else "error"
+            raise invalid(f"{count} validation {noun} detected: {'; '.join(self._violations)}")
 
     def get(
         self, name: str, kind: type, low: int | None = None, high: int | None = None, *, required: bool = False

@@ -202,7 +202,10 @@ class _Reader:
         depth = 0
         while (lexeme := self.peek()) not in _CLAUSES and not (ends_at_comma and lexeme == "," and not depth):
             previous = parts[-1] if parts else "("
-            depth += (lexeme == "(") - (lexeme == ")")
+            if lexeme == "(":
+                depth += 1
+            elif lexeme == ")":
+                depth -= 1
             if lexeme == "[" and previous == "IN":
                 parts.append(f"({','.join(map(self.constant, self.literal()['L']))})")
             elif lexeme == "NOT" and self.peek(2) in ("IN", "BETWEEN"):
@@ -253,10 +256,13 @@ def _last_operand_start(parts: list[str]) -> int:
     """Returns the index at which the last path, constant, function call or parenthesized expression starts."""
     depth = 0
     for index in reversed(range(len(parts))):
-        depth += (parts[index] == ")") - (parts[index] == "(")
+        if parts[index] == ")":
+            depth += 1
+        elif parts[index] == "(":
+            depth -= 1
         if depth <= 0:
             is_call = parts[index] == "(" and index > 0 and parts[index - 1] == "size"
-            return index - is_call
+            return index - 1 if is_call else index
     return 0
 
 

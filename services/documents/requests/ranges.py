@@ -81,7 +81,7 @@ def query_range(table: Table, index: Index | None, conditions: KeyConditions) ->
     for key in schema.partition:
         op, values = _operands(schema, key, conditions)
         if op != "=":
-            raise invalid(_UNSUPPORTED + _EQUAL_HASH_KEYS * is_compound)
+            raise invalid(_UNSUPPORTED + _EQUAL_HASH_KEYS if is_compound else _UNSUPPORTED)
         partition[key.name] = values[0]
     prefix = entry_prefix(table, index, partition)
     count = len(conditions) - len(partition)
@@ -213,11 +213,15 @@ def read_range(is_scan: bool, fields: Fields, tables: Tables) -> RangeRead:
     fields.check()
     segment = _segment(fields) if is_scan else (0, 1)
     filter_name = "ScanFilter" if is_scan else "QueryFilter"
-    legacy = ("AttributesToGet", filter_name, "ConditionalOperator", "KeyConditions")
-    expressions = ("ProjectionExpression", "FilterExpression", "KeyConditionExpression")
+    legacy: tuple[str, ...] = ("AttributesToGet", filter_name, "ConditionalOperator")
+    expressions: tuple[str, ...] = ("ProjectionExpression", "FilterExpression")
+    if not is_scan:
+        expressions += ("KeyConditionExpression",)
     # KeyConditions is the only legacy parameter that DynamoDB accepts beside a filter or projection expression.
     has_key_expression = not is_scan and fields.raw.get("KeyConditionExpression") is not None
-    bindings = bindings_for(fields, legacy[: 3 + has_key_expression], expressions[: 3 - is_scan])
+    if has_key_expression:
+        legacy += ("KeyConditions",)
+    bindings = bindings_for(fields, legacy, expressions)
     conditions: KeyConditions = {}
     if not is_scan:
         text = fields.raw.get("KeyConditionExpression")

@@ -52,7 +52,9 @@ def resource_policy(fields: Fields, name: str, *, required: bool = False) -> str
         statements = decode_body(text.encode()).get("Statement")
     except RequestError:
         raise invalid(f"The parameter {name} must be a JSON object") from None
-    for statement in statements if isinstance(statements, list) else [statements]:
+    if not isinstance(statements, list):
+        statements = [statements]
+    for statement in statements:
         if not isinstance(statement, dict) or statement.get("Effect") != "Allow":
             raise invalid(f"Each statement of {name} must have the effect Allow. Use a grant to deny access")
     return text

@@ -79,8 +79,10 @@ def _strip_query_parameter(parameter: bytes, target: bytes) -> tuple[bytes, list
     path, _, query = target.partition(b"?")
     parts = query.split(b"&")
     rest = b"&".join(part for part in parts if not part.startswith(parameter))
-    found = [part.removeprefix(parameter) for part in parts if part.startswith(parameter)]
-    return path + b"?" * bool(rest) + rest, found
+    values = [part.removeprefix(parameter) for part in parts if part.startswith(parameter)]
+    if not rest:
+        return path, values
+    return path + b"?" + rest, values
 
 
 def _cookie_values(head: RequestHead, wanted: bytes) -> list[bytes]:

@@ -65,7 +65,11 @@ class AuthFilter(Filter):
         self._api_keys = api_keys
         self._key_header = options.api_keys.lower().encode()
         self._takes_bearer = bool(issuers) or self._key_header == b"authorization"
-        kinds = ["a token"] * bool(issuers) + ["an API key"] * bool(options.api_keys)
+        kinds = []
+        if issuers:
+            kinds.append("a token")
+        if options.api_keys:
+            kinds.append("an API key")
         self._missing_credential_message = f"{' or '.join(kinds)} is needed"
         self._scopes = options.scopes
         self._roles = options.roles

@@ -125,8 +125,13 @@ class UserFilter(AuthFilter):
 
 def _claims_of(principal: Principal) -> dict[str, Any]:
     user = principal.access.find_user(principal.name) if principal.user_id else None
-    roles = user.roles if user is not None else ("root",) if principal.holds_cluster_key else ()
-    return {"sub": principal.name, "roles": list(roles)}
+    if user is not None:
+        roles = list(user.roles)
+    elif principal.holds_cluster_key:
+        roles = ["root"]
+    else:
+        roles = []
+    return {"sub": principal.name, "roles": roles}
 
 
 def _deny(exchange: Exchange, rejection: GatewayResponse, user: str = "") -> GatewayResponse:

@@ -52,7 +52,8 @@ class Http2Request:
                 hosts.append(value)
             elif _TOKEN(name):
                 fields.append((name, value))
-                cookies += name == b"cookie"
+                if name == b"cookie":
+                    cookies += 1
             else:
                 raise HttpError(400, "a malformed name of a header field")
         self.method = pseudo[b":method"]

@@ -74,7 +74,12 @@ def _diff_entries(old: Entries, new: Entries) -> Iterator[dict[str, object]]:
     for name in sorted(old.keys() | new.keys()):
         before, was = old.get(name, (None, {}))
         after, will_be = new.get(name, (None, {}))
-        change = "added" if before is None else "removed" if after is None else "changed"
+        if before is None:
+            change = "added"
+        elif after is None:
+            change = "removed"
+        else:
+            change = "changed"
         for key in dict.fromkeys((*was, *will_be)):
             # Stating a default explicitly is not a change.
             if getattr(before, key, None) != getattr(after, key, None):

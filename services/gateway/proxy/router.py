@@ -214,7 +214,9 @@ class Router:
                 if other is not self._find_chain(host, path.rstrip("/"), exchange, aws_service):
                     reason = "the path is ambiguous: a server could read it as a restricted or rate-limited path"
                     return GatewayResponse(400, reason, in_json=chain.speaks_json or other.speaks_json)
-                chain, route = other, other.route  # Many frameworks append a slash to every path.
+                # Many frameworks append a slash to every path.
+                chain = other
+                route = other.route
         onward, prefix = _rewrite_target(route, target) if route.rewrite else (target.encode("latin-1"), b"")
         if is_public and route.aws_service and is_localstack_host(host):
             is_public = False

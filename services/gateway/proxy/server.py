@@ -256,8 +256,11 @@ class Proxy(Router):
 
     def run_filters(self, exchange: Exchange) -> None:
         chain = exchange.chain
-        for each in chain.filters[exchange.admitted :] if exchange.admitted else chain.filters:
-            response = each.on_request(exchange)
+        filters = chain.filters
+        if exchange.admitted:
+            filters = filters[exchange.admitted :]
+        for request_filter in filters:
+            response = request_filter.on_request(exchange)
             if response is None:
                 exchange.admitted += 1
             elif isinstance(response, asyncio.Future):

@@ -150,7 +150,7 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
             rewritten = parse_path_segments("rewrite", self.rewrite)
             if "{" in self.rewrite:
                 raise InvalidRouteField("rewrite", "path parameters in braces are not supported here")
-            if rewritten[-1] == "*" != last:
+            if rewritten[-1] == "*" and last != "*":
                 raise InvalidRouteField("rewrite", f"ends with *, but path {self.path!r} does not")
         if self.maps_paths and ("{" in self.path or not self.rewrite.endswith("*")):
             raise InvalidRouteField("maps_paths", "it needs a rewrite with *, and a path without names in braces")

@@ -106,8 +106,10 @@ class _TrieNode(Generic[T]):
 
 
 def _insert_route(node: _TrieNode[T], segments: list[str], route: Route, value: T) -> None:
-    *inner, last = segments
-    for segment in inner if last == "*" else (*inner, last):
+    last = segments[-1]
+    if last == "*":
+        segments = segments[:-1]
+    for segment in segments:
         if segment.startswith("{"):
             node.parameter_child = node.parameter_child or _TrieNode[T]()
             node = node.parameter_child
@@ -125,7 +127,10 @@ class RouteTable(Generic[T]):
     """Maps requests to the value associated with their route."""
 
     def __init__(
-        self, routes: Iterable[tuple[Route, T]], behind: "RouteTable[T] | None" = None, form: Callable[[str], str] = str
+        self,
+        routes: Iterable[tuple[Route, T]],
+        behind: "RouteTable[T] | None" = None,
+        form: Callable[[str], str] = lambda path: path,
     ) -> None:
         """Builds the table. `behind` is the fallback table if no route matches. `form` normalizes route paths."""
         self._fallback = behind

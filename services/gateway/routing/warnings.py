@@ -54,6 +54,8 @@ def _find_warnings(routes: tuple[Route, ...]) -> Iterator[tuple[int, str, str]]:
 def _nested_strings(value: object) -> Iterator[str]:
     if isinstance(value, str):
         yield value
-    elif isinstance(value, dict | list | tuple):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _nested_strings(each)
+    elif isinstance(value, dict):
+        yield from _nested_strings(list(value.values()))
+    elif isinstance(value, list | tuple):
+        for item in value:
+            yield from _nested_strings(item)

@@ -69,6 +69,7 @@ class _BufferedBody(Responder):
             if exchange.has_ended:
                 exchange.head = exchange.head.with_content_length(self.size)
                 exchange.has_body = self.size > 0
-                exchange.chunks += [self._body.getvalue()] * exchange.has_body
+                if exchange.has_body:
+                    exchange.chunks.append(self._body.getvalue())
                 exchange.responder = None
                 self._handler.handle(exchange)

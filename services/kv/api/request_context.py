@@ -108,11 +108,11 @@ class RequestContext:
         """The number of proposals that failed or have an unknown outcome."""
         self.full_members: Collection[int] = ()
         """The IDs of the members that have reported a full disk."""
-        self.disk_full_reason: Callable[[], str] = str
+        self.disk_full_reason: Callable[[], str] = lambda: ""
         """Returns the reason that full disks block writes that grow the state, or an empty string."""
         self.reachable_members: Callable[[], Awaitable[Collection[int]]] = _no_members
         """Polls the other members, and returns the IDs of those that respond."""
-        self.participants: Callable[[], Collection[int]] = frozenset
+        self.participants: Callable[[], Collection[int]] = lambda: ()
         """A callback that returns the IDs of the members that have, or will soon get, a replica of any Raft group."""
         self.refusal: errors.EtcdError | None = None
         """The error with which all requests are currently rejected, or None."""

@@ -68,7 +68,12 @@ async def _open_and_migrate_state(
         has_log = True
     open_one = partial(_open_backend, runtime, directory, progress)
     durable = await open_one(name, keep=keep)
-    other = engine if name == "memory" else "memory" if has_log else None
+    if name == "memory":
+        other = engine
+    elif has_log:
+        other = "memory"
+    else:
+        other = None
     if other is not None and keep and durable.index == 0:
         await _copy_state(await open_one(other, keep=True), durable)
         durable = await open_one(name, keep=True)

@@ -153,7 +153,8 @@ class IndexCheckpoint:
                 if leaf.is_leased:
                     leased += [key for key, history in zip(*leaf.unpack(), strict=True) if history.lease]
             await asyncio.sleep(0)
-        store.live, store.dead = live.finish(), dead.finish()
+        store.live = live.finish()
+        store.dead = dead.finish()
         return leased
 
     async def _parse_rows(self, records: Iterable[tuple[bytes, bytes]]) -> AsyncIterator[IndexRows]:

@@ -172,7 +172,8 @@ class KeyIndexBuilder:
             else:
                 live.add(keys, histories)
             await asyncio.sleep(0)
-        store.live, store.dead = live.finish(), dead.finish()
+        store.live = live.finish()
+        store.dead = dead.finish()
         store.attach_leases(sorted(self._leased))
 
 

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from functools import partial
 from itertools import accumulate
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -306,39 +306,35 @@ def _compare_key(reader: RecordReader, compare: pb.Compare, history: KeyHistory 
     return _compare_attribute(compare, history)
 
 
+_OperandT = TypeVar("_OperandT", int, bytes)
+
+
 def _compare_attribute(compare: pb.Compare, history: KeyHistory) -> bool:
     if compare.target == _VERSION:
-        found = history.version
-        wanted = compare.version
-    elif compare.target == _CREATE:
-        found = history.create_revision
-        wanted = compare.create_revision
-    elif compare.target == _MOD:
-        found = history.mod_revision if history.records else 0
-        wanted = compare.mod_revision
-    elif compare.target == _LEASE:
-        found = history.lease
-        wanted = compare.lease
-    else:
-        found = wanted = 0
-    return _satisfies_comparison(compare, (found > wanted) - (found < wanted))
+        return _satisfies_comparison(compare, history.version, compare.version)
+    if compare.target == _CREATE:
+        return _satisfies_comparison(compare, history.create_revision, compare.create_revision)
+    if compare.target == _MOD:
+        mod_revision = history.mod_revision if history.records else 0
+        return _satisfies_comparison(compare, mod_revision, compare.mod_revision)
+    if compare.target == _LEASE:
+        return _satisfies_comparison(compare, history.lease, compare.lease)
+    return _satisfies_comparison(compare, 0, 0)
 
 
 def _compare_value(compare: pb.Compare, record: bytes) -> bool:
-    found = KeyValue.FromString(record).value
-    wanted = compare.value
-    return _satisfies_comparison(compare, (found > wanted) - (found < wanted))
+    return _satisfies_comparison(compare, KeyValue.FromString(record).value, compare.value)
 
 
-def _satisfies_comparison(compare: pb.Compare, order: int) -> bool:
+def _satisfies_comparison(compare: pb.Compare, actual: _OperandT, expected: _OperandT) -> bool:
     if compare.result == _EQUAL:
-        return order == 0
+        return actual == expected
     if compare.result == _NOT_EQUAL:
-        return order != 0
+        return actual != expected
     if compare.result == _GREATER:
-        return order > 0
+        return actual > expected
     if compare.result == _LESS:
-        return order < 0
+        return actual < expected
     return True
 
 

@@ -52,7 +52,11 @@ def delete_op(key: str) -> pb.RequestOp:
 def to_request_op(step: Any) -> pb.RequestOp:
     """Converts a history's `["put", key, value]`, `["get", key]` or `["delete", key]` to an operation."""
     name, key, *value = step
-    return put_op(key, *value) if name == "put" else get_op(key) if name == "get" else delete_op(key)
+    if name == "put":
+        return put_op(key, *value)
+    if name == "get":
+        return get_op(key)
+    return delete_op(key)
 
 
 def to_txn_request(value: Any) -> pb.TxnRequest:

@@ -67,11 +67,17 @@ class RecordedClient:
         try:
             answer = await call
         except (DefiniteFailure, NoResponse, grpc.aio.AioRpcError) as error:
-            is_known, said = isinstance(error, DefiniteFailure), str(error)
             if isinstance(error, grpc.aio.AioRpcError):
                 self._refusals[error.code().name] += 1
-                is_known, said = is_definite_failure(error), f"{error.code().name}: {error.details()}"
-            (self._recorder.fail if is_known else self._recorder.info)(invocation, error=said)
-            return CallResult("fail" if is_known else "info")
+                is_definite = is_definite_failure(error)
+                message = f"{error.code().name}: {error.details()}"
+            else:
+                is_definite = isinstance(error, DefiniteFailure)
+                message = str(error)
+            if is_definite:
+                self._recorder.fail(invocation, error=message)
+                return CallResult("fail")
+            self._recorder.info(invocation, error=message)
+            return CallResult("info")
         self._recorder.ok(invocation, answer)
         return CallResult("ok", answer)

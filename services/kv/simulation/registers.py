@@ -124,7 +124,8 @@ class RegisterClient:
         call = self._send_prefix_request(group, value) if whole else self._send_request(f, key, value)
         answer = await self._process.record_call(f, key, value, call)
         # An indeterminate read has no effect on the state.
-        group.lost += answer.outcome == "info" and f != "get"
+        if answer.outcome == "info" and f != "get":
+            group.lost += 1
         return answer
 
     async def _send_request(self, f: str, key: str | None, value: Any) -> Json:

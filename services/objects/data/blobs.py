@@ -234,7 +234,7 @@ class BlobStore:
                 try:
                     buffer = self._get_buffer(reserved_bytes)
                     buffer[:length] = head[:length]
-                    if length == len(head) < wanted:
+                    if length == len(head) and length < wanted:
                         length += await sender.fill(
                             self._receive_budget, reserved_bytes, fill, memoryview(buffer)[length:wanted]
                         )

@@ -172,7 +172,8 @@ class DriveSet:
                 rank = taken[zone] = taken.get(zone, 0) + 1
                 chosen.append((rank, known.record))
         nodes = {self._known[int(name)].record.node for name in self._ring.nodes}
-        if len({drive.node for _, drive in chosen}) == 1 < len(nodes):
+        chosen_nodes = {drive.node for _, drive in chosen}
+        if len(chosen_nodes) == 1 and len(nodes) > 1:
             return 0, []
         chosen.sort(key=lambda item: item[0])
         data_shards, parity_shards = fit_redundancy_to_drives(redundancy, len(chosen))

@@ -98,7 +98,8 @@ class StripeIo:
                     )
                 late = await _wait_before_hedging(tasks, asyncio.FIRST_COMPLETED)
                 done = tasks.keys() - late
-                hedges += not done
+                if not done:
+                    hedges += 1
                 for task in done:
                     index = tasks.pop(task)
                     if (fragment := task.result()) is not None:

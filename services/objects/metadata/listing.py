@@ -68,7 +68,8 @@ class ListingCursor:
 
     def seek(self, low: bytes, place: bytes, high: bytes) -> None:
         """Seeks to the first row at or after key suffix `place` of object key `low`. Stops before key `high`."""
-        self.rest, self._high = self._locate(low) + place, self._locate(high)
+        self.rest = self._locate(low) + place
+        self._high = self._locate(high)
 
     def read_batch(self) -> None:
         assert self.rest is not None, "the source is exhausted"

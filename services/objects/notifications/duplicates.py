@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 class DuplicateEvents:
     """The marked requests of one member."""
 
-    def __init__(self, peers: Callable[[], Iterable[grpc.aio.Channel | None]] = tuple) -> None:
+    def __init__(self, peers: Callable[[], Iterable[grpc.aio.Channel | None]] = lambda: ()) -> None:
         self._peers = peers
         self._request_ids: dict[str, None] = {}
 

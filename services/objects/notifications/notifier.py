@@ -172,7 +172,12 @@ class Notifier(Collector):
     ) -> None:
         """Removes consecutive `events` except for `kept`. `is_oldest` means that no pending event precedes them."""
         if sequences := [event.sequence for event in events if event not in kept]:
-            first = (kept[0].sequence if kept else sequences[-1] + 1) if is_oldest else 0
+            if not is_oldest:
+                first = 0
+            elif kept:
+                first = kept[0].sequence
+            else:
+                first = sequences[-1] + 1
             await self._metadata.propose(
                 RemoveEvents(bucket=backlog.bucket, backlog_id=backlog.id, sequences=sequences, first_sequence=first)
             )

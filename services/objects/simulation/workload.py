@@ -224,7 +224,8 @@ class ObjectsClient:
             answer = await call
         except IndefiniteError as error:
             recorder.info(invocation, error=str(error))
-            group.lost += f not in ("get", "txn")
+            if f not in ("get", "txn"):
+                group.lost += 1
             return False
         except S3RejectedError as error:
             if error.code == "NoSuchBucket":

@@ -50,7 +50,9 @@ class Framer:
                 messages.append((kind, start, end))
             start = end
         if start < size:
-            data, self.held, size = data[:start], data[start:], start
+            self.held = data[start:]
+            data = data[:start]
+            size = start
         self._remaining = start - size
         return data, messages
 

@@ -229,8 +229,9 @@ class SessionRelay:
             error = encode_error(*INJECTED_ERRORS[fault.code])
             request.message = INJECTED_ERRORS[fault.code][2]
             if request.operation.name == "COMMIT":
-                for own in (_ROLLED_BACK,) if request.is_in_simple_query else _EXTENDED_ROLLED_BACK:
-                    before, _, after = held.rpartition(own)
+                rollback_responses = (_ROLLED_BACK,) if request.is_in_simple_query else _EXTENDED_ROLLED_BACK
+                for response in rollback_responses:
+                    before, _, after = held.rpartition(response)
                     held = before + after
         self._send(held)
         return error

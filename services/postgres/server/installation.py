@@ -59,11 +59,14 @@ def find_installation(bin_dir: str = "", data_dir: Path | None = None, major: in
     found = []
     conda = [f"{prefix}/bin" for prefix in (os.environ.get("CONDA_PREFIX"), sys.prefix, sys.base_prefix) if prefix]
     usual = sorted((path for each in USUAL_DIRECTORIES for path in glob(each)), key=_numbers_in, reverse=True)
-    for directory in [bin_dir] if bin_dir else [*filter(os.path.isabs, os.get_exec_path()), *conda, *usual]:
-        if (installation := _inspect(directory)) is not None and installation.major >= MAJOR_MIN:
-            if major in (None, installation.major):
-                return installation
-            found.append(installation)
+    directories = [bin_dir] if bin_dir else [*filter(os.path.isabs, os.get_exec_path()), *conda, *usual]
+    for directory in directories:
+        installation = _inspect(directory)
+        if installation is None or installation.major < MAJOR_MIN:
+            continue
+        if major in (None, installation.major):
+            return installation
+        found.append(installation)
     if found:
         raise ValueError(
             f"the data in {data_dir} was written by PostgreSQL {major}, but {found[0].bin_dir} has version "

@@ -187,9 +187,14 @@ def _srv_target(place: SrvInputs, suffixes: NameSuffixes) -> tuple[bytes, bytes 
     As in Consul, the target of an instance with its own address is the hex-encoded address name, or the host name if
     the address is one. Otherwise the target is the instance's node.
     """
-    own, node, node_address, _, _ = place
-    packed = parse_ip(own or node_address)
-    name = parse_host(own) if own and packed is None else node_name(node, suffixes.node) if not own else None
+    address, node, node_address, _, _ = place
+    packed = parse_ip(address or node_address)
+    if not address:
+        name: bytes | None = node_name(node, suffixes.node)
+    elif packed is None:
+        name = parse_host(address)
+    else:
+        name = None
     if name is not None:
         return name, packed
     assert packed is not None, place

@@ -62,22 +62,23 @@ def compact(table: Table, now_ms: int) -> tuple[int, int]:
     rewritten, written = _rewrite(table, scan, groups)
     replaced = {task.file for task in rewritten}
     inputs = scan.inputs(rewritten)
-    if replaced:
-        for attempt in range(1, MAINTENANCE_ATTEMPTS_MAX + 1):
-            try:
-                if attempt > 1:
-                    _reject_misplaced_deletes(table, scan, [task for task in scan.tasks if task.file in replaced])
-                commit_snapshot(table, now_ms, written, replaced)
-                break
-            except UnsupportedTableError:
-                for file in written:
-                    discard_file(table, file.file_path)
+    if not replaced:
+        return 0, len(written)
+    for attempt in range(1, MAINTENANCE_ATTEMPTS_MAX + 1):
+        try:
+            if attempt > 1:
+                _reject_misplaced_deletes(table, scan, [task for task in scan.tasks if task.file in replaced])
+            commit_snapshot(table, now_ms, written, replaced)
+            break
+        except UnsupportedTableError:
+            for file in written:
+                discard_file(table, file.file_path)
+            raise
+        except CommitFailedException:
+            scan = Scan(table.refresh().metadata, table.io)
+            current = scan.inputs([task for task in scan.tasks if task.file in replaced])
+            if current != inputs or attempt == MAINTENANCE_ATTEMPTS_MAX:
                 raise
-            except CommitFailedException:
-                scan = Scan(table.refresh().metadata, table.io)
-                current = scan.inputs([task for task in scan.tasks if task.file in replaced])
-                if current != inputs or attempt == MAINTENANCE_ATTEMPTS_MAX:
-                    raise
     return len(replaced), len(written)
 
 
@@ -138,7 +139,7 @@ def _rewrite(table: Table, scan: Scan, groups: list[list[FileScanTask]]) -> tupl
             batches = (batch for task in group for batch in scan.read(task, columns))
             start = len(written)
             for number, part in enumerate(split_into_files(table, batches), 1):
-                if number == len(group) > 1:  # Every later run would rewrite the new files again.
+                if len(group) > 1 and number == len(group):  # Every later run would rewrite the new files again.
                     while len(written) > start:
                         discard_file(table, written.pop().file_path)
                     break

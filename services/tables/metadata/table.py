@@ -180,7 +180,8 @@ class TableBuilder:
         ids = decode(fields.get("snapshots", b"[]"), list[_SnapshotId])
         builder.snapshots = {each.snapshot_id: raw for each, raw in zip(ids, metadata.snapshots, strict=False)}
         if not metadata.schemas and metadata.schema is not UNSET:
-            metadata.schemas, metadata.current_schema_id = [metadata.schema], metadata.schema.schema_id
+            metadata.schemas = [metadata.schema]
+            metadata.current_schema_id = metadata.schema.schema_id
         if not metadata.partition_specs and metadata.partition_spec is not UNSET:
             metadata.partition_specs = [PartitionSpec(metadata.partition_spec)]
         metadata.partition_specs = [spec.with_field_ids() for spec in metadata.partition_specs]
@@ -245,12 +246,13 @@ class TableBuilder:
         is_v1 = metadata.format_version == 1
         is_v3 = metadata.format_version == 3
         main = metadata.refs.get(MAIN)
+        no_snapshot_id = None if is_v3 else -1
         file = replace(
             metadata,
             last_updated_ms=max([self.now_ms, *(entry.timestamp_ms for entry in metadata.snapshot_log[-1:])]),
             schema=self.current_schema if is_v1 else UNSET,
             partition_spec=spec.fields if is_v1 else UNSET,
-            current_snapshot_id=main.snapshot_id if main else None if is_v3 else -1,
+            current_snapshot_id=main.snapshot_id if main else no_snapshot_id,
             next_row_id=(metadata.next_row_id or 0) if is_v3 else UNSET,
             encryption_keys=metadata.encryption_keys or UNSET,
             snapshots=list(self.snapshots.values()),

@@ -78,7 +78,8 @@ class Copier:
             topic = self._reader.describe(self._mirror.topic)
         except Exception as error:
             observed.truncated_s = None
-            observed.absences += isinstance(error, TopicNotFoundError)
+            if isinstance(error, TopicNotFoundError):
+                observed.absences += 1
             if observed.topic_id is None and observed.absences >= ABSENCES_MIN:
                 observed.topic_id = ""
             raise

@@ -123,7 +123,9 @@ def _check_field_ids(mirror_id: str, text: str, fields: Mapping[str, Field], wri
         recorded = msgspec.json.decode(text, type=_FieldIds)
     except (*DECODE_ERRORS, UnicodeError):
         return  # Release 0.4 does not write the property.
-    for name, field_id in recorded.fields.items() if recorded.mirror == mirror_id else ():
+    if recorded.mirror != mirror_id:
+        return
+    for name, field_id in recorded.fields.items():
         if name in written and (name not in fields or fields[name].id != field_id):
             raise MirrorFailed(
                 f"the column {name} was dropped, renamed or replaced while the mirror ran; start the mirror again to "

@@ -56,11 +56,12 @@ class StrictDecoder:
         for field, convert in self._conversions:
             if (cell := getattr(row, field)) is not None:
                 setattr(row, field, convert(cell))
-        # A row of nulls looks like a tombstone, so it must represent all of the value.
-        if (cells := astuple(row)) == self._nulls and not (
-            (names := _decode_fields(value).keys()) and names <= self._paths
-        ):
-            raise ValueError(_NO_DATA)
+        cells = astuple(row)
+        if cells == self._nulls:
+            # A row of nulls looks like a tombstone, so it must represent all of the value.
+            names = _decode_fields(value).keys()
+            if not names or not names <= self._paths:
+                raise ValueError(_NO_DATA)
         return cells
 
 

@@ -106,7 +106,11 @@ def _full_name(table: dict[str, Any]) -> str:
 def _format_cell(value: object) -> str:
     if isinstance(value, list):
         return ", ".join(value)
-    return "" if value is None else f"{value:,}" if type(value) is int else str(value)
+    if value is None:
+        return ""
+    if type(value) is int:
+        return f"{value:,}"
+    return str(value)
 
 
 def _mirror_cell(column: str, mirror: dict[str, Any]) -> object:

@@ -155,7 +155,8 @@ def _table_references(node: object) -> Iterator[dict[str, Any]]:
             raise QueryError("the AT clause is not supported; use --as-of")
         yield node
     elif isinstance(node, dict | list):
-        for child in node.values() if isinstance(node, dict) else node:
+        children = node.values() if isinstance(node, dict) else node
+        for child in children:
             yield from _table_references(child)
 
 
@@ -166,7 +167,8 @@ def _reject_table_functions(node: object) -> None:
             allowed = ", ".join(_PURE_TABLE_FUNCTIONS)
             raise QueryError(f"the table function {name} is not allowed; the allowed ones are {allowed}")
     if isinstance(node, dict | list):
-        for child in node.values() if isinstance(node, dict) else node:
+        children = node.values() if isinstance(node, dict) else node
+        for child in children:
             _reject_table_functions(child)
 
 

@@ -41,6 +41,8 @@ def format_value(value: object) -> str:
     """Returns the text of a cell. A list or struct is JSON."""
     if isinstance(value, list | dict):
         return _encoder.encode(replace_non_finite(value)).decode()
-    return (
-        "NULL" if value is None else value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
-    )
+    if value is None:
+        return "NULL"
+    if isinstance(value, bytes):
+        return value.decode(errors="backslashreplace")
+    return str(value)

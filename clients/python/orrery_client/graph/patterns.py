@@ -34,8 +34,13 @@ def plan_pattern(edges: Sequence[PatternEdge], constrained: Iterable[str]) -> tu
     variables = [edges[0][0]]
     remaining = [*edges]
     joins = []
+
+    def bound_ends(edge: PatternEdge) -> int:
+        source, _, target = edge
+        return sum(end in variables for end in (source, target))
+
     while remaining:
-        edge = max(remaining, key=lambda each: (each[0] in variables) + (each[2] in variables))
+        edge = max(remaining, key=bound_ends)
         remaining.remove(edge)
         source, edge_type, target = edge
         start, end = (source, target) if source in variables else (target, source)

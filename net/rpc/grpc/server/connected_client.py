@@ -248,4 +248,9 @@ class ConnectedClient(Http2Protocol):
         if common:
             self.auth_context["x509_common_name"] = common
         self.identities = names or common
-        self.identity_key = "x509_subject_alternative_name" if names else "x509_common_name" if common else None
+        if names:
+            self.identity_key = "x509_subject_alternative_name"
+        elif common:
+            self.identity_key = "x509_common_name"
+        else:
+            self.identity_key = None

@@ -69,7 +69,8 @@ def map_errors_to_status(method: Method[ServicerT, RequestT, ResponseT]) -> Meth
             code, message = report_corruption(damage)
         except ReplicaError as error:
             # UNAVAILABLE: the operation definitely did not happen and is safe to retry.
-            code, message = StatusCode.UNAVAILABLE if error.definite else StatusCode.DEADLINE_EXCEEDED, str(error)
+            code = StatusCode.UNAVAILABLE if error.definite else StatusCode.DEADLINE_EXCEEDED
+            message = str(error)
         await context.abort(code, message)
         raise AssertionError("abort raises")
 

@@ -254,7 +254,9 @@ class _PartitionReader:
                 newest.appendleft(record)  # A full buffer drops its oldest match.
             self.matches += newest
             if len(self.matches) == self._capacity:
-                self.unread, self._reached_ms = range(start, self.matches[-1].offset), self.matches[-1].timestamp_ms
+                oldest_match = self.matches[-1]
+                self.unread = range(start, oldest_match.offset)
+                self._reached_ms = oldest_match.timestamp_ms
                 self._window = max(len(window), 2 * self._capacity)
                 return
             self.unread = range(start, max(window.start, header.base_offset))

@@ -35,5 +35,9 @@ def _is_without_tls(condition: object) -> bool:
 def denial_warnings(queues: Mapping[str, Queue]) -> list[str]:
     """Returns a warning for `orrery status` if the stored policy of any queue has a denial."""
     names = sorted(name for name, queue in queues.items() if has_denial(queue.record.attributes.get("Policy", "")))
-    listed = ", ".join(names[:LISTED_QUEUES_MAX]) + " and others" * (len(names) > LISTED_QUEUES_MAX)
-    return [f"a Deny in the queue policy of {listed} has no effect; {ADVICE}"] if names else []
+    if not names:
+        return []
+    listed = ", ".join(names[:LISTED_QUEUES_MAX])
+    if len(names) > LISTED_QUEUES_MAX:
+        listed += " and others"
+    return [f"a Deny in the queue policy of {listed} has no effect; {ADVICE}"]

@@ -82,9 +82,10 @@ class CommandStream:
                 raise self._error
             data = os.pread(self._spool.fileno(), RECEIVE_BYTES // 4, self._read_position)
             self._read_position += len(data)
-            if self._read_position == self._write_position > 0:
+            if self._write_position > 0 and self._read_position == self._write_position:
                 self._spool.truncate(0)
-                self._read_position = self._write_position = 0
+                self._read_position = 0
+                self._write_position = 0
         self._parser.feed(data)
         commands = list[list[bytes]]()
         try:

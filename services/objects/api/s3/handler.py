@@ -170,10 +170,15 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
 
     def _find_route(self, call: S3Request) -> S3Operation:
         assert call.address is not None
-        level = ResourceLevel.OBJECT if call.key else ResourceLevel.BUCKET if call.bucket else ResourceLevel.SERVICE
         if call.address.is_control:
             level = ResourceLevel.CONTROL
-        elif level is ResourceLevel.SERVICE and users.has_action_in_query(call):
+        elif call.key:
+            level = ResourceLevel.OBJECT
+        elif call.bucket:
+            level = ResourceLevel.BUCKET
+        else:
+            level = ResourceLevel.SERVICE
+        if level is ResourceLevel.SERVICE and users.has_action_in_query(call):
             return users.MANAGE_USERS
         return self._router.find(call.method, level, call.address.query, has_source=_COPY_SOURCE in call.headers)
 

@@ -46,7 +46,7 @@ class BucketSetting(NamedTuple):
     """
     put_status: int = 200
     content_type: str = "application/xml"
-    describe: Callable[[bytes], bytes] = bytes
+    describe: Callable[[bytes], bytes] = lambda document: document
     """A function that converts the stored document to the response of a GET."""
 
     def operations(self) -> Iterator[S3Operation]:

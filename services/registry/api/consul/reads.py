@@ -192,7 +192,7 @@ class ReadResponder:
     """The process's memory budget, to which the HTTP server charges the responses that it is sending."""
     answers: LruCache[Hashable, tuple[int, bytes]] = field(default_factory=lambda: LruCache(BYTES_MAX))
     """A cache of encoded responses, each with the index of its watch topic. It is invalid after a reset of kv."""
-    visibility: Callable[[], Hashable] = tuple
+    visibility: Callable[[], Hashable] = lambda: ()
     """Returns the grants by which `catalogue` is filtered. They are part of the cache key."""
     _long: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     """Allows one response of several batches to be encoded at a time, so identical requests hit the cache."""
