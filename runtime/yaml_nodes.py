@@ -47,8 +47,9 @@ def read_document(text: str) -> Node:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         raise LineError(line, f"invalid YAML: {error.problem}{_whitespace_hint(text, line)}") from None
     except (yaml.YAMLError, UnicodeError):
-        found = yaml.reader.Reader.NON_PRINTABLE.search(text)
-        line = text.count("\n", 0, found.start() if found else 0) + 1
+        character = yaml.reader.Reader.NON_PRINTABLE.search(text)
+        position = character.start() if character else 0
+        line = text.count("\n", 0, position) + 1
         raise LineError(line, "invalid YAML: the file contains a control character or invalid Unicode") from None
     return root or Node(1, None)
 
@@ -59,7 +60,9 @@ def _whitespace_hint(text: str, line: int) -> str:
     if lines[-1].lstrip(" ").startswith("\t"):
         return "; indent with spaces, not tabs"
     # The parser reads `key:<no-break space>value` as text, and fails at the next line.
-    return "; this line or the previous one has a no-break space" if "\xa0" in "".join(lines[-2:]) else ""
+    if "\xa0" in "".join(lines[-2:]):
+        return "; this line or the previous one has a no-break space"
+    return ""
 
 
 def _line_number(event: yaml.Event) -> int:
@@ -71,7 +74,8 @@ class _Composer:
         self._events = events
         self._anchors: dict[str | None, tuple[Node, int, int]] = {}
         """Each complete anchored node, with its expanded number of nodes and characters."""
-        self._nodes = self._characters = 0
+        self._nodes = 0
+        self._characters = 0
 
     def compose(self, event: yaml.NodeEvent, depth: int) -> Node:
         line = _line_number(event)
@@ -83,20 +87,28 @@ class _Composer:
             node, nodes, characters = self._anchors[event.anchor]
             self._count_toward_limits(line, nodes, characters)
             return node
-        nodes = self._nodes
-        characters = self._characters
-        self._count_toward_limits(line, 1, len(event.value) if isinstance(event, yaml.ScalarEvent) else 0)
+        nodes_before = self._nodes
+        characters_before = self._characters
         if isinstance(event, yaml.ScalarEvent):
+            self._count_toward_limits(line, 1, len(event.value))
             is_null = not event.style and event.value in ("", "~", "null")
             node = Node(line, None if is_null else event.value)
         else:
-            children = []
-            while isinstance(child := next(self._events), yaml.NodeEvent):
-                children.append(self.compose(child, depth + 1))
+            self._count_toward_limits(line, 1, 0)
+            children = self._compose_children(depth + 1)
             node = Node(line, _to_mapping(children) if isinstance(event, yaml.MappingStartEvent) else children)
         if event.anchor:
-            self._anchors[event.anchor] = node, self._nodes - nodes, self._characters - characters
+            self._anchors[event.anchor] = node, self._nodes - nodes_before, self._characters - characters_before
         return node
+
+    def _compose_children(self, depth: int) -> list[Node]:
+        """Reads nodes up to the end of the current sequence or mapping."""
+        children: list[Node] = []
+        while True:
+            event = next(self._events)
+            if not isinstance(event, yaml.NodeEvent):
+                return children
+            children.append(self.compose(event, depth))
 
     def _count_toward_limits(self, line: int, nodes: int, characters: int) -> None:
         self._nodes += nodes

@@ -5,6 +5,8 @@ from hashlib import sha256
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
+import msgspec
+
 from cluster.aws import sigv4
 from cluster.aws.config import AwsSection
 from cluster.aws.protocols import AwsError, parse_form
@@ -22,8 +24,16 @@ if TYPE_CHECKING:
     from cluster.users.access import Principal
 
 _MISMATCH = "The request signature we calculated does not match the signature you provided."
-_Key = tuple[str, "Principal | None", RootSession | None]
-"""The secret of an access key, its owner in the user store, and its session in a cluster without users."""
+
+
+class _Key(msgspec.Struct, frozen=True):
+    """A known access key."""
+
+    secret: str
+    principal: "Principal | None" = None
+    """The key's owner in the user store."""
+    root_session: RootSession | None = None
+    """The key's session in a cluster without users."""
 
 
 def root_access_of(process: "Process", root_secret: str, *, is_open: bool = False) -> RootAccess | None:
@@ -47,29 +57,40 @@ class AwsAuthenticator:
 
     def authenticate(self, request: AwsRequest) -> None:
         """Sets the user of a request, and its principal unless it acts as root. Raises AwsError."""
-        if self._guard is not None and (origin := self._guard.foreign_origin(request.http)) is not None:
-            request.deny(message := describe_foreign_origin(origin))
-            raise AwsError("AccessDeniedException", message, 403, query_code="AccessDenied")
+        if self._guard is not None:
+            origin = self._guard.foreign_origin(request.http)
+            if origin is not None:
+                message = describe_foreign_origin(origin)
+                request.deny(message)
+                raise AwsError("AccessDeniedException", message, 403, query_code="AccessDenied")
         root = self.root_access
         try:
             if root is not None and root.accepts_any_credentials:
                 request.root_session = self._accept_unverified(root, request.http)
                 principal = None
             else:
-                _, principal, request.root_session = self._verify_with_template(request.http) or self._verify(request)
+                key = self._verify_with_template(request.http)
+                if key is None:
+                    key = self._verify(request)
+                request.root_session = key.root_session
+                principal = key.principal
         except sigv4.SignatureError as error:
             request.denial = DenialReason.INVALID_CREDENTIALS.value
             if error.code == "SignatureDoesNotMatch":
                 self._record_failure(request)
-                raise AwsError("InvalidSignatureException", _MISMATCH, 403, query_code=error.code) from error
-            if error.code == "RequestTimeTooSkewed":
-                is_early = (sigv4.parse_amz_date(error.details["RequestTime"]) or 0) > self._clock.wall_s()
-                problem = "Signature not yet current" if is_early else "Signature expired"
-                message = f"{problem}: the request time differs from the server time by more than 15 minutes."
-                raise AwsError("InvalidSignatureException", message, 403, query_code="RequestExpired") from error
-            raise AwsError("IncompleteSignatureException", error.message, query_code="IncompleteSignature") from error
+            raise self._to_aws_error(error) from error
         request.principal = principal
         request.user = ROOT if principal is None else principal.name
+
+    def _to_aws_error(self, error: sigv4.SignatureError) -> AwsError:
+        if error.code == "SignatureDoesNotMatch":
+            return AwsError("InvalidSignatureException", _MISMATCH, 403, query_code=error.code)
+        if error.code == "RequestTimeTooSkewed":
+            request_s = sigv4.parse_amz_date(error.details["RequestTime"]) or 0
+            problem = "Signature not yet current" if request_s > self._clock.wall_s() else "Signature expired"
+            message = f"{problem}: the request time differs from the server time by more than 15 minutes."
+            return AwsError("InvalidSignatureException", message, 403, query_code="RequestExpired")
+        return AwsError("IncompleteSignatureException", error.message, query_code="IncompleteSignature")
 
     def allows_any_origin(self) -> bool:
         """Returns whether any web page may use the API, because it needs a secret key. Development mode has a guard."""
@@ -79,10 +100,14 @@ class AwsAuthenticator:
 
     def _accept_unverified(self, root: RootAccess, request: Request) -> RootSession | None:
         """Accepts any request, signed or not, except an expired presigned URL. Returns its session, if it has one."""
-        if request.query and "X-Amz-Expires" in (query := dict(parse_form(request.query))):
-            sigv4.check_query_expiry(query, self._clock.wall_s())
+        if request.query:
+            query = dict(parse_form(request.query))
+            if "X-Amz-Expires" in query:
+                sigv4.check_query_expiry(query, self._clock.wall_s())
         token = request.headers.get("x-amz-security-token")
-        return root.find_unverified_session(request.headers.get("authorization", ""), token) if token else None
+        if not token:
+            return None
+        return root.find_unverified_session(request.headers.get("authorization", ""), token)
 
     def _verify_with_template(self, request: Request) -> _Key | None:
         """Returns the key of a correctly signed request of the usual form, and None for any other request."""
@@ -96,11 +121,11 @@ class AwsAuthenticator:
         template = find_template(authorization[:-SIGNATURE_CHARACTERS], time)
         if template is None:
             return None
-        found = self._lookup_key(template.access_key, headers.get("x-amz-security-token", ""))
+        key = self._lookup_key(template.access_key, headers.get("x-amz-security-token", ""))
         signature = authorization[-SIGNATURE_CHARACTERS:]
-        if found is None or not template.matches(found[0], signature, headers, request.body, self._clock.wall_s()):
+        if key is None or not template.matches(key.secret, signature, headers, request.body, self._clock.wall_s()):
             return None
-        return found
+        return key
 
     def _verify(self, request: AwsRequest) -> _Key:
         http = request.http
@@ -108,25 +133,24 @@ class AwsAuthenticator:
         for name, value in http.headers:
             headers[name] = f"{headers[name]},{value}" if name in headers else value
         pairs = parse_form(http.query) if http.query else []
+        query = dict(pairs)
         now_s = self._clock.wall_s()
         if "authorization" in headers:
             # Unlike S3, these services report an outdated request before they parse its credential.
             if (sent_s := sigv4.parse_amz_date(headers.get("x-amz-date", ""))) is not None:
                 sigv4.check_skew(headers["x-amz-date"], sent_s, now_s)
             time, signed = sigv4.parse_header_signature(headers["authorization"], headers, now_s)
-        elif "X-Amz-Signature" in (query := dict(pairs)):
+        elif "X-Amz-Signature" in query:
             time, signed = sigv4.parse_query_signature(query, now_s)
         else:
             request.deny(f"{request.operation.span_name} needs a signature")
             code = "MissingAuthenticationToken"
             raise AwsError(f"{code}Exception", "Request is missing Authentication Token", 403, query_code=code)
         # Some SDKs add unsigned `x-amz-*` headers. Only the one that selects the operation must be signed.
-        sigv4.check_signed_headers(signed.signed_names, {"x-amz-target": ""} if "x-amz-target" in headers else {})
-        key = self._find_key(
-            signed.access_key,
-            headers.get("x-amz-security-token") or dict(pairs).get("X-Amz-Security-Token", ""),
-            request,
-        )
+        must_be_signed = {"x-amz-target": ""} if "x-amz-target" in headers else {}
+        sigv4.check_signed_headers(signed.signed_names, must_be_signed)
+        session_token = headers.get("x-amz-security-token") or query.get("X-Amz-Security-Token", "")
+        key = self._find_key(signed.access_key, session_token, request)
         # Parameters may repeat. Unlike S3, these services encode the path a second time.
         encoded = sorted(canonical_query({name: value}).partition("=") for name, value in pairs)
         canonical = partial(
@@ -138,13 +162,13 @@ class AwsAuthenticator:
             payload=sha256(http.body).hexdigest(),
         )
         try:
-            sigv4.verify_signature(key[0], signed, time, canonical(headers))
+            sigv4.verify_signature(key.secret, signed, time, canonical(headers))
         except sigv4.SignatureError:
             # Some clients, such as aiodynamo, sign the host without its port, which AWS's own endpoints do not have.
             host, _, port = headers.get("host", "").rpartition(":")
             if not (host and port.isdigit()):
                 raise
-            sigv4.verify_signature(key[0], signed, time, canonical(headers | {"host": host}))
+            sigv4.verify_signature(key.secret, signed, time, canonical(headers | {"host": host}))
         return key
 
     def _record_failure(self, request: AwsRequest) -> None:
@@ -154,16 +178,23 @@ class AwsAuthenticator:
 
     def _lookup_key(self, key_id: str, session_token: str) -> _Key | None:
         if key_id == self._section.root_access_key and self._section.root_secret_key:
-            return self._section.root_secret_key, None, None
+            return _Key(self._section.root_secret_key)
         if self._access is not None:
-            found = self._access.find_access_key(key_id, session_token)
-            return None if found is None else (*found, None)
-        session = None if self.root_access is None else self.root_access.find_session(key_id, session_token)
-        return None if session is None else (session.secret, None, session)
+            user_key = self._access.find_access_key(key_id, session_token)
+            if user_key is None:
+                return None
+            secret, principal = user_key
+            return _Key(secret, principal)
+        if self.root_access is None:
+            return None
+        session = self.root_access.find_session(key_id, session_token)
+        if session is None:
+            return None
+        return _Key(session.secret, root_session=session)
 
     def _find_key(self, key_id: str, session_token: str, request: AwsRequest) -> _Key:
-        if (found := self._lookup_key(key_id, session_token)) is not None:
-            return found
+        if (key := self._lookup_key(key_id, session_token)) is not None:
+            return key
         self._record_failure(request)
         message = "The security token included in the request is invalid."
         raise AwsError("UnrecognizedClientException", message, 403, query_code="InvalidClientTokenId")

@@ -71,7 +71,9 @@ def find_api(method: str, target: str, header: HeaderLookup, body: bytes = b"") 
         return named
     if host := _match_localstack_host((header("host") or "").lower()):
         return S3 if host[2] == S3 else "sqs"
-    return named or (S3 if _has_version_2_signature(authorization, target) else "")
+    if named:
+        return named
+    return S3 if _has_version_2_signature(authorization, target) else ""
 
 
 def signed_api(authorization: str, target: str) -> str:
@@ -79,7 +81,9 @@ def signed_api(authorization: str, target: str) -> str:
 
     Signature Version 2 has no service name, and only S3 accepts it.
     """
-    return _find_scope(authorization, target) or (S3 if _has_version_2_signature(authorization, target) else "")
+    if scope := _find_scope(authorization, target):
+        return scope
+    return S3 if _has_version_2_signature(authorization, target) else ""
 
 
 def find_protocol(api: str, method: str, target: str, header: HeaderLookup) -> AwsProtocol:
@@ -87,7 +91,8 @@ def find_protocol(api: str, method: str, target: str, header: HeaderLookup) -> A
     if header("smithy-protocol") == "rpc-v2-cbor":
         return AwsProtocol.RPC_V2_CBOR
     if header("x-amz-target"):
-        return AwsProtocol.CBOR if "cbor" in (header("content-type") or "") else AwsProtocol.JSON
+        content_type = header("content-type") or ""
+        return AwsProtocol.CBOR if "cbor" in content_type else AwsProtocol.JSON
     if api == "ec2":
         return AwsProtocol.EC2_QUERY
     if api == S3:
@@ -100,9 +105,16 @@ def find_protocol(api: str, method: str, target: str, header: HeaderLookup) -> A
 def is_query_request(method: str, target: str, header: HeaderLookup) -> bool:
     """Returns whether a request has the form of the Query protocol, which no S3 request has."""
     path, _, query = target.partition("?")
-    is_form = method == "POST" and (header("content-type") or "").startswith("application/x-www-form-urlencoded")
-    # curl sends that content type by default, also with S3's `POST /?delete` and `POST /BUCKET/KEY?uploads`.
-    return bool((_find_action(f"&{query}&") if query else is_form) and _is_query_path(path))
+    if query:
+        # The content type does not count here: curl sends that of a form by default, also with S3's `POST /?delete`
+        # and `POST /BUCKET/KEY?uploads`.
+        has_action = _find_action(f"&{query}&") is not None
+    elif method == "POST":
+        content_type = header("content-type") or ""
+        has_action = content_type.startswith("application/x-www-form-urlencoded")
+    else:
+        has_action = False
+    return has_action and _is_query_path(path) is not None
 
 
 def is_localstack_host(host: str) -> bool:
@@ -112,18 +124,25 @@ def is_localstack_host(host: str) -> bool:
 
 def localstack_bucket(host: str) -> str:
     """Returns the bucket in a lower-case host of the form BUCKET.s3.localhost.localstack.cloud, or an empty string."""
-    found = _match_localstack_host(host)
-    return (found[1] or "") if found and found[2] == S3 else ""
+    match = _match_localstack_host(host)
+    if match is None:
+        return ""
+    bucket, api = match.groups(default="")
+    return bucket if api == S3 else ""
 
 
 def _find_scope(authorization: str, target: str) -> str:
+    """Returns the API in the credential scope of a Version 4 signature, or an empty string."""
+    scope = None
     if authorization.startswith("AWS4-"):
-        found = _find_header_scope(authorization)
-    elif "X-Amz-Credential=" in target and (credential := _find_credential(target)):
-        found = _find_query_scope(credential[1])
-    else:
+        scope = _find_header_scope(authorization)
+    elif "X-Amz-Credential=" in target:
+        credential = _find_credential(target)
+        if credential:
+            scope = _find_query_scope(credential[1])
+    if scope is None:
         return ""
-    return "" if found is None else _SCOPE_ALIASES.get(found[1], found[1])
+    return _SCOPE_ALIASES.get(scope[1], scope[1])
 
 
 def _has_version_2_signature(authorization: str, target: str) -> bool:
@@ -132,7 +151,8 @@ def _has_version_2_signature(authorization: str, target: str) -> bool:
 
 def find_api_of_operation(method: str, target: str, header: HeaderLookup, body: bytes) -> str:
     """Returns the API of the operation in a request. The name of a foreign API may differ from that in signatures."""
-    if prefix := _match_name((header("x-amz-target") or "").rpartition(".")[0]):
+    operation = header("x-amz-target") or ""
+    if prefix := _match_name(operation.rpartition(".")[0]):
         return _TARGET_PREFIXES.get(prefix[0], prefix[0])
     if header("smithy-protocol") and (service := _match_rpc_path(target)):
         return service[1]
@@ -145,5 +165,8 @@ def find_api_of_operation(method: str, target: str, header: HeaderLookup, body: 
     parameters = f"&{query}&{body.decode('latin-1')}&"
     if version := _find_version(parameters):
         return _QUERY_VERSIONS.get(version[1], UNKNOWN_QUERY_API)
-    action = _find_action(parameters)
-    return next((api for matches, api in _QUERY_ACTIONS if action and matches(action[1])), UNKNOWN_QUERY_API)
+    if action := _find_action(parameters):
+        for matches, api in _QUERY_ACTIONS:
+            if matches(action[1]):
+                return api
+    return UNKNOWN_QUERY_API

@@ -4,7 +4,7 @@ from cluster.aws.protocols import Envelope, find_query_action
 from cluster.aws.root_access import RootSession
 from cluster.pipeline import OK, REJECTED
 from cluster.pipeline.http_api import HttpRequest
-from cluster.pipeline.outcomes import outcome_of_http_status
+from cluster.pipeline.outcomes import Outcome, outcome_of_http_status
 from net.http import Response
 
 
@@ -30,7 +30,7 @@ class AwsRequest(HttpRequest):
         # AWS also uses status 403 for exceeded limits. A request with a denial is counted as denied with any status.
         status = response.status
         if status < 400:
-            outcome = OK
+            outcome: Outcome = OK
         elif status == 403:
             outcome = REJECTED
         else:

@@ -44,15 +44,28 @@ class Sample(NamedTuple):
 
 def counter(text: str, *labels: str, name: str = "", kind: type[Metric] = COUNTER) -> Any:
     """Declares an int metric field, or a `Counter` if it has `labels`. `name` defaults to the field's name."""
-    values = {"sample": (kind, name, text, labels)}
-    return field(default_factory=Counter, metadata=values) if labels else field(default=0, metadata=values)
+    metadata = {"sample": (kind, name, text, labels)}
+    if labels:
+        return field(default_factory=Counter, metadata=metadata)
+    return field(default=0, metadata=metadata)
 
 
 def histogram(text: str, bounds_s: Sequence[float], *labels: str, name: str = "") -> Any:
     """Declares a histogram dataclass field: a `Distribution` or, with `labels`, a defaultdict of them."""
-    make = partial(Distribution, bounds_s)
-    values = {"sample": (HISTOGRAM, name, text, labels)}
-    return field(default_factory=(lambda: defaultdict(make)) if labels else make, metadata=values)
+    new_distribution = partial(Distribution, bounds_s)
+    metadata = {"sample": (HISTOGRAM, name, text, labels)}
+    if labels:
+        return field(default_factory=lambda: defaultdict(new_distribution), metadata=metadata)
+    return field(default_factory=new_distribution, metadata=metadata)
+
+
+def _declared_samples(counters: Any) -> Iterator[Sample]:
+    """Yields a sample for each field of a dataclass that is declared with `counter` or `histogram`."""
+    for declared in fields(counters):
+        if "sample" in declared.metadata:
+            kind, name, text, labels = declared.metadata["sample"]
+            read = partial(getattr, counters, declared.name)
+            yield Sample(kind, name or declared.name, text, read, labels)
 
 
 class ScrapeTimeCollector(Collector):
@@ -63,12 +76,7 @@ class ScrapeTimeCollector(Collector):
         self._prefix = prefix
         self._samples = [*samples]
         if counters is not None:
-            for each in fields(counters):
-                if "sample" in each.metadata:
-                    kind, name, text, labels = each.metadata["sample"]
-                    self._samples.append(
-                        Sample(kind, name or each.name, text, partial(getattr, counters, each.name), labels)
-                    )
+            self._samples += _declared_samples(counters)
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:
@@ -77,8 +85,11 @@ class ScrapeTimeCollector(Collector):
             reading = read()
             value_by_labels = reading if isinstance(reading, Mapping) else {(): reading}
             for key, value in value_by_labels.items():
-                values = (value.buckets(), value.sum_s) if isinstance(value, Distribution) else (value,)
-                family.add_metric((key,) if isinstance(key, str) else key, *values)
+                label_values = (key,) if isinstance(key, str) else key
+                if isinstance(value, Distribution):
+                    family.add_metric(label_values, value.buckets(), value.sum_s)
+                else:
+                    family.add_metric(label_values, value)
             if created_s is not None:
                 family.add_sample(f"{family.name}_created", {}, created_s)
             yield family

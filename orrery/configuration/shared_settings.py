@@ -43,11 +43,16 @@ def validate_root_key(path: str, value: str) -> None:
 
 def shared_settings(state: ClusterState, spec: ServiceSpec) -> dict[str, Value]:
     """Returns the shared settings that apply to the nodes of a service, by dotted path."""
-    settings = dict(state.settings.get(DEV, {})) if state.dev else {}
-    if AWS_ROOT_SECRET in spec.secrets and (key := state.settings.get(AWS, {}).get(ACCESS_KEY)):
+    settings: dict[str, Value] = {}
+    if state.dev:
+        settings |= state.settings.get(DEV, {})
+    aws_settings = state.settings.get(AWS, {})
+    access_key = aws_settings.get(ACCESS_KEY)
+    if access_key and AWS_ROOT_SECRET in spec.secrets:
         section = spec.secret_file_setting(AWS_ROOT_SECRET).partition(".")[0]
-        settings[f"{section}.root_access_key"] = key
-    if spec.name == "objects" and (revoked := state.settings.get(AWS, {}).get(REVOKED_KEYS)):
+        settings[f"{section}.root_access_key"] = access_key
+    revoked = aws_settings.get(REVOKED_KEYS)
+    if revoked and spec.name == "objects":
         settings[REVOKED_KEYS] = revoked
     return settings
 
@@ -60,20 +65,20 @@ def merge_shared_settings(
         state.settings[DEV] = {**state.settings.get(DEV, {}), **changes[DEV]}
     keys = changes.get(AWS, {})
     secret_file = directory.secrets / AWS_ROOT_SECRET
-    current_secret = secret_file.read_text(encoding="utf-8").strip() if keys and secret_file.exists() else ""
+    current_secret = ""
+    if keys and secret_file.exists():
+        current_secret = secret_file.read_text(encoding="utf-8").strip()
     new_id = str(keys.get(ACCESS_KEY, ""))
     new_secret = str(keys.get(SECRET_KEY, current_secret))
-    if (service := str(keys.get(ACCESS_KEY_SERVICE, AWS))) != AWS and new_id == root_access_key(state, service):
+    service = str(keys.get(ACCESS_KEY_SERVICE, AWS))
+    if service != AWS and new_id == root_access_key(state, service):
         new_id = ""  # A script that repeats its setting of release 0.4 must not change the other services.
     changes_id = bool(new_id and root_access_keys(state) - {new_id})
     if is_running and current_secret and (changes_id or new_secret != current_secret):
         # During a rolling restart, the nodes would disagree about the keys.
         raise OperatorError("--set: the root keys cannot change while the cluster runs; run `orrery down` first")
     if changes_id and any(directory.root.glob("data/objects-*/*")):  # The object store has stored the previous keys.
-        revoked = {root_access_key(state, "objects"), AWS_ROOT_ACCESS_KEY}
-        for settings in state.settings.values():
-            revoked.update(cast("list[str]", settings.pop(REVOKED_KEYS, [])))
-        state.settings.setdefault(AWS, {})[REVOKED_KEYS] = sorted(revoked - {new_id})
+        _revoke_previous_keys(state, new_id)
     if new_id:
         _remove_settings(state, ROOT_ACCESS_KEY_SETTINGS)
         state.settings.setdefault(AWS, {})[ACCESS_KEY] = new_id
@@ -82,6 +87,14 @@ def merge_shared_settings(
     if new_secret != current_secret:
         directory.secrets.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_atomically(secret_file, f"{new_secret}\n")
+
+
+def _revoke_previous_keys(state: ClusterState, new_id: str) -> None:
+    """Adds the current and the default root access key to the revoked ones, and removes `new_id` from them."""
+    revoked = {root_access_key(state, "objects"), AWS_ROOT_ACCESS_KEY}
+    for settings in state.settings.values():
+        revoked.update(cast("list[str]", settings.pop(REVOKED_KEYS, [])))
+    state.settings.setdefault(AWS, {})[REVOKED_KEYS] = sorted(revoked - {new_id})
 
 
 def _remove_settings(state: ClusterState, paths: Sequence[str]) -> None:

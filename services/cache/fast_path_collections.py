@@ -84,7 +84,10 @@ def pop(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     is_left = name in _LEFT
     while done < len(calls):
         argv = calls[done]
-        if argv[0] != name or len(argv) != 2 or type(key := argv[1]) is not bytes:
+        if argv[0] != name or len(argv) != 2:
+            break
+        key = argv[1]
+        if type(key) is not bytes:
             break
         value = database.get_for_fast_path_write(key, ListValue, creates=False)
         if value is None:
@@ -157,7 +160,8 @@ def set_fields(session: Session, calls: Sequence[Argv], replies: list[bytes]) ->
             previous = value.put(argv[2], argv[3])
             replies.append(_ONE if previous is None else _ZERO)
         else:
-            replies.append(_COUNTS[list(map(value.put, argv[2::2], argv[3::2])).count(None)])
+            previous_values = list(map(value.put, argv[2::2], argv[3::2]))
+            replies.append(_COUNTS[previous_values.count(None)])
         effect += argv[2:]
         done += 1
     _record_writes(session, "hset", effects, done)
@@ -173,7 +177,8 @@ def execute_zadd_batch(session: Session, calls: Sequence[Argv], replies: list[by
     value = None
     effect = list[bytes]()
     for argv in calls:
-        if argv[0] != name or len(argv) != 4 or not type(argv[1]) is type(argv[2]) is type(argv[3]) is bytes:
+        is_single = len(argv) == 4 and type(argv[1]) is type(argv[2]) is type(argv[3]) is bytes
+        if argv[0] != name or not is_single:
             break
         try:
             score = parse_float(argv[2])

@@ -55,7 +55,8 @@ class ScheduleStore:
         await self._clock.resync_if_clock_jumped()
         if not self._clock.majority_wall_s():
             await self._clock.responsive_members()
-        if not (now_s := self._clock.majority_wall_s()):
+        now_s = self._clock.majority_wall_s()
+        if not now_s:
             raise NoLeader("a majority of the members is not reachable")
         return int(now_s * 1000)
 
@@ -87,17 +88,19 @@ class ScheduleStore:
                 checks_due_time = await self._is_supported(EXPECTED_DUE_TIME)
                 state = await self.read()
             previous = _progress(state, name, now_ms)
-            due_ms = None
             revision = state.cursors[name].revision if previous else 0
             if expected_revision not in (None, revision):
                 reason = "was changed concurrently" if expected_revision else "already exists"
                 raise CommandRefused("Conflict", f"schedule {name!r} {reason}")
-            if checks_due_time and previous and not (schedule.paused or schedule.has_same_timing(previous.schedule)):
-                due_ms = previous.next_due_ms
+            expected_due_ms = None
+            stored = schedule
+            if previous:
+                if checks_due_time and not schedule.paused and not schedule.has_same_timing(previous.schedule):
+                    expected_due_ms = previous.next_due_ms
+                stored = replace(schedule, region=previous.schedule.region)
             first_due_ms = schedule.first_due_ms(now_ms, previous, resuming=resuming)
-            stored = replace(schedule, region=previous.schedule.region) if previous else schedule
             try:
-                return await self.replicas.propose(PutSchedule(stored, first_due_ms, now_ms, revision, due_ms))
+                return await self.replicas.propose(PutSchedule(stored, first_due_ms, now_ms, revision, expected_due_ms))
             except CommandRefused as refused:
                 if refused.code != "Conflict":
                     raise
@@ -125,8 +128,11 @@ class ScheduleStore:
         scans = (state.scan(SCHEDULE + low, SCHEDULE + high) for low, high in bounds if low < high)
         rows = islice(chain.from_iterable(scans), limit + 1)
         schedules = [decode_record(value, Schedule) for _, value in rows]
-        next_name = schedules.pop().name if len(schedules) > limit else ""
-        return [(each, replace(state.cursors[each.name])) for each in schedules], next_name
+        next_name = ""
+        if len(schedules) > limit:
+            next_name = schedules.pop().name
+        page = [(schedule, replace(state.cursors[schedule.name])) for schedule in schedules]
+        return page, next_name
 
     async def set_paused(self, name: str, *, paused: bool) -> tuple[Schedule, int]:
         """Pauses or resumes a schedule, and returns it with its next due time. It also works on a full disk."""
@@ -136,14 +142,17 @@ class ScheduleStore:
 
     async def run_now(self, name: str) -> Run:
         await self.get(name)
-        run = Run(f"{name}@manual-{self._random.bytes(8).hex()}", await self.now_ms())
+        run_id = f"{name}@manual-{self._random.bytes(8).hex()}"
+        run = Run(run_id, await self.now_ms())
         await self.replicas.propose(StartManualRun(run))
         return run
 
     async def delete_group(self, name: str) -> None:
         """Deletes a schedule group with its schedules, in batches."""
-        group = (await self.read()).require_group(name)
-        command = DeleteGroup(name, group.created_ms if await self._is_supported(EXPECTED_GROUP) else None)
+        state = await self.read()
+        group = state.require_group(name)
+        expected_created_ms = group.created_ms if await self._is_supported(EXPECTED_GROUP) else None
+        command = DeleteGroup(name, expected_created_ms)
         while not await self.replicas.propose(command):
             pass
 
@@ -154,7 +163,12 @@ def _progress(state: SchedulerState, name: str, now_ms: int) -> Progress | None:
         return None
     cursor = state.cursors[name]
     runs = [*state.pending.get(name, {}).values(), *state.history(name)]
-    # If manual runs have displaced the others from the history, any past due time may have had its run.
-    unknown_ms = min(now_ms, cursor.due_ms or now_ms) - 1 if cursor.finished_runs > HISTORY_RUNS else 0
     started_ms = frozenset(run.due_ms for run in runs if not run.is_manual)
-    return Progress(schedule, cursor.due_ms, max(started_ms, default=unknown_ms), started_ms)
+    if started_ms:
+        last_started_ms = max(started_ms)
+    elif cursor.finished_runs > HISTORY_RUNS:
+        # Manual runs have displaced the others from the history, so any past due time may have had its run.
+        last_started_ms = min(now_ms, cursor.due_ms or now_ms) - 1
+    else:
+        last_started_ms = 0
+    return Progress(schedule, cursor.due_ms, last_started_ms, started_ms)

@@ -16,6 +16,8 @@ from services.cache.values.value import copy_of, encoding_of, type_name_of
 
 _SCANNED_KEYS_MAX = 4096
 """SCAN splits a slot with more keys than this across several calls."""
+_CHECKSUMS = 1 << 32
+"""The number of distinct CRC-32 values."""
 
 
 @command("DEL", -2, "write", "generic", keys=(1, -1, 1))
@@ -80,33 +82,38 @@ def scan(session: Session, argv: Argv) -> Reply:
     cursor = parse_cursor(argv[1])
     options = ScanOptions.parse(argv[2:], b"TYPE")
     database = session.database
-    found = list[bytes]()
+    candidates = list[bytes]()
     number = cursor % SLOTS if session.lists_all_keys else SLOTS
-    passed = cursor // SLOTS
-    while number < SLOTS and len(found) < options.count:
+    first_checksum = cursor // SLOTS
+    while number < SLOTS and len(candidates) < options.count:
         slot = database.slots[number]
         slots = slots_sharing_bucket(database.slots, number)
         if len(slot) <= _SCANNED_KEYS_MAX:
-            found += slot
+            candidates += slot
         else:
-            end = passed + (1 << 32) * _SCANNED_KEYS_MAX // len(slot) + 1
-            found += [key for key in slot if passed <= crc32(key) < end]
-            if end < 1 << 32:
-                passed = end
+            end_checksum = first_checksum + _CHECKSUMS * _SCANNED_KEYS_MAX // len(slot) + 1
+            candidates += [key for key in slot if first_checksum <= crc32(key) < end_checksum]
+            if end_checksum < _CHECKSUMS:
+                first_checksum = end_checksum
                 break
         number = slots.stop
-        passed = 0
-    matches = options.matches
-    return [
-        b"%d" % (passed * SLOTS + number if number < SLOTS else 0),
-        [
-            key
-            for key in found
-            if (matches is None or matches(key))
-            and (value := database.peek(key)) is not None
-            and options.type_name in {None, type_name_of(value)}
-        ],
-    ]
+        first_checksum = 0
+    next_cursor = first_checksum * SLOTS + number if number < SLOTS else 0
+    return [b"%d" % next_cursor, _filter_scanned_keys(database, candidates, options)]
+
+
+def _filter_scanned_keys(database: Database, candidates: list[bytes], options: ScanOptions) -> list[bytes]:
+    """Returns the keys that have not expired, and that satisfy MATCH and TYPE."""
+    if options.matches is not None:
+        candidates = list(filter(options.matches, candidates))
+    keys = []
+    for key in candidates:
+        value = database.peek(key)
+        if value is None:
+            continue
+        if options.type_name is None or options.type_name == type_name_of(value):
+            keys.append(key)
+    return keys
 
 
 @command("RANDOMKEY", 1, "readonly", "generic")
@@ -176,7 +183,8 @@ def move(session: Session, argv: Argv) -> Reply:
 @command("COPY", -3, "write denyoom", "generic", keys=(1, 2, 1))
 def copy(session: Session, argv: Argv) -> Reply:
     """Copies a key's value and expiration to another key."""
-    source = target = session.database
+    source = session.database
+    target = source
     replaces = False
     options = list(argv[:2:-1])
     while options:
@@ -213,7 +221,8 @@ def resolve_database(session: Session, argument: bytes) -> Database:
     """Returns the database that an argument names. Raises CommandError."""
     number = parse_database_index(argument)
     # A replicated write was accepted by its own node, whose setting can have been higher.
-    if not 0 <= number < (session.keyspace.selectable_count if session.id else DATABASES_MAX):
+    database_count = session.keyspace.selectable_count if session.id else DATABASES_MAX
+    if not 0 <= number < database_count:
         raise CommandError("ERR DB index is out of range")
     return session.keyspace.ensure_database(number)
 
@@ -248,7 +257,8 @@ def object_freq(session: Session, argv: Argv) -> Reply:
     if session.database.peek(argv[2]) is None:
         return None
     memory = session.keyspace.memory
-    if memory is not None and (count := memory.access_frequency(argv[2])) is not None:
+    count = None if memory is None else memory.access_frequency(argv[2])
+    if count is not None:
         return count
     raise CommandError(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "

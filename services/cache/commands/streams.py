@@ -23,6 +23,8 @@ from services.cache.values.stream import (
 
 _ID = re.compile(rb"([0-9]{1,40})(?:-([0-9]{1,40}))?")
 _BAD_ID = "ERR Invalid stream ID specified as stream command argument"
+_DEFAULT_LIMIT_BLOCKS = 100
+"""The number of blocks that approximate trimming removes at most, unless it has a LIMIT."""
 _LIMIT_MAX = 1_000_000
 _DELETE_POLICIES = frozenset({b"KEEPREF", b"DELREF", b"ACKED"})
 """The deletion policies for consumer groups: keep pending entries, remove them, or skip entries in use."""
@@ -59,9 +61,13 @@ def _parse_range_bound(text: bytes, *, is_end: bool) -> int:
     if not text.startswith(b"(") or len(text) == 1:
         return parse_stream_id(text, missing)
     bound = parse_stream_id(text[1:], missing)
-    if bound == (0 if is_end else ID_MAX):
-        raise CommandError(f"ERR invalid {'end' if is_end else 'start'} ID for the interval")
-    return bound + (-1 if is_end else 1)
+    if is_end:
+        if bound == 0:
+            raise CommandError("ERR invalid end ID for the interval")
+        return bound - 1
+    if bound == ID_MAX:
+        raise CommandError("ERR invalid start ID for the interval")
+    return bound + 1
 
 
 def format_entries(entries: Iterable[tuple[int, Fields | None]]) -> list[Reply]:
@@ -96,7 +102,9 @@ class _TrimOptions:
             return 0
         if self.policy == b"ACKED" and stream.groups:
             return self._remove_acknowledged(key, stream, surplus)
-        oldest = [entry_id for entry_id, _ in islice(entries.items(), surplus)] if self.policy == b"DELREF" else []
+        oldest = []
+        if self.policy == b"DELREF":
+            oldest = [entry_id for entry_id, _ in islice(entries.items(), surplus)]
         count = entries.drop_first(surplus, only_blocks=self.is_rough, limit=self.limit)
         if count:
             # An exact length gives the same result on a replica, regardless of its block layout.
@@ -126,8 +134,12 @@ def _check_policy(key: bytes, policy: bytes) -> None:
 
 def _acknowledge_in_all_groups(key: bytes, stream: Stream, ids: Sequence[int]) -> list[Argv]:
     """Removes IDs from the pending entries of all groups, and returns the commands for replicas."""
-    acknowledged = {name: list(filter(group.acknowledge, ids)) for name, group in stream.groups.items()}
-    return [(b"XACK", key, name, *map(format_stream_id, found)) for name, found in acknowledged.items() if found]
+    effects: list[Argv] = []
+    for name, group in stream.groups.items():
+        acknowledged = list(filter(group.acknowledge, ids))
+        if acknowledged:
+            effects.append((b"XACK", key, name, *map(format_stream_id, acknowledged)))
+    return effects
 
 
 def _parse_add_or_trim_options(session: Session, argv: Argv, *, adds: bool) -> tuple[int, _TrimOptions | None, bool]:
@@ -145,12 +157,15 @@ def _parse_add_or_trim_options(session: Session, argv: Argv, *, adds: bool) -> t
         if option in {b"MAXLEN", b"MINID"} and left:
             if trim is not None:
                 raise CommandError("ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
-            mark = argv[position + 1] if left > 1 and argv[position + 1] in {b"~", b"="} else b""
-            position += 2 if mark else 1
+            position += 1
+            is_rough = False
+            if left > 1 and argv[position] in {b"~", b"="}:
+                is_rough = argv[position] == b"~"
+                position += 1
             bound = parse_integer(argv[position]) if option == b"MAXLEN" else parse_stream_id(argv[position])
             if bound < 0:
                 raise CommandError("ERR The MAXLEN argument must be >= 0.")
-            trim = _TrimOptions(option, bound, is_rough=mark == b"~")
+            trim = _TrimOptions(option, bound, is_rough=is_rough)
         elif option == b"LIMIT" and left:
             position += 1
             limit = parse_integer(argv[position])
@@ -165,15 +180,19 @@ def _parse_add_or_trim_options(session: Session, argv: Argv, *, adds: bool) -> t
         else:
             raise CommandError(SYNTAX)
         position += 1
-    if limit and trim is None:
-        raise CommandError("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
-    if trim is None and not adds:
-        raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
-    if trim is not None and limit is not None and not trim.is_rough:
-        raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
-    if trim is not None and trim.is_rough:
-        trim.limit = min(100 * _block_entries_max(session), _LIMIT_MAX) if limit is None else limit
-    if trim is not None and policy:
+    if trim is None:
+        if limit:
+            raise CommandError("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
+        if not adds:
+            raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
+        return position, None, makes_stream
+    if limit is not None:
+        if not trim.is_rough:
+            raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
+        trim.limit = limit
+    elif trim.is_rough:
+        trim.limit = min(_DEFAULT_LIMIT_BLOCKS * _block_entries_max(session), _LIMIT_MAX)
+    if policy:
         _check_policy(argv[1], policy)
         trim.policy = policy
     return position, trim, makes_stream
@@ -190,7 +209,7 @@ def add(session: Session, argv: Argv) -> Reply:
     position, trim, makes_stream = _parse_add_or_trim_options(session, argv, adds=True)
     wanted = argv[position] if position < len(argv) else b"*"
     has_number = not wanted.endswith(b"*")
-    given = 0 if wanted == b"*" else parse_stream_id(wanted if has_number else wanted.removesuffix(b"-*"))
+    given = 0 if wanted == b"*" else parse_stream_id(wanted.removesuffix(b"-*"))
     fields = tuple(argv[position + 1 :])
     if not fields or len(fields) % 2:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
@@ -223,9 +242,12 @@ def add(session: Session, argv: Argv) -> Reply:
         database.notify_key_changed(key, "t", "xtrim")
     text = format_stream_id(entry_id)
     if trim is not None and is_trimmed and trim.policy == b"KEEPREF":  # The usual case takes one effect.
-        keyspace.rewrites.append((b"XADD", key, *trim.effects[0][2:], text, *fields))
+        trim_arguments = trim.effects[0][2:]
+        keyspace.rewrites.append((b"XADD", key, *trim_arguments, text, *fields))
     else:
-        keyspace.rewrites += (b"XADD", key, text, *fields), *(() if trim is None else trim.effects)
+        keyspace.rewrites.append((b"XADD", key, text, *fields))
+        if trim is not None:
+            keyspace.rewrites += trim.effects
     return text
 
 
@@ -253,7 +275,8 @@ def delete(session: Session, argv: Argv) -> Reply:
     stream = database.get_typed(key, Stream)
     if stream is None:
         return 0
-    count = sum([stream.delete(entry_id) for entry_id in [parse_stream_id(word) for word in argv[2:]]])
+    ids = [parse_stream_id(word) for word in argv[2:]]  # An invalid ID must fail before any entry is deleted.
+    count = sum(map(stream.delete, ids))
     if count:
         database.notify_key_changed(key, "t", "xdel")
     return count
@@ -370,8 +393,10 @@ def set_last_id(session: Session, argv: Argv) -> Reply:
     if stream.entries and added is not None and added < len(stream):
         raise CommandError("ERR The entries_added specified in XSETID is smaller than the target stream length")
     stream.last_id = last_id
-    stream.added = stream.added if added is None else added
-    stream.deleted_id = deleted_id or stream.deleted_id
+    if added is not None:
+        stream.added = added
+    if deleted_id:
+        stream.deleted_id = deleted_id
     database.notify_key_changed(key, "t", "xsetid")
     return "OK"
 
@@ -406,8 +431,7 @@ def xrange(session: Session, argv: Argv) -> Reply:
     stream = session.database.get_typed(argv[1], Stream)
     if stream is None:
         return []
-    return (
-        NULL_ARRAY_REPLY
-        if count == 0
-        else format_entries(islice(stream.entries.items(low, high, from_end=from_end), count))
-    )
+    if count == 0:
+        return NULL_ARRAY_REPLY
+    entries = stream.entries.items(low, high, from_end=from_end)
+    return format_entries(islice(entries, count))

@@ -43,26 +43,27 @@ class CacheStateMachine(CommandStateMachine[CacheState]):
         state = self.state
         frozen = KeyspaceSnapshot(state.node.keyspace)
         changes = iter(()) if state.changes is None else state.changes.snapshot_chunks()
-        first = next(changes, None)  # The first call captures the history.
+        first_change = next(changes, None)  # The first call captures the history.
         header = _Header(
-            state.epoch,
-            state.primary,
-            state.address,
-            state.stream.number,
-            state.stream.parts,
-            dump_server_state(state.node),
-            state.progress,
-            first is not None,
-            state.addresses,
-            state.incarnations,
-            state.delegations,
-            state.subscribed_members,
-            state.repair_queue,
+            epoch=state.epoch,
+            primary=state.primary,
+            address=state.address,
+            number=state.stream.number,
+            parts=state.stream.parts,
+            server_state=dump_server_state(state.node),
+            progress=state.progress,
+            has_changes=first_change is not None,
+            addresses=state.addresses,
+            incarnations=state.incarnations,
+            delegations=state.delegations,
+            subscribed_members=state.subscribed_members,
+            repair_queue=state.repair_queue,
         )
         try:
-            yield from split_large_chunks(
-                chain([msgspec.msgpack.encode(header)], [] if first is None else [first], changes, frozen)
-            )
+            first_chunks = [msgspec.msgpack.encode(header)]
+            if first_change is not None:
+                first_chunks.append(first_change)
+            yield from split_large_chunks(chain(first_chunks, changes, frozen))
         finally:
             frozen.close()
 
@@ -81,7 +82,10 @@ class CacheStateMachine(CommandStateMachine[CacheState]):
             database.clear()
         first = await anext(reading, None)
         try:
-            header = _Header(0, 0, "", 0, [], []) if first is None else msgspec.msgpack.decode(first, type=_Header)
+            if first is None:
+                header = _Header(epoch=0, primary=0, address="", number=0, parts=[], server_state=[])
+            else:
+                header = msgspec.msgpack.decode(first, type=_Header)
             changes = ChangeHistory()
             while header.has_changes and changes.load_chunk(await anext(reading)):
                 pass
@@ -101,6 +105,7 @@ class CacheStateMachine(CommandStateMachine[CacheState]):
         state.subscribed_members = header.subscribed_members
         state.repair_queue = header.repair_queue
         state.progress = header.progress
-        state.changes = None if state.changes is None else changes
+        if state.changes is not None:
+            state.changes = changes
         state.time.observe(header.progress.heard)
         state.notify(Event.RESTORED)

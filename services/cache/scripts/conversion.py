@@ -26,7 +26,9 @@ def to_command_argument(value: bytes | float) -> bytes:
     """Converts a Lua string or number to a command argument."""
     if isinstance(value, bytes):
         return value
-    return b"%d" % value if type(value) is int and abs(value) <= 1 << 62 else format_float(float(value))
+    if type(value) is int and abs(value) <= 1 << 62:
+        return b"%d" % value
+    return format_float(float(value))
 
 
 def to_lua(reply: Any, protocol: int, table: Callable[[Any], Any]) -> Any:
@@ -61,7 +63,8 @@ def to_lua(reply: Any, protocol: int, table: Callable[[Any], Any]) -> Any:
             reply = [part for pair in reply for part in pair]
         case SetReply() if is_resp3:
             return table({b"set": table({to_lua(member, 3, table): True for member in reply})})
-    return table([each if type(each) is bytes else to_lua(each, protocol, table) for each in reply])
+    elements = [element if type(element) is bytes else to_lua(element, protocol, table) for element in reply]
+    return table(elements)
 
 
 def reply_from_tokens(tokens: Iterator[Any], script_protocol: int, client_protocol: int) -> Reply:
@@ -85,7 +88,8 @@ def reply_from_tokens(tokens: Iterator[Any], script_protocol: int, client_protoc
             case b"set":
                 return SetReply([read_reply() for _ in range(next(tokens))])
             case b"map":
-                return _build_map_reply([(read_reply(), read_reply()) for _ in range(next(tokens))], client_protocol)
+                pairs = [(read_reply(), read_reply()) for _ in range(next(tokens))]
+                return _build_map_reply(pairs, client_protocol)
             case tag:
                 return _read_scalar(tag, tokens, client_protocol)
 
@@ -95,9 +99,10 @@ def reply_from_tokens(tokens: Iterator[Any], script_protocol: int, client_protoc
 def _read_scalar(tag: bytes, fields: Iterator[Any], protocol: int) -> Reply:
     match tag:
         case b"ok":
-            return decode_lossless_utf8(next(fields).partition(b"\0")[0])
+            return _decode_c_string(next(fields))
         case b"err":
-            error = CommandError(decode_lossless_utf8(next(fields).partition(b"\0")[0]).rstrip("\r\n"))
+            message = _decode_c_string(next(fields))
+            error = CommandError(message.rstrip("\r\n"))
             error.is_counted = next(fields)
             return error
         case b"double":
@@ -110,8 +115,17 @@ def _read_scalar(tag: bytes, fields: Iterator[Any], protocol: int) -> Reply:
         case b"verbatim_string":
             kind = next(fields)[:3].ljust(3)
             text = next(fields)
-            return EncodedReply(b"=%d\r\n%b:%b\r\n" % (len(text) + 4, kind, text)) if protocol == 3 else bytes(text)
+            if protocol != 3:
+                return bytes(text)
+            content = b"%b:%b" % (kind, text)
+            return EncodedReply(b"=%d\r\n%b\r\n" % (len(content), content))
     return None
+
+
+def _decode_c_string(data: bytes) -> str:
+    """Decodes the bytes before the first zero byte, where Redis ends a status or an error."""
+    text, _, _ = data.partition(b"\0")
+    return decode_lossless_utf8(text)
 
 
 def _build_map_reply(pairs: list[tuple[Reply, Reply]], protocol: int) -> Reply:
@@ -119,6 +133,9 @@ def _build_map_reply(pairs: list[tuple[Reply, Reply]], protocol: int) -> Reply:
     by_string = {key: value for key, value in pairs if type(key) is bytes}
     if len(by_string) == len(pairs):
         return by_string
+    keys_and_values = [part for pair in pairs for part in pair]
     if protocol == 2:
-        return [part for pair in pairs for part in pair]
-    return EncodedReply(b"%%%d\r\n" % len(pairs) + b"".join(encode_reply(part, 3) for pair in pairs for part in pair))
+        return keys_and_values
+    header = b"%%%d\r\n" % len(pairs)
+    body = b"".join(encode_reply(part, 3) for part in keys_and_values)
+    return EncodedReply(header + body)

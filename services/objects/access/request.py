@@ -60,7 +60,8 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
         if headers.keys().isdisjoint(PROXY_HEADERS):
             return None
         address = headers.get("x-real-ip") or headers.get("x-forwarded-for", self.source_address)
-        is_secure = headers.get("x-forwarded-proto", "https" if self.is_secure else "") == "https"
+        scheme = headers.get("x-forwarded-proto")
+        is_secure = self.is_secure if scheme is None else scheme == "https"
         client = _without_port(address.rpartition(",")[2].strip())
         return msgspec.structs.replace(self, source_address=client, is_secure=is_secure)
 
@@ -71,7 +72,9 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
         """
         if self.action.startswith(("s3:Get", "s3:List")):
             return None
-        return None if self.action.startswith("s3:Delete") and name != "if-match" else self.headers.get(name)
+        if self.action.startswith("s3:Delete") and name != "if-match":
+            return None
+        return self.headers.get(name)
 
     @property
     def _tags(self) -> dict[str, str]:
@@ -83,7 +86,8 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
         """
         prefix, slash, rest = name.partition("/")
         prefix = prefix.lower()
-        if (key := f"{prefix}{slash}{rest}") in self.context:
+        key = f"{prefix}{slash}{rest}"
+        if key in self.context:
             return self.context[key]
         if slash:
             tags: Mapping[str, str] = {}
@@ -99,9 +103,13 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
         elif prefix in _DERIVED:
             value = _DERIVED[prefix](self)
         elif prefix in _LIST_KEYS:
-            value = self.query.get(prefix[3:]) if self.action in LIST_ACTIONS else None
+            if self.action not in LIST_ACTIONS:
+                return None
+            value = self.query.get(prefix.removeprefix("s3:"))
+        elif prefix.startswith("s3:x-amz-"):
+            value = self.header(prefix.removeprefix("s3:"))
         else:
-            value = self.header(prefix[3:]) if prefix.startswith("s3:x-amz-") else None
+            return None
         return None if value is None else [value]
 
     def _identity_values(self, name: str) -> list[str] | None:
@@ -112,7 +120,9 @@ class AccessRequest(msgspec.Struct, frozen=True, kw_only=True):
             return [ANONYMOUS_ACCOUNT] if name == "aws:principalaccount" else None
         if name == "aws:principalaccount":
             return [ACCOUNT_ID, self.user.id]
-        return (principal_arns if name == "aws:principalarn" else user_ids)(self.user, self.session)
+        if name == "aws:principalarn":
+            return principal_arns(self.user, self.session)
+        return user_ids(self.user, self.session)
 
 
 def is_known_condition_key(name: str) -> bool:
@@ -167,13 +177,17 @@ def _signature_age_ms(request: AccessRequest) -> str | None:
 
 def _age_ms(amz_date: str, now_ms: int) -> str:
     """Returns the time since `amz_date`. An invalid date counts as 1970, so that it exceeds every limit."""
-    return str(max(0, now_ms - (parse_amz_date(amz_date) or 0) * 1000))
+    signed_s = parse_amz_date(amz_date) or 0
+    return str(max(0, now_ms - signed_s * 1000))
 
 
 def _token_issue_time(request: AccessRequest) -> str | None:
     """Returns the earliest time at which the session can have been issued. Its token records only the expiry time."""
     expires_s = request.credentials_expire_s
-    return format_iso_time(max(0, expires_s - SESSION_DURATION_S_MAX) * 1000) if expires_s else None
+    if not expires_s:
+        return None
+    issued_s = max(0, expires_s - SESSION_DURATION_S_MAX)
+    return format_iso_time(issued_s * 1000)
 
 
 def _creates_object(request: AccessRequest) -> str | None:
@@ -203,7 +217,10 @@ def _retain_until_date(request: AccessRequest) -> str | None:
 def _remaining_retention_days(request: AccessRequest) -> str | None:
     """Returns the requested retention period in days, rounded up so that it cannot exceed a policy's maximum."""
     until_ms = _retain_until_ms(request)
-    return None if until_ms is None else str(-((request.now_ms - until_ms) // _DAY_MS))
+    if until_ms is None:
+        return None
+    remaining_ms = until_ms - request.now_ms
+    return str((remaining_ms + _DAY_MS - 1) // _DAY_MS)
 
 
 _SIGNATURE_V2 = "AWS"

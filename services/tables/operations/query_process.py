@@ -27,17 +27,25 @@ MESSAGE_CHARACTERS_MAX = 2000
 
 
 def _encode_result(result: pa.Table) -> bytes:
-    kept = ResultRows()
+    result_rows = ResultRows()
     bytes_max = cell_bytes_max(result.num_columns)
     for values in zip(*map(python_values, result.columns), strict=True):
-        if kept.is_full:
+        if result_rows.is_full:
             break
-        cells = (each if each is None or isinstance(each, bytes) else format_value(each).encode() for each in values)
-        kept.add_row([None if each is None else Value.of(each, bytes_max) for each in cells])
-    columns = [
-        {"name": _shorten(each.name), "type": _shorten(each.metadata[SQL_TYPE].decode())} for each in result.schema
-    ]
-    return msgspec.json.encode({"columns": columns, "rows": kept.rows, "is_cut": len(kept.rows) < result.num_rows})
+        result_rows.add_row([_to_cell(value, bytes_max) for value in values])
+    columns = []
+    for column in result.schema:
+        sql_type = column.metadata[SQL_TYPE].decode()
+        columns.append({"name": _shorten(column.name), "type": _shorten(sql_type)})
+    is_cut = len(result_rows.rows) < result.num_rows
+    return msgspec.json.encode({"columns": columns, "rows": result_rows.rows, "is_cut": is_cut})
+
+
+def _to_cell(value: object, bytes_max: int) -> Value | None:
+    if value is None:
+        return None
+    data = value if isinstance(value, bytes) else format_value(value).encode()
+    return Value.of(data, bytes_max)
 
 
 def _shorten(text: str, characters_max: int = 300) -> str:
@@ -66,7 +74,8 @@ def main() -> int:
             status = 0
         except Exception as error:  # noqa: BLE001 - the libraries share no base class
             text = str(error) if isinstance(error, QueryError | RESTError) else describe_error(error)
-            text = message if text.startswith("Out of Memory Error") else text
+            if text.startswith("Out of Memory Error"):
+                text = message
             output = _shorten(text, MESSAGE_CHARACTERS_MAX).encode(errors="replace")
             status = 1
     sys.stdout.buffer.write(output)

@@ -56,7 +56,7 @@ READ_US = 100
 """The estimated times to examine a record, header or batch, to convert a record, and to start a read."""
 _TIMESTAMP_MS_MAX = (1 << 63) - 1
 _COMMIT_MARKER_KEY = b"\0\0\0\1"
-_COMPRESSION_NAMES = {each.value: each.name.lower() for each in Compression}
+_COMPRESSION_NAMES = {codec.value: codec.name.lower() for codec in Compression}
 
 _Batch = tuple[BatchHeader, memoryview]
 
@@ -91,7 +91,7 @@ class _Matcher:
         try:
             payload = await self._unpacker.decompress(header.compression, verified_record_bytes(batch, header))
             await self.yielder.record_work(RECORD_US + len(payload) // 100)
-            if not all(each in payload for each in self._required):
+            if not all(text in payload for text in self._required):
                 return
             payload, remaining = await self._skip_to(offsets.start, header, payload)
             transaction = _transaction_state(partition, header)
@@ -172,9 +172,12 @@ def _transaction_state(partition: Partition, header: BatchHeader) -> str:
         return ""
     producers = partition.producers
     offset = header.base_offset
-    if producers.transactions.get(header.producer_id, offset + 1) <= offset:
+    open_since = producers.transactions.get(header.producer_id)
+    if open_since is not None and open_since <= offset:
         return "open"
-    return "aborted" if is_aborted(header, producers.aborted_transactions(offset, offset)) else "committed"
+    if is_aborted(header, producers.aborted_transactions(offset, offset)):
+        return "aborted"
+    return "committed"
 
 
 class _PartitionReader:
@@ -205,6 +208,11 @@ class _PartitionReader:
         """The bound of the timestamps in `unread`, provided that the partition's timestamps increase."""
 
     @property
+    def has_more(self) -> bool:
+        """Whether any match or unexamined offset remains."""
+        return bool(self.matches or self.unread)
+
+    @property
     def merge_key(self) -> tuple[int, int]:
         """The rank of the next match or, if there is none, of the next read."""
         timestamp_ms = self.matches[0].timestamp_ms if self.matches else self._reached_ms
@@ -223,14 +231,18 @@ class _PartitionReader:
         `matches` must be empty. Raises GrpcStatusError and LogCorrupted.
         """
         try:
-            await (self._read_backward if self._newest_first else self._read_forward)(matcher)
+            if self._newest_first:
+                await self._read_backward(matcher)
+            else:
+                await self._read_forward(matcher)
         except OffsetOutOfRange:  # Retention has deleted records.
             self.unread = range(max(self.unread.start, self._partition.log.start), self.unread.stop)
         self._capacity = min(2 * self._capacity, self._capacity_max)
 
     async def _read_forward(self, matcher: _Matcher) -> None:
         offsets = self.unread
-        if not (batches := await self._read_batches(offsets, matcher.yielder)):
+        batches = await self._read_batches(offsets, matcher.yielder)
+        if not batches:
             self.unread = range(offsets.stop, offsets.stop)
         for header, batch in batches:
             async with aclosing(matcher.find(self._partition, header, batch, offsets)) as records:
@@ -270,16 +282,25 @@ class _PartitionReader:
         """Returns the last offsets of `unread`, at least one, and their batches. A log can be read only forward."""
         log = self._partition.log
         end = self.unread.stop
-        estimate = WINDOW_BYTES_MAX * (log.end - log.start) // max(1, log.size_bytes)
-        first = position = max(self.unread.start, end - max(1, min(self._window, estimate)))
+        fitting_offsets = WINDOW_BYTES_MAX * (log.end - log.start) // max(1, log.size_bytes)
+        length = max(1, min(self._window, fitting_offsets))
+        first = max(self.unread.start, end - length)
+        position = first
         batches = list[_Batch]()
         size = 0
-        while position < end and (more := await self._read_batches(range(position, end), yielder)):
+        while position < end:
+            more = await self._read_batches(range(position, end), yielder)
+            if not more:
+                break
             batches += more
             size += sum(len(batch) for _, batch in more)
-            position = _end_offset(more[-1][0])
-            if size > WINDOW_BYTES_MAX and position < end:  # These records are larger than the average.
-                first = position = max(position, end - max(1, (position - first) // 2))
+            last_header, _ = more[-1]
+            position = _end_offset(last_header)
+            if size > WINDOW_BYTES_MAX and position < end:
+                # These records are larger than the average, so start again with a shorter window.
+                length = max(1, (position - first) // 2)
+                first = max(position, end - length)
+                position = first
                 batches = []
                 size = 0
         return range(first, end), batches
@@ -289,9 +310,15 @@ class _PartitionReader:
         log = self._partition.log
         start = offsets.start
         end = offsets.stop
-        # The first read omits a batch that extends past the range; the second returns just that batch.
-        data = memoryview(b"".join(await log.read(start, self._read_bytes, end) or await log.read(start, 1, log.end)))
-        batches = [(each, data[at : at + each.size]) for each, at in iter_batches(data) if each.base_offset < end]
+        parts = await log.read(start, self._read_bytes, end)
+        if not parts:
+            # That read omits a batch that extends past the range. This one returns just that batch.
+            parts = await log.read(start, 1, log.end)
+        data = memoryview(b"".join(parts))
+        batches = []
+        for header, position in iter_batches(data):
+            if header.base_offset < end:
+                batches.append((header, data[position : position + header.size]))
         await yielder.record_work(READ_US + RECORD_US * len(batches))
         return batches
 
@@ -316,17 +343,19 @@ async def search_records(
     capacity = 1 + limit // max(1, len(ranges))
     capacity_max = max(1, min(limit, share_bytes // max(excerpt_bytes, BUFFERED_RECORD_BYTES_MIN)))
     read_bytes = min(READ_BYTES, max(READ_BYTES_MIN, share_bytes))
-    readers = {
-        each.key[1]: _PartitionReader(
-            each, offsets, capacity, capacity_max, read_bytes, newest_first=request.newest_first
+    readers = {}
+    for partition, offsets in ranges:
+        reader = _PartitionReader(
+            partition, offsets, capacity, capacity_max, read_bytes, newest_first=request.newest_first
         )
-        for each, offsets in ranges
-    }
-    response.records.extend(await _merge(readers, _Matcher(request, unpacker, min(excerpt_bytes, share_bytes)), limit))
+        readers[reader.number] = reader
+    matcher = _Matcher(request, unpacker, min(excerpt_bytes, share_bytes))
+    response.records.extend(await _merge(readers, matcher, limit))
     for (_, offsets), reader in zip(ranges, readers.values(), strict=True):
         response.positions[reader.number] = reader.position
-        response.scanned += abs(reader.position - (offsets.stop if request.newest_first else offsets.start))
-    if not any(each.matches or each.unread for each in readers.values()):
+        first_position = offsets.stop if request.newest_first else offsets.start
+        response.scanned += abs(reader.position - first_position)
+    if not any(reader.has_more for reader in readers.values()):
         response.positions.clear()
     return response
 
@@ -335,7 +364,7 @@ async def _catch_up(node: BrokerNode, topic: Topic) -> None:
     """Waits until this broker has the acknowledged records. Without a leader, it serves the records that it has."""
     shards = [node.shards[number] for number in set(topic.shards) if node.shards[number].leadership.leader]
     with suppress(ReplicaError):
-        await asyncio.gather(*(each.replica.read_barrier(timeout_s=CATALOG_REFRESH_TIMEOUT_S) for each in shards))
+        await asyncio.gather(*(shard.replica.read_barrier(timeout_s=CATALOG_REFRESH_TIMEOUT_S) for shard in shards))
 
 
 async def _find_ranges(
@@ -348,13 +377,18 @@ async def _find_ranges(
         if number >= len(topic.shards):
             raise GrpcStatusError(StatusCode.NOT_FOUND, f"{topic.name} has no partition {number}")
         await yielder.record_work(RESULT_US)
-        if (partition := node.shards[topic.shards[number]].partitions.get(topic.id, number)) is None:
+        shard = node.shards[topic.shards[number]]
+        partition = shard.partitions.get(topic.id, number)
+        if partition is None:
             continue
         start = max(partition.log.start, request.start_offsets.get(number, 0))
         end = partition.log.end
         response.end_offsets[number] = max(start, end)
         if (position := await _first_position(partition, request)) is not None:
-            start, end = (start, min(end, position)) if request.newest_first else (max(start, position), end)
+            if request.newest_first:
+                end = min(end, position)
+            else:
+                start = max(start, position)
         response.positions[number] = end if request.newest_first else start
         if start < end:
             ranges.append((partition, range(start, end)))
@@ -367,15 +401,16 @@ async def _first_position(partition: Partition, request: pb.SearchRecordsRequest
         return position
     match request.WhichOneof("from"):
         case "offset":
-            return request.offset + request.newest_first
+            return request.offset + 1 if request.newest_first else request.offset
         case "timestamp_ms":
             await asyncio.sleep(0)  # A lookup decompresses a batch on the event loop.
-            _, offset = await find_by_timestamp(partition.log, request.timestamp_ms + request.newest_first)
+            timestamp_ms = request.timestamp_ms + 1 if request.newest_first else request.timestamp_ms
+            _, offset = await find_by_timestamp(partition.log, timestamp_ms)
             if offset < 0:
                 return partition.log.end
-            return (
-                await _include_late_records(partition, offset, request.timestamp_ms) if request.newest_first else offset
-            )
+            if request.newest_first:
+                return await _include_late_records(partition, offset, request.timestamp_ms)
+            return offset
         case _:
             return None
 
@@ -384,10 +419,15 @@ async def _include_late_records(partition: Partition, offset: int, timestamp_ms:
     """Returns the edge of a backward seek, given the offset of the first record after `timestamp_ms`."""
     log = partition.log
     edge = offset + LATE_OFFSETS_MAX
-    with suppress(OffsetOutOfRange):
-        if edge < log.end and (data := b"".join(await log.read(edge, 1, log.end))):
-            # If the records there are still not later, the one at `offset` came from a clock that is ahead.
-            return edge if parse_batch_header(data).base_timestamp > timestamp_ms else log.end
+    if edge >= log.end:
+        return log.end
+    try:
+        data = b"".join(await log.read(edge, 1, log.end))
+    except OffsetOutOfRange:
+        return log.end
+    # If the records there are still not later, the one at `offset` came from a clock that is ahead.
+    if data and parse_batch_header(data).base_timestamp > timestamp_ms:
+        return edge
     return log.end
 
 
@@ -397,16 +437,17 @@ async def _merge(readers: dict[int, _PartitionReader], matcher: _Matcher, limit:
     for reader in readers.values():
         await reader.read(matcher)
     matcher.extend_deadline(SEARCH_S / 2)  # With many partitions, the first reads alone can take all of the time.
-    heap = [(each.merge_key, each.number) for each in readers.values() if each.matches or each.unread]
+    heap = [(reader.merge_key, reader.number) for reader in readers.values() if reader.has_more]
     heapq.heapify(heap)
     while heap and len(records) < limit:
-        reader = readers[heapq.heappop(heap)[1]]
+        _, number = heapq.heappop(heap)
+        reader = readers[number]
         if reader.matches:
             records.append(reader.matches.popleft())
         elif not matcher.is_overdue:
             await reader.read(matcher)
         else:
             break
-        if reader.matches or reader.unread:
+        if reader.has_more:
             heapq.heappush(heap, (reader.merge_key, reader.number))
     return records
