@@ -68,14 +68,18 @@ class RequestLog(Interceptor):
 
     def _end_lease(self, reader: str) -> None:
         if (lease := self._leases.pop(reader, None)) is not None:
-            lease[0].cancel()
+            timer, _ = lease
+            timer.cancel()
 
     def _update_recording(self) -> None:
         self._details = {detail for _, details in self._leases.values() for detail in details}
         if self._section.record_messages:
             self._details.add("messages")
         self.on_hints_wanted("hints" in self._details)
-        (self._pipeline.install if self.is_recording else self._pipeline.remove)(self)
+        if self.is_recording:
+            self._pipeline.install(self)
+        else:
+            self._pipeline.remove(self)
 
     def on_finish(self, request: ClientRequest) -> None:
         if request.is_internal and request.outcome != DENIED:
@@ -95,7 +99,7 @@ class RequestLog(Interceptor):
             protocol=operation.protocol.name,
             operation=operation.name,
             access="write" if is_write else "read",
-            resources=[format_resource(each) for each in request.resources],
+            resources=[format_resource(resource) for resource in request.resources],
             has_more_resources=request.has_more_resources,
             outcome=request.outcome,
             status=request.status,
@@ -109,7 +113,8 @@ class RequestLog(Interceptor):
             warning=clip_name(request.warning, MESSAGE_CHARACTERS_MAX),
             hints=_hints_of(request) if "hints" in self._details else msgspec.UNSET,
         )
-        self._entries.append(encoded := _encode(entry))
+        encoded = _encode(entry)
+        self._entries.append(encoded)
         self._end += 1
         self._bytes += len(encoded)
         while self._bytes > BUFFER_BYTES_MAX:
@@ -124,12 +129,13 @@ class RequestLog(Interceptor):
         if first < self._end:
             for encoded in islice(self._entries, first - oldest, None):
                 entries.append(msgspec.Raw(encoded))
-                if (size := size + len(encoded)) >= PAGE_BYTES_MAX:
+                size += len(encoded)
+                if size >= PAGE_BYTES_MAX:
                     break
-        protocols = {
-            name: sorted({each.name for each in protocol.operations}) if start is None else []
-            for name, protocol in self._pipeline.protocols.items()
-        }
+        protocols: dict[str, list[str]] = {}
+        for name, protocol in self._pipeline.protocols.items():
+            operations = protocol.operations if start is None else []
+            protocols[name] = sorted({operation.name for operation in operations})
         return LogPage(
             incarnation=self._incarnation,
             protocols=protocols,

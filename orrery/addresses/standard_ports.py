@@ -9,6 +9,7 @@ from typing import Literal
 
 from cluster.deployment.catalog import SERVICES
 from cluster.deployment.topology import Node, join_address
+from cluster.spec import StandardPort
 from orrery.addresses.ports import has_ipv6, port_unavailable_reason
 from plugin.errors import OperatorError
 from plugin.local.liveness import is_alive
@@ -31,7 +32,7 @@ PortChoice = Literal["auto"] | dict[str, list[int]]
 """`auto` for no standard ports, or the standard ports that are moved or turned off, by name."""
 
 DEFAULT_PORTS = {AWS_PORT_NAME: AWS_PORT} | {
-    each.name: each.number for spec in SERVICES.values() for each in spec.standard_ports
+    port.name: port.number for spec in SERVICES.values() for port in spec.standard_ports
 }
 """The number of each standard port, by name; 0 for a port that is served only on request."""
 PORTS_PER_NAME_MAX = 16
@@ -90,7 +91,10 @@ def chosen_numbers(choice: PortChoice | None) -> set[int]:
     """Returns the ports that a choice may need, which an automatically chosen port range must not include."""
     if choice is None or choice == "auto":
         return set()
-    return {number for name, default in DEFAULT_PORTS.items() for number in choice.get(name, [default]) if number}
+    numbers = set()
+    for name, default in DEFAULT_PORTS.items():
+        numbers.update(choice.get(name, [default]))
+    return numbers - {0}
 
 
 def choose_ports(state: ClusterState, choice: PortChoice | None, *, is_running: bool) -> None:
@@ -109,11 +113,17 @@ def choose_ports(state: ClusterState, choice: PortChoice | None, *, is_running: 
 def reject_duplicate_ports(state: ClusterState) -> None:
     """Raises OperatorError if a port in the table is the default of another name that the cluster serves."""
     owners: dict[int, str] = {}
-    for port in (each for service in state.services for each in standard_ports(state, service)):
-        if (other := owners.setdefault(port.number, port.name)) != port.name:
+    for port in _all_standard_ports(state):
+        other = owners.setdefault(port.number, port.name)
+        if other != port.name:
             unnamed = other if port.name in (state.ports or {}) else port.name
             problem = f"{other} and {port.name} cannot both use port {port.number}, the default of {unnamed}"
             raise OperatorError(f"{problem}; {_remedy(unnamed)}", code=2)
+
+
+def _all_standard_ports(state: ClusterState) -> Iterator[StandardPort]:
+    for service in state.services:
+        yield from standard_ports(state, service)
 
 
 def _remedy(name: str) -> str:
@@ -123,18 +133,21 @@ def _remedy(name: str) -> str:
 def _listen_hosts(state: ClusterState) -> list[str]:
     """Returns the hosts of the standard ports. Clients such as Node.js resolve `localhost` to ::1 first."""
     if state.ports_are_public:
-        return ["0.0.0.0", *(["::"] if has_ipv6() else [])]  # noqa: S104
-    return [state.host, *(["::1"] if state.host in ("127.0.0.1", "localhost") and has_ipv6() else [])]
+        return ["0.0.0.0", "::"] if has_ipv6() else ["0.0.0.0"]  # noqa: S104
+    if state.host in ("127.0.0.1", "localhost") and has_ipv6():
+        return [state.host, "::1"]
+    return [state.host]
 
 
 def standard_port_pairs(state: ClusterState, node: Node) -> list[str]:
     """Returns the entries of the `shared_ports` setting with which a node serves its standard ports."""
-    return [
-        f"{node.ports[node.service.port_of_endpoint(port.endpoint)]}="
-        f"{port.number if host == state.host else join_address(host, port.number)}"
-        for port in standard_ports(state, node.service.name)
-        for host in _listen_hosts(state)
-    ]
+    pairs = []
+    for port in standard_ports(state, node.service.name):
+        node_port = node.ports[node.service.port_of_endpoint(port.endpoint)]
+        for host in _listen_hosts(state):
+            address = port.number if host == state.host else join_address(host, port.number)
+            pairs.append(f"{node_port}={address}")
+    return pairs
 
 
 def find_standard_port_conflicts(
@@ -143,26 +156,28 @@ def find_standard_port_conflicts(
     """Yields an error message for each standard port of `nodes` that is in use, or is one of the cluster's own."""
     if state.ports is None:
         return
-    own = {console_address(state).port: "the console"}
+    owners = {console_address(state).port: "the console"}
     if admin_port := shared_admin_port(state):
-        own[admin_port] = "the fault API"
+        owners[admin_port] = "the fault API"
     for node in cluster_nodes(state):
-        own |= dict.fromkeys([*node.ports.values(), *shared_ports(state, node).values()], node.name)
-    for port in (each for service in state.services for each in standard_ports(state, service)):
-        if port.number in own:
-            yield f"the {port.name} port {port.number} is one of the ports of {own[port.number]}; {_remedy(port.name)}"
+        owners |= dict.fromkeys([*node.ports.values(), *shared_ports(state, node).values()], node.name)
+    for port in _all_standard_ports(state):
+        if port.number in owners:
+            owner = owners[port.number]
+            yield f"the {port.name} port {port.number} is one of the ports of {owner}; {_remedy(port.name)}"
     # A running node can hold a port without offering it yet, while it starts or stops.
     running = {node.service for node in state.nodes.values() if is_alive(node.pid, node.start)}
     for service in dict.fromkeys(node.service.name for node in nodes if node.service.name not in running):
         spec = SERVICES[service]
         for port in standard_ports(state, service):
             # When a service is added, another one may still hold the AWS port.
-            if port.number in own or is_port_held_by_cluster(directory, state, port.number):
+            if port.number in owners or is_port_held_by_cluster(directory, state, port.number):
                 continue
             datagrams = spec.ports[spec.port_of_endpoint(port.endpoint)].has_datagrams
-            reasons = (port_unavailable_reason(host, port.number, datagrams=datagrams) for host in _listen_hosts(state))
-            if reason := next(filter(None, reasons), None):
-                yield f"the {port.name} {reason}; free it, {_remedy(port.name)}"
+            for host in _listen_hosts(state):
+                if reason := port_unavailable_reason(host, port.number, datagrams=datagrams):
+                    yield f"the {port.name} {reason}; free it, {_remedy(port.name)}"
+                    break
 
 
 def former_aws_port_holders(directory: ClusterDirectory, state: ClusterState) -> list[str]:
@@ -170,14 +185,15 @@ def former_aws_port_holders(directory: ClusterDirectory, state: ClusterState) ->
 
     They must restart, because only the object store's ports serve S3.
     """
-    if (owner := aws_service(state)) is None:
+    owner = aws_service(state)
+    if owner is None or state.profile == "small":
         return []
-    ports = [each.number for each in standard_ports(state, owner) if each.name == AWS_PORT_NAME]
-    return [
-        name
-        for name, node in state.nodes.items()
-        if state.profile != "small" and node.service != owner and any(holds_port(directory, node, n) for n in ports)
-    ]
+    numbers = [port.number for port in standard_ports(state, owner) if port.name == AWS_PORT_NAME]
+    holders = []
+    for name, node in state.nodes.items():
+        if node.service != owner and any(holds_port(directory, node, number) for number in numbers):
+            holders.append(name)
+    return holders
 
 
 def require_standard_ports_held(directory: ClusterDirectory, state: ClusterState) -> None:
@@ -186,7 +202,7 @@ def require_standard_ports_held(directory: ClusterDirectory, state: ClusterState
     Another cluster that starts at the same time can take a port after the check for conflicts.
     """
     deadline_s = time.monotonic() + BIND_S_MAX
-    for port in (each for service in state.services for each in standard_ports(state, service)):
+    for port in _all_standard_ports(state):
         while not is_port_held_by_cluster(directory, state, port.number):
             if time.monotonic() > deadline_s:
                 raise OperatorError(f"another program took the {port.name} port {port.number} during the start")

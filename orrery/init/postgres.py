@@ -66,14 +66,17 @@ def replace_postgres(container: Container) -> Replacement:
     if variables.get("POSTGRES_REPLICATION_MODE") == "slave" or "pg_basebackup" in programs:
         raise NotReplaceable('it is a replica; with profile = "standard", DATABASE_REPLICA_URL reaches Orrery\'s')
     parameters = _read_parameters(container, variables)
-    port = int(text) if re.fullmatch("[0-9]{1,5}", text := parameters.get("port", "")) else PORT
+    port_text = parameters.get("port", "")
+    port = int(port_text) if re.fullmatch("[0-9]{1,5}", port_text) else PORT
     result = Replacement([SERVICE], {SERVICE: container.published(port)}, {SERVICE: port}, cluster=SERVICE)
     _convert_login(container, variables, result)
-    if others := [name for name in dict.fromkeys(programs) if name not in (*_SERVERS, "docker-entrypoint.sh")]:
+    others = [name for name in dict.fromkeys(programs) if name not in (*_SERVERS, "docker-entrypoint.sh")]
+    if others:
         result.notes.append(f"its own commands do not run: {', '.join(others)}")
     (database,) = result.databases.values()
     extensions = [name for word, name in _EXTENSIONS.items() if word in container.image]
-    if created := [name for name in extensions if name in _CREATED_BY_IMAGE]:
+    created = [name for name in extensions if name in _CREATED_BY_IMAGE]
+    if created:
         database["extensions"] = created
     if "timescaledb" in extensions:
         parameters = {"shared_preload_libraries": "timescaledb", "timescaledb.telemetry_level": "off"} | parameters
@@ -90,13 +93,15 @@ def share_server(earlier: Mapping[str, Replacement], part: Replacement) -> None:
     """Moves the login of the first server to the settings, and adapts the others to it. Raises NotReplaceable."""
     ((user, role),) = part.roles.items()
     ((name, database),) = part.databases.items()
-    servers = {key: each for key, each in earlier.items() if SERVICE in each.services}
+    servers = {key: other for key, other in earlier.items() if SERVICE in other.services}
     if not servers:
         part.settings |= {"postgres.user": user, "postgres.database": name}
-        part.settings |= {PASSWORD: role["password"]} if "password" in role else {}
-        del part.roles[user], database["owner"]
+        if "password" in role:
+            part.settings[PASSWORD] = role["password"]
+        del part.roles[user]
+        del database["owner"]
         return
-    (first_name, first), *_ = servers.items()
+    first_name, first = next(iter(servers.items()))
     for key, other in servers.items():
         if name in other.databases:
             raise NotReplaceable(f"it would share the database {name} with {key}")
@@ -106,7 +111,8 @@ def share_server(earlier: Mapping[str, Replacement], part: Replacement) -> None:
                 raise NotReplaceable(f"it would share the role {user} with {key}, where it has another password")
             part.roles.pop(user, None)
     part.notes.append(f"it shares one server, with its roles and parameters, with {first_name}")
-    if differing := [key for key, value in part.settings.items() if first.settings.get(key, value) != value]:
+    differing = [key for key, value in part.settings.items() if first.settings.get(key, value) != value]
+    if differing:
         part.notes.append(f"not converted, because {first_name} has other values: {', '.join(differing)}")
 
 
@@ -152,48 +158,75 @@ def _convert_login(container: Container, variables: Mapping[str, str], into: Rep
 
 def _read_parameters(container: Container, variables: Mapping[str, str]) -> dict[str, str]:
     """Returns the parameters of the variables, the configuration file and the command. Raises NotReplaceable."""
-    commands = simple_commands(container, "postgres" if "".join(container.command[:1]).startswith("-") else "")
-    servers = [words for words in commands if _SERVERS.intersection(words[:2])]
-    if commands and not servers:
+    starts_with_option = bool(container.command) and container.command[0].startswith("-")
+    commands = simple_commands(container, "postgres" if starts_with_option else "")
+    server_commands = [words for words in commands if _SERVERS.intersection(words[:2])]
+    if commands and not server_commands:
         advice = "move its commands to `commands` in [create], where psql reaches the cluster"
         raise NotReplaceable(f"it does not only start the server; {advice}")
-    words = [*variables.get("POSTGRES_EXTRA_FLAGS", "").split(), *(word for each in servers for word in each)]
-    words = [each for word in words for each in (("-c", word[2:].strip()) if re.match("-c.", word) else (word,))]
-    pairs = [*options(words, "-c"), *(word[2:] for word in words if word.startswith("--"))]
-    given = {name: value for flag, name in _SHORT_OPTIONS.items() if (value := option(words, flag))}
-    given |= {name.lower().replace("-", "_"): value for name, _, value in (each.partition("=") for each in pairs)}
+    arguments = variables.get("POSTGRES_EXTRA_FLAGS", "").split()
+    for words in server_commands:
+        arguments += words
+    from_arguments = _parse_server_arguments(arguments)
     parameters = {name: variables[key] for key, name in _PARAMETER_VARIABLES.items() if key in variables}
-    if path := container.find_file(given.get("config_file", "")):
-        lines = _CONF_LINE.findall(_read(path, "config_file"))
-        parameters |= {name.lower(): quoted.replace("''", "'") or plain for name, quoted, plain in lines}
-    return parameters | given
+    if path := container.find_file(from_arguments.get("config_file", "")):
+        for name, quoted, plain in _CONF_LINE.findall(_read(path, "config_file")):
+            parameters[name.lower()] = quoted.replace("''", "'") or plain
+    return parameters | from_arguments
+
+
+def _parse_server_arguments(arguments: Sequence[str]) -> dict[str, str]:
+    """Returns the parameters that `-c NAME=VALUE`, `--NAME=VALUE` and the short options set."""
+    words = []
+    for argument in arguments:
+        if re.match("-c.", argument):  # The value is attached to the option.
+            words += ["-c", argument.removeprefix("-c").strip()]
+        else:
+            words.append(argument)
+    parameters = {}
+    for flag, name in _SHORT_OPTIONS.items():
+        if value := option(words, flag):
+            parameters[name] = value
+    long_options = [word.removeprefix("--") for word in words if word.startswith("--")]
+    for assignment in [*options(words, "-c"), *long_options]:
+        name, _, value = assignment.partition("=")
+        parameters[name.lower().replace("-", "_")] = value
+    return parameters
 
 
 def _convert_parameters(parameters: Mapping[str, str], into: Replacement) -> None:
     names = [name for name in parameters if not _WITHOUT_EFFECT.fullmatch(name)]
     dropped = [name for name in names if _OWN_PARAMETERS.fullmatch(name)]
-    dropped += ["wal_level"] if parameters.get("wal_level", "").lower() == "minimal" else []
+    if parameters.get("wal_level", "").lower() == "minimal":
+        dropped.append("wal_level")
     dropped += [name for name in names if name.startswith("lc_") and not _has_locale(parameters[name])]
     if dropped:
         into.notes.append(f"these parameters are not converted: {', '.join(dropped)}")
-    if kept := [f"{name}={parameters[name]}" for name in names if name not in dropped]:
-        into.settings["postgres.parameters"] = kept
+    converted = [f"{name}={parameters[name]}" for name in names if name not in dropped]
+    if converted:
+        into.settings["postgres.parameters"] = converted
     if libraries := parameters.get("shared_preload_libraries"):
         into.notes.append(f"the server starts only if these libraries are installed: {libraries}")
 
 
 def _convert_initdb_arguments(text: str, into: Replacement) -> None:
-    text = re.sub(r"""["']""", "", re.sub(r"(?<!\S)-E\s*", "--encoding=", text))
-    kept = []
+    # Bring each option into the form `--name=value`, without quotes.
+    text = re.sub(r"(?<!\S)-E\s*", "--encoding=", text)
+    text = re.sub(r"""["']""", "", text)
+    text = re.sub(r"(?<=\S)\s+(?=[^\s-])", "=", text)
+    converted = []
     dropped = []
-    for word in re.sub(r"(?<=\S)\s+(?=[^\s-])", "=", text).split():
-        found = _INITDB_OPTION.fullmatch(word)
-        if found and (not re.match("--locale=|--lc-", word) or _has_locale(found[2])):
-            kept.append(word)
-        elif not _INITDB_WITHOUT_EFFECT.fullmatch(word.partition("=")[0]):
-            dropped.append(f"{word} (this machine lacks the locale)" if found else word.partition("=")[0])
-    if kept:
-        into.settings["postgres.initdb_options"] = kept
+    for word in text.split():
+        name, _, value = word.partition("=")
+        if not _INITDB_OPTION.fullmatch(word):
+            if not _INITDB_WITHOUT_EFFECT.fullmatch(name):
+                dropped.append(name)
+        elif word.startswith(("--locale=", "--lc-")) and not _has_locale(value):
+            dropped.append(f"{word} (this machine lacks the locale)")
+        else:
+            converted.append(word)
+    if converted:
+        into.settings["postgres.initdb_options"] = converted
     if dropped:
         into.notes.append(f"these arguments of initdb are not converted: {', '.join(dropped)}")
 
@@ -222,19 +255,28 @@ def _convert_init(container: Container, into: Replacement) -> list[Path]:
     if init:
         into.notes.append("the init files will run on this machine, not in a container; read them first")
     scripts = "\n".join(_read_scripts(init))
-    read = set(re.findall(r"(?:\$\{?|\\getenv \w++ )(\w++)", scripts)).difference(_LOGIN)
-    variables = without_redirections(container.environment, [SERVICE])
-    local = dict.fromkeys(container.host_names, reference("PGHOST")) | {str(PORT): reference("PGPORT")}
-    for name in filter(read.__contains__, variables):
-        into.environment[name] = (name.endswith(("HOST", "PORT")) and local.get(variables[name])) or variables[name]
+    _copy_script_variables(scripts, container, into)
     if re.search("PGDATA|/var/lib/postgresql|pg_ctl", scripts):
         into.notes.append("an init file uses the server's files, which fails here; use postgres.parameters instead")
-    into.notes += [
-        f"an init file refers to {target}, a path in the container"
-        for target, source in container.mounts.items()
-        if target in scripts and target != INIT_FOLDER and not (source in init and target.endswith(f"/{source.name}"))
-    ]
+    for target, source in container.mounts.items():
+        is_init_file = source in init and target.endswith(f"/{source.name}")
+        if target in scripts and target != INIT_FOLDER and not is_init_file:
+            into.notes.append(f"an init file refers to {target}, a path in the container")
     return init
+
+
+def _copy_script_variables(scripts: str, container: Container, into: Replacement) -> None:
+    """Copies the variables that the init files read, and replaces the server's own address in them."""
+    read_names = set(re.findall(r"(?:\$\{?|\\getenv \w++ )(\w++)", scripts))
+    local_address = dict.fromkeys(container.host_names, reference("PGHOST"))
+    local_address[str(PORT)] = reference("PGPORT")
+    for name, value in without_redirections(container.environment, [SERVICE]).items():
+        if name not in read_names or name in _LOGIN:
+            continue
+        if name.endswith(("HOST", "PORT")) and value in local_address:
+            into.environment[name] = local_address[value]
+        else:
+            into.environment[name] = value
 
 
 def _adopt_password(init: Sequence[Path], container: Container, into: Replacement) -> None:
@@ -248,7 +290,8 @@ def _adopt_password(init: Sequence[Path], container: Container, into: Replacemen
         into.notes.append(f"an init file changes the password of {user}; write the same password in the project file")
     else:
         role["password"] = password
-        into.client_password = into.client_password and password
+        if into.client_password:
+            into.client_password = password
         into.notes.append(f"the password of {user} is the one that an init file sets")
 
 
@@ -263,7 +306,8 @@ def _read_scripts(paths: Sequence[Path]) -> Iterator[str]:
 
 def _compare_installation(image: str, extensions: Sequence[str]) -> Iterator[str]:
     """Yields the differences between an image and the PostgreSQL that is installed."""
-    major = re.search(r"(?::|\bpg|postgresql-)(9|[1-9][0-9])(?![0-9])", image.rpartition("/")[2].partition("@")[0])
+    name_and_tag = image.rpartition("/")[2].partition("@")[0]
+    major = re.search(r"(?::|\bpg|postgresql-)(9|[1-9][0-9])(?![0-9])", name_and_tag)
     try:
         installed = import_service_module(SERVICE, "server.installation").find_installation()
         if major and int(major[1]) != installed.major:

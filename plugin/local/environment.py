@@ -28,9 +28,12 @@ def root_access_key(state: ClusterState, service: str) -> str:
 
     It is the shared one, unless an earlier release, or a backup of a cluster that is not local, has stored one for it.
     """
-    groups = [state.settings.get(name, {}) for name in (service, "aws")]
-    stored = (str(group[path]) for group in groups for path in ROOT_ACCESS_KEY_SETTINGS if path in group)
-    return next(stored, AWS_ROOT_ACCESS_KEY)
+    for group in (service, "aws"):
+        settings = state.settings.get(group, {})
+        for path in ROOT_ACCESS_KEY_SETTINGS:
+            if path in settings:
+                return str(settings[path])
+    return AWS_ROOT_ACCESS_KEY
 
 
 def root_access_keys(state: ClusterState) -> set[str]:
@@ -58,8 +61,10 @@ def client_environment(directory: ClusterDirectory, state: ClusterState) -> dict
             named = nodes if variable.takes_all else [one]
             value = variable.value or standard.get(variable.endpoint)
             variables[variable.name] = str(value or ",".join(node.endpoints[variable.endpoint] for node in named))
-    if "AWS_ACCESS_KEY_ID" in variables and len(key_ids := root_access_keys(state)) == 1:
-        variables["AWS_ACCESS_KEY_ID"] = key_ids.pop()
+    if "AWS_ACCESS_KEY_ID" in variables:
+        key_ids = root_access_keys(state)
+        if len(key_ids) == 1:
+            variables["AWS_ACCESS_KEY_ID"] = key_ids.pop()
     if url := aws_endpoint(directory, state):
         variables["AWS_ENDPOINT_URL"] = str(url)
         if "objects" in state.services and str(url).startswith("http://"):
@@ -75,26 +80,32 @@ def secret_env_variables(directory: ClusterDirectory, state: ClusterState) -> di
     """Returns the environment variables, with their values, for the secrets that have been generated."""
     variables = [variable for service in state.services for variable in SERVICES[service].environment]
     files = {variable.name: directory.secrets / variable.secret for variable in variables if variable.secret}
-    found = {name: file.read_text(encoding="utf-8").strip() for name, file in files.items() if file.exists()}
+    values = {name: file.read_text(encoding="utf-8").strip() for name, file in files.items() if file.exists()}
     for variable in variables:
-        if variable.login_setting and (password := chosen_value(state, variable.login_setting)):
+        password = chosen_value(state, variable.login_setting) if variable.login_setting else ""
+        if password:
             url = client_environment(directory, state)[variable.name]
-            found[variable.name] = url.replace("://", f"://default:{quote(password, safe='')}@")
-    if token := cluster_nodes(state)[0].token if state.users_keys_file else "":
-        found[TOKEN_VARIABLE] = token
-        found["ETCDCTL_USER"] = f"root:{token}"
+            values[variable.name] = url.replace("://", f"://default:{quote(password, safe='')}@")
+    token = cluster_nodes(state)[0].token if state.users_keys_file else ""
+    if token:
+        values[TOKEN_VARIABLE] = token
+        values["ETCDCTL_USER"] = f"root:{token}"
         if "registry" in state.services:
-            found["CONSUL_HTTP_TOKEN"] = token
+            values["CONSUL_HTTP_TOKEN"] = token
         if "telemetry" in state.services:
-            found["OTEL_EXPORTER_OTLP_HEADERS"] = f"authorization=Bearer%20{token}"
-        found |= {variable.name: token for variable in variables if variable.is_token}
-        for name in (variable.name for variable in variables if variable.has_credentials):
-            found[name] = client_environment(directory, state)[name].replace("://", f"://root:{token}@")
+            values["OTEL_EXPORTER_OTLP_HEADERS"] = f"authorization=Bearer%20{token}"
+        values |= {variable.name: token for variable in variables if variable.is_token}
+        for variable in variables:
+            if variable.has_credentials:
+                url = client_environment(directory, state)[variable.name]
+                values[variable.name] = url.replace("://", f"://root:{token}@")
     if faults_token := read_cluster_token(str(directory.membership_keys), FAULTS):
-        found |= zip(FAULT_VARIABLES, (faults_url(state), faults_token), strict=True)
-    return found | (
-        {CONSOLE_VARIABLE: console_url_with_key(directory, state)} if directory.console_key.exists() else {}
-    )
+        url_variable, token_variable = FAULT_VARIABLES
+        values[url_variable] = faults_url(state)
+        values[token_variable] = faults_token
+    if directory.console_key.exists():
+        values[CONSOLE_VARIABLE] = console_url_with_key(directory, state)
+    return values
 
 
 def chosen_value(state: ClusterState, setting: str) -> str:
@@ -110,7 +121,8 @@ def client_variables_with_secrets(directory: ClusterDirectory, state: ClusterSta
     """Returns all environment variables that clients read, including secrets."""
     variables = client_environment(directory, state) | secret_env_variables(directory, state)
     # A restored cluster has no certificates until it starts.
-    if (certificate := client_certificate(state.certificates)) and not Path(certificate.ca).exists():
+    certificate = client_certificate(state.certificates)
+    if certificate and not Path(certificate.ca).exists():
         certificate = None
     for service in services_with_module("operations.environment"):
         if service in state.services:

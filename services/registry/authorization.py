@@ -64,17 +64,26 @@ class _VisibleCatalogue:
         services = {name: tags for name, tags in self._catalogue.services().items() if self._may_read(name)}
         if not self._hidden_nodes().ranges:
             return services
-        visible = {name: endpoints for name in services if (endpoints := self.endpoints(name))}
-        return {name: {tag for each in endpoints for tag in each.instance.tags} for name, endpoints in visible.items()}
+        visible_tags: dict[str, set[str]] = {}
+        for name in services:
+            for endpoint in self.endpoints(name):
+                visible_tags.setdefault(name, set()).update(endpoint.instance.tags)
+        return visible_tags
 
     def endpoints(self, service: str) -> Sequence[Endpoint]:
         endpoints = self._catalogue.endpoints(service) if self._may_read(service) else ()
         hidden = self._hidden_nodes()
-        return [each for each in endpoints if not hidden.includes(each.instance.node)] if hidden.ranges else endpoints
+        if not hidden.ranges:
+            return endpoints
+        return [endpoint for endpoint in endpoints if not hidden.includes(endpoint.instance.node)]
 
     def instance(self, node: str, instance_id: str) -> Endpoint | None:
-        found = None if self._hidden_nodes().includes(node) else self._catalogue.instance(node, instance_id)
-        return found if found is not None and self._may_read(found.instance.service) else None
+        if self._hidden_nodes().includes(node):
+            return None
+        endpoint = self._catalogue.instance(node, instance_id)
+        if endpoint is None or not self._may_read(endpoint.instance.service):
+            return None
+        return endpoint
 
     def nodes(self) -> Sequence[NodeView]:
         return [view for view in map(self._filter_node, self._catalogue.nodes()) if view is not None]
@@ -86,11 +95,14 @@ class _VisibleCatalogue:
         return [check for check in self._catalogue.checks() if self._may_read_check(check)]
 
     def check(self, node: str, check_id: str) -> HealthCheck | None:
-        found = self._catalogue.check(node, check_id)
-        return found if found is not None and self._may_read_check(found) else None
+        check = self._catalogue.check(node, check_id)
+        if check is None or not self._may_read_check(check):
+            return None
+        return check
 
     def _hidden_nodes(self) -> HiddenNodes:
-        if (policy := self._principal.policy) is not self._policy:
+        policy = self._principal.policy
+        if policy is not self._policy:
             self._hidden = HiddenNodes.of(policy)
             self._policy = policy
         return self._hidden
@@ -106,8 +118,10 @@ class _VisibleCatalogue:
     def _filter_node(self, view: NodeView | None) -> NodeView | None:
         if view is None or self._hidden_nodes().includes(view.node.name):
             return None
-        instances = [each for each in view.instances if self._may_read(each.service)]
-        return replace(view, instances=instances) if instances or self._may_read(view.node.name, NODE) else None
+        instances = [instance for instance in view.instances if self._may_read(instance.service)]
+        if not instances and not self._may_read(view.node.name, NODE):
+            return None
+        return replace(view, instances=instances)
 
 
 class _WriteAuthorizer:
@@ -124,28 +138,34 @@ class _WriteAuthorizer:
         Adds the guards and writes on which the ownership of routes depends to `plan`.
         """
         serialize_route_changes(self._caller, plan, self._catalogue)
-        if (principal := self._caller.principal) is None or principal.holds_cluster_key:
+        principal = self._caller.principal
+        if principal is None or principal.holds_cluster_key:
             return
         planned_tags: set[tuple[str, str]] = set()
         for key in {**plan.guards, **plan.writes}:
             stored = self._catalogue.get_stored(key)
             write = plan.writes.get(key)
-            records = (stored.value if stored is not None else None, write.value if write is not None else None)
-            for record in records:
+            old_record = None if stored is None else stored.value
+            new_record = None if write is None else write.value
+            for record in (old_record, new_record):
                 if isinstance(record, Instance):
                     self._require_instance(record)
                 elif isinstance(record, CheckRecord):
                     self._require_owner(key.name, record.definition.instance_id)
-            if isinstance(records[1], Instance):
-                authorize_route_tags(self._caller, records[1], self._catalogue.services, planned_tags)
-            # The first registration creates the shared node.
-            if key.kind is KeyKind.NODE and write is not None and records != (None, self._shared):
-                self._require_node(key.name)
+            if isinstance(new_record, Instance):
+                authorize_route_tags(self._caller, new_record, self._catalogue.services, planned_tags)
+            if key.kind is KeyKind.NODE and write is not None:
+                # The first registration creates the shared node.
+                creates_shared_node = old_record is None and new_record == self._shared
+                if not creates_shared_node:
+                    self._require_node(key.name)
 
     def _require_owner(self, node: str, instance_id: str) -> None:
         if not instance_id:
             self._require_node(node)
-        elif (owner := self._catalogue.get_record(Key(KeyKind.INSTANCE, node, instance_id), Instance)) is not None:
+            return
+        owner = self._catalogue.get_record(Key(KeyKind.INSTANCE, node, instance_id), Instance)
+        if owner is not None:
             self._require_instance(owner)
 
     def _require_instance(self, instance: Instance) -> None:

@@ -17,6 +17,17 @@ def _get_hyperloglog(database: Database, key: bytes) -> bytes | bytearray | None
     return value
 
 
+def _get_existing(database: Database, keys: Argv) -> list[bytes | bytearray]:
+    """Returns the HyperLogLogs of the keys that exist."""
+    values = [_get_hyperloglog(database, key) for key in keys]
+    return [value for value in values if value is not None]
+
+
+def _merged_registers(values: list[bytes | bytearray]) -> bytes:
+    """Returns the registers of the union of one or more HyperLogLogs."""
+    return reduce(hyperloglog.merge_registers, map(hyperloglog.unpack_registers, values))
+
+
 @command("PFADD", -2, "write denyoom fast", "hyperloglog", keys=(1, 1, 1))
 def add(session: Session, argv: Argv) -> Reply:
     """Adds elements, and returns 1 if the HyperLogLog changed."""
@@ -38,20 +49,22 @@ def add(session: Session, argv: Argv) -> Reply:
 def count(session: Session, argv: Argv) -> Reply:
     """Returns the estimated cardinality of the union of the keys."""
     database = session.database
-    values = [value for key in argv[1:] if (value := _get_hyperloglog(database, key)) is not None]
+    values = _get_existing(database, argv[1:])
     if not values:
         return 0
     if len(argv) > 2:
-        return hyperloglog.estimate_cardinality(
-            reduce(hyperloglog.merge_registers, map(hyperloglog.unpack_registers, values))
-        )
-    counted = hyperloglog.cached_count(values[0])
-    if counted is None:
-        counted = hyperloglog.estimate_cardinality(hyperloglog.unpack_registers(values[0]))
-        get_mutable_string(database, argv[1])[8:16] = counted.to_bytes(8, "little")
-        database.notify_key_changed(argv[1], "$", "pfcount")
+        return hyperloglog.estimate_cardinality(_merged_registers(values))
+    key = argv[1]
+    [value] = values
+    cardinality = hyperloglog.cached_count(value)
+    if cardinality is None:
+        # Caching the result in the header changes the string, so the command is replicated.
+        cardinality = hyperloglog.estimate_cardinality(hyperloglog.unpack_registers(value))
+        stored = get_mutable_string(database, key)
+        stored[8:16] = cardinality.to_bytes(8, "little")
+        database.notify_key_changed(key, "$", "pfcount")
         database.keyspace.rewrites.append(argv)
-    return counted
+    return cardinality
 
 
 @command("PFMERGE", -2, "write denyoom", "hyperloglog", keys=(1, -1, 1))
@@ -59,16 +72,15 @@ def merge(session: Session, argv: Argv) -> Reply:
     """Merges HyperLogLogs into the destination key."""
     database = session.database
     key = argv[1]
-    values = [value for each in argv[1:] if (value := _get_hyperloglog(database, each)) is not None]
-    content = reduce(hyperloglog.merge_registers, map(hyperloglog.unpack_registers, values)) if values else b""
+    values = _get_existing(database, argv[1:])
+    registers = _merged_registers(values) if values else b""
     if database.lookup(key) is None:
         database.put(key, hyperloglog.empty())
     target = get_mutable_string(database, key)
-    if content.strip(b"\0"):
+    if registers.strip(b"\0"):
         is_any_dense = any(map(hyperloglog.is_dense, values))
-        hyperloglog.store_registers(
-            target, content, 0 if is_any_dense else session.node.settings.get_int("hll-sparse-max-bytes")
-        )
+        sparse_bytes_max = 0 if is_any_dense else session.node.settings.get_int("hll-sparse-max-bytes")
+        hyperloglog.store_registers(target, registers, sparse_bytes_max)
     hyperloglog.invalidate_cached_count(target)
     database.notify_key_changed(key, "$", "pfadd")
     return "OK"

@@ -42,22 +42,33 @@ _SET_OPTIONS_THAT_READ = frozenset({b"GET", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"
 def keys_with_access_flags(command: Command, argv: Argv) -> list[tuple[bytes, str]]:
     """Returns each key of a call with its access flags. `argv` must satisfy the command's arity."""
     keys = [] if "pubsub" in command.flags else command.keys_of(argv)
-    first, others = _PAIR_BY_NAME.get(command.name) or (_access_flags(command, argv),) * 2
+    if command.name not in _PAIR_BY_NAME:
+        flags = _access_flags(command, argv)
+        return [(key, flags) for key in keys]
+    first, others = _PAIR_BY_NAME[command.name]
     return [(key, others if position else first) for position, key in enumerate(keys)]
 
 
 def _access_flags(command: Command, argv: Argv) -> str:
     if command.name == "set":
-        return "OW update" if _SET_OPTIONS_THAT_READ.isdisjoint(map(bytes.upper, argv[3:])) else "RW access update"
+        options = {word.upper() for word in argv[3:]}
+        return "RW access update" if options & _SET_OPTIONS_THAT_READ else "OW update"
     if command.name == "delex":
-        return "RW access delete" if len(argv) > 2 else "RM delete"
-    if command.name == "bitfield" and {word.upper() for word in argv[2:]}.isdisjoint({b"SET", b"INCRBY"}):
-        return "RO access"
-    return _BY_NAME.get(command.name, "RO access" if "readonly" in command.flags else "RW update")
+        has_condition = len(argv) > 2
+        return "RW access delete" if has_condition else "RM delete"
+    if command.name == "bitfield":
+        words = {word.upper() for word in argv[2:]}
+        if words.isdisjoint({b"SET", b"INCRBY"}):
+            return "RO access"
+    if command.name in _BY_NAME:
+        return _BY_NAME[command.name]
+    return "RO access" if "readonly" in command.flags else "RW update"
 
 
 def channels_of(command: Command, argv: Argv) -> Argv:
     """Returns the Pub/Sub channels that a command publishes or subscribes to."""
     if command.name in {"publish", "spublish"}:
         return argv[1:2]
-    return argv[1:] if command.name in {"subscribe", "psubscribe", "ssubscribe"} else ()
+    if command.name in {"subscribe", "psubscribe", "ssubscribe"}:
+        return argv[1:]
+    return ()

@@ -2,6 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TypeAlias
 
 from services.cache.arguments import parse_float, parse_integer
@@ -23,8 +24,9 @@ def _parse_rank_range(first: bytes, last: bytes) -> Range:
 
     def rank_interval(value: SortedSet) -> tuple[int, int]:
         size = len(value)
-        start = max(begin + size if begin < 0 else begin, 0)
-        return start, min(end + size if end < 0 else end, size - 1) + 1
+        first_rank = begin + size if begin < 0 else begin
+        last_rank = end + size if end < 0 else end
+        return max(first_rank, 0), min(last_rank + 1, size)
 
     return rank_interval
 
@@ -40,8 +42,10 @@ def _score_bound(arg: bytes, *, is_low: bool) -> bytes:
     is_exclusive = arg[:1] == b"("
     number = arg[1:] if is_exclusive else arg
     score = encode_score(parse_float(number or b"0", "ERR min or max is not a float"))
+    # A range starts after an exclusive lower bound, and ends after an inclusive upper bound.
     if is_exclusive == is_low:
-        return (int.from_bytes(score, "big") + 1).to_bytes(len(score), "big")
+        next_score = int.from_bytes(score, "big") + 1
+        return next_score.to_bytes(len(score), "big")
     return score
 
 
@@ -53,16 +57,24 @@ def _parse_lex_range(low: bytes, high: bytes) -> Range:
     def rank(value: SortedSet, arg: bytes, *, is_low: bool) -> int:
         if arg in (b"-", b"+"):
             return len(value) if arg == b"+" else 0
-        member = arg[1:] + (b"\0" if (arg[:1] == b"(") == is_low else b"")
+        member = arg[1:]
+        is_exclusive = arg[:1] == b"("
+        if is_exclusive == is_low:
+            member += b"\0"  # The next possible member, as in `_score_bound`.
         (first,) = value.entries(0, 1)
         (last,) = value.entries(len(value) - 1)
         score = encode_score(score_of(first))
         if last.startswith(score):
             return value.rank(score + member)
         # The scores differ, so search by member alone. This is meaningful only if both orders agree.
-        return bisect_left(range(len(value)), member, key=lambda at: member_of_entry(value.entries(at, at + 1)[0]))
+        return bisect_left(range(len(value)), member, key=partial(_member_at, value))
 
     return lambda value: (rank(value, low, is_low=True), rank(value, high, is_low=False))
+
+
+def _member_at(value: SortedSet, rank: int) -> bytes:
+    (entry,) = value.entries(rank, rank + 1)
+    return member_of_entry(entry)
 
 
 # ---- reading
@@ -76,7 +88,7 @@ def _select_range(
     `argv` holds the key, both bounds and the options. Options may set the range type and direction only if `by` and
     `reverse` are None.
     """
-    is_plain = by is None
+
     with_scores = False
     offset = 0
     limit = -1
@@ -91,7 +103,7 @@ def _select_range(
             limit = parse_integer(options.pop())
         elif option == b"REV" and reverse is None:
             from_end = True
-        elif option in (b"BYSCORE", b"BYLEX") and is_plain and by is None:
+        elif option in (b"BYSCORE", b"BYLEX") and by is None:
             by = _parse_score_range if option == b"BYSCORE" else _parse_lex_range
         else:
             raise CommandError(SYNTAX)
@@ -114,11 +126,14 @@ def _select_range(
         if offset < 0:
             return [], with_scores
         length = max(stop - start - offset, 0)
-        length = length if limit < 0 else min(length, limit)
+        if limit >= 0:
+            length = min(length, limit)
         start = stop - offset - length if from_end else start + offset
         stop = start + length
     entries = value.entries(start, stop) if start < stop else []
-    return entries[::-1] if from_end else entries, with_scores
+    if from_end:
+        entries = entries[::-1]
+    return entries, with_scores
 
 
 @command("ZRANGE", -4, "readonly", "sorted_set", keys=(1, 1, 1))
@@ -129,7 +144,8 @@ def _select_range(
 @command("ZREVRANGEBYLEX", -4, "readonly", "sorted_set", keys=(1, 1, 1))
 def zrange(session: Session, argv: Argv) -> Reply:
     """Returns the members in a rank, score or lexicographic range, in ascending or descending order."""
-    entries, with_scores = _select_range(session, argv[1:], *_RANGE_READ_COMMANDS[argv[0].upper()], stores=False)
+    by, reverse = _RANGE_READ_COMMANDS[argv[0].upper()]
+    entries, with_scores = _select_range(session, argv[1:], by, reverse, stores=False)
     if with_scores:
         return PairsReply([(member_of_entry(entry), score_of(entry)) for entry in entries])
     return list(map(member_of_entry, entries))
@@ -167,9 +183,14 @@ _RANGE_TYPES = {
 
 def _resolve_rank_range(session: Session, argv: Argv) -> tuple[SortedSet | None, int, int]:
     """Returns the command's sorted set and the half-open rank interval of its range."""
-    ranks = _RANGE_TYPES[argv[0].upper().rpartition(b"BY")[2]](argv[2], argv[3])
+    _, _, range_type = argv[0].upper().rpartition(b"BY")
+    parse_range = _RANGE_TYPES[range_type]
+    ranks = parse_range(argv[2], argv[3])
     value = session.database.get_typed(argv[1], SortedSet)
-    return (None, 0, 0) if value is None else (value, *ranks(value))
+    if value is None:
+        return None, 0, 0
+    start, stop = ranks(value)
+    return value, start, stop
 
 
 @command("ZCOUNT", 4, "readonly fast", "sorted_set", keys=(1, 1, 1))

@@ -29,7 +29,10 @@ class _Blocks(list[bytes]):
         self.counts = list(counts)
 
     def replace(self, span: slice, elements: Sequence[bytes]) -> None:
-        parts = [elements[at : at + BLOCK_ELEMENTS_MAX] for at in range(0, len(elements), BLOCK_ELEMENTS_MAX)][::-1]
+        """Replaces the blocks in `span`. A block that is too large is halved until its parts fit."""
+        starts = range(0, len(elements), BLOCK_ELEMENTS_MAX)
+        parts = [elements[start : start + BLOCK_ELEMENTS_MAX] for start in starts]
+        parts.reverse()  # A stack, with the first part on top.
         blocks = list[bytes]()
         counts = list[int]()
         while parts:
@@ -147,14 +150,19 @@ class ListValue(CollectionValue, gc=False, eq=False):
         block, block_length = self._head_or_tail_block(-1)
         if count >= block_length and isinstance(self._content, _Blocks):
             return self._replace(self._count - count, self._count, ())[::-1]
-        end = len((b"\xff" + block[:-1]).rsplit(b"\xff", count)[0]) if count else len(block)
+        # With the terminators moved in front of the elements, the first piece is as long as the remaining elements.
+        shifted = b"\xff" + block[:-1]
+        end = len(shifted.rsplit(b"\xff", count)[0]) if count else len(block)
         self._replace_head_or_tail_block(-1, block[:end], -count)
         return _unpack_elements(block[end:])[::-1]
 
     def trim(self, begin: int, end: int) -> None:
         """Trims the list to the index range [`begin`, `end`)."""
-        self.pop_tail(self._count - end if begin < end else self._count)
-        self.pop_head(begin if begin < end else 0)
+        if begin >= end:
+            begin = 0
+            end = 0
+        self.pop_tail(self._count - end)
+        self.pop_head(begin)
 
     # ---- anywhere
 
@@ -163,7 +171,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
         blocks = self._blocks
         counts = blocks.counts
         if 2 * begin < self._count:
-            first = before = 0
+            first = 0
+            before = 0
             while before + counts[first] <= begin:
                 before += counts[first]
                 first += 1
@@ -185,7 +194,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
         blocks, span, offset = self._locate_range(begin, end)
         changed = _unpack_elements(b"".join(blocks[span]))
         part = slice(offset, offset + end - begin)
-        taken, changed[part] = changed[part], elements
+        taken = changed[part]
+        changed[part] = elements
         blocks.replace(span, changed)
         self._content = blocks if len(blocks) > 1 else b"".join(blocks)
         self._count += len(elements) - len(taken)
@@ -224,19 +234,21 @@ class ListValue(CollectionValue, gc=False, eq=False):
                 return
             if packed in block:
                 begin = self._count - passed - count if from_end else passed
-                found = [begin + index for index, each in enumerate(_unpack_elements(block)) if each == element]
-                yield from found[::step]
+                indexes = [index for index, other in enumerate(_unpack_elements(block), begin) if other == element]
+                yield from indexes[::step]
             passed += count
 
     def remove(self, element: bytes, count: int) -> int:
         """Removes matching elements: the first `count`, the last `-count` if negative, or all for 0."""
-        gone = set(islice(self.indexes_of(element, from_end=count < 0), abs(count) or None))
-        if gone:
-            begin = min(gone)
-            end = max(gone) + 1
-            kept = [each for index, each in enumerate(self.get_range(begin, end), begin) if index not in gone]
-            self._replace(begin, end, kept)
-        return len(gone)
+        matches = self.indexes_of(element, from_end=count < 0)
+        removed = set(islice(matches, abs(count)) if count else matches)
+        if removed:
+            begin = min(removed)
+            end = max(removed) + 1
+            affected = enumerate(self.get_range(begin, end), begin)
+            remaining = [other for index, other in affected if index not in removed]
+            self._replace(begin, end, remaining)
+        return len(removed)
 
 
 def _unpack_elements(packed: bytes, limit: int = -1) -> list[bytes]:
@@ -245,6 +257,12 @@ def _unpack_elements(packed: bytes, limit: int = -1) -> list[bytes]:
 
 
 def _pack_elements(elements: Sequence[bytes]) -> bytes:
+    # ASCII contains no delimiters, and the test for it is faster than escaping.
     if len(elements) == 1:
-        return (elements[0] if elements[0].isascii() else escape_delimiters(elements[0])) + b"\xff"
-    return b"\xff".join([*(elements if b"".join(elements).isascii() else map(escape_delimiters, elements)), b""])
+        element = elements[0]
+        if not element.isascii():
+            element = escape_delimiters(element)
+        return element + b"\xff"
+    if b"".join(elements).isascii():
+        return b"\xff".join([*elements, b""])
+    return b"\xff".join([*map(escape_delimiters, elements), b""])

@@ -1,6 +1,7 @@
 """Consumed capacity, which is reported on request and never enforced."""
 
 from collections.abc import Iterable
+from math import ceil
 from typing import Any, NamedTuple
 
 from services.documents.model.items import decode_image, stored_size
@@ -25,24 +26,30 @@ class TableUsage(NamedTuple):
 
 def read_units(size: int, *, consistent: bool) -> float:
     """Returns the capacity units of a read of `size` bytes."""
-    return max(1, -(-size // READ_UNIT_BYTES)) * (1.0 if consistent else 0.5)
+    units = max(1, ceil(size / READ_UNIT_BYTES))
+    return float(units) if consistent else units / 2
 
 
 def scan_units_min(table: Table, first_key: bytes, last_key: bytes, *, consistent: bool) -> float:
     """Returns the minimum capacity units of a scan, which pays for a read of each partition that it visits."""
     count = ON_DEMAND_PARTITIONS if table.throughput is None else 1
-    first, last = (key[ID_BYTES] * count // 256 for key in (first_key, last_key))
+    # The partitions divide the values of the first byte after the table's ID equally.
+    first = first_key[ID_BYTES] * count // 256
+    last = last_key[ID_BYTES] * count // 256
     return (last - first + 1) * read_units(0, consistent=consistent)
 
 
 def _write_units(size: int) -> float:
-    return float(max(1, -(-size // WRITE_UNIT_BYTES)))
+    return float(max(1, ceil(size / WRITE_UNIT_BYTES)))
 
 
 def write_usage(table: Table, old: bytes | None, new: bytes | None) -> Usage:
     """Returns the capacity units that a write consumes in the table and its indexes."""
     usage: Usage = {None: _write_units(max(stored_size(old), stored_size(new)))}
-    before, after = (decode_image(stored) if table.indexes else None for stored in (old, new))
+    if not table.indexes:
+        return usage
+    before = decode_image(old)
+    after = decode_image(new)
     for index in table.indexes:
         if changes := index_changes(table, index, before, after):
             usage[index.name] = sum(_write_units(stored_size(entry)) for _, entry in changes)
@@ -54,7 +61,11 @@ def consumed_capacity(mode: str, usages: Iterable[TableUsage], transaction: str 
 
     `transaction` is `Read` or `Write` for a transaction, which consumes twice the units and also reports their kind.
     """
-    factor, members = (2, ("CapacityUnits", f"{transaction}CapacityUnits")) if transaction else (1, ("CapacityUnits",))
+    factor = 1
+    members = ["CapacityUnits"]
+    if transaction:
+        factor = 2
+        members.append(f"{transaction}CapacityUnits")
     reports: dict[str, dict[str, Any]] = {}
     for table_name, table, usage in usages:
         report = reports.setdefault(table_name, {"TableName": table_name})
@@ -64,8 +75,10 @@ def consumed_capacity(mode: str, usages: Iterable[TableUsage], transaction: str 
             if mode != "INDEXES":
                 continue
             part = report.setdefault("Table", dict.fromkeys(members, 0.0))
-            if name is not None and (index := table.index(name)) is not None:
-                group = report.setdefault("LocalSecondaryIndexes" if index.is_local else "GlobalSecondaryIndexes", {})
+            index = None if name is None else table.index(name)
+            if index is not None:
+                group_name = "LocalSecondaryIndexes" if index.is_local else "GlobalSecondaryIndexes"
+                group = report.setdefault(group_name, {})
                 part = group.setdefault(name, {})
             _add_units(part, consumed)
     return list(reports.values())
@@ -83,5 +96,7 @@ def _add_units(total: dict[str, Any], report: dict[str, Any]) -> None:
     for name, value in report.items():
         if isinstance(value, dict):
             _add_units(total.setdefault(name, {}), value)
+        elif isinstance(value, str):
+            total[name] = value
         else:
-            total[name] = value if isinstance(value, str) else total.get(name, 0.0) + value
+            total[name] = total.get(name, 0.0) + value

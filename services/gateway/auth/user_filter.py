@@ -22,6 +22,8 @@ from services.gateway.proxy.exchange import Exchange, GatewayResponse
 if TYPE_CHECKING:
     from cluster.users.process_users import ProcessUsers
 
+_BEARER = "bearer "
+_BASIC = "basic "
 _CHALLENGES = [("www-authenticate", 'Basic realm="orrery", charset="UTF-8"'), ("www-authenticate", "Bearer")]
 
 
@@ -57,16 +59,17 @@ class UserFilter(AuthFilter):
         if users is None:
             return GatewayResponse(503, "this route requires users, but the cluster runs without --users")
         peer = f"{exchange.original_client.address}:0"
-        if (basic := parse_basic(authorization)) is None:
-            principal = users.access.find_token(authorization[7:].strip())
+        basic = parse_basic(authorization)
+        if basic is None:
+            token = authorization[len(_BEARER) :].strip()
+            principal = users.access.find_token(token)
             if principal is None:
                 return GatewayResponse(401, str(users.access.failure("", peer, "token")), _CHALLENGES)
             return self._admit(exchange, principal)
         # Browsers attach a saved password to requests from any site, as they do with cookies.
         if is_unsafe_cross_origin(exchange, self._trusted_origins):
-            return _deny(
-                exchange, GatewayResponse(403, "password authentication is not allowed for cross-origin requests")
-            )
+            reason = "password authentication is not allowed for cross-origin requests"
+            return _deny(exchange, GatewayResponse(403, reason))
         if (principal := users.logins.find_cached(*basic, peer)) is not None:
             return self._admit(exchange, principal)
         return asyncio.ensure_future(self._login(users, exchange, basic, peer))
@@ -85,9 +88,15 @@ class UserFilter(AuthFilter):
 
     def _user_authorization(self, exchange: Exchange) -> str:
         """Returns the Authorization header if it is meant for the user store, otherwise an empty string."""
-        value = (exchange.header(b"authorization") or b"").decode("latin-1")
-        is_token = value[:7].lower() == "bearer " and (not self._takes_bearer or value[7:].startswith(TOKEN_PREFIXES))
-        return value if is_token or value[:6].lower() == "basic " else ""
+        header = exchange.header(b"authorization") or b""
+        value = header.decode("latin-1")
+        start = value[: len(_BEARER)].lower()
+        if start == _BEARER:
+            # If the route takes other bearer tokens too, the prefix identifies those of the user store.
+            is_for_users = not self._takes_bearer or value.startswith(TOKEN_PREFIXES, len(_BEARER))
+        else:
+            is_for_users = start.startswith(_BASIC)
+        return value if is_for_users else ""
 
     async def _login(
         self, users: "ProcessUsers", exchange: Exchange, basic: tuple[str, bytes], peer: str
@@ -114,7 +123,11 @@ class UserFilter(AuthFilter):
 
     def _check_user(self, claims: dict[str, Any]) -> GatewayResponse | None:
         roles = claims["roles"]
-        return (None if "root" in roles else self.check_roles(roles)) or self.check_claims(claims)
+        if "root" not in roles:
+            rejection = self.check_roles(roles)
+            if rejection is not None:
+                return rejection
+        return self.check_claims(claims)
 
     def _authorize_user_again(self, principal: Principal, exchange: Exchange) -> GatewayResponse | None:
         if principal.policy is None:

@@ -22,14 +22,18 @@ def selecting_header_values(names: tuple[bytes, ...], lines: bytes) -> tuple[byt
 
 
 def _find_header_value(start: bytes, lines: bytes, lower: bytes) -> bytes | None:
+    """Returns the combined values of a header. `start` is its name between a line feed and a colon."""
     values: list[bytes] = []
-    at = lower.find(start)
-    while at >= 0:
-        begin = at + len(start) - 1  # `lower` is offset by one byte.
+    position = lower.find(start)
+    while position >= 0:
+        begin = position + len(start) - 1  # `lower` is offset by one byte.
         end = lines.find(b"\r", begin)
         values.append(lines[begin:end].strip())
-        at = lower.find(start, end)
-    return _normalize_value(start[1:-1], b",".join(values)) if values else None
+        position = lower.find(start, end)
+    if not values:
+        return None
+    name = start[1:-1]
+    return _normalize_value(name, b",".join(values))
 
 
 def _normalize_value(name: bytes, value: bytes) -> bytes:
@@ -42,24 +46,29 @@ def _normalize_vary_header(name: bytes, value: bytes) -> bytes:
         # Order is irrelevant among equal weights (RFC 9110, 12.5.4).
         ordered = sorted(parse_preferences(value).items(), key=lambda item: (-item[1], item[0]))
         return b",".join(b"%b;%d" % item for item in ordered)
-    return value if b'"' in value else b",".join(part.strip() for part in value.split(b","))
+    if b'"' in value:  # White space in a quoted string is significant.
+        return value
+    return b",".join(part.strip() for part in value.split(b","))
 
 
 def parse_preferences(value: bytes) -> dict[bytes, int]:
     """Parses Accept-Encoding or Accept-Language (RFC 9110, 12.4) into weights in thousandths, by lower-case name. 0
     means not acceptable.
     """
-    found: dict[bytes, int] = {}
+    weights: dict[bytes, int] = {}
     for member in value.lower().split(b","):
         name, _, parameters = member.partition(b";")
-        if name := name.strip():
-            weight = parameters.partition(b"q=")[2].strip()
-            found[name] = _parse_qvalue(weight) if weight else 1000
-    return found
+        name = name.strip()
+        if name:
+            qvalue = parameters.partition(b"q=")[2].strip()
+            weights[name] = _parse_qvalue(qvalue) if qvalue else 1000
+    return weights
 
 
 def _parse_qvalue(weight: bytes) -> int:
     """Parses an HTTP quality value (`q=`) with up to three decimals. Returns 0 if it is invalid."""
     whole, _, rest = weight.partition(b".")
     digits = whole + rest[:3].ljust(3, b"0")
-    return min(int(digits), 1000) if digits.isdigit() and len(digits) == 4 else 0
+    if not digits.isdigit() or len(digits) != 4:
+        return 0
+    return min(int(digits), 1000)

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Callable
-from functools import partial
 
 from cluster.aws.apis import OWNERS, S3, STS
 from cluster.aws.classifier import UNKNOWN_QUERY_API, find_api_of_operation
@@ -27,15 +26,21 @@ def route_to_aws(
 ) -> RoutingDecision | GatewayResponse:
     """Returns the decision for a request to an AWS API, or `otherwise`, which is the result of ordinary routing."""
     route = otherwise[0].route if isinstance(otherwise, tuple) else None
-    if not routing.serves_aws or not (route is None or _yields_to_aws(routing, route)):
+    if not routing.serves_aws:
+        return otherwise
+    if route is not None and not _yields_to_aws(routing, route):
         return otherwise
     api = find_exchange_api(exchange)
     if not api:
         is_unrouted = route is None or (route.docs and exchange.method not in (b"GET", b"HEAD"))
-        service = S3 if is_unrouted and _may_name_bucket(exchange) and _has_servers(routing, S3) else ""
+        if not (is_unrouted and _may_name_bucket(exchange) and _has_servers(routing, S3)):
+            return otherwise
+        service = S3
     elif api in (STS, UNKNOWN_QUERY_API):
         # Every AWS port serves STS, and reads the bodies of Query requests.
-        service = next(filter(partial(_has_servers, routing), (STS, *OWNERS)), STS if api == STS else "")
+        service = _first_api_with_servers(routing)
+        if not service and api == STS:
+            service = STS
     elif api in OWNERS:
         service = api
     elif route is not None and not route.docs and (route.aws_service or not _names_operation(exchange)):
@@ -43,12 +48,22 @@ def route_to_aws(
         return otherwise
     else:
         return aws_error_response(exchange, api, unsupported_api(api))
-    found = resolve(exchange, service) if service else None
-    if not isinstance(found, tuple):
+    decision = resolve(exchange, service) if service else None
+    if not isinstance(decision, tuple):
         return otherwise
-    chain, _, _, is_for_proxies, _ = found
+    chain, _, _, is_for_proxies, _ = decision
     is_rejected_guess = not api and is_for_proxies and not exchange.client.is_trusted
-    return found if chain.route.aws_service and not is_rejected_guess else otherwise
+    if not chain.route.aws_service or is_rejected_guess:
+        return otherwise
+    return decision
+
+
+def _first_api_with_servers(routing: CompiledRoutes) -> str:
+    """Returns an API that some server serves, preferably STS, or an empty string."""
+    for api in (STS, *OWNERS):
+        if _has_servers(routing, api):
+            return api
+    return ""
 
 
 def _yields_to_aws(routing: CompiledRoutes, route: Route) -> bool:

@@ -55,19 +55,22 @@ class _RouteSelector(Generic[T]):
         wanted = sorted((name.lower().encode(), text.encode()) for name, text in route.headers.items())
         names, texts = zip(*wanted, strict=True)
         if names not in self._groups:
-            self._groups_by_header.setdefault(
-                min(names, key=lambda name: len(self._groups_by_header.get(name, ()))), []
-            ).append(names)
+            rarest_name = min(names, key=lambda name: len(self._groups_by_header.get(name, ())))
+            self._groups_by_header.setdefault(rarest_name, []).append(names)
         group = self._groups.setdefault(names, {})
         for method in methods:
             group.setdefault((method, *texts), (self._count, value))
         self._count += 1
 
     def find(self, method: bytes, fields: Fields) -> T | None:
-        if self._groups_by_header and (found := self._find_by_headers(method, fields)) is not None:
-            return found
-        found = self._routes_by_method.get(method)
-        return found if found is not None else self._routes_by_method.get(None)
+        if self._groups_by_header:
+            match = self._find_by_headers(method, fields)
+            if match is not None:
+                return match
+        match = self._routes_by_method.get(method)
+        if match is not None:
+            return match
+        return self._routes_by_method.get(None)
 
     def _find_by_headers(self, method: bytes, fields: Fields) -> T | None:
         best: tuple[int, T] | None = None
@@ -75,9 +78,9 @@ class _RouteSelector(Generic[T]):
             for names in self._groups_by_header.get(field, ()):
                 group = self._groups[names]
                 values = tuple(map(fields.get, names))
-                for found in (group.get((method, *values)), group.get((None, *values))):
-                    if found is not None and (best is None or found[0] < best[0]):
-                        best = found
+                for ranked in (group.get((method, *values)), group.get((None, *values))):
+                    if ranked is not None and (best is None or ranked[0] < best[0]):
+                        best = ranked
         return best[1] if best is not None else None
 
 
@@ -91,18 +94,21 @@ class _TrieNode(Generic[T]):
         self.exact_routes: _RouteSelector[T] | None = None
         self.wildcard_routes: _RouteSelector[T] | None = None
 
-    def find(self, segments: list[str], at: int, method: bytes, fields: Fields) -> T | None:
-        if at < len(segments):
-            segment = segments[at]
-            node = self.texts.get(segment)
-            if node is not None and (found := node.find(segments, at + 1, method, fields)) is not None:
-                return found
-            node = self.parameter_child
-            if node is not None and segment and (found := node.find(segments, at + 1, method, fields)) is not None:
-                return found
-        elif self.exact_routes is not None and (found := self.exact_routes.find(method, fields)) is not None:
-            return found
-        return self.wildcard_routes.find(method, fields) if self.wildcard_routes is not None else None
+    def find(self, segments: list[str], depth: int, method: bytes, fields: Fields) -> T | None:
+        """Returns the best match below this node, which stands for the first `depth` segments."""
+        match = None
+        if depth < len(segments):
+            segment = segments[depth]
+            child = self.texts.get(segment)
+            if child is not None:
+                match = child.find(segments, depth + 1, method, fields)
+            if match is None and self.parameter_child is not None and segment:
+                match = self.parameter_child.find(segments, depth + 1, method, fields)
+        elif self.exact_routes is not None:
+            match = self.exact_routes.find(method, fields)
+        if match is None and self.wildcard_routes is not None:
+            return self.wildcard_routes.find(method, fields)
+        return match
 
 
 def _insert_route(node: _TrieNode[T], segments: list[str], route: Route, value: T) -> None:
@@ -123,6 +129,12 @@ def _insert_route(node: _TrieNode[T], segments: list[str], route: Route, value: 
         node.exact_routes.add(route, value)
 
 
+def _precedence(entry: tuple[Route, object]) -> tuple[int, bool]:
+    """Returns the sort key that puts routes with more headers first, and among those the ones with methods."""
+    route, _ = entry
+    return -len(route.headers), not route.methods
+
+
 class RouteTable(Generic[T]):
     """Maps requests to the value associated with their route."""
 
@@ -137,51 +149,46 @@ class RouteTable(Generic[T]):
         self._hosts: dict[str, _TrieNode[T]] = {}
         """The path trie for each host name. Wildcard host patterns are stored without their `*`."""
         self._any_host = _TrieNode[T]()
-        # Sorting is stable.
-        self._routes = sorted(routes, key=lambda each: (-len(each[0].headers), not each[0].methods))
-        self._by_aws_service: dict[str, RouteTable[T]] = {
-            service: RouteTable(
-                [
-                    (replace(route, aws_service=""), value)
-                    for route, value in self._routes
-                    if route.aws_service == service
-                ],
-                form=form,
-            )
-            for service in {route.aws_service for route, _ in self._routes} - {""}
-        }
-        self.reads_signatures: bool = bool(self._by_aws_service) or (behind is not None and behind.reads_signatures)
+        self._routes = sorted(routes, key=_precedence)  # Sorting is stable.
+        aws_routes: dict[str, list[tuple[Route, T]]] = {}
         for route, value in self._routes:
             if route.aws_service:
+                unconditional = replace(route, aws_service="")
+                aws_routes.setdefault(route.aws_service, []).append((unconditional, value))
                 continue
             segments = form(route.path)[1:].split("/")
             for host in route.hosts:
-                _insert_route(self._hosts.setdefault(host.removeprefix("*"), _TrieNode[T]()), segments, route, value)
+                root = self._hosts.setdefault(host.removeprefix("*"), _TrieNode[T]())
+                _insert_route(root, segments, route, value)
             if not route.hosts:
                 _insert_route(self._any_host, segments, route, value)
-        self.reads_headers: bool = any(route.headers for route, _ in self._routes) or (
-            behind is not None and behind.reads_headers
-        )
+        self._by_aws_service: dict[str, RouteTable[T]] = {
+            service: RouteTable(service_routes, form=form) for service, service_routes in aws_routes.items()
+        }
+        self.reads_signatures: bool = bool(self._by_aws_service)
+        self.reads_headers: bool = any(route.headers for route, _ in self._routes)
+        if behind is not None:
+            self.reads_signatures |= behind.reads_signatures
+            self.reads_headers |= behind.reads_headers
         self._has_patterns = any(host.startswith(".") for host in self._hosts)
 
     @cached_property
     def leniently_normalized_table(self) -> "RouteTable[T]":
-        return RouteTable(
-            self._routes,
-            self._fallback.leniently_normalized_table if self._fallback is not None else None,
-            normalize_path_leniently,
-        )
+        fallback = None if self._fallback is None else self._fallback.leniently_normalized_table
+        return RouteTable(self._routes, fallback, normalize_path_leniently)
 
     @cached_property
     def literal_segments(self) -> dict[bytes, bytes]:
         """The path segments of all routes, as written and leniently normalized, plus the empty segment and the
         separator of `path_shape`. Each maps to itself.
         """
-        paths = (form(route.path) for route, _ in self._routes for form in (str, normalize_path_leniently))
-        segments = {segment: segment for path in paths for segment in path.encode().split(b"/")}
-        return (
-            {b"": b"", b"?": b"?"} | segments | (self._fallback.literal_segments if self._fallback is not None else {})
-        )
+        segments = [b"", b"?"]
+        for route, _ in self._routes:
+            segments += route.path.encode().split(b"/")
+            segments += normalize_path_leniently(route.path).encode().split(b"/")
+        if self._fallback is not None:
+            segments += self._fallback.literal_segments
+        return {segment: segment for segment in segments}
 
     def path_shape(self, target: bytes) -> PathShape | None:
         """Returns the shape of a target's path, or None if the path has escapes, dot segments or other special syntax.
@@ -189,48 +196,59 @@ class RouteTable(Generic[T]):
         Paths of the same shape, such as `/users/1/orders` and `/users/2/orders`, match the same routes in this table
         and in `leniently_normalized_table`.
         """
-        if found := match_lower_case_path(target):
-            path = found[1]
-        elif found := match_unescaped_path(target):
+        if match := match_lower_case_path(target):
+            path = match[1]
+        elif match := match_unescaped_path(target):
             # Append the lenient reading. The separator cannot occur in a path of the first kind.
-            path = b"%b/?%b" % (found[1], found[1].lower())
+            path = b"%b/?%b" % (match[1], match[1].lower())
         else:
             return None
         segments = path.split(b"/")
-        return tuple(map(self.literal_segments.get, segments)) if len(segments) <= SHAPE_SEGMENTS_MAX else None
+        if len(segments) > SHAPE_SEGMENTS_MAX:
+            return None
+        return tuple(map(self.literal_segments.get, segments))
 
     def find_aws_route(self, aws_service: str) -> T | None:
         """Returns the first route for an AWS API that has no further conditions."""
-        signed = self._by_aws_service.get(aws_service)
-        found = None if signed is None else signed.find("", "/", b"", {})
-        return self._fallback.find_aws_route(aws_service) if found is None and self._fallback is not None else found
+        return self.find_signed("", "/", b"", {}, aws_service)
 
     def find_signed(self, host: str, path: str, method: bytes, fields: Fields, aws_service: str) -> T | None:
         """Returns the best match among the routes for an AWS API."""
         signed = self._by_aws_service.get(aws_service)
-        found = None if signed is None else signed.find(host, path, method, fields)
-        if found is None and self._fallback is not None:
+        match = None if signed is None else signed.find(host, path, method, fields)
+        if match is None and self._fallback is not None:
             return self._fallback.find_signed(host, path, method, fields, aws_service)
-        return found
+        return match
 
     def find(self, host: str, path: str, method: bytes, fields: Fields, aws_service: str = "") -> T | None:
         """Returns the best match. `host` is lower case without a port, and `path` comes from `normalize_path`."""
+        match = None
         signed = self._by_aws_service.get(aws_service)
-        if signed is not None and (found := signed.find(host, path, method, fields)) is not None:
-            return found
+        if signed is not None:
+            match = signed.find(host, path, method, fields)
+            if match is not None:
+                return match
         segments = path[1:].split("/")
         if self._hosts:
-            node = self._hosts.get(host)
-            if node is not None and (found := node.find(segments, 0, method, fields)) is not None:
-                return found
-            if self._has_patterns:
-                at = host.find(".")
-                while at >= 0:
-                    node = self._hosts.get(host[at:])
-                    if node is not None and (found := node.find(segments, 0, method, fields)) is not None:
-                        return found
-                    at = host.find(".", at + 1)
-        found = self._any_host.find(segments, 0, method, fields)
-        if found is None and self._fallback is not None:
+            root = self._hosts.get(host)
+            if root is not None:
+                match = root.find(segments, 0, method, fields)
+            if match is None and self._has_patterns:
+                match = self._find_by_host_pattern(host, segments, method, fields)
+        if match is None:
+            match = self._any_host.find(segments, 0, method, fields)
+        if match is None and self._fallback is not None:
             return self._fallback.find(host, path, method, fields, aws_service)
-        return found
+        return match
+
+    def _find_by_host_pattern(self, host: str, segments: list[str], method: bytes, fields: Fields) -> T | None:
+        """Returns the best match among the routes for `*.` patterns, of which the longest has precedence."""
+        dot = host.find(".")
+        while dot >= 0:
+            root = self._hosts.get(host[dot:])
+            if root is not None:
+                match = root.find(segments, 0, method, fields)
+                if match is not None:
+                    return match
+            dot = host.find(".", dot + 1)
+        return None

@@ -55,7 +55,8 @@ class _Queries(dict[bytes, bytes]):
             self.forget(next(filter(None, self)))
 
     def forget(self, name: bytes) -> None:
-        if (query := self.pop(name, None)) is not None and name:
+        query = self.pop(name, None)
+        if query is not None and name:  # The unnamed entry is not counted.
             self._bytes -= ENTRY_BYTES + len(query)
 
 
@@ -86,7 +87,9 @@ class Session:
         self._backslash_settings: dict[bytes, bool] = {}
         self._status = "I"
         """The transaction status that is expected after the pending requests."""
-        self._isolation = self._default_isolation = isolation_level(" ".join(map("=".join, parameters.items())))
+        startup_options = " ".join(f"{name}={value}" for name, value in parameters.items())
+        self._default_isolation = isolation_level(startup_options)
+        self._isolation = self._default_isolation
         self._written: dict[str, None] = {}
         self._has_written = False
         self._is_idempotent = True
@@ -104,22 +107,27 @@ class Session:
             first, _, rest = body.partition(b"\0")
             name = first[:NAME_BYTES_MAX]
             if kind == m.QUERY:
-                self._start(self._scan(self._unambiguous(first)), True)
+                statements = self._scan(self._unambiguous(first))
+                self._start(statements, is_simple=True)
                 self.pending.append(None)
             elif kind == m.EXECUTE:
                 self._parsed = b""
-                self._start(self._scan(self._portals.get(name, b""))[:1] or _UNKNOWN, False)
+                statements = self._scan(self._portals.get(name, b""))
+                self._start(statements[:1] or _UNKNOWN, is_simple=False)
             elif kind == m.BIND:
-                self._parsed = self._prepared.get(rest[:NAME_BYTES_MAX].partition(b"\0")[0], b"")
+                statement_name = rest[:NAME_BYTES_MAX].partition(b"\0")[0]
+                self._parsed = self._prepared.get(statement_name, b"")
                 self._portals.remember(name, self._parsed)
             elif kind == m.PARSE:
                 self._parsed = self._unambiguous(rest.partition(b"\0")[0])
                 self._prepared.remember(name, self._parsed)
             elif kind == m.CLOSE:
-                (self._prepared if first[:1] == b"S" else self._portals).forget(first[1:][:NAME_BYTES_MAX])
+                queries = self._prepared if first[:1] == b"S" else self._portals
+                queries.forget(first[1 : 1 + NAME_BYTES_MAX])
             else:  # A client may end its rows before the server has asked for them.
                 copy = self.pending[-2] if len(self.pending) > 1 else None
-                self._is_copying |= bool(copy and copy.operation.name == "COPY" and not copy.is_in_simple_query)
+                if copy and copy.operation.name == "COPY" and not copy.is_in_simple_query:
+                    self._is_copying = True
                 self._end_copy()
             if self._awaits_sync:
                 self._skip()
@@ -131,8 +139,8 @@ class Session:
             if kind == m.READY:
                 self._on_ready(chr(data[end - 1]))
             elif kind == m.ERROR_RESPONSE:
-                found = _SQLSTATE.match(data, start + 5, min(end, start + m.HEAD_BYTES_MAX))
-                self.fail(found[1].decode() if found else "XX000")
+                sqlstate = _SQLSTATE.match(data, start + 5, min(end, start + m.HEAD_BYTES_MAX))
+                self.fail(sqlstate[1].decode() if sqlstate else "XX000")
             elif kind == m.COPY_IN:
                 self._is_copying = True
             elif kind == m.PARAMETER:
@@ -140,7 +148,8 @@ class Session:
                 self._backslash_settings.pop(name, None)
                 if _BACKSLASH_SETTING.match(data, start + 5):
                     self._backslash_settings[name] = True
-            elif pending and (request := pending[0]) is not None:
+            elif pending and pending[0] is not None:
+                request = pending[0]
                 if self._last is not None:
                     self._end(self._last)
                 self._last = pending.popleft()
@@ -168,7 +177,9 @@ class Session:
             if kind == m.QUERY and length + 1 == len(request) and request.find(b";", 5, -3) < 0:
                 query = request[5:-1]
             elif kind == m.BIND and request[length + 1 :] in _AFTER_BIND and not request[5]:
-                query = self._portals[b""] = self._prepared.get(request[6 : request.find(0, 6)], b"")
+                statement_name = request[6 : request.find(0, 6)]
+                query = self._prepared.get(statement_name, b"")
+                self._portals[b""] = query
             else:
                 break
             if len(response) >= SERVER_BLOCK_BYTES or not _SUCCESS.search(response, len(response) - 32):
@@ -184,13 +195,16 @@ class Session:
     def fail(self, sqlstate: str) -> None:
         """Ends the request that has caused an error."""
         self._end_copy()
-        request, self._last = self._last, None
+        request = self._last
+        self._last = None
         if self.pending and self.pending[0] is not None:
             if request is not None:
                 self._end(request)
             request = self.pending.popleft()
-        elif request is None and (statements := self._scan(self._parsed)):
-            request = self._new_request(statements[0].verb, statements[0].tables)
+        elif request is None:
+            statements = self._scan(self._parsed)
+            if statements:
+                request = self._new_request(statements[0].verb, statements[0].tables)
         self._parsed = b""
         if request is not None:
             request.code = sqlstate
@@ -258,7 +272,8 @@ class Session:
 
     def _scan(self, query: bytes) -> tuple[Statement, ...]:
         if self.replayed_s is not None:  # The metrics need only the verb.
-            if (known := _BY_PREFIX.get(query[:7])) and query.find(b";", 0, -2) < 0:
+            known = _BY_PREFIX.get(query[:7])
+            if known and query.find(b";", 0, -2) < 0:
                 return (known,)
             query = query[:CACHED_BYTES_MAX]
         return scan(query)
@@ -280,7 +295,7 @@ class Session:
             if statement.body:
                 self._prepared.remember(statement.name[:NAME_BYTES_MAX], statement.body)
             elif statement.verb == "EXECUTE":
-                statement = (*self._scan(self._prepared.get(statement.name[:NAME_BYTES_MAX], b"")), statement)[0]  # noqa: PLW2901
+                statement = self._resolve_execute(statement)  # noqa: PLW2901
             if self.replayed_s is None:
                 request = self._describe(statement)
                 request.offset = offset
@@ -291,6 +306,12 @@ class Session:
             request.is_in_simple_query = is_simple
             self.pending.append(request)
             self._follow_transaction(statement)
+
+    def _resolve_execute(self, execute: Statement) -> Statement:
+        """Returns the prepared statement that an EXECUTE runs, or the EXECUTE itself if that is unknown."""
+        query = self._prepared.get(execute.name[:NAME_BYTES_MAX], b"")
+        statements = self._scan(query)
+        return statements[0] if statements else execute
 
     def _follow_transaction(self, statement: Statement) -> None:
         if (statement.verb, self._status) in (("BEGIN", "I"), ("ROLLBACK", "E")):  # It may be ROLLBACK TO.
@@ -319,7 +340,11 @@ class Session:
         return request
 
     def _end_transaction(self, *, is_chained: bool = False) -> None:
-        self._status, self._isolation = ("T", self._isolation) if is_chained else ("I", self._default_isolation)
+        if is_chained:
+            self._status = "T"
+        else:
+            self._status = "I"
+            self._isolation = self._default_isolation
         self._written = {}
         self._has_written = False
         self._is_idempotent = True

@@ -64,10 +64,12 @@ def commit_snapshot(
         out.add_manifests(manifests)
 
     counts = SnapshotSummaryCollector()
-    specs = {spec_id: resolve_spec(metadata, spec_id) for spec_id in {file.spec_id for file in (*added, *replaced)}}
-    for files, count in ((added, counts.add_file), (replaced, counts.remove_file)):
-        for file in files:
-            count(file, table.schema(), specs[file.spec_id])
+    spec_ids = {file.spec_id for file in (*added, *replaced)}
+    specs = {spec_id: resolve_spec(metadata, spec_id) for spec_id in spec_ids}
+    for file in added:
+        counts.add_file(file, table.schema(), specs[file.spec_id])
+    for file in replaced:
+        counts.remove_file(file, table.schema(), specs[file.spec_id])
     totals = update_snapshot_summaries(Summary(Operation.APPEND, **counts.build()), _totals(parent))
     snapshot = Snapshot.model_validate(
         {
@@ -100,7 +102,8 @@ def _totals(snapshot: Snapshot | None) -> dict[str, str] | None:
 
 def total_records(snapshot: Snapshot | None) -> int | None:
     """Returns the number of rows in a snapshot's data files, if its summary has one."""
-    rows = (_totals(snapshot) or {}).get("total-records")
+    totals = _totals(snapshot) or {}
+    rows = totals.get("total-records")
     return int(rows) if rows else None
 
 
@@ -109,8 +112,8 @@ def _write_manifests(
 ) -> list[ManifestFile]:
     """Returns the manifests of the new snapshot: one new manifest per partition spec, and the unchanged ones."""
     previous = read_manifests(table.metadata, table.io)
-    small = {each for each in previous if each.manifest_length < SMALL_MANIFEST_BYTES}
-    small = {each for each in small if is_own_file(table, each.manifest_path)}  # As in compaction.
+    small = {manifest for manifest in previous if manifest.manifest_length < SMALL_MANIFEST_BYTES}
+    small = {manifest for manifest in small if is_own_file(table, manifest.manifest_path)}  # As in compaction.
     merged = small if replaced or len(small) >= SMALL_MANIFESTS_MAX else set()
     manifests = []
     carried = defaultdict[int, list[ManifestEntry]](list)
@@ -121,7 +124,9 @@ def _write_manifests(
                 carried[manifest.partition_spec_id] += entries
                 continue
         manifests.append(manifest)
-    for spec_id in {file.spec_id for file in added} | {spec_id for spec_id in carried if carried[spec_id]}:
+    added_spec_ids = {file.spec_id for file in added}
+    carried_spec_ids = {spec_id for spec_id in carried if carried[spec_id]}
+    for spec_id in added_spec_ids | carried_spec_ids:
         output = table.io.new_output(new_location(table, "metadata", "-manifest.avro"))
         spec = resolve_spec(table.metadata, spec_id)
         with write_manifest(table.format_version, spec, table.schema(), output, snapshot_id, "deflate") as writer:
@@ -129,6 +134,10 @@ def _write_manifests(
                 if file.spec_id == spec_id:
                     writer.add(ManifestEntry.from_args(status=ManifestEntryStatus.ADDED, data_file=file))
             for entry in carried[spec_id]:
-                (writer.delete if entry.data_file.file_path in replaced else writer.existing)(entry)
-        manifests.insert(0, without_disputed_bounds(writer.to_manifest_file(), spec.partition_type(table.schema())))
+                if entry.data_file.file_path in replaced:
+                    writer.delete(entry)
+                else:
+                    writer.existing(entry)
+        written = without_disputed_bounds(writer.to_manifest_file(), spec.partition_type(table.schema()))
+        manifests.insert(0, written)
     return manifests

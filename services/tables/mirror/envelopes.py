@@ -16,7 +16,8 @@ CACHED_SCHEMA_BYTES_MAX = 1 << 20
 _REGISTRY_HEADER_BYTES = 5
 """A zero byte and a schema ID."""
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
-_OPERATIONS = {b'"%b"' % each.encode(): each for each in "crudt"}
+_OPERATIONS = {b'"c"': "c", b'"r"': "r", b'"u"': "u", b'"d"': "d", b'"t"': "t"}
+"""Debezium's operations by their JSON form: create, read in a snapshot, update, delete and truncate."""
 _NULL = Raw(b"null")
 _decode_object = msgspec.json.Decoder(dict[str, Raw]).decode
 
@@ -33,7 +34,7 @@ class ConnectSchema(Struct, dict=True):
     values: "ConnectSchema | None" = None
 
     def __post_init__(self) -> None:
-        self._by_name = {each.field: each for each in self.fields}
+        self._by_name = {schema.field: schema for schema in self.fields}
 
     def child(self, name: str) -> "ConnectSchema":
         """Returns the schema of a struct's field or of a map's value."""
@@ -62,12 +63,16 @@ class JsonObject:
         while name := name.rpartition(".")[0]:
             if name in self.fields:
                 child = self.child(name)
-                return (child and child.find(path[len(name) + 1 :])) or (_NULL, NO_SCHEMA)
+                if child is None:
+                    return _NULL, NO_SCHEMA
+                rest = path[len(name) + 1 :]
+                return child.find(rest) or (_NULL, NO_SCHEMA)
         return None
 
     def child(self, name: str) -> "JsonObject | None":
         """Returns a nested object, or None if it is null or absent. Raises ValueError for any other value."""
-        if (raw := self.fields.get(name, _NULL)) == _NULL:
+        raw = self.fields.get(name, _NULL)
+        if raw == _NULL:
             return None
         if name not in self._children:
             schema = self.schema.child(name)
@@ -91,9 +96,15 @@ class Unwrapped(Struct, frozen=True):
 
     def find(self, path: str) -> tuple[Raw, ConnectSchema]:
         """Returns the value at a path of the row, or else of an envelope, or else null."""
-        if self.row is not None and (found := self.row.find(path)):
-            return found
-        return next(filter(None, (each.find(path) for each in self.envelopes)), (_NULL, NO_SCHEMA))
+        if self.row is not None:
+            value = self.row.find(path)
+            if value is not None:
+                return value
+        for envelope in self.envelopes:
+            value = envelope.find(path)
+            if value is not None:
+                return value
+        return _NULL, NO_SCHEMA
 
 
 def unwrap(value: bytes) -> Unwrapped:
@@ -101,7 +112,8 @@ def unwrap(value: bytes) -> Unwrapped:
     data = value[_REGISTRY_HEADER_BYTES:] if value.startswith(b"\0") else value.removeprefix(_BYTE_ORDER_MARK)
     outer = JsonObject(data)
     envelopes: tuple[JsonObject, ...] = ()
-    if outer.fields.keys() == CONNECT_FIELDS and (schema := _read_schema(outer.fields["schema"])):
+    schema = _read_schema(outer.fields["schema"]) if outer.fields.keys() == CONNECT_FIELDS else None
+    if schema is not None:
         outer.schema = schema
         envelopes = (outer,)
         if not _is_object(outer.fields["payload"]):
@@ -110,10 +122,12 @@ def unwrap(value: bytes) -> Unwrapped:
     fields = outer.fields
     operation = _OPERATIONS.get(bytes(fields.get("op", _NULL)))
     has_event_fields = fields.keys() <= EVENT_FIELDS and ("after" in fields or "before" in fields)
-    if operation is None or not (has_event_fields or (outer.schema.name or "").endswith(".Envelope")):
+    schema_name = outer.schema.name or ""
+    if operation is None or not (has_event_fields or schema_name.endswith(".Envelope")):
         return Unwrapped(outer, envelopes, None)
     name = "before" if operation == "d" else "after"
-    return Unwrapped(outer.child(name) if _is_object(fields.get(name, _NULL)) else None, (outer, *envelopes), operation)
+    row = outer.child(name) if _is_object(fields.get(name, _NULL)) else None
+    return Unwrapped(row, (outer, *envelopes), operation)
 
 
 def _is_object(raw: Raw) -> bool:
@@ -125,7 +139,9 @@ def _read_schema(raw: Raw) -> ConnectSchema | None:
 
     Consecutive records usually repeat their schema.
     """
-    return (_parse_schema if len(raw) <= CACHED_SCHEMA_BYTES_MAX else _parse_schema.__wrapped__)(bytes(raw))
+    if len(raw) > CACHED_SCHEMA_BYTES_MAX:
+        return _parse_schema.__wrapped__(bytes(raw))  # This call bypasses the cache.
+    return _parse_schema(bytes(raw))
 
 
 @lru_cache(CACHED_SCHEMAS_MAX)

@@ -52,10 +52,13 @@ class S3Address(NamedTuple):
 def parse_target(target: str, host: str, domains: tuple[str, ...]) -> S3Address:
     """Reads a request's target and its Host header. Raises S3Error (InvalidURI, KeyTooLongError)."""
     raw, _, query = target.partition("?")
-    if not raw.startswith("/") and not (raw := origin_form(raw, host)).startswith("/"):
-        raise S3Error(ErrorCode.INVALID_URI)
+    if not raw.startswith("/"):
+        raw = origin_form(raw, host)
+        if not raw.startswith("/"):
+            raise S3Error(ErrorCode.INVALID_URI)
     if _PLAIN.fullmatch(raw):
-        path = canonical = raw
+        path = raw
+        canonical = raw
     else:
         path = percent_decode(raw)
         canonical = quote(path, safe="/~")
@@ -66,7 +69,7 @@ def parse_target(target: str, host: str, domains: tuple[str, ...]) -> S3Address:
         bucket, _, key = key.partition("/")
         if key and not bucket:
             raise S3Error(ErrorCode.INVALID_URI)
-    if len(key) > KEY_BYTES_MAX // 4:
+    if len(key) > KEY_BYTES_MAX // 4:  # A character takes at most four bytes.
         check_key_size(len(key.encode()))
     return S3Address(bucket, key, parse_query(query) if query else {}, canonical, resource)
 
@@ -75,14 +78,18 @@ def parse_control_target(target: str, host: str) -> S3Address:
     """Reads the target of an S3 Control request, whose host names an account. Raises S3Error."""
     raw, _, query = origin_form(target, host).partition("?")
     path = percent_decode(raw)
-    if (found := _match_control_path(path)) is None:
+    match = _match_control_path(path)
+    if match is None:
         raise S3Error(
             ErrorCode.NOT_IMPLEMENTED, "Of S3 Control, only the operations for a bucket's tags are supported."
         )
     canonical = quote(path, safe="/~")
     parameters = parse_query(query)
-    repeated = Counter(_parse_parameter(pair) for pair in query.split("&") if pair) - Counter(parameters.items())
-    return S3Address(found[1], "", parameters, canonical, canonical, True, tuple(repeated.elements()))
+    all_parameters = Counter(_parse_parameter(pair) for pair in query.split("&") if pair)
+    replaced = all_parameters - Counter(parameters.items())
+    return S3Address(
+        match[1], "", parameters, canonical, canonical, is_control=True, repeated=tuple(replaced.elements())
+    )
 
 
 def is_control_target(target: str, host: str) -> bool:
@@ -92,7 +99,10 @@ def is_control_target(target: str, host: str) -> bool:
 
 def origin_form(target: str, host: str) -> str:
     """Removes the scheme and the Host header's authority from a target in absolute form (RFC 9112, 3.2.2)."""
-    return target[len(prefix) - 1 :] if target.startswith(prefix := f"http://{host}/") else target
+    origin = f"http://{host}"
+    if target.startswith(f"{origin}/"):
+        return target.removeprefix(origin)
+    return target
 
 
 def check_key_size(size_bytes: int) -> None:
@@ -131,26 +141,32 @@ def _parse_parameter(pair: str) -> tuple[str, str]:
 @lru_cache(maxsize=1024)
 def bucket_of_host(host: str, domains: tuple[str, ...]) -> str:
     """Returns the bucket named by a Host header, or an empty string for path-style requests."""
-    if (name := _host_name(host)) in domains:
+    name = _host_name(host)
+    if name in domains:
         return ""
     if bucket := localstack_bucket(name):
         return bucket
     for domain in domains:
         if name.endswith(f".{domain}"):
             return name.removesuffix(f".{domain}")
-    return found[1] if (found := _match_bucket_host(name)) else ""
+    match = _match_bucket_host(name)
+    return match[1] if match else ""
 
 
 @lru_cache(maxsize=1024)
 def possible_buckets(host: str, domains: tuple[str, ...]) -> tuple[str, ...]:
     """Returns the buckets that the host of a path-style request would name if its domain were in `domains`."""
     name = _host_name(host)
-    if name in domains or name in _ENDPOINTS or name.rpartition(".")[2].isdigit() or name.startswith("["):
+    is_ip_address = name.rpartition(".")[2].isdigit() or name.startswith("[")
+    if is_ip_address or name in domains or name in _ENDPOINTS:
         return ()
     labels = name.split(".", HOST_LABELS_MAX)
-    return tuple(prefix for count in range(1, len(labels)) if 3 <= len(prefix := ".".join(labels[:count])) <= 63)
+    prefixes = [".".join(labels[:count]) for count in range(1, len(labels))]
+    return tuple(prefix for prefix in prefixes if 3 <= len(prefix) <= 63)
 
 
 def _host_name(host: str) -> str:
-    name = host.rpartition(":")[0] if host.rpartition(":")[2].isdigit() else host
+    name, _, port = host.rpartition(":")
+    if not port.isdigit():
+        name = host
     return name.rstrip(".").lower()

@@ -81,8 +81,10 @@ async def _read_entries(s3: S3Client, bucket: str, query: dict[str, str]) -> tup
     """Returns a page of a listing in the order of its keys, and whether more follow."""
     reply = await s3("GET", bucket, query=query | {"encoding-type": "url"})
     page = reply.document("ListVersionsResult" if "versions" in query else "ListBucketResult")
-    entries = [_parse_entry(each) for each in page.children if each.name in _KINDS]
-    return sorted(entries, key=lambda each: each.key), page.child_text("IsTruncated") == "true"
+    entries = [_parse_entry(element) for element in page.children if element.name in _KINDS]
+    entries.sort(key=lambda entry: entry.key)
+    has_more = page.child_text("IsTruncated") == "true"
+    return entries, has_more
 
 
 async def list_buckets(context: CallContext, asked: ListBuckets) -> ListPage[BucketRow]:
@@ -98,15 +100,24 @@ async def list_buckets(context: CallContext, asked: ListBuckets) -> ListPage[Buc
 
 async def _search_buckets(context: CallContext, asked: ListBuckets) -> ListPage[BucketRow]:
     """Returns the matches among the next SCANNED_NAMES buckets."""
-    query = {"max-buckets": str(SCANNED_NAMES)} | ({"continuation-token": asked.cursor} if asked.cursor else {})
+    query = {"max-buckets": str(SCANNED_NAMES)}
+    if asked.cursor:
+        query["continuation-token"] = asked.cursor
     async with open_store(context) as s3:
-        page = (await s3("GET", query=query)).document("ListAllMyBucketsResult")
+        reply = await s3("GET", query=query)
+        page = reply.document("ListAllMyBucketsResult")
     buckets = (page.find("Buckets") or Element("Buckets")).children
-    names = ((each.child_text("Name") or "", each.child_text("CreationDate") or "") for each in buckets)
-    rows = [BucketRow(name, created) for name, created in names if asked.contains in name]
-    # The store's token is the name of the last bucket.
-    following = rows[asked.limit - 1].name if rows[asked.limit :] else page.child_text("ContinuationToken") or ""
-    return ListPage(rows[: asked.limit], following, len(buckets))
+    rows = []
+    for bucket in buckets:
+        name = bucket.child_text("Name") or ""
+        if asked.contains in name:
+            rows.append(BucketRow(name, bucket.child_text("CreationDate") or ""))
+    if len(rows) > asked.limit:
+        rows = rows[: asked.limit]
+        next_cursor = rows[-1].name  # The store's token is the name of the last bucket.
+    else:
+        next_cursor = page.child_text("ContinuationToken") or ""
+    return ListPage(rows, next_cursor, len(buckets))
 
 
 async def list_objects(context: CallContext, asked: ListObjects) -> ListPage[Entry]:
@@ -131,27 +142,38 @@ async def list_objects(context: CallContext, asked: ListObjects) -> ListPage[Ent
 
 async def _search_objects(context: CallContext, asked: ListObjects) -> ListPage[Entry]:
     """Returns the next matches. The cursor is the last key that was read."""
-    query = {"prefix": asked.prefix, "max-keys": str(SCANNED_NAMES if asked.contains else asked.limit)}
-    query |= ({} if asked.contains else {"delimiter": "/"}) | ({"versions": ""} if asked.with_deleted else {})
-    marker = "key-marker" if asked.with_deleted else "marker"
+    query = {"prefix": asked.prefix}
+    if asked.contains:
+        query["max-keys"] = str(SCANNED_NAMES)
+    else:
+        query["max-keys"] = str(asked.limit)
+        query["delimiter"] = "/"
+    marker_parameter = "marker"
+    if asked.with_deleted:
+        query["versions"] = ""
+        marker_parameter = "key-marker"
     rows = list[Entry]()
-    after = asked.cursor
+    last_key = asked.cursor
     scanned = 0
     end_s = time.monotonic() + SEARCH_S
     async with open_store(context) as s3:
         while True:
-            entries, has_more = await _read_entries(s3, asked.bucket, query | ({marker: after} if after else {}))
-            for entry in (each for each in entries if each.is_latest):
+            if last_key:
+                query[marker_parameter] = last_key
+            entries, has_more = await _read_entries(s3, asked.bucket, query)
+            for entry in entries:
+                if not entry.is_latest:
+                    continue
                 if len(rows) == asked.limit:
-                    return ListPage(rows, after, scanned)
-                after = entry.key
-                scanned = scanned + 1
+                    return ListPage(rows, last_key, scanned)
+                last_key = entry.key
+                scanned += 1
                 if asked.contains in entry.key:
                     rows.append(entry)
             if not has_more:
                 return ListPage(rows, "", scanned)
-            if after and (len(rows) == asked.limit or time.monotonic() > end_s):
-                return ListPage(rows, after, scanned)
+            if last_key and (len(rows) == asked.limit or time.monotonic() > end_s):
+                return ListPage(rows, last_key, scanned)
 
 
 async def list_versions(context: CallContext, asked: ListVersions) -> ListPage[Entry]:
@@ -161,7 +183,9 @@ async def list_versions(context: CallContext, asked: ListVersions) -> ListPage[E
         query |= {"key-marker": asked.key, "version-id-marker": asked.cursor}
     async with open_store(context) as s3:
         entries, has_more = await _read_entries(s3, asked.bucket, query)
-    own = [each for each in entries if each.key == asked.key]
-    rows = own[: asked.limit]
-    is_complete = not rows or (rows == own and (not has_more or own != entries))
-    return ListPage(rows, "" if is_complete else rows[-1].version)
+    versions = [entry for entry in entries if entry.key == asked.key]
+    has_other_keys = len(versions) < len(entries)  # Longer keys with the prefix follow all versions of this key.
+    has_more_versions = len(versions) > asked.limit or (has_more and not has_other_keys)
+    rows = versions[: asked.limit]
+    next_cursor = rows[-1].version if rows and has_more_versions else ""
+    return ListPage(rows, next_cursor)
