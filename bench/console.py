@@ -81,8 +81,10 @@ async def load_cache(variables: Mapping[str, str], count: int) -> None:
     with closing(cache):
         for start in range(0, count, CACHE_BATCH):
             keys = map(key_name, range(start, min(start + CACHE_BATCH, count)))
-            if isinstance(error := await cache.execute(("MSET", *chain(*((key, key) for key in keys)))), Exception):
-                raise SystemExit(f"the cache rejected a write: {error}")
+            pairs = chain.from_iterable((key, key) for key in keys)
+            reply = await cache.execute(("MSET", *pairs))
+            if isinstance(reply, Exception):
+                raise SystemExit(f"the cache rejected a write: {reply}")
 
 
 async def load_objects(variables: Mapping[str, str], count: int) -> None:
@@ -160,7 +162,8 @@ def main() -> None:
         variables = json.loads(cluster.command("env", "--json"))
         load_kv(variables, items)
         asyncio.run(load_cache(variables, items))
-        mirrors.create_topic(settings := mirrors.kafka_settings(cluster), "orders", PARTITIONS)
+        settings = mirrors.kafka_settings(cluster)
+        mirrors.create_topic(settings, "orders", PARTITIONS)
         produce(settings, items)
         asyncio.run(load_objects(variables, objects))
         visits = asyncio.run(time_visits(variables[CONSOLE_VARIABLE], pages, Path(name, "profile")))

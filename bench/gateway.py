@@ -198,7 +198,11 @@ def create_token() -> str:
 def run_wrk(port: int, seconds: int, path: str, *pids: int, script: str = "", token: str = "") -> tuple[float, ...]:
     """Runs wrk. Returns requests per second, then each process's CPU microseconds per request."""
     before = [precise_cpu_seconds(pid) for pid in pids]
-    options = [*(["-s", script] if script else []), *(["-H", f"Authorization: Bearer {token}"] if token else [])]
+    options = []
+    if script:
+        options += ["-s", script]
+    if token:
+        options += ["-H", f"Authorization: Bearer {token}"]
     command = ["wrk", "-t1", "-c64", f"-d{seconds}", *options, f"http://127.0.0.1:{port}{path}"]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     if "Non-2xx" in output or "Socket errors" in output:

@@ -165,7 +165,8 @@ async def measure(control: Connection, send: Send, flags: str, duration_s: float
         # A random order prevents periodic work, such as garbage collection, from always falling on the same state.
         for is_enabled in random.sample((False, True), 2):
             report = await run_round(control, send, flags, is_enabled=is_enabled)
-            (enabled_us if is_enabled else disabled_us).append(report.cpu_s * 1e6 / ROUND_REQUESTS)
+            samples_us = enabled_us if is_enabled else disabled_us
+            samples_us.append(report.cpu_s * 1e6 / ROUND_REQUESTS)
     differences = [enabled / disabled - 1 for disabled, enabled in zip(disabled_us, enabled_us, strict=True)]
     low, high = median_confidence_interval(differences)
     medians = statistics.median(disabled_us), statistics.median(enabled_us)

@@ -60,7 +60,10 @@ def call(address: str, method: str, path: str, *, until: str = "", **body: objec
         if until in text or time.monotonic() > deadline_s:
             break
         time.sleep(0.1)
-    print(method, path, *([json.dumps(body)] if body else []), f"\n    {response.status} {text}")
+    request_words = [method, path]
+    if body:
+        request_words.append(json.dumps(body))
+    print(*request_words, f"\n    {response.status} {text}")
     if response.status >= 400 or until not in text:
         raise SystemExit(f"unexpected response to {method} {path}")
 

@@ -47,7 +47,8 @@ class RelayEnd(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(high=BUFFER_BYTES)
-        if isinstance(peer := transport.get_extra_info("peername"), tuple):
+        peer = transport.get_extra_info("peername")
+        if isinstance(peer, tuple):
             self.address = join_address(*peer[:2])
         if self._on_connected is not None:
             self._on_connected(self)

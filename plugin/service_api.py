@@ -37,7 +37,9 @@ async def request_json(
     http: HttpClient, url: Url, body: object = None, method: str = "", headers: Sequence[tuple[str, str]] = ()
 ) -> Any:
     """Sends a GET, or a POST if there is a body, and returns the decoded response. Raises HttpError, OSError."""
-    method, data = (method or "GET", b"") if body is None else (method or "POST", msgspec.json.encode(body))
+    if not method:
+        method = "GET" if body is None else "POST"
+    data = b"" if body is None else msgspec.json.encode(body)
     answer = bytearray()
     async with await http.request(method, url, [("host", url.authority), *headers], data) as reply:
         while chunk := await reply.stream.read(CHUNK_BYTES):

@@ -8,7 +8,8 @@ import msgspec
 
 def parse_float(text: str) -> float:
     """Converts a JSON number. msgspec's own conversion takes up to 30 microseconds for an extreme exponent."""
-    if isinf(number := float(text)):
+    number = float(text)
+    if isinf(number):
         raise msgspec.ValidationError(f"Number out of range: {text[:40]}")
     return number
 

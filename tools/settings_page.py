@@ -50,7 +50,8 @@ def _extract_shared_section(heading: str, has_key: Callable[[str], bool], by_ser
     variants: dict[str, dict[str, Setting]] = defaultdict(dict)
     for service, settings in by_service.items():
         for setting in settings:
-            if has_key(key := _generalize(service, setting).key):
+            key = _generalize(service, setting).key
+            if has_key(key):
                 variants[key][service] = setting
     rows = []
     for settings_of_key in variants.values():
@@ -61,7 +62,8 @@ def _extract_shared_section(heading: str, has_key: Callable[[str], bool], by_ser
             if _generalize(service, setting) == shared:
                 by_service[service].remove(setting)
                 defaults[service] = _format_default(setting)
-        if len(distinct := set(defaults.values())) == 1:
+        distinct = set(defaults.values())
+        if len(distinct) == 1:
             rows.append(_table_row(shared, distinct.pop()))
         else:
             rows.append(_table_row(shared, "<br>".join(f"{service}: {value}" for service, value in defaults.items())))

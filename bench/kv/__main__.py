@@ -130,7 +130,10 @@ def main() -> int:
         if unknown:
             parser.error(f"unknown system: {', '.join(sorted(unknown))}; choose from {', '.join(systems)}")
         systems = {name: systems[name] for name in options.systems}
-    prerequisites.require(prerequisites.ETCDCTL, *([prerequisites.ETCD] if "etcd" in systems else []))
+    programs = [prerequisites.ETCDCTL]
+    if "etcd" in systems:
+        programs.append(prerequisites.ETCD)
+    prerequisites.require(*programs)
     results = []
     with tempfile.TemporaryDirectory(prefix="orrery-bench-") as folder:
         for system, start in systems.items():

@@ -122,7 +122,8 @@ def opensearch() -> Iterator[Server]:
             "OPENSEARCH_TMPDIR": name,
         }
         command = [str(home / "bin/opensearch"), *(f"-E{key}={value}" for key, value in settings.items())]
-        user, groups = (NOBODY, [NOBODY]) if is_root else (None, None)
+        user = NOBODY if is_root else None
+        groups = [NOBODY] if is_root else None
         with subprocess.Popen(
             command, cwd=folder, env=environment, stdout=subprocess.DEVNULL, user=user, group=user, extra_groups=groups
         ) as process:

@@ -79,7 +79,11 @@ def reference_server(folder: Path, variables: Mapping[str, str]) -> Iterator[Ser
 
 async def send(http: HttpClient, url: str, document: object = None) -> bytes:
     """Sends a GET, or a POST with `document`, and returns the body of its successful response."""
-    method, body = ("GET", b"") if document is None else ("POST", msgspec.json.encode(document))
+    method = "GET"
+    body = b""
+    if document is not None:
+        method = "POST"
+        body = msgspec.json.encode(document)
     async with await http.request(method, parse_url(url), [("content-type", "application/json")], body) as response:
         chunks = []
         while chunk := await response.stream.read(1 << 20):

@@ -28,7 +28,8 @@ def parameter_tree(parameters: Mapping[str, str]) -> dict[str, Any]:
             raise _invalid(name, f"has more than {DEPTH_MAX} parts")
         node: Any = tree
         for part in path:
-            if not isinstance(node := node.setdefault(part, {}), dict):
+            node = node.setdefault(part, {})
+            if not isinstance(node, dict):
                 break
         if isinstance(node, str) or last in node:
             raise _invalid(name, "conflicts with another parameter")

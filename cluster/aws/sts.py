@@ -117,8 +117,12 @@ def _assumed_role_user(role: str, name: str) -> tuple[str, Content]:
 
 
 def _duration_s(parameters: Mapping[str, str]) -> int:
-    is_role = parameters["Action"] == "AssumeRole"
-    default_s, duration_s_max = (3600, 43_200) if is_role else (43_200, SESSION_DURATION_S_MAX)
+    if parameters["Action"] == "AssumeRole":
+        default_s = 3600
+        duration_s_max = 12 * 3600
+    else:
+        default_s = 12 * 3600
+        duration_s_max = SESSION_DURATION_S_MAX
     text = parameters.get("DurationSeconds", str(default_s))
     if not (text.isascii() and text.isdigit() and len(text) < 10 and DURATION_S_MIN <= int(text) <= duration_s_max):
         raise AwsError("ValidationError", f"DurationSeconds must be between {DURATION_S_MIN} and {duration_s_max}.")

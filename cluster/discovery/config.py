@@ -56,7 +56,9 @@ def service_source(
         return StaticSource(addresses)
 
     def registry_addresses() -> Sequence[str]:
-        return (*section.registry, *(registries() if registries is not None else ()))
+        if registries is None:
+            return tuple(section.registry)
+        return (*section.registry, *registries())
 
     registry = RegistrySource(
         registry_addresses, service, net=net, random=random, clock=clock, tags=tags, accepts=accepts

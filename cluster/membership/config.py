@@ -56,8 +56,10 @@ class MembershipOptions:
     swim: SwimConfig = field(default_factory=SwimConfig)
 
     def __post_init__(self) -> None:
-        for address in (self.listen, *self.seeds, *([self.advertise] if self.advertise else [])):
+        for address in (self.listen, *self.seeds):
             split_address(address)
+        if self.advertise:
+            split_address(self.advertise)
         for name in ("tick_s", "join_retry_s", "seeds_refresh_s", "stream_s_max"):
             if getattr(self, name) <= 0:
                 raise ValueError(f"{name} must be positive, not {getattr(self, name)}")

@@ -85,7 +85,8 @@ class MetricAlias(Collector):
         series = defaultdict[tuple[str, ...], Distribution](lambda: Distribution(self.bounds_s))
         for operation in chain(self.protocol.operations, *(each.operations for each in self.other_protocols)):
             for key, durations in operation.durations.items():
-                if self.includes(operation, result := Result(*key)):
+                result = Result(*key)
+                if self.includes(operation, result):
                     values = tuple(str(label(operation, result)) for label in self.labels.values())
                     _add_buckets(series[values], self.bounds_s, BUCKETS_S, durations.counts, durations.sum_s)
         family: Metric

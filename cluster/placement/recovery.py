@@ -143,7 +143,9 @@ async def execute_recovery(
     terms = {group: max(each.logs[group].term for each in survivors if group in each.logs) for group in plan.sources}
 
     def all_commands(group: int, term: int) -> list[bytes]:
-        return [*(plan.table_commands if group == TABLE_GROUP else ()), *commands(group, term)]
+        if group == TABLE_GROUP:
+            return [*plan.table_commands, *commands(group, term)]
+        return list(commands(group, term))
 
     # No group may have two quorums at any time, so this comes first.
     for survivor in survivors:

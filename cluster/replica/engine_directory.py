@@ -100,7 +100,8 @@ class EngineDirectory:
         if current is None:
             await _remove_files(disk, f"{directory}/{folder}")
             await replace_file(disk, f"{directory}/CURRENT", folder.encode())
-        if await disk.exists(inactive := f"{directory}/{_alternate_directory(folder)}"):
+        inactive = f"{directory}/{_alternate_directory(folder)}"
+        if await disk.exists(inactive):
             # The previous process may have stopped after it replaced CURRENT, and before it synced the directory.
             await disk.sync_directory(directory)
             await _remove_files(disk, inactive)

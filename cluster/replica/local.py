@@ -61,7 +61,8 @@ class LocalReplica(Generic[ResultT]):
     async def propose(self, command: bytes, *, timeout_s: float) -> ResultT:
         """Applies the command immediately. Raises the error from `fail_next`, NoLeader, or ReplicaStopped."""
         if not (self._running.is_set() or await wait_for_event(self._running, timeout_s)):
-            raise (ProposalTimeout if self._held else NoLeader)(f"not served within {timeout_s} s")
+            error_type = ProposalTimeout if self._held else NoLeader
+            raise error_type(f"not served within {timeout_s} s")
         self._raise_if_stopped()
         failure = self._failures.popleft() if self._failures else None
         if failure is not None and not failure[1]:

@@ -161,7 +161,12 @@ class RangeShards(ShardSet[RangeStateT]):
 
         The command may access only records of these keys. Raises SpansShards if no single shard owns them all.
         """
-        low, high = (keys, keys) if isinstance(keys, bytes) else (min(keys), max(keys))
+        if isinstance(keys, bytes):
+            low = keys
+            high = keys
+        else:
+            low = min(keys)
+            high = max(keys)
         data = encode_routed(low, high, self._codec.encode(command))
         if len(data) > COMMAND_BYTES_MAX:
             raise CommandTooLarge(f"the command has {len(data)} bytes; the limit is {COMMAND_BYTES_MAX}")

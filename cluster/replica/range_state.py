@@ -115,8 +115,10 @@ class RangeState(RecordState):
             self.descriptor = msgspec.structs.replace(old, high=split.key, splits=(*old.splits, split))
         self.begin_command(split.index)
         for prefix in self.partitioned_prefixes:
-            low, high = (prefix, prefix + split.key) if is_child else (prefix + split.key, _prefix_end(prefix))
-            self.delete_range(low, high)
+            if is_child:
+                self.delete_range(prefix, prefix + split.key)
+            else:
+                self.delete_range(prefix + split.key, _prefix_end(prefix))
         self.on_split(split, is_child=is_child)
         self.put(DESCRIPTOR_KEY, self.descriptor.encode())
         self.commit_command()

@@ -265,7 +265,8 @@ class Replica(Generic[ResultT]):
         """Fails the pending calls. The error is indefinite only for a command that has been proposed."""
         self._reads.fail_all(ReadTimeout, reason)
         for sequence, pending in list(self._proposals.pending.items()):
-            self._proposals.fail(sequence, (ProposalTimeout if pending.attempts else NoLeader)(reason))
+            error = ProposalTimeout(reason) if pending.attempts else NoLeader(reason)
+            self._proposals.fail(sequence, error)
         self._proposals.waiting.clear()
 
     def campaign(self) -> None:

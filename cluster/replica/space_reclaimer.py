@@ -64,7 +64,8 @@ class SpaceReclaimer:
                         threshold_bytes = size * REMAINING_SHARE_MAX if is_full else inf
                         is_still_due = is_due(shard)
                 if is_still_due:
-                    await asyncio.sleep(pause_s := min(2 * pause_s, RETRY_PAUSE_S_MAX))
+                    pause_s = min(2 * pause_s, RETRY_PAUSE_S_MAX)
+                    await asyncio.sleep(pause_s)
 
         await shards.run_on_shards(reclaim)
 

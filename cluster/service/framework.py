@@ -132,7 +132,8 @@ async def run(
 ) -> None:
     """Runs a service on the real runtime until `stop` is set. Raises the errors that `serve` raises."""
     standby = None if colocation is None else colocation.standby
-    net, are_free = (None, None) if standby is None else (standby.net, standby.has_taken_over)
+    net = None if standby is None else standby.net
+    are_free = None if standby is None else standby.has_taken_over
     runtime = real_runtime(config.data_dir, config.cut_links_file, config.room_file, net)
     if config.shared_ports:
         shared = SharedPortsNet(runtime.net, config.shared_addresses, config.shared_ports_dir, are_free)

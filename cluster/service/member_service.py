@@ -204,7 +204,8 @@ class MemberTableReconciler(MemberReconciler):
         return [Member(member, entry.name, entry.address) for member, entry in self._view.table.present.items()]
 
     def desired_voters(self, replica: Replica[Any]) -> frozenset[int]:
-        if self._is_placed(group := replica.group.group_id):
+        group = replica.group.group_id
+        if self._is_placed(group):
             # A shard that has just split off keeps its voters until the table has it.
             placement = self._view.table.shards.get(group)
             return frozenset(placement.voters if placement else ())

@@ -44,7 +44,8 @@ class WebGuard:
 
     def check_host(self, request: Request) -> None:
         """Raises HttpError if a request names a foreign host."""
-        if self.is_foreign_host(host := request.headers.get("host") or ""):
+        host = request.headers.get("host") or ""
+        if self.is_foreign_host(host):
             shown = host[:_SHOWN_CHARACTERS_MAX]
             raise HttpError(421, f"development mode rejects the public host name {shown}; add it to dev.allowed_hosts")
 

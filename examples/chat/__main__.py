@@ -45,7 +45,12 @@ class Chat:
         """Serves the page and its stylesheet to requests that are not WebSocket handshakes."""
         if "upgrade" in request.headers:
             return None
-        file, kind = (STYLESHEET, "css") if request.path == "/style.css" else (PAGE, "html")
+        if request.path == "/style.css":
+            file = STYLESHEET
+            kind = "css"
+        else:
+            file = PAGE
+            kind = "html"
         head = Headers({"content-type": f"text/{kind}; charset=utf-8", "connection": "close"})
         return Response(HTTPStatus.OK, "OK", head, file.read_bytes())
 

@@ -104,7 +104,8 @@ class Crawl:
             for message in messages:
                 url = message.body.decode()
                 self._enqueued.add(url)
-                if self._kv.get(key := self._prefix + _digest(url)) is not None:
+                key = self._prefix + _digest(url)
+                if self._kv.get(key) is not None:
                     continue
                 visit = self._visit(url)
                 visit.links = [link for link in dict.fromkeys(visit.links) if link.startswith(self._site)][:LINKS_MAX]

@@ -75,7 +75,10 @@ def _watch_events(output: Json) -> Iterable[tuple[int, str, str]]:
     events = output.get("events") if isinstance(output, dict) else None
     if isinstance(events, list):
         for event in events:
-            if isinstance(event, dict) and type(revision := event.get("revision")) is int:
+            if not isinstance(event, dict):
+                continue
+            revision = event.get("revision")
+            if type(revision) is int:
                 value = event.get("value") if event.get("type") == "put" else None
                 yield revision, canonical_json(event.get("key")), canonical_json(value)
 

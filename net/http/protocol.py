@@ -75,4 +75,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
     def _set_reading(self, reads: bool) -> None:
         if self._transport is not None and not self._transport.is_closing():
             self._is_reading = reads
-            (self._transport.resume_reading if reads else self._transport.pause_reading)()
+            if reads:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()

@@ -122,6 +122,12 @@ class Breaker:
         age_s = now_s - self._window_began_s
         if age_s < window_s:
             return
-        self._calls_before, self._failures_before = (self._calls, self._failures) if age_s < 2 * window_s else (0, 0)
-        self._calls = self._failures = 0
+        if age_s < 2 * window_s:
+            self._calls_before = self._calls
+            self._failures_before = self._failures
+        else:
+            self._calls_before = 0
+            self._failures_before = 0
+        self._calls = 0
+        self._failures = 0
         self._window_began_s = now_s - age_s % window_s

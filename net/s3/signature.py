@@ -44,8 +44,13 @@ class ChunkSignatureVerifier:
 
     def verify_next(self, signature: str, payload_sha256: str, *, is_trailer: bool = False) -> bool:
         """Returns whether the next chunk, or the trailer, has the correct signature."""
-        # The digest of the chunk's headers comes first. Chunks never have any.
-        kind, digests = ("TRAILER", payload_sha256) if is_trailer else ("PAYLOAD", f"{EMPTY_SHA256}\n{payload_sha256}")
+        if is_trailer:
+            kind = "TRAILER"
+            digests = payload_sha256
+        else:
+            kind = "PAYLOAD"
+            # The digest of the chunk's headers comes first. Chunks never have any.
+            digests = f"{EMPTY_SHA256}\n{payload_sha256}"
         self._text = f"{ALGORITHM}-{kind}\n{self._time}\n{self._scope}\n{self.previous}\n{digests}"
         self.previous = sign(self._key, self._text)
         return signatures_equal(self.previous, signature)

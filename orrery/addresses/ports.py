@@ -17,7 +17,10 @@ def port_unavailable_reason(host: str, port: int, *, datagrams: bool = False) ->
 
     Checks TCP, and with `datagrams` also UDP.
     """
-    for kind in (socket.SOCK_STREAM, *([socket.SOCK_DGRAM] if datagrams else [])):
+    kinds = [socket.SOCK_STREAM]
+    if datagrams:
+        kinds.append(socket.SOCK_DGRAM)
+    for kind in kinds:
         try:
             probe_port(host, port, kind)
         except OSError as error:
@@ -62,7 +65,12 @@ def probe_port(host: str, port: int, kind: socket.SocketKind) -> None:
 
 def port_owner(port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> tuple[int, str] | None:
     """Returns the id and command line of the process listening on a port, or None if /proc does not show it."""
-    name, state = ("tcp", _LISTENING) if kind == socket.SOCK_STREAM else ("udp", _UNCONNECTED)
+    if kind == socket.SOCK_STREAM:
+        name = "tcp"
+        state = _LISTENING
+    else:
+        name = "udp"
+        state = _UNCONNECTED
     inodes = set()
     for table in (name, f"{name}6"):
         try:

@@ -48,16 +48,21 @@ async def _list_backups(repository: Repository, name: str, as_json: bool) -> int
     if as_json:
         print_rows(rows, as_json=True)
         return 0
-    table = [
-        {
-            "name": row["copy"],
-            "cluster": row["cluster"],
-            "services": row["services"] or None,
-            "size": format_size(size) if isinstance(size := row["size_bytes"], int) else None,
-            "encrypted": {True: "yes", False: "no", None: None}[None if row["error"] else bool(row["encrypted"])],
-        }
-        for row in rows
-    ]
+    table = []
+    for row in rows:
+        size = row["size_bytes"]
+        encrypted = None
+        if not row["error"]:
+            encrypted = "yes" if row["encrypted"] else "no"
+        table.append(
+            {
+                "name": row["copy"],
+                "cluster": row["cluster"],
+                "services": row["services"] or None,
+                "size": format_size(size) if isinstance(size, int) else None,
+                "encrypted": encrypted,
+            }
+        )
     print_rows(table, as_json=False, heads=("NAME", "CLUSTER", "SERVICES", "SIZE", "ENCRYPTED"))
     for row in rows:
         if row["error"]:

@@ -70,12 +70,15 @@ def _argument_values(action: argparse.Action, argv: Sequence[str]) -> list[str]:
     if action.dest == "services":
         return [*SERVICES, *ALIASES, "all"]
     kinds = str(action.metavar).removesuffix(",...").split("|")
-    return [
-        *(SERVICES if "SERVICE" in kinds else ()),
-        *(_node_names(argv) if "NODE" in kinds else ()),
-        *(_rule_ids(argv) if "RULE_ID" in kinds else ()),
-        *(kind for kind in kinds if kind in ("auto", "check", "standard")),
-    ]
+    values: list[str] = []
+    if "SERVICE" in kinds:
+        values += SERVICES
+    if "NODE" in kinds:
+        values += _node_names(argv)
+    if "RULE_ID" in kinds:
+        values += _rule_ids(argv)
+    values += [kind for kind in kinds if kind in ("auto", "check", "standard")]
+    return values
 
 
 def _directory(argv: Sequence[str]) -> ClusterDirectory:

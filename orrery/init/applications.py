@@ -73,8 +73,9 @@ def _address_pattern(variable: str, server: Container) -> re.Pattern[str]:
     forms = [
         rf"(?:^|(?<=//)|(?<=[@,; ='\"\[])){host}:([0-9]{{2,5}})(?![\w.@-])",
         rf"(?:(?<=//)(?<!s3://)(?<!s3[an]://)|(?<=@)){host}(?=$|[/?,;])",  # In an S3 URL, it is a bucket.
-        *([f"^{host}$"] if _HOST_WORD.search(variable) and not is_other else []),
     ]
+    if _HOST_WORD.search(variable) and not is_other:
+        forms.append(f"^{host}$")
     return re.compile("|".join(forms))
 
 

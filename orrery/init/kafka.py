@@ -57,9 +57,8 @@ def replace_kafka(container: Container) -> Replacement:
     topics = re.split(f"[{separators}]", config.get("CREATE_TOPICS", ""))
     for topic in filter(None, map(str.strip, topics)):
         name, partitions, _, policy, *_ = [*topic.split(":"), "", "", ""]
-        if len(topic.split()) > 1 or not add_topic(
-            result, name, partitions, *([f"cleanup.policy={policy}"] if policy else [])
-        ):
+        topic_settings = [f"cleanup.policy={policy}"] if policy else []
+        if len(topic.split()) > 1 or not add_topic(result, name, partitions, *topic_settings):
             result.notes.append(f"the topic {topic!r} is not created")
     return result
 

@@ -32,7 +32,8 @@ class Listener(NamedTuple):
         """Returns the configured port in the container, or else the default that it publishes."""
         words = [word for command in simple_commands(container, "server") for word in command]
         for text in (*(option(words, each) for each in self.options), container.environment.get(self.variable, "")):
-            if re.fullmatch(r"[0-9]{1,5}", port := text.rpartition(":")[2]):
+            port = text.rpartition(":")[2]
+            if re.fullmatch(r"[0-9]{1,5}", port):
                 return int(port)
         published = (inner for _, inner in container.ports if inner in self.defaults)
         return next(published, self.defaults[-1 if is_old else 0])
@@ -95,7 +96,8 @@ MAIL_CATCHERS: dict[str, Callable[[Container], Replacement]] = {
 def _convert_mailpit(container: Container, into: Replacement) -> None:
     into.converted += _ACCEPTS_ANY_LOGIN
     words = [word for command in simple_commands(container, "server") for word in command]
-    if re.fullmatch(r"[0-9]{1,9}", limit := option(words, "--max") or container.environment.get("MP_MAX_MESSAGES", "")):
+    limit = option(words, "--max") or container.environment.get("MP_MAX_MESSAGES", "")
+    if re.fullmatch(r"[0-9]{1,9}", limit):
         into.settings["notifications.mail.messages_max"] = min(int(limit) or MESSAGES_MAX, MESSAGES_MAX)
         if not 0 < int(limit) <= MESSAGES_MAX:
             into.notes.append(f"the inbox keeps at most {MESSAGES_MAX:,} messages")

@@ -69,7 +69,9 @@ def make_plan(project: ComposeProject) -> Plan:
             plan.kept[container.name] = _hide_private_words(project, str(reason))
     _replace_load_balancers(plan, project)
     _replace_database_tools(plan, project)
-    served = {*plan.total.services, *(["sqs"] if "sns" in plan.total.services else [])}  # SNS needs the broker.
+    served = set(plan.total.services)
+    if "sns" in served:
+        served.add("sqs")  # SNS needs the broker.
     for name, job in jobs.items():
         needs = {"s3": job.buckets, "sqs": job.queues, "kafka": job.topics, "sns": job.sns_topics}
         replaced, kept = ([project.containers[each] for each in names] for names in (plan.replaced, plan.kept))
@@ -94,9 +96,14 @@ def _describe_access(plan: Plan) -> None:
     """States the access rules of the result, because a container can get its own from sources that are not read."""
     settings = plan.total.settings
     services = plan.total.services
+    checked = [postgres.SERVICE]
+    if "cache.password" in settings:
+        checked.append("redis")
     is_verified = settings.get("dev.any_credentials") is False
-    checked = [*(["redis"] if "cache.password" in settings else []), *(_AWS_SERVICES if is_verified else [])]
-    if unchecked := [name for name in services if name not in (*checked, postgres.SERVICE)]:
+    if is_verified:
+        checked += _AWS_SERVICES
+    unchecked = [name for name in services if name not in checked]
+    if unchecked:
         plan.total.notes.append(f"these services do not check credentials: {', '.join(unchecked)}")
     if not is_verified and _AWS_SERVICES.intersection(services):
         plan.total.notes.append("all AWS keys and regions share one set of buckets, queues and tables")

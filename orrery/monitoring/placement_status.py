@@ -128,10 +128,15 @@ def newest_placement(reports: Iterable[PlacementStatus | TableCopy | None]) -> P
 def placement_rows(placement: PlacementStatus) -> list[tuple[str, ...]]:
     """Returns the cells of each node: its name, zone, replicas, leaders, size and moves."""
     rows: list[tuple[str, ...]] = []
-    for each in placement.node_loads():
-        moves = [f"{count} {word}" for count, word in ((each.arriving, "in"), (each.leaving, "out")) if count]
-        leaders, size = (str(each.leaders), format_size(each.size_bytes)) if placement.is_current else ("-", "-")
-        rows.append((each.node, each.zone or "-", str(each.replicas), leaders, size, ", ".join(moves) or "-"))
+    for load in placement.node_loads():
+        moves = []
+        if load.arriving:
+            moves.append(f"{load.arriving} in")
+        if load.leaving:
+            moves.append(f"{load.leaving} out")
+        leaders = str(load.leaders) if placement.is_current else "-"
+        size = format_size(load.size_bytes) if placement.is_current else "-"
+        rows.append((load.node, load.zone or "-", str(load.replicas), leaders, size, ", ".join(moves) or "-"))
     return rows
 
 

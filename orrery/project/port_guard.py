@@ -52,7 +52,10 @@ def reject_other_servers(project: Project, directory: ClusterDirectory, state: C
 def describe_other_server(directory: ClusterDirectory, host: str, port: int) -> str | None:
     """Returns who has a port, or None if it is free or belongs to the cluster or to an enclosing `orrery run`."""
     # A fixed address is usually `localhost`, even if the cluster has another host.
-    hosts = list(dict.fromkeys([host, "127.0.0.1", *(["::1"] if has_ipv6() else [])]))
+    hosts = [host, "127.0.0.1"]
+    if has_ipv6():
+        hosts.append("::1")
+    hosts = list(dict.fromkeys(hosts))
     for own in (directory, *map(ClusterDirectory, filter(None, [run_data_dir()]))):
         if (state := own.load()) is not None and is_port_held_by_cluster(own, state, port):
             if state.host in ("127.0.0.1", "localhost"):

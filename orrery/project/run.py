@@ -63,7 +63,8 @@ def run(argv: list[str], faults: list[str], test: str | None, **options: Any) ->
         raise OperatorError("--test needs --fault", code=2)
     _validate_rules(faults)
     if sys.stderr is None:  # A pipe to the controller would get the closed descriptor.
-        os.dup2(descriptor := os.open(os.devnull, os.O_WRONLY), 2)
+        descriptor = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(descriptor, 2)
         os.set_inheritable(descriptor, descriptor == 2)
     for number in FORWARDED:
         if signal.getsignal(number) != signal.SIG_IGN:

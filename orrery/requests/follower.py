@@ -72,7 +72,10 @@ class Follower:
 
     def start(self, lines: int) -> None:
         """Starts recording, and prints the last `lines` earlier entries."""
-        earlier = self._cluster.on_selected_nodes(lambda node: (node.read if lines else node.skip)(self._lease))
+        if lines:
+            earlier = self._cluster.on_selected_nodes(lambda node: node.read(self._lease))
+        else:
+            earlier = self._cluster.on_selected_nodes(lambda node: node.skip(self._lease))
         self._initial_nodes = set(earlier)
         self._printer.print(chain.from_iterable(earlier.values()), last=lines)
         print(f"Recording on {format_node_count(len(earlier))}. Press Ctrl-C to stop.", file=sys.stderr, flush=True)

@@ -49,7 +49,9 @@ class CertificateAuthority:
         if not self.certificate.exists():
             write_atomically(self._key_file, _private_key_pem(ec.generate_private_key(ec.SECP256R1())))
             self._write_authority()
-        elif not _key_identifier(found := _read_certificate(self.certificate)) and found.subject == _AUTHORITY_NAME:
+            return
+        authority = _read_certificate(self.certificate)
+        if not _key_identifier(authority) and authority.subject == _AUTHORITY_NAME:
             # The key and the name stay, so earlier certificates and copies of the earlier `ca.crt` remain valid.
             self._write_authority()
 

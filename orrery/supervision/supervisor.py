@@ -184,7 +184,9 @@ class Supervisor:
         choose_dev_mode(state, dev, is_running=is_running)
         choose_ports(state, ports, is_running=is_running)
         state.ports_are_public &= is_running  # A container's volume may be started on the host.
-        wanted = [*(["kv"] if state.users_keys_file else []), *state.services, *services]
+        wanted = [*state.services, *services]
+        if state.users_keys_file:
+            wanted.insert(0, "kv")
         state.nodes = {}
         for service in layout.services_with_dependencies(wanted, state.profile):
             try:
@@ -291,7 +293,8 @@ class Supervisor:
         """Writes the files of nodes, and parses their configurations for the processes that will be forked."""
         environment = environment_for_nodes(os.environ)
         for name in names:
-            self._write_node_files(state, node := resolve_node(state, name))
+            node = resolve_node(state, name)
+            self._write_node_files(state, node)
             preload_config(node, self.directory.config_path(name), environment)
 
     def _write_node_files(self, state: ClusterState, node: Node) -> None:

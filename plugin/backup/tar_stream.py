@@ -25,7 +25,10 @@ async def read_tar(pieces: AsyncIterator[bytes]) -> AsyncIterator[tuple[tarfile.
             size -= len(data)
             yield data
 
-    while any(header := b"".join([data async for data in read(tarfile.BLOCKSIZE)])):
+    while True:
+        header = b"".join([data async for data in read(tarfile.BLOCKSIZE)])
+        if not any(header):  # A block of zeros ends the archive.
+            break
         try:
             entry = tarfile.TarInfo.frombuf(header, "utf-8", "strict")
         except (tarfile.HeaderError, UnicodeDecodeError) as error:

@@ -144,7 +144,11 @@ class _Keeper:
             with suppress(OSError, ValueError), open(self._request.get("pid_file", ""), "rb") as file:
                 daemons = [pid for pid in [int(file.readline())] if pid > 1]
         deadline_s = time.monotonic() + QUIT_S_MAX
-        while self._reap() | bool(daemons := [pid for pid in daemons if _send(pid, 0)]):
+        while True:
+            has_children = self._reap()
+            daemons = [pid for pid in daemons if _send(pid, 0)]
+            if not has_children and not daemons:
+                break
             is_late = time.monotonic() > deadline_s
             for pid in [*descendants(os.getpid()), *daemons]:
                 if is_late:

@@ -27,7 +27,8 @@ async def system_lookup(host: str) -> Sequence[str]:
         raise OSError(f"{host!r} is not a valid DNS name") from error
     except (OSError, RuntimeError) as error:  # RuntimeError means that no thread could be started.
         is_definite = isinstance(error, socket.gaierror) and error.errno not in (socket.EAI_AGAIN, socket.EAI_FAIL)
-        raise (OSError if is_definite else TemporaryLookupFailure)(f"cannot resolve {host}: {error}") from error
+        error_type = OSError if is_definite else TemporaryLookupFailure
+        raise error_type(f"cannot resolve {host}: {error}") from error
     return list(dict.fromkeys(str(item[4][0]) for item in found))
 
 

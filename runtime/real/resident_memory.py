@@ -45,8 +45,10 @@ async def collect_after_growth() -> None:
     lowest_bytes = _private_bytes()
     while True:
         await asyncio.sleep(GROWTH_CHECK_S)
-        lowest_bytes = min(lowest_bytes, used_bytes := _private_bytes())
-        if (growth := used_bytes - lowest_bytes) <= max(lowest_bytes, GROWTH_BYTES_MIN) or not gc.isenabled():
+        used_bytes = _private_bytes()
+        lowest_bytes = min(lowest_bytes, used_bytes)
+        growth = used_bytes - lowest_bytes
+        if growth <= max(lowest_bytes, GROWTH_BYTES_MIN) or not gc.isenabled():
             continue
         if growth > GROWTH_BYTES_PER_OBJECT_MIN * sys.getallocatedblocks():
             started_s = time.thread_time()

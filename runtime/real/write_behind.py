@@ -78,7 +78,12 @@ class UnsyncedRanges:
     def add(self, offset: int, size: int) -> tuple[int, int] | None:
         """Records a write. Returns a range for writeback once STEP_BYTES have accumulated."""
         end = offset + size
-        self._start, self._end = (min(self._start, offset), max(self._end, end)) if self._size else (offset, end)
+        if self._size:
+            self._start = min(self._start, offset)
+            self._end = max(self._end, end)
+        else:
+            self._start = offset
+            self._end = end
         self._size += size
         if self._size < STEP_BYTES:
             return None

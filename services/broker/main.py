@@ -343,7 +343,9 @@ class BrokerService(ReplicatedService[BrokerConfig]):
         return Check("registered", is_listed, "" if is_listed else "waiting for the catalog to list this broker")
 
     def notices(self) -> list[str]:
-        notices = [*super().notices(), *(self._stalls.stall_warnings() if self._stalls is not None else ())]
+        notices = list(super().notices())
+        if self._stalls is not None:
+            notices += self._stalls.stall_warnings()
         if self._node is not None and self.process.users is not None:
             queues = {name: queue for shard in self._node.shards for name, queue in shard.queues.queues.items()}
             notices += denial_warnings(queues)

@@ -209,7 +209,10 @@ class Connection(asyncio.Protocol):
     def _set_reading(self, is_reading: bool) -> None:
         if is_reading != self._is_reading and not self._transport.is_closing():
             self._is_reading = is_reading
-            (self._transport.resume_reading if is_reading else self._transport.pause_reading)()
+            if is_reading:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
 
     def _is_blocked_on_key_or_pause(self) -> bool:
         """Returns whether the blocked command waits for a key or for the end of CLIENT PAUSE.

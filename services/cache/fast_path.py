@@ -163,7 +163,10 @@ def _incr(session: Session, calls: Sequence[Argv], replies: list[bytes]) -> int:
     is_tracked = keyspace.has_observers or keyspace.frozen is not None
     stored = [b"MSET"]
     for argv in calls:
-        if len(argv) != 2 or argv[0] != name or type(key := argv[1]) is not bytes:
+        if len(argv) != 2 or argv[0] != name:
+            break
+        key = argv[1]
+        if type(key) is not bytes:
             break
         slot_number = crc_hqx(key, 0) & LAST_SLOT if BRACE not in key else slot_of(key)
         slot = slots[slot_number]

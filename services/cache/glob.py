@@ -118,7 +118,8 @@ def _translate(pattern: bytes) -> list[bytes]:
 
 
 def _compile(pattern: bytes, ignores_case: bool) -> Callable[[bytes], object]:
-    if len(parts := _translate(pattern)) > _PARTS_MAX:
+    parts = _translate(pattern)
+    if len(parts) > _PARTS_MAX:
         return lambda _: False
     first, *others = parts
     if others:

@@ -162,8 +162,10 @@ class CacheService(ReplicatedService[CacheConfig]):
         return None if self.config.cache.isolated == "merge" else super().quorum_detector()
 
     def notices(self) -> list[str]:
-        is_alone = self._is_open and self.replication.isolation.is_open
-        return [*super().notices(), *(["it serves its clients without a majority"] if is_alone else [])]
+        notices = list(super().notices())
+        if self._is_open and self.replication.isolation.is_open:
+            notices.append("it serves its clients without a majority")
+        return notices
 
     async def step_down(self) -> None:
         if self._is_open:

@@ -30,7 +30,8 @@ class NetworkFilter(Filter):
         self._is_allowed_cached = lru_cache(maxsize=4096)(self._is_allowed)
 
     def on_request(self, exchange: Exchange) -> GatewayResponse | None:
-        if self._is_allowed_cached(address := exchange.original_client.address):
+        address = exchange.original_client.address
+        if self._is_allowed_cached(address):
             return None
         return GatewayResponse(403, f"this route is not allowed for {address or 'unknown clients'}")
 

@@ -99,7 +99,8 @@ def _check_operations(
         for op in branch[:]:
             kind = op.WhichOneof("request")
             if kind == "request_range":
-                check_range(read := op.request_range)
+                read = op.request_range
+                check_range(read)
                 if not read.count_only:
                     summary.returning_pairs.append(read)
                 continue
@@ -108,13 +109,15 @@ def _check_operations(
                 check_put(op.request_put)
                 summary.has_put = True
             elif kind == "request_delete_range":
-                validate_delete_range(delete := op.request_delete_range)
+                delete = op.request_delete_range
+                validate_delete_range(delete)
                 if delete.range_end:
                     summary.ranges.append(delete)
                 if delete.prev_kv:
                     summary.returning_pairs.append(delete)
             elif kind == "request_txn":
-                yield from _check_operations(nested := op.request_txn, operations_max - operations, summary, effort)
+                nested = op.request_txn
+                yield from _check_operations(nested, operations_max - operations, summary, effort)
                 summary.may_write_twice = True
                 if effort.should_yield(_OPERATION_UNITS * _count_operations(nested)):
                     yield

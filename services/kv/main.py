@@ -166,7 +166,8 @@ class KvService(ReplicatedService[KvConfig]):
             self.durable_states[0] = kept = move.switch_to_target()
             return kept
 
-        while self.config.kv.engine == "auto" and isinstance(source := machine.backend, LoggedState):
+        while self.config.kv.engine == "auto" and isinstance(machine.backend, LoggedState):
+            source = machine.backend
             await asyncio.sleep(aligned_delay_s(POLL_INTERVAL_S))
             size = source.engine.size_bytes
             members = self.identity.members

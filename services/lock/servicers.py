@@ -43,7 +43,9 @@ def map_errors_to_status(method: Callable[..., Awaitable[object]]) -> Behavior:
 
     async def wrapper(request: Message, context: CallContext) -> object:
         try:
-            return await (partial(method, client=_client_of(context)) if takes_client else method)(request)
+            if takes_client:
+                return await method(request, client=_client_of(context))
+            return await method(request)
         except (LockRequestError, KvError) as error:
             await _abort_call(context, error)
 

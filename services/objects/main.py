@@ -320,15 +320,12 @@ class ObjectsService(PlacedService[ObjectsConfig]):
     def checks(self) -> list[Check]:
         takes_data = bool(self.drives.choose_drives(0, self._redundancy)[1])
         is_storing_root = self._root_user_task is not None and not self._root_user_task.done()
-        return [
-            *super().checks(),
-            *([Check("root key stored", False, "waiting for the root key to be stored")] if is_storing_root else []),
-            Check(
-                "takes data",
-                takes_data,
-                "" if takes_data else f"waiting for drives ({self.drives.usable_count} usable)",
-            ),
-        ]
+        checks = list(super().checks())
+        if is_storing_root:
+            checks.append(Check("root key stored", False, "waiting for the root key to be stored"))
+        detail = "" if takes_data else f"waiting for drives ({self.drives.usable_count} usable)"
+        checks.append(Check("takes data", takes_data, detail))
+        return checks
 
     def notices(self) -> list[str]:
         unused = [
@@ -342,16 +339,19 @@ class ObjectsService(PlacedService[ObjectsConfig]):
         endangered = [scanner.status_message for scanner in self._scanners if scanner.status_message]
         lacking = sum(scanner.unrepairable_count for scanner in self._scanners)
         failed = sum(scanner.failed_count for scanner in self._scanners)
-        return [
+        notices = [
             *super().notices(),
             *unused,
             *(f"drive {each.number} is also on {each.node}: remove one copy" for each in self._roster.duplicates),
             *(f"{directory} cannot be opened: {error}" for directory, error in self._roster.open_errors.items()),
             *(f"{directory} rejects writes: {reason}" for directory, reason in failing),
             *endangered,
-            *([f"{failed} blobs could not be repaired: see the log"] if failed else []),
-            *([f"{lacking} blobs have reduced redundancy: add a drive"] if lacking else []),
         ]
+        if failed:
+            notices.append(f"{failed} blobs could not be repaired: see the log")
+        if lacking:
+            notices.append(f"{lacking} blobs have reduced redundancy: add a drive")
+        return notices
 
     async def finish(self) -> None:
         self._bulk.close()

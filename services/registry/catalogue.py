@@ -201,7 +201,10 @@ class MemoryCatalogue:
         new = None if isinstance(value, UnreadableRecord) else value
         kind = key.kind
         if kind in self._names:
-            (self._names[kind].discard if value is None else self._names[kind].add)(key.name)
+            if value is None:
+                self._names[kind].discard(key.name)
+            else:
+                self._names[kind].add(key.name)
         if kind is KeyKind.BEAT:
             if (old is None) != (new is None):
                 changes.append(

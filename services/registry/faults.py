@@ -47,7 +47,8 @@ class ConsulFaultSupport(HttpFaultSupport):
         if not _needs_leader(operation):
             return ("TooManyConnections",) if kind == ERROR else ()
         if kind == ERROR:
-            return "NoLeader", "RetryElsewhere", "TooManyConnections", *(("RetryLater",) if operation.is_write else ())
+            codes = ("NoLeader", "RetryElsewhere", "TooManyConnections")
+            return (*codes, "RetryLater") if operation.is_write else codes
         return ("LeadershipLost",) if operation.is_write else ()
 
     def error_applies(self, request: ClientRequest, code: str) -> bool:

@@ -22,7 +22,8 @@ def require_entry(caller: Caller, identifier: Identifier, *actions: str) -> None
     if caller.principal is not None:
         for action in actions:
             require_namespace(caller, action, identifier.namespace)
-            if caller.denies(action, name := str(identifier)):
+            name = str(identifier)
+            if caller.denies(action, name):
                 raise forbid(caller, f"{action} resource {name!r}", f"User {caller.user} is denied {action} on {name}")
 
 

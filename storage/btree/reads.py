@@ -33,7 +33,9 @@ def scan(
     pages: PageFile, node: Node, low: bytes | None = None, high: bytes | None = None, *, reverse: bool = False
 ) -> Iterator[tuple[bytes, bytes]]:
     """Iterates over the pairs with low <= key < high, descending if `reverse`. Raises Corruption."""
-    return (_scan_reverse if reverse else _scan_forward)(pages, node, low, high)
+    if reverse:
+        return _scan_reverse(pages, node, low, high)
+    return _scan_forward(pages, node, low, high)
 
 
 def _scan_forward(pages: PageFile, node: Node, low: bytes | None, high: bytes | None) -> Iterator[tuple[bytes, bytes]]:

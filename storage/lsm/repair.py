@@ -113,7 +113,10 @@ async def repair_engine(disk: Disk, path: str, *, clock: Clock, random: Randomne
             removed.append(meta.number)
             made = await _salvage_table(tables, meta, damaged[meta.name])
             added += made
-            (report.rewritten if made else report.dropped).append(meta.name)
+            if made:
+                report.rewritten.append(meta.name)
+            else:
+                report.dropped.append(meta.name)
     if not removed and not before.manifest_damage:
         return report
     repaired = Catalog(dict(catalog.tables), catalog.next_number, catalog.operator)

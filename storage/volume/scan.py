@@ -79,7 +79,10 @@ async def scan_records(
             bad.append((offset, offset + record.size_bytes))
     result = ScanResult(end, synced)
     for region in sorted(bad):
-        (result.damaged if region[0] < synced else result.torn).append(region)
+        if region[0] < synced:
+            result.damaged.append(region)
+        else:
+            result.torn.append(region)
     while result.torn and result.torn[-1][1] == result.end:
         result.end = result.torn.pop()[0]
     return result

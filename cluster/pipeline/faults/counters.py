@@ -46,7 +46,8 @@ class RemoteCounters:
             return claim
         if address not in self._waiters:
             self._waiters[address] = deque()
-            self._senders.add(sender := loop.create_task(self._send_claims(address), name="fault claims"))
+            sender = loop.create_task(self._send_claims(address), name="fault claims")
+            self._senders.add(sender)
             sender.add_done_callback(self._senders.discard)
         self._waiters[address].append(_Waiter(rule_id, claim))
         return claim

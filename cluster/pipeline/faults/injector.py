@@ -113,16 +113,19 @@ class FaultInjector(Interceptor):
                 for kind in KINDS
                 if kind in kinds and (kind in request.fault_kinds or support.applies(request, kind))
             ]
-        matching = [
-            active
-            for active in self._rules.values()
-            if active.rule.kind in kinds
-            and active.rule.pattern.matches(
-                operation.protocol.name, operation.name, map(format_resource, request.resources)
-            )
-            and _error_code(active.rule, request) is not None
-            and (support.applies if active.is_numbered else support.applies_unnumbered)(request, active.rule.kind)
-        ]
+        matching = []
+        for active in self._rules.values():
+            rule = active.rule
+            if rule.kind not in kinds:
+                continue
+            resources = map(format_resource, request.resources)
+            if not rule.pattern.matches(operation.protocol.name, operation.name, resources):
+                continue
+            if _error_code(rule, request) is None:
+                continue
+            applies = support.applies if active.is_numbered else support.applies_unnumbered
+            if applies(request, rule.kind):
+                matching.append(active)
         for active in matching:
             active.matches += 1
         matching = [active for active in matching if not active.is_exhausted]
@@ -285,9 +288,12 @@ class FaultInjector(Interceptor):
         )
 
     def _update_installation(self) -> None:
-        has_work = bool(self._rules) or self._records_kinds
-        self._pipeline.fault_injector = self if has_work else None
-        (self._pipeline.install if has_work else self._pipeline.remove)(self)
+        if self._rules or self._records_kinds:
+            self._pipeline.fault_injector = self
+            self._pipeline.install(self)
+        else:
+            self._pipeline.fault_injector = None
+            self._pipeline.remove(self)
 
 
 def _error_code(rule: Rule, request: ClientRequest) -> str | None:

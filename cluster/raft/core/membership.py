@@ -78,7 +78,10 @@ def _apply_member_changes(configuration: Configuration, changes: Sequence[Member
         learners.discard(member)
         waiting.discard(member)
         if change.kind is ChangeKind.ADD_LEARNER:
-            (waiting if member in configuration.voters_outgoing else learners).add(member)
+            if member in configuration.voters_outgoing:
+                waiting.add(member)
+            else:
+                learners.add(member)
     if not voters:
         raise InvalidConfigurationChange("removed all voters")
     return configuration._replace(

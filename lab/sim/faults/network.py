@@ -154,7 +154,8 @@ class SwizzleClog(Nemesis):
         for other in (*cluster.members, *cluster.clients):
             # A link between two clogged members stays clogged until both are unclogged.
             if other is not member and (clogged or other not in self._clogged):
-                (net.clog if clogged else net.unclog)(member.name, other.name, both=True)
+                change_link = net.clog if clogged else net.unclog
+                change_link(member.name, other.name, both=True)
 
 
 class SlowNetwork(Nemesis):
@@ -192,7 +193,10 @@ class BreakConnections(Nemesis):
         net = cluster.world.net
         member = random.choice(cluster.members)
         other = random.choice([host for host in (*cluster.members, *cluster.clients) if host is not member])
-        (net.make_half_open if self._half_open else net.reset_connections)(member.name, other.name)
+        if self._half_open:
+            net.make_half_open(member.name, other.name)
+        else:
+            net.reset_connections(member.name, other.name)
 
 
 Halves = PartitionHalves  # The name in earlier releases.

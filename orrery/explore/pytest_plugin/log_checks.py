@@ -47,11 +47,16 @@ def checks_only_logs(frame: FrameType, line: int) -> bool:
         if isinstance(node, ast.Assert):
             checked = [node.test]  # Its message may quote the log for any failure.
             expects_message = isinstance(node.test, ast.Compare) and isinstance(node.test.ops[0], ast.In)
-        elif isinstance(call := node.value, ast.Call):
+        elif isinstance(node.value, ast.Call):
+            call = node.value
             method = call.func
             expects_message = getattr(method, "attr", "") in ("assertIn", "assert_called", "assert_any_call")
             is_unittest = isinstance(method, ast.Attribute) and getattr(method.value, "id", "") == "self"
-            checked = [*call.args[:1], *call.args[1:2] * _has_two_operands(method)] if is_unittest else [call]
+            if is_unittest:
+                operand_count = 2 if _has_two_operands(method) else 1
+                checked = list(call.args[:operand_count])
+            else:
+                checked = [call]
     nodes = [each for node in checked for each in ast.walk(node)]
     if any(isinstance(each, ast.BoolOp) for each in nodes) or expects_message:
         return False

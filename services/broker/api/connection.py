@@ -230,7 +230,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if is_full != self._is_paused:
             self._is_paused = is_full
             self._partial_since_s = asyncio.get_running_loop().time()
-            (self._transport.pause_reading if is_full else self._transport.resume_reading)()
+            if is_full:
+                self._transport.pause_reading()
+            else:
+                self._transport.resume_reading()
 
     async def _serve_requests(self) -> None:
         """Starts requests in order. A request blocks later ones until it completes or, for Produce, until its records

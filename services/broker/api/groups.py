@@ -116,7 +116,8 @@ class GroupsApi:
     async def describe(self, request: DescribeGroupsRequest, call: RequestContext) -> DescribeGroupsResponse:
         response = DescribeGroupsResponse()
         for name in dict.fromkeys(request.groups):
-            response.groups.append(group := self._describe_group(name))
+            group = self._describe_group(name)
+            response.groups.append(group)
             if request.include_authorized_operations:
                 group.authorized_operations = GROUP_OPERATIONS
             await call.pacer.count(1 + len(group.members))

@@ -197,7 +197,8 @@ class TransactionsApi:
             partitions: list[_Producers] = []
             response.topics.append(ByTopic(each.name, partitions))
             for number in dict.fromkeys(each.partitions):
-                partitions.append(partition := self._describe_producers(each.name, number))
+                partition = self._describe_producers(each.name, number)
+                partitions.append(partition)
                 await call.pacer.count(1 + len(partition.active_producers))
         return response
 
@@ -226,7 +227,8 @@ class TransactionsApi:
     ) -> DescribeTransactionsResponse:
         response = DescribeTransactionsResponse()
         for name in dict.fromkeys(request.transactional_ids):
-            response.transaction_states.append(state := self._describe_transaction(name))
+            state = self._describe_transaction(name)
+            response.transaction_states.append(state)
             await call.pacer.count(1 + sum(len(topic.partitions) for topic in state.topics))
         return response
 

@@ -32,7 +32,9 @@ class BrokerTraffic(Traffic):
 
     def clients(self) -> Sequence[Coroutine[Any, Any, None]]:
         clients = [work(self.site.runtime) for work in self._workload.clients().values()]
-        return [*clients, *(self._sqs.clients() if self._sqs else ())]
+        if self._sqs:
+            clients += self._sqs.clients()
+        return clients
 
     def stop(self) -> None:
         self._workload.stopping = True

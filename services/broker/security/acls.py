@@ -171,7 +171,8 @@ class StoredAclApi:
             entries = [result.MatchingAcl(0, None, *acl) async for acl, _, _ in call.pacer.each(stored)]
             characters = 0
             for wanted in request.filters:
-                results.append(found := result())
+                found = result()
+                results.append(found)
                 async for (acl, role, grant), entry in call.pacer.each(zip(stored, entries, strict=True)):
                     if _matches(wanted, acl):
                         characters += len(acl.resource_name) + len(acl.principal)

@@ -60,7 +60,9 @@ def compile_operations(policy: Policy) -> Policy:
 
 def _expand(grants: Iterable[Grant]) -> Iterator[Grant]:
     for grant in grants:
-        actions = {*grant.actions, *(_ADMIN_ACTIONS if "admin" in grant.actions else ())}
+        actions = set(grant.actions)
+        if "admin" in actions:
+            actions.update(_ADMIN_ACTIONS)
         if not grant.deny:
             actions |= {implied for action, implied in _IMPLIED_BY_ALLOWANCE.items() if action in actions}
             if grant.kind == CLUSTER and actions & {"create", "*"} and not grant.start and not grant.end:

@@ -106,7 +106,8 @@ class BrokerWorkload(TopicWorkload):
                 is_asked = False
                 raise
         except (BrokerResponseError, NoResponseError) as error:
-            (self._recorder.info if is_asked else self._recorder.fail)(invocation, error=str(error))
+            record = self._recorder.info if is_asked else self._recorder.fail
+            record(invocation, error=str(error))
             raise
         if is_committed:
             self._recorder.ok(invocation, offsets)

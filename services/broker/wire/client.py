@@ -72,7 +72,8 @@ class KafkaClient:
                 return await self._call_address(address, request, within_s)
             except NoResponseError as problem:
                 problems.append(str(problem))
-        raise (NoResponseError if self._has_received_response else ClusterUnreachableError)("; ".join(problems))
+        error_type = NoResponseError if self._has_received_response else ClusterUnreachableError
+        raise error_type("; ".join(problems))
 
     async def _call_address(self, address: str, request: KafkaRequest[MessageT], within_s: float | None) -> MessageT:
         within_s = self.call_s_max if within_s is None else within_s

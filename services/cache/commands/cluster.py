@@ -94,7 +94,9 @@ def cluster_nodes(session: Session, _: Argv) -> Reply:
     for master in _masters(session):
         for node in (master.place, *master.replicas):
             is_master = node is master.place
-            flags = [b"master" if is_master else b"slave", *([] if node.is_alive else [b"fail"])]
+            flags = [b"master" if is_master else b"slave"]
+            if not node.is_alive:
+                flags.append(b"fail")
             if node.id == b"%040x" % topology.own_id:
                 flags.insert(0, b"myself")
             fields = (

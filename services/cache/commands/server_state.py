@@ -9,18 +9,17 @@ from services.cache.session import NodeBase, Session
 
 def dump_server_state(node: NodeBase) -> list[list[bytes]]:
     """Returns the commands that recreate the node's server state."""
-    changed = node.settings.overrides
+    commands: list[list[bytes]] = []
+    if changed := node.settings.overrides:
+        commands.append([b"CONFIG", b"SET", *changed])
     users = node.users
-    return [
-        *([[b"CONFIG", b"SET", *changed]] if changed else []),
-        *(
-            [*build_setuser_command(user)]
-            for user in users.by_name.values()
-            if user is not users.default or users.is_default_changed
-        ),
-        *script_load_commands(node),
-        *([b"FUNCTION", b"LOAD", code] for code in library_sources(node)),
-    ]
+    for user in users.by_name.values():
+        if user is users.default and not users.is_default_changed:
+            continue
+        commands.append(list(build_setuser_command(user)))
+    commands += script_load_commands(node)
+    commands += [[b"FUNCTION", b"LOAD", code] for code in library_sources(node)]
+    return commands
 
 
 def restore_server_state(node: NodeBase, commands: list[list[bytes]]) -> None:

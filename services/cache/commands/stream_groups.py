@@ -448,10 +448,14 @@ def describe_stream(session: Session, argv: Argv) -> Reply:
 
 def _describe_group(stream: Stream, name: bytes, group: ConsumerGroup, count: int | None) -> Reply:
     def format_pending(of: StreamIdMap[PendingEntry], *, names: bool) -> list[Reply]:
-        return [
-            [format_stream_id(entry_id), *([each.consumer] if names else []), each.delivered_ms, each.deliveries]
-            for entry_id, each in islice(of.items(), count)
-        ]
+        rows: list[Reply] = []
+        for entry_id, pending in islice(of.items(), count):
+            row: list[Reply] = [format_stream_id(entry_id)]
+            if names:
+                row.append(pending.consumer)
+            row += pending.delivered_ms, pending.deliveries
+            rows.append(row)
+        return rows
 
     consumers: list[Reply] = [
         {

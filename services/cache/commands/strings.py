@@ -475,9 +475,12 @@ def lcs(session: Session, argv: Argv) -> Reply:
     parts = lcs_matches(one, other)
     if b"IDX" not in options:
         return b"".join(one[begin : begin + size] for begin, _, size in reversed(parts))
-    matches: list[Reply] = [
-        [[i, i + size - 1], [j, j + size - 1], *([size] if b"WITHMATCHLEN" in options else [])]
-        for i, j, size in parts
-        if size >= length_min
-    ]
+    matches: list[Reply] = []
+    for i, j, size in parts:
+        if size < length_min:
+            continue
+        match: list[Reply] = [[i, i + size - 1], [j, j + size - 1]]
+        if b"WITHMATCHLEN" in options:
+            match.append(size)
+        matches.append(match)
     return {b"matches": matches, b"len": sum(size for _, _, size in parts)}

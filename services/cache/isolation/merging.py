@@ -82,7 +82,10 @@ def mergeable_effects(keyspace: Keyspace, effects: Sequence[Effect]) -> list[tup
             continue
         kept.append((number, list(argv)))
         value = keyspace.databases[number].peek(argv[1]) if command.name == "pexpireat" else None
-        if value is not None and len(data := encode_dump(value)) <= min(LOGGED_VALUE_BYTES_MAX, remaining_bytes):
+        if value is None:
+            continue
+        data = encode_dump(value)
+        if len(data) <= min(LOGGED_VALUE_BYTES_MAX, remaining_bytes):
             remaining_bytes -= len(data)
             # The key may expire on other nodes before they learn of its extended TTL.
             kept.append((number, [b"RESTORE", argv[1], argv[2], data, b"ABSTTL"]))

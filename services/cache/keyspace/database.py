@@ -154,7 +154,8 @@ class Database:
 
     def split_bucket(self, number: int) -> dict[bytes, Value]:
         """Splits a slot's bucket while it is full and shared with other slots, and returns the resulting bucket."""
-        while len(bucket := self.slots[number]) >= buckets.KEYS_MAX:
+        bucket = self.slots[number]
+        while len(bucket) >= buckets.KEYS_MAX:
             halves = buckets.split_slot_range(self.slots, number)
             if halves is None:
                 break
@@ -162,6 +163,7 @@ class Database:
             lower = {key: value for key, value in bucket.items() if key not in upper}
             for slots, half in zip(halves, (lower, upper), strict=True):
                 self.slots[slots.start : slots.stop] = [half] * len(slots)
+            bucket = self.slots[number]
         return bucket
 
     def try_prepare_silent_write(self, key: bytes) -> bool:
@@ -195,7 +197,8 @@ class Database:
             return value
         if value is not None or not creates:
             return None
-        self.put(key, created := kind())
+        created = kind()
+        self.put(key, created)
         return created
 
     def remove(self, key: bytes) -> Value | None:

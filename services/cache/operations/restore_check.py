@@ -16,11 +16,13 @@ class CacheRestoreCheck(RestoreCheck):
     errors = (NoReply,)
 
     async def write(self, number: int) -> None:
-        if not isinstance(reply := await self._execute("SADD", self._keys[number % KEYS], number), int):
+        reply = await self._execute("SADD", self._keys[number % KEYS], number)
+        if not isinstance(reply, int):
             raise NoReply(str(reply))
 
     async def find_problem(self) -> str:
-        if not isinstance(reply := await self._execute("SUNION", *self._keys), list):
+        reply = await self._execute("SUNION", *self._keys)
+        if not isinstance(reply, list):
             raise NoReply(str(reply))
         restored = {int(member) for member in reply if isinstance(member, bytes)}
         earlier = range(max(restored, default=0))

@@ -147,7 +147,10 @@ class Coordinator:
                 self._frontend.disconnect_clients()
                 self._frontend.disconnect_cluster_clients()
                 self.shards.refresh()  # Opening replays the offline log, which needs all shards.
-                (self.isolation.start if action is Action.OPEN_OFFLINE_LOG else self.isolation.stop)()
+                if action is Action.OPEN_OFFLINE_LOG:
+                    self.isolation.start()
+                else:
+                    self.isolation.stop()
             case Action.DISCONNECT_CLIENTS:
                 self._frontend.disconnect_clients()
             case Action.REQUEST_EPOCH:

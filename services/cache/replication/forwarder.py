@@ -67,7 +67,10 @@ class SetPubSubInterest(Command[CacheState, None], tag="Hearing"):
     has_subscribers: bool = msgspec.field(name="hears")
 
     def apply(self, state: CacheState) -> None:
-        (state.subscribed_members.add if self.has_subscribers else state.subscribed_members.discard)(self.member)
+        if self.has_subscribers:
+            state.subscribed_members.add(self.member)
+        else:
+            state.subscribed_members.discard(self.member)
         state.notify(self)
 
 

@@ -262,9 +262,8 @@ async def run_client(
         try:
             with closing(await connect(runtime, nodes[runtime.random.integer(0, len(nodes))])) as client:
                 while not stopping.is_set():
-                    await (workload.read_first_list_key if only_reads else workload.run_random_operation)(
-                        client, f"{who}.{number}"
-                    )
+                    operation = workload.read_first_list_key if only_reads else workload.run_random_operation
+                    await operation(client, f"{who}.{number}")
                     await asyncio.sleep(runtime.random.random() * 0.2)
         except (OSError, NoReply):
             await asyncio.sleep(0.1)

@@ -37,7 +37,10 @@ SPLIT_WAIT_S_MAX = 30.0
 def _select_statement(request: pb.ListItemsRequest) -> str:
     names = (request.table, request.index) if request.index else (request.table,)
     source = ".".join('"' + name.replace('"', '""') + '"' for name in names)
-    return " ".join(["SELECT * FROM", source, *(["WHERE", request.condition] if request.condition.strip() else [])])
+    words = ["SELECT * FROM", source]
+    if request.condition.strip():
+        words += ["WHERE", request.condition]
+    return " ".join(words)
 
 
 class AdminApi(DocumentsServicer):

@@ -255,7 +255,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
             request.require("read", get.table.name)
         if (document := self.items.try_read(get)) is None:
             return None
-        if response_coding(request.http, body := msgspec.json.encode(document)):
+        body = msgspec.json.encode(document)
+        if response_coding(request.http, body):
             return None
         response = self.envelope.json_response(body, request.request_id)
         self._inline_durations.add(self._pipeline.now_s() - request.started_s)
@@ -294,7 +295,8 @@ class DynamoDbApi(AwsHandler[DynamoDbRequest, Operation]):
     async def execute(self, request: DynamoDbRequest, decoded: Operation) -> Response:
         try:
             body = msgspec.json.encode(await self._authorize_and_execute(decoded, request))
-            if not self._budget.has_capacity(size := len(body)) and _is_read(decoded):
+            size = len(body)
+            if not self._budget.has_capacity(size) and _is_read(decoded):
                 del body  # The read waits until its response fits in the memory budget, and is then repeated.
                 async with self._budget.reserve(size):
                     body = msgspec.json.encode(await self._authorize_and_execute(decoded, request))
@@ -470,7 +472,8 @@ def _first_item_error(response: operations.Response) -> tuple[str, str]:
     for member in ("UnprocessedItems", "UnprocessedKeys"):
         if response.get(member):
             return member, ""
-    if isinstance(entries := response.get("Responses"), list):
+    entries = response.get("Responses")
+    if isinstance(entries, list):
         for entry in entries:
             if "Error" in entry:
                 return entry["Error"]["Code"], entry["Error"]["Message"]

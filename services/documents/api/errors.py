@@ -28,8 +28,9 @@ def dynamodb_error(error: RequestError | ReplicaError | HttpError | AwsError) ->
     if isinstance(error, AwsError):
         return AwsError(error.code, error.message, 400 if error.status < 500 else error.status, namespace=_FRAMEWORK)
     if isinstance(error, ReplicaError):
-        code, status = ("ServiceUnavailable", 503) if error.definite else ("InternalServerError", 500)
-        return AwsError(code, str(error), status)
+        if error.definite:
+            return AwsError("ServiceUnavailable", str(error), 503)
+        return AwsError("InternalServerError", str(error), 500)
     return AwsError(
         error.code,
         error.message,

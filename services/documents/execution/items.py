@@ -178,7 +178,10 @@ class ItemExecutor:
                 return end
             await asyncio.sleep(0)
             # Commands may have run meanwhile, so the scan is opened again. The shard may also have split.
-            start, end = (start, last) if read.reverse else (last + b"\0", end)
+            if read.reverse:
+                end = last
+            else:
+                start = last + b"\0"
             state = await self.store.state_for(last, fresh=False)
 
     async def _read_copies(
@@ -203,8 +206,14 @@ class ItemExecutor:
             high = rows.end
             while (last := _fill_page(page, self.records_of(rows), read, (low, high), yielder)) is not None:
                 await asyncio.sleep(0)
-                low, high = (low, last) if read.reverse else (last + b"\0", high)
-            start, end = (start, rows.start) if read.reverse else (rows.end, end)
+                if read.reverse:
+                    high = last
+                else:
+                    low = last + b"\0"
+            if read.reverse:
+                end = rows.start
+            else:
+                start = rows.end
 
     async def _read_rows(self, query: ReadRows, *, consistent: bool) -> Rows:
         if (rows := await self.store.query(query.start, query, fresh=consistent)) is None:

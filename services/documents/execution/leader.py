@@ -90,7 +90,8 @@ class LeaderTasks:
         store = self._store
         await self._delete_decisions(shard)
         await self._trim_streams(shard)
-        if shard.state.obsolete_keys(summary := store.catalog.summary()):
+        summary = store.catalog.summary()
+        if shard.state.obsolete_keys(summary):
             await shard.propose(ForgetDroppedTables(summary))
         before_ms = self._cutoff_ms(RECEIPT_RETENTION_S)
         receipts = shard.state.scan_prefix(records.RECEIPT)

@@ -106,7 +106,8 @@ class TableExecutor:
         full = replace(table, region=region)
         basic = without_settings(table)
         is_full = (full != basic or operation.policy) and await self._store.is_supported(STORED_SETTINGS)
-        table, policy = (full, operation.policy) if is_full else (basic, "")
+        table = full if is_full else basic
+        policy = operation.policy if is_full else ""
         # The catalog replaces the end of the ID with a serial number.
         splits = await self._earlier_splits(table.id[:-SERIAL_BYTES]) if table.stream_view else {}
         is_unique = bool(table.stream_view) and await self._store.is_supported(UNIQUE_SEQUENCE_NUMBERS)

@@ -148,7 +148,8 @@ class Normalizer:
         if type(raw) is dict and len(raw) == 1:
             if type(raw.get("S")) is str or type(raw.get("BOOL")) is bool:
                 return raw
-            if type(number := raw.get("N")) is str:
+            number = raw.get("N")
+            if type(number) is str:
                 return {"N": self._number(number)}
         if type(raw) is not dict:
             if raw is not None:

@@ -84,12 +84,12 @@ class DocumentsBackup(ServiceBackup):
 
     async def transform_snapshots_for_restore(self, seeds: list[BootstrapState], taken_ms: int) -> list[BootstrapState]:
         """Ends the pause that the snapshots contain."""
-        return [
-            seed._replace(
-                commands=[encode((PauseCatalog if seed.group == CATALOG_GROUP else PauseShard)(b"", 0, False))]
-            )
-            for seed in seeds
-        ]
+        resumed = []
+        for seed in seeds:
+            command_type = PauseCatalog if seed.group == CATALOG_GROUP else PauseShard
+            end_pause = command_type(b"", 0, False)
+            resumed.append(seed._replace(commands=[encode(end_pause)]))
+        return resumed
 
 
 BACKUP = DocumentsBackup

@@ -77,9 +77,11 @@ def find_table(tables: Tables, name: str) -> Table:
 
 
 def _show_element(element: Any) -> str:
-    name, kind = (element.get("AttributeName"), element.get("KeyType")) if isinstance(element, dict) else (None, None)
-    if isinstance(name, str) and isinstance(kind, str):
-        return f"KeySchemaElement(attributeName={name}, keyType={kind})"
+    if isinstance(element, dict):
+        name = element.get("AttributeName")
+        kind = element.get("KeyType")
+        if isinstance(name, str) and isinstance(kind, str):
+            return f"KeySchemaElement(attributeName={name}, keyType={kind})"
     return "{...}" if isinstance(element, dict | list) else str(element)
 
 
@@ -138,7 +140,8 @@ class Fields:
         if actual is not kind or (kind is int and abs(value) >= 1 << 63):
             raise malformed(f"The member {name} has the wrong JSON type")
         if low is not None or high is not None:
-            measure, amount = ("value", value) if kind is int else ("length", len(value))
+            measure = "value" if kind is int else "length"
+            amount = value if kind is int else len(value)
             if low is not None and amount < low:
                 self._violate(name, value, f"have {measure} greater than or equal to {low}")
             if high is not None and amount > high:

@@ -214,7 +214,12 @@ def _write_request(fields: Fields, table_name: str, number: int, entry: Any) -> 
         ("PutRequest", "DeleteRequest"),
         "A write request must contain exactly one of PutRequest and DeleteRequest",
     )
-    kind, member = ("put", "Item") if choice == "PutRequest" else ("delete", "Key")
+    if choice == "PutRequest":
+        kind = "put"
+        member = "Item"
+    else:
+        kind = "delete"
+        member = "Key"
     raw = request.get(member, dict, required=True)
     fields.check()
     return kind, raw

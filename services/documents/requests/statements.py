@@ -83,7 +83,9 @@ def _equalities(where: Program, keys: tuple[KeyAttribute, ...]) -> tuple[Item, l
     found: Item = {}
     others = []
     for part in conjuncts(where):
-        name, constant = (part[1], part[0]) if part[0].value else (part[0], part[1])
+        name, constant = part[:2]
+        if name.value:  # The constant comes first.
+            name, constant = constant, name
         key = wanted.get(name.path)
         value = constant.value
         if len(part) == 3 and part[2].op == "=" and key and value and key.type in value and key.name not in found:

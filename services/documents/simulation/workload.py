@@ -191,6 +191,7 @@ class AccountsWorkload:
             except RequestFailed as error:
                 is_unknown = is_unknown or not error.definite
                 if not is_unknown or not remaining:
-                    (self._history.info if is_unknown else self._history.fail)(invocation, error=str(error))
+                    record = self._history.info if is_unknown else self._history.fail
+                    record(invocation, error=str(error))
                     raise
         self._history.ok(invocation, completed)

@@ -88,7 +88,8 @@ class Catalog(Struct):
         if is_open and (old is None or not old.stream_view):
             if stream is not None or len(self.streams) >= STREAMS_MAX:
                 raise CommandRefused("LimitExceededException", "Too many streams were created recently")
-            splits, is_unique = (origin.earlier_splits, origin.has_unique_numbers) if origin else (None, False)
+            splits = origin.earlier_splits if origin else None
+            is_unique = origin.has_unique_numbers if origin else False
             self.streams[key] = Stream(table, now_ms, earlier_splits=splits or {}, has_unique_numbers=is_unique)
         elif not is_open and stream is not None and not stream.closed_ms:
             self.streams[key] = replace(stream, closed_ms=max(1, now_ms))

@@ -99,7 +99,10 @@ class ReadRows(Query[ItemShard, Rows | None], tag="ReadRows"):
                 size += len(items[item_key] or b"")
             if len(rows) >= rows_max or size >= ROWS_BYTES_MAX:
                 last = key[len(space) :]
-                start, end = (last, end) if self.reverse else (start, last + b"\0")
+                if self.reverse:
+                    start = last
+                else:
+                    end = last + b"\0"
                 break
         locks = {key: holder for key, holder in state.locks.items() if key.startswith(self.lock_prefix)}
         return Rows(start, end, rows[::-1] if self.reverse else rows, items, locks)

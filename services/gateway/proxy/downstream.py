@@ -277,7 +277,10 @@ class DownstreamConnection(asyncio.Protocol):
             self._is_reading = reads
             if current is not None:
                 current.counted_s = 0.0  # No data could arrive while reading was paused.
-            (self._transport.resume_reading if reads else self._transport.pause_reading)()
+            if reads:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
 
     # Called by the responder.
 

@@ -89,7 +89,10 @@ class UpstreamConnection(asyncio.Protocol):
     def set_reading(self, *, reads: bool) -> None:
         if reads is not self._is_reading and not self.transport.is_closing():
             self._is_reading = reads
-            (self.transport.resume_reading if reads else self.transport.pause_reading)()
+            if reads:
+                self.transport.resume_reading()
+            else:
+                self.transport.pause_reading()
 
     def cancel(self) -> None:
         if self._exchange is None:

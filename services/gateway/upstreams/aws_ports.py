@@ -163,9 +163,10 @@ def _render_error(exchange: Exchange, api: str, error: AwsError) -> tuple[Respon
     fields = [
         ("date", http_date(int(exchange.client.proxy.clock.wall_s()))),
         ("content-length", str(len(response.body))),
-        *([("content-type", response.content_type)] if response.content_type else []),
-        *response.headers,
     ]
+    if response.content_type:
+        fields.append(("content-type", response.content_type))
+    fields += response.headers
     lines = "".join(f"{name}: {value}\r\n" for name, value in fields).encode("latin-1")
     body = b"" if method == "HEAD" else response.body
     return ResponseHead(error.status, lines, len(body)), body

@@ -45,10 +45,11 @@ class SplitHandler:
         self._rest = upstream.encode()
         self._shares = [(share, name.encode()) for name, share in options.shares.items()]
         self._by_name = {name.encode(): handlers[name] for name in (upstream, *options.shares)}
-        self._selectors = [
-            *((header_key_extractor(options.header),) if options.header else ()),
-            *((cookie_key_extractor(options.cookie),) if options.cookie else ()),
-        ]
+        self._selectors = []
+        if options.header:
+            self._selectors.append(header_key_extractor(options.header))
+        if options.cookie:
+            self._selectors.append(cookie_key_extractor(options.cookie))
 
     def handle(self, exchange: Exchange) -> None:
         for named in self._selectors:

@@ -169,7 +169,8 @@ async def _run_health_checks(checks: dict[str, Check], request: Request) -> Resp
             lines.append(f"[-]{name} failed: {refused.refusal.message}\n")
     if failed:
         return Response(503, "".join([*lines, "\n"]).encode(), headers=_NO_SNIFF)
-    return Response(200, "".join([*(lines if "verbose" in query else ()), "ok\n"]).encode(), headers=_NO_SNIFF)
+    details = "".join(lines) if "verbose" in query else ""
+    return Response(200, f"{details}ok\n".encode(), headers=_NO_SNIFF)
 
 
 def _unhealthy_response(reason: str) -> Response:

@@ -343,7 +343,8 @@ class WriteTransaction:
         if history is fresh:
             past = self.dead.delete(key) if len(self.dead) else None
             if past is not None:
-                self.live.set(key, history := past)
+                history = past
+                self.live.set(key, history)
             history.create_revision = main
         history.version += 1
         revision = varint(main)

@@ -270,7 +270,8 @@ def choose_branches(reader: RecordReader, request: pb.TxnRequest, effort: WorkBu
     for op in (request.success if succeeds else request.failure)[:]:
         kind = op.WhichOneof("request") or ""
         if kind == "request_txn":
-            branch = yield from choose_branches(reader, nested := op.request_txn, effort)
+            nested = op.request_txn
+            branch = yield from choose_branches(reader, nested, effort)
             operations.append((kind, branch))
             if effort.should_yield(OPERATION_UNITS * (1 + len(nested.compare) + len(branch.operations))):
                 yield

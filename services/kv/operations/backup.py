@@ -59,12 +59,11 @@ class KvBackup(ServiceBackup):
                 raise DamagedBackup(f"{path}: {error}") from error
         meta = SnapshotMeta(1, 1, Configuration(frozenset(member.id for member in members)))
         self.has_foreign_users = bool(records)
-        return [
-            self._with_bumped_revision(
-                BootstrapState(USERS_GROUP, meta, partial(_etcd_file_chunks, path)), summary.revision
-            ),
-            *([_user_store_state(meta, records)] if records else []),
-        ]
+        keys_state = BootstrapState(USERS_GROUP, meta, partial(_etcd_file_chunks, path))
+        states = [self._with_bumped_revision(keys_state, summary.revision)]
+        if records:
+            states.append(_user_store_state(meta, records))
+        return states
 
     async def _restored_state(self, seed: BootstrapState) -> BootstrapState:
         assert seed.state is not None, "kv's states are in its groups"

@@ -108,7 +108,8 @@ class RemoveEvents(Command[None], kw_only=True, tag="RemoveEvents"):
         backlog = _find_backlog(state, self.backlog_id)
         if backlog is None:
             return
-        found = {key for each in self.sequences if state.get(key := keys.event(backlog.id, each)) is not None}
+        event_keys = [keys.event(backlog.id, sequence) for sequence in self.sequences]
+        found = {key for key in event_keys if state.get(key) is not None}
         for key in sorted(found):
             state.delete(key)
         first = max(backlog.first_sequence, self.first_sequence)

@@ -328,10 +328,12 @@ class RepairScanner:
 
 def format_degraded_summary(spare: Mapping[int, int]) -> str:
     """Returns a summary of degraded objects for operators, or an empty string if there are none."""
+    if not any(spare.values()):
+        return ""
+    parts = [f"{sum(spare.values())} objects or parts of them lack shards"]
+    if spare.get(0):
+        parts.append(f"{spare[0]} would be lost with one more drive")
     lost = sum(number for left, number in spare.items() if left < 0)
-    parts = [
-        f"{sum(spare.values())} objects or parts of them lack shards",
-        *([f"{spare[0]} would be lost with one more drive"] if spare.get(0) else []),
-        *([f"{lost} cannot be read now"] if lost else []),
-    ]
-    return ", ".join(parts) if any(spare.values()) else ""
+    if lost:
+        parts.append(f"{lost} cannot be read now")
+    return ", ".join(parts)

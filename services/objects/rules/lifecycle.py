@@ -196,7 +196,9 @@ def _parse_rule(element: Element) -> LifecycleRule:
 
 def _filter_elements(condition: Element) -> list[Element]:
     both = condition.find("And")
-    return [*condition.children, *(both.children if both is not None else [])]
+    if both is None:
+        return list(condition.children)
+    return [*condition.children, *both.children]
 
 
 def _has_conflicting_prefixes(rule: Element) -> bool:

@@ -49,7 +49,10 @@ async def _crash_at_failpoint(cluster: SimCluster, name: str, passes: int, *, po
         if not passes:
             host.record_event(f"failpoint {name}")
             ended.set_result(host)
-            (host.crash if power_lost else host.kill)()
+            if power_lost:
+                host.crash()
+            else:
+                host.kill()
 
     cluster.world.sites.watch(name, on_hit)
     try:

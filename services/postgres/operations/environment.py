@@ -39,5 +39,7 @@ def derived_variables(
 
 def _write_der_key(key: Path) -> str:
     """Converts a PKCS #8 key from PEM to DER, which the JDBC driver requires, and returns the new file's path."""
-    write_atomically(der := key.with_suffix(".pk8"), base64.b64decode(key.read_bytes().split(b"-----")[2]))
+    der = key.with_suffix(".pk8")
+    pem_body = key.read_bytes().split(b"-----")[2]
+    write_atomically(der, base64.b64decode(pem_body))
     return str(der)

@@ -90,9 +90,13 @@ class SessionRelay:
             if not (is_faulted or self._requests.held or self._responses.held):
                 self._is_bypassing = not self._is_bypassing
         if not self._is_bypassing:
-            (self._on_requests if is_request else self._on_responses)(data)
+            if is_request:
+                self._on_requests(data)
+            else:
+                self._on_responses(data)
             return
-        (self._server if is_request else self._client).write(data)
+        receiver = self._server if is_request else self._client
+        receiver.write(data)
         self._journal.append((is_request, data, self._now_s()))
         self._journal_bytes += len(data)
         if self._journal_bytes > JOURNAL_BYTES_MAX:

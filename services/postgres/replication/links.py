@@ -187,7 +187,8 @@ class Links:
         if request.target == "/v3/auth/authenticate":
             with suppress(msgspec.DecodeError, KeyError):
                 login = msgspec.json.decode(request.body, type=dict[str, str | None])
-                self._authenticate(token := _basic(login["name"], login["password"]))
+                token = _basic(login["name"], login["password"])
+                self._authenticate(token)
                 return Response(200, msgspec.json.encode({"token": token}), JSON)
         user = self._authenticate(request.headers.get("authorization", ""))
         if request.target.startswith("/v3/"):

@@ -198,7 +198,8 @@ class PatroniServer:
             links.end_promotion()
         links.is_retrying_promotion = links.is_promoting
         # Patroni does not start if its own member key names an address that responds.
-        await self._update_keys(f"members/{self._node}", *(CLUSTER_KEYS if is_origin else ()))
+        cluster_keys = CLUSTER_KEYS if is_origin else ()
+        await self._update_keys(f"members/{self._node}", *cluster_keys)
         if instance.system_id and not is_origin:
             await self._recreate_keys()
             is_open_election = UNKNOWN_LEADER.encode() in (await self._read_key("sync")).value
@@ -290,7 +291,8 @@ class PatroniServer:
     async def _replay_as_replica(self, option: str) -> None:
         """Turns a former primary into a replica. Patroni's crash recovery would append WAL, which wins elections."""
         instance = self.instance
-        await instance.run("touch", signal_file := f"{instance.data}/recovery.signal")
+        signal_file = f"{instance.data}/recovery.signal"
+        await instance.run("touch", signal_file)
         command = instance.installation.program("postgres"), option, "-D", instance.data, "-k", instance.socket_dir
         try:
             await instance.run(*command, *REPLAY_OPTIONS)

@@ -114,6 +114,7 @@ def _digest(instance: Instance, position: int) -> str:
         size = max(segments).lstat().st_size
         high, low = divmod(position - 1, 1 << 32)
         path = max(each for each in segments if each.name.endswith(f"{high:08X}{low // size:08X}"))
-        count = min(SAMPLE_BYTES, end := low % size + 1)
+        end = low % size + 1
+        count = min(SAMPLE_BYTES, end)
         sample = read_server_file(path, count, end - count)
     return hashlib.sha256(sample).hexdigest()

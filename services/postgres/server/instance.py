@@ -87,7 +87,9 @@ class Instance:
         home = self.node_dir / HOME
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._initdb_options = ["--encoding=UTF8", f"--locale={default_locale()}", f"--username={self.section.user}"]
-        self._initdb_options += ["--data-checksums", *(["--no-sync"] if is_fsync_disabled() else [])]
+        self._initdb_options.append("--data-checksums")
+        if is_fsync_disabled():
+            self._initdb_options.append("--no-sync")
         self._initdb_options += [*self.section.initdb_options, "--auth=reject"]
         self._icu_fallback = icu_fallback(self.installation.major, self.section.initdb_options)
         inputs = [*self._initdb_options, self._icu_fallback]

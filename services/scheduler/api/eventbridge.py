@@ -73,7 +73,9 @@ class _Call(NamedTuple):
         group = ""
         if http.method in ("POST", "PUT"):
             with suppress(AwsError):
-                group = named if isinstance(named := parse_json_body(http.body).get("GroupName"), str) else ""
+                named = parse_json_body(http.body).get("GroupName")
+                if isinstance(named, str):
+                    group = named
         return self.resource and shapes.qualified_name(
             group or self.parameter("groupName", DEFAULT_GROUP), self.resource
         )

@@ -56,8 +56,11 @@ class DeleteIndex:
 
     def filter(self, batch: pa.RecordBatch, sequence_number: int) -> pa.RecordBatch:
         """Returns the rows that are not deleted, of a data file with this sequence number."""
-        while self._unread and _sequence_number(entry := self._entries[self._unread - 1]) > sequence_number:
+        while self._unread:
+            entry = self._entries[self._unread - 1]
             deleted_at = _sequence_number(entry)
+            if deleted_at <= sequence_number:
+                break
             for _, deletes in self._reader.read(entry.data_file, Schema(*self.key_fields)):
                 for key in self._keys(deletes):
                     self._deleted.setdefault(key, deleted_at)  # The newest file is read first.

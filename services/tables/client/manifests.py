@@ -118,7 +118,8 @@ def without_disputed_bounds(manifest: ManifestFile, partition_type: StructType) 
 def unify_nans(file: DataFile) -> None:
     """Makes partitions with NaN equal. A list compares its items by identity before it compares their values."""
     for position in range(len(file.partition)):
-        if isinstance(value := file.partition[position], float) and math.isnan(value):
+        value = file.partition[position]
+        if isinstance(value, float) and math.isnan(value):
             file.partition[position] = math.nan
 
 

@@ -124,7 +124,8 @@ def _to_integer(value: Any, column: Column, _: ConnectSchema) -> int:
 def _to_double(value: object, _: Column, __: ConnectSchema) -> float:
     if isinstance(value, str) and value in _NON_FINITE:
         return _NON_FINITE[value]
-    if math.isinf(number := float(_to_number(value, "a number"))):
+    number = float(_to_number(value, "a number"))
+    if math.isinf(number):
         raise ValueError("the number is outside the range of double")
     return number
 

@@ -64,8 +64,11 @@ class Layout(Struct, frozen=True):
     def properties(self, mirror_id: str, field_ids: Mapping[str, int]) -> dict[str, str]:
         """Returns the table properties that record this layout."""
         ids = _FieldIds(mirror_id, {name: field_ids[name] for name in self.column_types()})
+        declarations = list(self.declarations)
+        if self.is_extended:
+            declarations.append(_EXTENDED_MARK)
         return {
-            SCHEMA_PROPERTY: format_schema([*self.declarations, *([_EXTENDED_MARK] if self.is_extended else [])]),
+            SCHEMA_PROPERTY: format_schema(declarations),
             FIELD_IDS_PROPERTY: msgspec.json.encode(ids).decode(),
         }
 

@@ -109,7 +109,8 @@ class MirrorSupervisor:
                 while not reading.done() and (mirrors := self._active_mirrors()):
                     assignment = self._assignment(mirrors)
                     if assignment != sent and not process.stdin.is_closing():
-                        process.stdin.write(msgspec.json.encode(sent := assignment) + b"\n")
+                        sent = assignment
+                        process.stdin.write(msgspec.json.encode(assignment) + b"\n")
                     await asyncio.wait([reading], timeout=POLL_INTERVAL_S)
                 problem = reading.result() if reading.done() else ""
                 scope.cancel()

@@ -150,7 +150,8 @@ class MirrorTask:
     def _begin(self, action: str) -> None:
         """Records the running action. Raises an error if it has exceeded the memory limit in an earlier worker."""
         if (self._mirror.id, action) in self.assignment.skipped:
-            raise (MirrorFailed if action == COPYING else UnsupportedTableError)(
+            error_type = MirrorFailed if action == COPYING else UnsupportedTableError
+            raise error_type(
                 f"more than {self.assignment.memory_bytes_max >> 20} MiB of memory is needed for {action} "
                 "(tables.worker_memory_bytes_max); start the mirror again to retry"
             )

@@ -148,7 +148,8 @@ class TablesWorkload:
                 for address in self._addresses():
                     while not (metadata := await self._load("auditor", runtime, table, address)):  # noqa: ASYNC110
                         await asyncio.sleep(RETRY_PAUSE_S)
-                    found.append(snapshots := {each["snapshot-id"] for each in metadata["snapshots"]})
+                    snapshots = {snapshot["snapshot-id"] for snapshot in metadata["snapshots"]}
+                    found.append(snapshots)
                     if lost := self._acknowledged[table] - snapshots:
                         raise GuaranteeViolation(f"table {table} lost the acknowledged snapshots {sorted(lost)}")
                     if extra := self._refused & snapshots:

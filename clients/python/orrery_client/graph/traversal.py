@@ -54,7 +54,8 @@ def _holds(properties: dict[str, Any], name: str, wanted: Any) -> bool:
 
 
 def _test(predicate: Callable[[Any], object], value: object) -> bool:
-    if isinstance(result := predicate(value), CoroutineType):
+    result = predicate(value)
+    if isinstance(result, CoroutineType):
         result.close()
         raise TypeError("a condition must not be an async function")
     return bool(result)

@@ -298,7 +298,8 @@ class Writer:
         """
         delays = retry_delays(self._random)
         while True:
-            result = await prepare(draft := _Draft(Reader(self._client, self._keys)))
+            draft = _Draft(Reader(self._client, self._keys))
+            result = await prepare(draft)
             if not draft.writes and not when.compares:
                 return result
             condition = Condition(tuple(draft.compares.values())) & when
@@ -319,7 +320,8 @@ class Writer:
                     raise
                 if not is_repeatable:
                     with suppress(Unavailable, NodeNotFound, ValueError):
-                        result = await prepare(draft := _Draft(Reader(self._client, self._keys)))
+                        draft = _Draft(Reader(self._client, self._keys))
+                        result = await prepare(draft)
                         if not draft.writes:
                             return result
                     raise

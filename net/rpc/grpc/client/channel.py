@@ -281,7 +281,9 @@ class Channel(grpc.aio.Channel):
         waiting, self._waiting = self._waiting, deque()
         for call, _ in waiting:
             call.fail_unsent(code, details)
-        connections = [*self._draining, *([self._connection] if self._connection is not None else [])]
+        connections = list(self._draining)
+        if self._connection is not None:
+            connections.append(self._connection)
         self._connection = None
         calls = [
             cast(ClientCall, stream.owner)

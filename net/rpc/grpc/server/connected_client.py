@@ -211,7 +211,8 @@ class ConnectedClient(Http2Protocol):
         idle_s = self._drain_timer.idle_s(now_s, self.http2.dequeued_bytes, has_unsent=self.http2.queued_bytes > 0)
         self.drain()
         for stream in list(self.http2.streams.values()):
-            if isinstance(call := stream.owner, NetworkCall):
+            call = stream.owner
+            if isinstance(call, NetworkCall):
                 idle_s_max = STREAM_IDLE_S_MAX if call.method.streams_responses else CALL_IDLE_S_MAX
                 if idle_s >= idle_s_max:
                     call.terminate(grpc.StatusCode.UNAVAILABLE, reason)

@@ -168,7 +168,10 @@ async def _fail(
     selected: list[object] = []
     others: list[object] = []
     async for entry in call.pacer.each(getattr(message, entries.request_field)):
-        (selected if any(map(fault.selects, request.names_in(entry))) else others).append(entry)
+        if any(map(fault.selects, request.names_in(entry))):
+            selected.append(entry)
+        else:
+            others.append(entry)
     if not selected or errors.fails_all_entries(code):  # Without an entry, the rule names a group or a transaction.
         selected = getattr(message, entries.request_field)
         others = []

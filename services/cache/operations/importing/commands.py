@@ -31,9 +31,11 @@ def commands_for_record(record: KeyRecord) -> Iterator[Argv]:
             yield b"PEXPIREAT", key, deadline
         return
     assert isinstance(value, ListValue | SetValue | Hash | SortedSet | Stream)
-    if len(value) <= ELEMENTS_MAX and len(payload := encode_dump(value)) <= BYTES_MAX:
-        yield b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL"
-        return
+    if len(value) <= ELEMENTS_MAX:
+        payload = encode_dump(value)
+        if len(payload) <= BYTES_MAX:
+            yield b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL"
+            return
     yield b"DEL", key
     yield from _stream_commands(key, value) if isinstance(value, Stream) else _commands_for_collection(key, value)
     if deadline_ms is not None:

@@ -57,9 +57,10 @@ class _ItemDetails(Struct):
 
 
 def _unique_names(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(found := dict(pairs)) < len(pairs):
+    members = dict(pairs)
+    if len(members) < len(pairs):
         raise ValueError("a name occurs twice in an object")
-    return found
+    return members
 
 
 async def _parse_item(text: str) -> dict[str, Any]:
@@ -85,12 +86,13 @@ def _has_single_types(item: dict[str, Any]) -> bool:
     """Returns whether each value, at any depth, has one member. The service would ignore the unknown ones."""
     pending = [*item.values()]
     while pending:
-        if not isinstance(value := pending.pop(), dict) or len(value) != 1:
+        value = pending.pop()
+        if not isinstance(value, dict) or len(value) != 1:
             return False
-        if isinstance(members := value.get("M"), dict):
-            pending += members.values()
-        elif isinstance(elements := value.get("L"), list):
-            pending += elements
+        if isinstance(value.get("M"), dict):
+            pending += value["M"].values()
+        elif isinstance(value.get("L"), list):
+            pending += value["L"]
     return True
 
 

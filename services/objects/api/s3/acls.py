@@ -42,7 +42,9 @@ def authorize_initial_acl(call: S3Request, action: str) -> None:
 
 async def _list_users(call: S3Request, *, fresh: bool = False) -> list[User]:
     shared = call.store.shared_users
-    return [*(shared.list_users() if shared else ()), *await call.store.metadata.query(ListUsers(), fresh=fresh)]
+    users = list(shared.list_users()) if shared else []
+    users += await call.store.metadata.query(ListUsers(), fresh=fresh)
+    return users
 
 
 def _check_public_acl(bucket: Bucket, encoded: bytes, owner: str) -> bytes:

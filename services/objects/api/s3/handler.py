@@ -163,7 +163,8 @@ class S3Handler(AwsHandler[S3Request, S3Operation]):
             call.parse(address)
             if address.bucket and address.canonical_path == "/" and users.is_signed_for_iam_or_sts(call):
                 # A host such as `sts.DOMAIN` does not name a bucket.
-                call.parse(address := address._replace(bucket="", resource="/"))
+                address = address._replace(bucket="", resource="/")
+                call.parse(address)
         finally:
             if self.protocol.pipeline.is_active:
                 call.add_resource(resource_name(address.bucket, address.key))

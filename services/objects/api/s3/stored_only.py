@@ -42,7 +42,8 @@ class DefaultedSetting(NamedTuple):
         return S3Response(200, {"content-type": XML}, document)
 
     async def _put(self, call: S3Request) -> S3Response:
-        parse_stored_only(document := await call.read_document(), self.root)
+        document = await call.read_document()
+        parse_stored_only(document, self.root)
         await call.store.metadata.propose(
             SetBucketSetting(bucket=call.bucket, name=self.subresource, document=document)
         )
@@ -68,7 +69,8 @@ class NamedSettings(NamedTuple):
         yield S3Operation(f"DeleteBucket{self.root}", "DELETE", level, write, self._delete, name, parameters=("id",))
 
     def _setting_name(self, call: S3Request) -> str:
-        if not _is_id(wanted := call.query.get("id", "")):
+        wanted = call.query.get("id", "")
+        if not _is_id(wanted):
             message = "The ID must consist of 1 to 64 letters, digits, periods, dashes and underscores."
             raise S3Error(ErrorCode.INVALID_ARGUMENT, message, ArgumentName="id")
         return f"{self.subresource}/{wanted}"

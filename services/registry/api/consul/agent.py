@@ -87,7 +87,8 @@ class AgentHandler:
 
         def build_items() -> LazyItems:
             nonlocal found
-            return LazyItems(map(self._health_json, found := find()))
+            found = find()
+            return LazyItems(map(self._health_json, found))
 
         if found and query.get("format") != "text":
             topic = WatchTopic(WatchTopicKind.SERVICE, name)

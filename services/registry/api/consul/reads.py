@@ -144,7 +144,8 @@ class LazyItems:
 
     def join(self, parts: Iterable[bytes]) -> bytes:
         """Returns the response that consists of the encoded batches, which it copies only once."""
-        opening, closing = (b"{", b"}") if self.named_by else (b"[", b"]")
+        opening = b"{" if self.named_by else b"["
+        closing = b"}" if self.named_by else b"]"
         separated = [piece for part in parts if part for piece in (b",", part)]
         return b"".join((self.enclosure[0], opening, *separated[1:], closing, self.enclosure[1]))
 
@@ -281,12 +282,14 @@ class ReadResponder:
         if staleness.is_stale and (options.consistent or too_old):
             raise HttpError(500, NO_LEADER)
         suppressed = self.suppressed_transitions()
-        return (
+        headers = [
             ("x-consul-knownleader", "false" if staleness.is_stale else "true"),
             ("x-consul-lastcontact", str(staleness.behind_ms)),
             ("x-consul-effective-consistency", "stale" if options.stale or staleness.is_stale else "leader"),
-            *((("x-orrery-flips-held-back", str(suppressed)),) if suppressed else ()),
-        )
+        ]
+        if suppressed:
+            headers.append(("x-orrery-flips-held-back", str(suppressed)))
+        return tuple(headers)
 
 
 def encode_json(value: Json, *, pretty: bool) -> bytes:
