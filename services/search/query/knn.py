@@ -12,11 +12,10 @@ from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, PARENT, ROO
 from services.search.options import Options, as_list
 from services.search.query.combining import boosted, read_boost
 from services.search.query.leaves import Leaves
+from services.search.query.limits import RESULTS_MAX
 
 Compile = Callable[[Any], q.Query]
 """Compiles the body of an inner query."""
-NEIGHBORS_MAX = 10_000
-"""OpenSearch's limit on `k`."""
 _SCRIPT_SPACES = ("l2", "l1", "linf", "cosinesimil", "innerproduct")
 
 
@@ -69,7 +68,7 @@ def _opensearch_knn(leaves: Leaves, name: str, options: Options, compile_inner: 
     filters = []
     if (condition := options.get("filter")) is not None:
         filters.append(compile_inner(condition))
-    k = options.integer("k", 0, 1, NEIGHBORS_MAX)
+    k = options.integer("k", 0, 1, RESULTS_MAX)
     options.choice("expand_nested_docs", ("false",), "false")
     boost = read_boost(options)
     options.finish("method_parameters", "rescore", "max_distance")  # The first two tune approximate searches.
@@ -78,8 +77,8 @@ def _opensearch_knn(leaves: Leaves, name: str, options: Options, compile_inner: 
 
 def _elasticsearch_knn(leaves: Leaves, options: Options, compile_inner: Compile, default_k: int) -> q.Query:
     field, similarity = _similarity(leaves, options.text("field"), options.required("query_vector"))
-    k = options.integer("k", min(default_k, NEIGHBORS_MAX), 1, NEIGHBORS_MAX)
-    if options.integer("num_candidates", k, 1, NEIGHBORS_MAX) < k:
+    k = options.integer("k", min(default_k, RESULTS_MAX), 1, RESULTS_MAX)
+    if options.integer("num_candidates", k, 1, RESULTS_MAX) < k:
         raise SearchError(ILLEGAL_ARGUMENT, "[num_candidates] cannot be less than [k]")
     min_score = 0.0
     if options.has("similarity"):

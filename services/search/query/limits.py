@@ -11,6 +11,8 @@ EXPRESSION_DEPTH_MAX = 40
 QUERY_TEXT_LENGTH_MAX = 100_000
 SLOP_MAX = 10_000
 BOOST_MAX = 1e6
+RESULTS_MAX = 10_000
+"""The neighbors of a vector search, and the options of a suggester. It equals the default result window."""
 TAG_LENGTH_MAX = 256
 """The length to which a highlighting tag or a separator is truncated. A result repeats it for each match."""
 LONG_MAX = 2**63 - 1

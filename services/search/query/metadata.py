@@ -12,7 +12,7 @@ from services.search.mapping.documents import NODE_BITS
 from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, Field
 from services.search.options import check_patterns, glob_matches
 from services.search.query.combining import constant_score
-from services.search.query.limits import CLAUSES_MAX, LONG_MAX
+from services.search.query.limits import LONG_MAX
 from services.search.query.ranges import inclusive_bounds
 
 METADATA = {
@@ -21,6 +21,8 @@ METADATA = {
     "_seq_no": Field("_seq_no", "long", "i:_seq_no"),
     "_version": Field("_version", "long", "i:_version"),
 }
+SEQUENCE_NUMBERS_MAX = 128
+"""The values of a `terms` query on `_seq_no`. Each becomes a range, although the query counts as one clause."""
 _METADATA_KEYS = {field.key for field in METADATA.values()}
 
 
@@ -63,7 +65,7 @@ def _replace_leaf(leaf: q.Unscored, index_names: Collection[str]) -> q.Query:
             return q.All() if _selects_index(patterns, index_names) else q.NOTHING
         case "_index", q.Wildcard() as wildcard:
             return q.All() if any(map(wildcard.matches, index_names)) else q.NOTHING
-        case "_seq_no", q.Terms(values=values) if len(values) <= CLAUSES_MAX:
+        case "_seq_no", q.Terms(values=values) if len(values) <= SEQUENCE_NUMBERS_MAX:
             ranges = [_sequence_range(number, number) for number in map(int, values)]
             return constant_score(q.any_of(ranges))
         case "_seq_no", q.Range() as numbers:

@@ -26,8 +26,7 @@ _CONJUNCTION = re.compile(r"(?:AND|OR)(?![^\s(])|&&|\|\|")
 _MODIFIER = re.compile(r"NOT(?![^\s(])|[-+!](?!\s)")
 _BOOST = re.compile(r"\^([\d.]{0,9})")
 _TILDE = re.compile(r"~([\d.]{0,9})")
-_SPECIAL_CHARACTER = re.compile(r'[-\\+!():^\[\]"{}~*?|&/]')
-_ESCAPED_CHARACTER = re.compile(r"\\(.)", re.DOTALL)
+_SPECIAL_CHARACTER = r'[-\\+!():^\[\]"{}~*?|&/]'
 _EMPTY_GROUP = re.compile(r"\s*\)")
 _LONE_ASTERISK = re.compile(r'\*(?![^\s()\[\]{}:^~"!/])')
 _ENDS_PLAIN_WORDS = re.compile(f"[:^~]|{_LONE_ASTERISK.pattern}")
@@ -64,7 +63,7 @@ def parse_query_string(leaves: Leaves, options: Options) -> q.Query:
     options.integer("max_determinized_states", 0)
     text = options.text("query")
     if options.flag("escape"):
-        text = _SPECIAL_CHARACTER.sub(r"\\\g<0>", text)
+        text = re.sub(_SPECIAL_CHARACTER, r"\\\g<0>", text)
     target = _select(leaves, options.texts("default_field"), options.texts("fields"))
     builder = ValueBuilder(leaves, options)
     check_text_length(text)
@@ -82,7 +81,7 @@ def _select(leaves: Leaves, names: list[str], patterns: list[str]) -> Target:
 
 
 def _unescape(text: str) -> str:
-    return _ESCAPED_CHARACTER.sub(r"\1", text)
+    return re.sub(r"\\(.)", r"\1", text, flags=re.DOTALL)
 
 
 def _unquote(bound: str) -> str:

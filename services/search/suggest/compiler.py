@@ -14,7 +14,7 @@ from services.search.mapping.mapping import Mapping
 from services.search.mapping.tokenizers import Token
 from services.search.options import Options, as_list, as_text
 from services.search.query.leaves import STRING_TYPES
-from services.search.query.limits import TAG_LENGTH_MAX
+from services.search.query.limits import RESULTS_MAX, TAG_LENGTH_MAX
 from services.search.query.match_options import read_analyzer
 from services.search.query.regexp import compile_regexp, parse_flags
 from services.search.suggest.contexts import compile_contexts
@@ -30,8 +30,6 @@ from services.search.suggest.messages import (
 
 TOTAL_TEXT_LENGTH_MAX = 16_384
 """The limit on the texts of all suggesters. They can share one text, so a small request can repeat it."""
-OPTIONS_MAX = 10_000
-"""The limit on `size` and `shard_size`."""
 _DEFAULT_SIZE = 5
 _TRIGRAM = 3
 """The number of words that the language model of a phrase suggester can relate."""
@@ -101,7 +99,7 @@ def _read_field(mapping: Mapping, options: Options) -> Field:
 
 
 def _read_size(options: Options, key: str = "size", default: int = _DEFAULT_SIZE) -> int:
-    return options.integer(key, default, 1, OPTIONS_MAX)
+    return options.integer(key, default, 1, RESULTS_MAX)
 
 
 def _spelling(field: Field, options: Options, size: int) -> Spelling:
