@@ -1,53 +1,32 @@
-"""Built-in and custom analyzers."""
+"""Analyzers, and their construction from the `analysis` section of an index's settings."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
-from math import inf, prod
+from itertools import chain, islice
 from typing import Any, NoReturn
 
+from services.search.engine.deadline import check_deadline
 from services.search.engine.real.words import separate_words
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.analysis_size import analysis_bytes, check_analysis_size
-from services.search.mapping.analysis_work import charge_analysis
-from services.search.mapping.char_filters import CharFilter, build_char_filter, filter_text, tokenize_filtered
-from services.search.mapping.growth import CHARACTER_SIZE, component_growth, component_work
-from services.search.mapping.patterns import PATTERNS_MAX
-from services.search.mapping.synonyms import Synonyms, synonyms
-from services.search.mapping.token_filters import CJK_STOP_WORDS, LANGUAGES, WITHOUT_STOP_WORDS, build_filter
-from services.search.mapping.tokenizers import (
-    Token,
-    TokenFilter,
-    Tokenizer,
-    build_tokenizer,
-    standard_words,
-)
-from services.search.mapping.unimplemented import Unimplemented, unknown_component
+from services.search.mapping.analyzer_output import count_output
+from services.search.mapping.built_in_analyzers import UNSUPPORTED_OPTIONS, built_in_components
+from services.search.mapping.char_filters import CharFilter, filter_text, tokenize_filtered
+from services.search.mapping.components import Component, Components
+from services.search.mapping.limits import FILTERS_MAX, ITEM_SIZE, new_expanded_size
+from services.search.mapping.synonyms import Synonyms
+from services.search.mapping.tokenizers import Token, TokenFilter, Tokenizer, standard_words
+from services.search.mapping.unimplemented import Unimplemented
 from services.search.mapping.word_delimiter import WordDelimiter
-from services.search.options import Options, as_list, trim
+from services.search.options import Options, as_list
+from services.search.result_size import ResultSize
 
-FILTERS_MAX = 32
 PATHS_MAX = 128
+"""The combinations of synonyms and split words in one text of a query."""
+TERM_CHARACTERS_MAX = 16_000_000
+"""The limit on the size of the terms that one component of an analyzer produces from one value."""
 POSITION_GAP = 100
 """The positions between two values of an array, which keep a phrase from spanning both."""
-TERM_CHARACTERS_MAX = 16_000_000
-"""The limit on the total length of the terms that one stage of an analyzer produces from one value."""
-_CHARGED_CHARACTERS = 1024
-"""The work that a stage reports at once, which saves a call for each token."""
-_WORD_LISTS = (
-    "stopwords",
-    "keep_words",
-    "keywords",
-    "articles",
-    "protected_words",
-    "stem_exclusion",
-    "escaped_tags",
-    "filter",
-    "char_filter",
-)
-_BUILT_IN_OPTIONS = ("stopwords_path", "stopwords_case", "stem_exclusion", "stem_exclusion_path", "version")
-"""The options of OpenSearch's built-in analyzers, besides those that `_built_in` reads. It ignores all others."""
 NORMALIZERS = (
     "lowercase",
     "uppercase",
@@ -58,13 +37,7 @@ NORMALIZERS = (
     "german_normalization",
     "truncate",
 )
-_SIZE_SETTINGS = {
-    "ngram": ("max_ngram_diff", "min_gram", "max_gram"),
-    "shingle": ("max_shingle_diff", "min_shingle_size", "max_shingle_size"),
-}
-"""The setting that limits the difference of a component's two sizes, if the index sets it."""
-_PRECONFIGURED = {("filter", name): {"max_gram": 1} for name in ("edge_ngram", "edgeNGram")}
-"""The options in which a built-in component that is used by name differs from the defaults of its type."""
+"""The token filters that also apply to patterns and to the bounds of ranges."""
 FORMAT_SETTING = "format_version"
 FORMAT = "2"
 """The setting that every new index receives. An index without it keeps the terms of the first format.
@@ -72,6 +45,10 @@ FORMAT = "2"
 The first format uses Snowball's stemmer for `english`, `porter` and `light_english`, puts all tokens of
 `path_hierarchy` at one position, ignores the stop word lists that tantivy lacks, and accepts fewer forms of dates.
 """
+_COUNTING_INTERVAL = 1024
+"""The output that a component reports at once, which saves a call for each token."""
+_SIMPLE_SIZE_PER_CHARACTER = 4 * ITEM_SIZE
+"""A bound on the output of a simple analyzer: one term for each character, which folding can make a few longer."""
 
 
 def is_first_format(settings: dict[str, Any]) -> bool:
@@ -79,128 +56,167 @@ def is_first_format(settings: dict[str, Any]) -> bool:
     return bool(settings) and FORMAT_SETTING not in settings
 
 
-def limited_tokens(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]:
-    """Raises SearchError if one of several `streams` exceeds its share of the limit."""
-    size = 0
+def fits_simple_analyzer(length: int) -> bool:
+    """Returns whether texts of this total length are within all limits if their analyzers are simple."""
+    return length * _SIMPLE_SIZE_PER_CHARACTER <= TERM_CHARACTERS_MAX
+
+
+def _limited(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]:
+    """Counts the output of a component. Raises SearchError if one of several `streams` exceeds its share."""
     size_left = TERM_CHARACTERS_MAX // streams
+    uncounted = 0
     for token in tokens:
-        if (size := size + len(token.term) + 8) > size_left:
+        uncounted += len(token.term) + ITEM_SIZE
+        if uncounted > size_left:
             raise SearchError(ILLEGAL_ARGUMENT, "the analyzer produces too many tokens for one value")
-        if size > _CHARGED_CHARACTERS:
-            charge_analysis(size)
-            size_left -= size
-            size = 0
+        if uncounted > _COUNTING_INTERVAL:
+            count_output(uncounted)
+            size_left -= uncounted
+            uncounted = 0
         yield token
-    charge_analysis(size)
+    count_output(uncounted)
 
 
-def _filtered(tokens: Iterable[Token], filters: list[TokenFilter]) -> list[Token]:
+def _filtered(tokens: Iterable[Token], filters: list[Component[TokenFilter]]) -> Iterable[Token]:
+    """Applies filters to the output of a tokenizer. A simple filter needs no limit, because its input has one."""
+    tokens = _limited(tokens)
     for token_filter in filters:
-        tokens = token_filter(limited_tokens(tokens))
-    return list(limited_tokens(tokens))
+        tokens = token_filter.apply(tokens)
+        if not token_filter.is_simple:
+            tokens = _limited(tokens)
+    return tokens
+
+
+def _filtered_paths(tokens: Iterable[Token], token_filter: TokenFilter) -> Iterable[Iterable[Token]]:
+    if isinstance(token_filter, Synonyms | WordDelimiter):
+        return token_filter.paths(tokens)
+    return [token_filter(tokens)]
+
+
+def _positioned_terms(tokens: Iterable[Token]) -> list[tuple[str, int]]:
+    return [(token.term, token.position) for token in tokens]
+
+
+def _has_alternative_phrase(group: list[list[Token]]) -> bool:
+    return len(group) > 1 and any(len(phrase) > 1 for phrase in group)
 
 
 @dataclass(frozen=True)
 class Analyzer:
-    """A tokenizer and its filters. The index applies the standard analyzer itself, which is much faster."""
+    """A tokenizer, which includes the character filters, and its token filters."""
 
     tokenizer: Tokenizer
-    filters: list[TokenFilter]
+    filters: list[Component[TokenFilter]]
     is_standard: bool = False
+    """Whether this is the standard analyzer. The index applies that one itself, which is much faster."""
+    is_simple: bool = False
+    """Whether all components are simple. See `Component.is_simple`."""
     normalizers: tuple[TokenFilter, ...] = ()
     char_normalizers: tuple[CharFilter, ...] = ()
-    growth: float = CHARACTER_SIZE
-    """A high estimate of the size of the terms for each character of a text."""
-    work: float = 1
-    """A high estimate of the work of all components, as a multiple of `growth`."""
     missing: str = ""
     """The component that is not implemented, if any. Every use of the analyzer then raises SearchError."""
 
     def normalize(self, text: str) -> str:
         """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""
-        text = filter_text(self.char_normalizers, text)[0]
+        for edited in filter_text(self.char_normalizers, text):
+            text = edited.text
         for normalizer in self.normalizers:
-            text = next((token.term for token in normalizer([Token(text, 0, 0, len(text))])), "")
+            tokens = list(normalizer([Token(text, 0, 0, len(text))]))
+            text = tokens[0].term if tokens else ""
         return text
 
     def tokens(self, text: str) -> list[Token]:
-        return _filtered(self.tokenizer(text), self.filters)
-
-    def synonym_groups(self, text: str) -> list[list[list[Token]]]:
-        """Returns `Synonyms.alternatives` after all filters if `synonym_graph` adds a phrase, or else an empty list."""
-        for at, token_filter in enumerate(self.filters):
-            if not (isinstance(token_filter, Synonyms) and token_filter.is_graph):
-                continue
-            tokens = _filtered(self.tokenizer(text), self.filters[:at])
-            if len({token.position for token in tokens}) < len(tokens):  # An earlier filter has added alternatives.
-                return []
-            groups = token_filter.alternatives(tokens)
-            if any(len(group) > 1 and max(map(len, group)) > 1 for group in groups):
-                return [[_filtered(phrase, self.filters[at + 1 :]) for phrase in group] for group in groups]
-        return []
+        return list(_filtered(self.tokenizer(text), self.filters))
 
     def terms(self, text: str) -> list[tuple[str, int]]:
         """Returns each term with its position."""
         if self.is_standard:
             return [(term, position) for position, term in enumerate(separate_words(text).split())]
-        return [(token.term, token.position) for token in self.tokens(text)]
+        return _positioned_terms(_filtered(self.tokenizer(text), self.filters))
+
+    def terms_size(self, text: str) -> int:
+        """Returns the size of the terms of a text, without keeping them in memory."""
+        size = 0
+        for token in _filtered(self.tokenizer(text), self.filters):
+            size += len(token.term) + ITEM_SIZE
+        return size
 
     def count_positions(self, text: str) -> int:
         """Returns the number of positions, including those of removed words at the end."""
         if self.is_standard:
             return len(self.terms(text))
         tokens = self.tokens(text)
-        end = max((token.end for token in tokens), default=0)
-        removed = sum(token.end > token.start >= end for token in limited_tokens(self.tokenizer(text)))
-        return max((token.position + 1 for token in tokens), default=0) + removed
+        count = max((token.position + 1 for token in tokens), default=0)
+        last_end = max((token.end for token in tokens), default=0)
+        for word in _limited(self.tokenizer(text)):
+            if word.start >= last_end and word.end > word.start:
+                count += 1
+        return count
+
+    def synonym_groups(self, text: str) -> list[list[list[Token]]]:
+        """Returns `Synonyms.alternatives` after all filters if `synonym_graph` adds a phrase, or else an empty list."""
+        for index, token_filter in enumerate(self.filters):
+            synonyms = token_filter.apply
+            if not isinstance(synonyms, Synonyms) or not synonyms.is_graph:
+                continue
+            tokens = list(_filtered(self.tokenizer(text), self.filters[:index]))
+            positions = {token.position for token in tokens}
+            if len(positions) < len(tokens):  # An earlier filter has added alternatives.
+                return []
+            groups = synonyms.alternatives(tokens)
+            if any(map(_has_alternative_phrase, groups)):
+                following = self.filters[index + 1 :]
+                for group in groups:
+                    group[:] = [list(_filtered(phrase, following)) for phrase in group]
+                return groups
+        return []
 
     def paths(self, text: str) -> Iterator[list[tuple[str, int]]]:
         """Yields the terms for each choice among the synonyms of several words and the readings of split words."""
         streams = [self.tokenizer(text)]
-        for each in self.filters:
-            found = (
-                each.paths(own) if isinstance(each, Synonyms | WordDelimiter) else [each(own)]
-                for own in map(partial(limited_tokens, streams=len(streams)), streams)
-            )
-            if len(streams := list(islice((path for own in found for path in own), PATHS_MAX + 1))) > PATHS_MAX:
+        for token_filter in self.filters:
+            inputs = [_limited(stream, len(streams)) for stream in streams]
+            outputs = chain.from_iterable(_filtered_paths(stream, token_filter.apply) for stream in inputs)
+            streams = list(islice(outputs, PATHS_MAX + 1))
+            if len(streams) > PATHS_MAX:
                 raise unsupported(f"a query with more than {PATHS_MAX} combinations of synonyms or split words")
-        return ([(token.term, token.position) for token in limited_tokens(own, len(streams))] for own in streams)
+        return (_positioned_terms(_limited(stream, len(streams))) for stream in streams)
 
 
 class Analysis:
     """The analyzers of an index, built from the `analysis` section of its settings. The constructor validates them."""
 
     def __init__(self, section: Any, settings: dict[str, Any] | None = None, *, is_new: bool = False) -> None:
-        """`is_new` applies the limits on memory, from which the stored analyzers of release 0.4 are exempt."""
-        self._settings = settings or {}
+        """`is_new` applies the limit on synonyms, from which the stored analyzers of the first format are exempt."""
         self.has_missing_component = False
         """Whether one of the analyzers so far needs a component that is not implemented."""
         self._is_first_format = settings is None or is_first_format(settings)
         options = Options("analysis", section, ILLEGAL_ARGUMENT)
-        sections = ("analyzer", "normalizer", "tokenizer", "filter", "char_filter")
-        self._defined = {name: options.object(name) for name in sections}
+        analyzers = options.object("analyzer")
+        normalizers = {"lowercase": {"filter": "lowercase"}} | options.object("normalizer")
+        self._components = Components(options, settings or {}, self._is_first_format)
         options.finish()
-        self.estimated_bytes = analysis_bytes(section) if section else 0
-        self._is_limited = is_new or not self._is_first_format
-        if self._is_limited:
-            check_analysis_size(self.estimated_bytes)
-        self._patterns_left: float = PATTERNS_MAX
-        self._analyzers = {name: self.build(each) for name, each in self._defined["analyzer"].items()}
-        self._normalizers = {
-            name: self.build({**Options(name, each).unread, "tokenizer": "keyword"})
-            for name, each in ({"lowercase": {"filter": "lowercase"}} | self._defined["normalizer"]).items()
-        }
-        self._patterns_left = inf  # `_analyze` builds further analyzers, each within `FILTERS_MAX`.
-        self._is_limited = True
+
+        is_exempt = self._is_first_format and not is_new
+        synonyms_size = None if is_exempt else new_expanded_size("analyzed synonyms")
+        self._analyzers = {name: self._build(definition, synonyms_size) for name, definition in analyzers.items()}
+        self._normalizers: dict[str, Analyzer] = {}
+        for name, definition in normalizers.items():
+            as_analyzer = Options(name, definition).unread | {"tokenizer": "keyword"}
+            self._normalizers[name] = self._build(as_analyzer, synonyms_size)
 
     def analyzer(self, name: str) -> Analyzer:
+        """Returns a defined or built-in analyzer. Raises SearchError if there is none."""
         if name not in self._analyzers:
-            self._analyzers[name] = self.build({"type": "standard" if name == "default" else name})
+            kind = "standard" if name == "default" else name
+            self._analyzers[name] = self.build({"type": kind})
         return self._analyzers[name]
 
     def default_search_analyzer(self, index_analyzer: str = "") -> Analyzer:
         """Returns the search analyzer of a field that names none. The first format prefers the field's analyzer."""
-        if "default_search" in self._analyzers and not (index_analyzer and self._is_first_format):
+        if index_analyzer and self._is_first_format:
+            return self.analyzer(index_analyzer)
+        if "default_search" in self._analyzers:
             return self.analyzer("default_search")
         return self.analyzer(index_analyzer or "default")
 
@@ -211,133 +227,79 @@ class Analysis:
 
     def build(self, definition: Any) -> Analyzer:
         """Returns the analyzer for a definition, whose components are names or inline definitions."""
+        return self._build(definition, new_expanded_size("analyzed synonyms"))
+
+    def _build(self, definition: Any, synonyms_size: ResultSize | None) -> Analyzer:
+        check_deadline()
         try:
-            return self._build(definition)
+            return self._assemble(self._parse(definition), synonyms_size)
         except Unimplemented as error:
             self.has_missing_component = True
             reject = partial(_reject, error.component)
             return Analyzer(reject, [], normalizers=(reject,), missing=error.component)
 
-    def _build(self, definition: Any) -> Analyzer:
-        options = self._options("analyzer", definition)
-        if (kind := options.text("type", "custom")) == "custom":
+    def _parse(self, definition: Any) -> "_References":
+        options = self._components.options("analyzer", definition)
+        kind = options.text("type", "custom")
+        unsupported_keys: tuple[str, ...]
+        if kind == "custom":
             tokenizer = options.required("tokenizer")
             filters = as_list(options.get("filter"))
+            unsupported_keys = ("offset_gap", "alias")
         else:
-            tokenizer, filters = _built_in(kind, options)
-        references = as_list(options.get("char_filter"))
+            tokenizer, filters = built_in_components(kind, options)
+            unsupported_keys = UNSUPPORTED_OPTIONS
+        char_filters = as_list(options.get("char_filter"))
         options.choice("position_increment_gap", (str(POSITION_GAP),), str(POSITION_GAP))
-        unsupported_keys = ("offset_gap", "alias") if kind == "custom" else _BUILT_IN_OPTIONS
-        options.unread = {key: None for key in unsupported_keys if key in options.unread}  # OpenSearch ignores others.
+        # OpenSearch ignores the options that it does not know.
+        options.unread = {key: None for key in unsupported_keys if key in options.unread}
         options.finish()
-        if len(filters) > FILTERS_MAX or (len(references) > FILTERS_MAX and not self._is_first_format):
+        has_too_many_char_filters = len(char_filters) > FILTERS_MAX and not self._is_first_format
+        if len(filters) > FILTERS_MAX or has_too_many_char_filters:
             raise unsupported(f"an analyzer with more than {FILTERS_MAX} filters")
-        components = [self._component("char_filter", each) for each in references]
-        definitions = [(kind, dict(own.unread)) for kind, own in components]
+        return _References(char_filters, tokenizer, filters)
+
+    def _assemble(self, references: "_References", synonyms_size: ResultSize | None) -> Analyzer:
+        components = self._components
         # The first format applies `html_strip` once, without options, and not to synonym rules.
-        is_first_html = self._is_first_format and {kind for kind, _ in components} == {"html_strip"}
-        char_filters: list[tuple[str, CharFilter]] = []
-        for kind, own in [("html_strip", Options("char_filter", {}))] if is_first_html else components:
-            char_filters.append((kind, build_char_filter(kind, own)))
-            own.finish()
-        kind, own = self._component("tokenizer", tokenizer)
-        definitions.append((kind, dict(own.unread)))
-        split = plain = build_tokenizer(kind, own, self._is_first_format)
-        own.finish()
+        char_filter_kinds = {components.kind("char_filter", reference) for reference in references.char_filters}
+        is_first_format_html = self._is_first_format and char_filter_kinds == {"html_strip"}
+        if is_first_format_html:
+            char_filters = [components.char_filter({"type": "html_strip"})]
+        else:
+            char_filters = [components.char_filter(reference) for reference in references.char_filters]
+
+        tokenizer = components.tokenizer(references.tokenizer)
+        tokenize = tokenizer.apply
         if char_filters:
-            split = partial(tokenize_filtered, [each for _, each in char_filters], split)
-        kinds = []
-        chain = list[TokenFilter]()
-        for each in filters:
-            kind, own = self._component("filter", each)
-            definitions.append((kind, dict(own.unread)))
-            if kind in ("synonym", "synonym_graph"):
-                rules = partial(synonyms, is_first_format=self._is_first_format, is_limited=self._is_limited)
-                chain.append(rules(own, plain if is_first_html else split, chain[:], is_graph=kind != "synonym"))
-            else:
-                chain.append(build_filter(kind, own, self._is_first_format))
-            own.finish()
-            kinds.append(kind)
-        synonyms_growth = prod(each.growth for each in chain if isinstance(each, Synonyms))
+            tokenize = partial(tokenize_filtered, [char_filter.apply for char_filter in char_filters], tokenize)
+        tokenize_rule = tokenizer.apply if is_first_format_html else tokenize
+
+        filters: list[Component[TokenFilter]] = []
+        for reference in references.filters:
+            preceding = [token_filter.apply for token_filter in filters]
+            filters.append(components.token_filter(reference, tokenize_rule, preceding, synonyms_size))
+
+        filter_kinds = [token_filter.kind for token_filter in filters]
+        all_components: list[Component[Any]] = [*char_filters, tokenizer, *filters]
         return Analyzer(
-            split,
-            chain,
-            split is standard_words and kinds == ["lowercase"],
-            tuple(each for kind, each in zip(kinds, chain, strict=True) if kind in NORMALIZERS),
-            tuple(each for kind, each in char_filters if kind != "html_strip"),
-            prod((component_growth(*each) for each in definitions), start=float(CHARACTER_SIZE * synonyms_growth)),
-            sum(component_work(own) for _, own in definitions),
+            tokenize,
+            filters,
+            is_standard=tokenize is standard_words and filter_kinds == ["lowercase"],
+            is_simple=all(component.is_simple for component in all_components),
+            normalizers=tuple(component.apply for component in filters if component.kind in NORMALIZERS),
+            char_normalizers=tuple(component.apply for component in char_filters if component.kind != "html_strip"),
         )
 
-    def _options(self, section: str, definition: Any) -> Options:
-        """Returns the options of a definition, in which a list of words can be one string with commas."""
-        options = Options(section, definition, ILLEGAL_ARGUMENT)
-        if not self._is_first_format:
-            for key in _WORD_LISTS:
-                if isinstance(text := options.unread.get(key), str) and ("," in text or text != trim(text)):
-                    options.unread[key] = [*filter(None, map(trim, text.split(",")))]
-        return options
 
-    def _component(self, section: str, reference: Any) -> tuple[str, Options]:
-        if isinstance(reference, str):
-            defaults = {} if self._is_first_format else _PRECONFIGURED.get((section, reference), {})
-            reference = self._defined[section].get(reference, {"type": reference, **defaults})
-        options = self._options(section, reference)
-        kind = options.text("type")
-        # A tokenizer's pattern such as `,` or `\W+` is not counted: it is cheap, and stored indexes can have many.
-        pattern = str(options.unread.get("pattern", ""))
-        if (section != "tokenizer" and "pattern" in kind) or len(pattern) > 3 or "keywords_pattern" in options.unread:
-            self._patterns_left -= max(1, len(as_list(options.unread.get("patterns"))))
-            if self._patterns_left < 0:
-                raise unsupported(f"an index whose analyzers use more than {PATTERNS_MAX} regular expressions")
-        if (setting := _SIZE_SETTINGS.get(kind)) and setting[0] in self._settings and not self._is_first_format:
-            name, lowest, highest = setting
-            sizes = Options(section, options.unread, ILLEGAL_ARGUMENT)
-            size = sizes.integer(highest, 2) - sizes.integer(lowest, 1 if kind == "ngram" else 2)
-            size += kind == "shingle" and sizes.flag("output_unigrams", True)
-            if size > float(self._settings[name]):
-                raise options.error(f"has a difference of {size} between its sizes, which exceeds [index.{name}]")
-        return kind, options
+@dataclass(frozen=True, slots=True)
+class _References:
+    """The components of an analyzer, each of which is a name or an inline definition."""
+
+    char_filters: list[Any]
+    tokenizer: Any
+    filters: list[Any]
 
 
 def _reject(component: str, _: object) -> NoReturn:
     raise unsupported(component)
-
-
-def _built_in(kind: str, options: Options) -> tuple[Any, list[Any]]:
-    """Returns the tokenizer and the filters of a built-in analyzer."""
-
-    def stop(default: Any) -> list[Any]:
-        words = options.get("stopwords", default)
-        return [] if words is None else [{"type": "stop", "stopwords": words}]
-
-    def component(name: str, *keys: str) -> dict[str, Any]:
-        return {"type": name} | {key: options.get(key) for key in keys}
-
-    lower = {"type": "lowercase"}
-    standard = {"type": "standard"}
-    match kind:
-        case "keyword":
-            return component(kind), []
-        case "whitespace":
-            return component(kind, "max_token_length"), []
-        case "standard":
-            return component(kind, "max_token_length"), [lower, *stop(None)]
-        case "simple" | "stop":
-            return component("letter"), [lower, *stop("_english_" if kind == "stop" else None)]
-        case "pattern":
-            return component(kind, "pattern", "flags"), [*[lower] * options.flag("lowercase", True), *stop(None)]
-        case "fingerprint":
-            last = component(kind, "separator", "max_output_size")
-            return standard, [lower, component("asciifolding"), *stop(None), last]
-        case "cjk":
-            default = [{"type": "stop", "stopwords": [*CJK_STOP_WORDS]}]
-            return standard, [component("cjk_width"), lower, component("cjk_bigram"), *(stop(None) or default)]
-    language = options.text("language", options.text("name", "english")).lower() if kind == "snowball" else kind
-    if language not in LANGUAGES:
-        raise unknown_component("analyzer", kind)
-    first = {"english": [{"type": "stemmer", "name": "possessive_english"}], "french": [{"type": "elision"}]}
-    stopped = stop(None if language in WITHOUT_STOP_WORDS else f"_{language}_")
-    excluded = [{"type": "keyword_marker", "keywords": words}] if (words := options.texts("stem_exclusion")) else []
-    stemmer = {"type": "snowball" if kind == "snowball" else "stemmer", "name": language}
-    return standard, [*first.get(language, []), lower, *stopped, *excluded, stemmer]

@@ -3,12 +3,16 @@
 import html
 import re
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import partial
 from typing import TypeAlias
 
+import msgspec
+
+from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.analysis_work import charge_analysis
-from services.search.mapping.patterns import Pattern
+from services.search.mapping import patterns
+from services.search.mapping.analyzer_output import count_output
 from services.search.mapping.tokenizers import Token, Tokenizer, find_matches
 from services.search.options import Options, trim
 
@@ -18,147 +22,193 @@ CharFilter: TypeAlias = Callable[[str], Iterable[Edit]]
 """A function that returns the edits of a text, in order and without overlap."""
 
 GROWTH_MAX = 32
-GROWTH_CHARACTERS_MIN = 4096
-"""A filtered text can have this many times the characters of the value, plus this many characters."""
-MAPPING_KEY_LENGTH_MAX = 256
-STEP_WORK = 8
-"""The work of looking up one key of a mapping, or of appending one part of a replacement."""
-_CHARGED_PARTS = 128
+"""The factor by which replacements can lengthen a text."""
 _MARKUP = re.compile(
-    r"(?P<inline></?(?:a|abbr|b|cite|code|em|font|i|s|small|span|strong|sub|sup|u)\b[^<>]*+>"
-    r"|<!--(?s:.*?-->|.*))"
+    r"(?P<inline></?(?:a|abbr|b|cite|code|em|font|i|s|small|span|strong|sub|sup|u)\b[^<>]*+>|<!--(?s:.*?-->|.*))"
     r"|<(?:script|style)\b(?s:.*?(?=</script|</style)|.*)"
-    r"|<[a-z/!?][^<>]*+>|(?P<entity>&#?\w{1,32};)",
+    r"|<[a-z/!?][^<>]*+>"
+    r"|(?P<entity>&#?\w{1,32};)",
     re.IGNORECASE,
 )
+"""An inline tag or a comment, a script or a style with its content, any other tag, or an entity."""
 _MARKUP_START = re.compile("[<&]")
 _TAG_NAME = re.compile(r"</?(\w+)")
-_ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.))", re.DOTALL)
-_CONTROLS = dict(zip("ntrbf", "\n\t\r\b\f", strict=True))
+_ESCAPE = re.compile(r"\\(?:u(?P<code>[0-9a-fA-F]{4})|(?P<character>.))", re.DOTALL)
+_CONTROLS = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 
 
-def apply_edits(text: str, edits: Iterable[Edit], length_max: int) -> tuple[str, Callable[[int], int]]:
-    """Returns the edited text, and a function that converts an offset in it to an offset in `text`."""
-    # The characters from `offsets[n]` on were `shifts[n + 1]` places further right in `text`.
-    parts = list[str]()
-    offsets = list[int]()
+class EditedText(msgspec.Struct, frozen=True, gc=False):
+    """The result of a character filter. It consists of segments, within each of which all characters moved equally."""
+
+    text: str
+    segment_starts: list[int]
+    """The offset in `text` of each segment after the first."""
+    shifts: list[int]
+    """For each segment, the original offset of a character minus its offset in `text`."""
+    original_ends: list[int]
+    """For each segment, the highest original offset."""
+
+    def original_offset(self, offset: int) -> int:
+        """Converts an offset in `text` to an offset in the filter's input."""
+        segment = bisect_right(self.segment_starts, offset)
+        shifted = offset + self.shifts[segment]
+        return max(0, min(shifted, self.original_ends[segment]))
+
+
+def apply_edits(text: str, edits: Iterable[Edit], length_max: int) -> EditedText:
+    """Applies edits to a text. Raises SearchError if a replacement ends beyond `length_max`."""
+    parts = []
+    segment_starts = []
     shifts = [0]
-    limits = list[int]()
-    at = length = charged = 0
+    original_ends = []
+    read = 0
+    written = 0
     for start, end, replacement in edits:
-        parts.append(text[at:start])
-        length += start - at
+        parts.append(text[read:start])
+        written += start - read
         for part in replacement:
-            parts.append(part)
-            if len(parts) - charged > _CHARGED_PARTS:
-                charge_analysis(STEP_WORK * (len(parts) - charged))
-                charged = len(parts)
-            if (length := length + len(part)) > length_max:
+            written += len(part)
+            if written > length_max:
                 raise SearchError(ILLEGAL_ARGUMENT, "the analyzer produces too many characters for one value")
-        if (at := end) - length != shifts[-1]:
-            offsets.append(length)
-            shifts.append(end - length)
-            limits.append(end - 1)
-    limits.append(len(text))
-    charge_analysis(STEP_WORK * (len(parts) - charged))
-
-    def original(offset: int) -> int:
-        edit = bisect_right(offsets, offset)
-        return max(0, min(offset + shifts[edit], limits[edit]))
-
-    return "".join(parts) + text[at:], original
+            if part:  # The limit does not bound the number of empty parts.
+                parts.append(part)
+        read = end
+        if read - written != shifts[-1]:
+            segment_starts.append(written)
+            shifts.append(read - written)
+            original_ends.append(end - 1)
+    parts.append(text[read:])
+    original_ends.append(len(text))
+    return EditedText("".join(parts), segment_starts, shifts, original_ends)
 
 
 def grown_length_max(text: str) -> int:
-    """Returns the limit on the length of a text after replacements."""
-    return GROWTH_MAX * len(text) + GROWTH_CHARACTERS_MIN
+    """Returns the limit on the length of a text after replacements. The longest replacement fits into any text."""
+    return GROWTH_MAX * len(text) + patterns.LENGTH_MAX
 
 
-def filter_text(filters: Iterable[CharFilter], text: str) -> tuple[str, list[Callable[[int], int]]]:
-    """Returns the filtered text, and the functions that convert its offsets back when they are applied in order."""
-    corrections = list[Callable[[int], int]]()
+def filter_text(filters: Iterable[CharFilter], text: str) -> Iterator[EditedText]:
+    """Applies each filter to the result of the previous one, and yields the results."""
     length_max = grown_length_max(text)
-    for each in filters:
-        charge_analysis(len(text))
-        text, correction = apply_edits(text, each(text), length_max)
-        corrections.insert(0, correction)
-    return text, corrections
+    for char_filter in filters:
+        edited = apply_edits(text, char_filter(text), length_max)
+        text = edited.text
+        count_output(len(text))
+        yield edited
 
 
-def tokenize_filtered(filters: list[CharFilter], tokenizer: Tokenizer, text: str) -> Iterator[Token]:
-    """Tokenizes the filtered text. The offsets refer to the original text."""
-    text, corrections = filter_text(filters, text)
-    for token in tokenizer(text):
-        start = token.start
-        end = token.end
-        for correction in corrections:
-            start = correction(start)
-            end = correction(end)
+def tokenize_filtered(filters: list[CharFilter], tokenizer: Tokenizer, text: str) -> Iterable[Token]:
+    """Applies at least one filter, and tokenizes the result. The offsets refer to the original text."""
+    results = list(filter_text(filters, text))
+    tokens = tokenizer(results[-1].text)
+    for edited in reversed(results):
+        if edited.segment_starts:  # Otherwise no character has moved.
+            tokens = _with_original_offsets(tokens, edited)
+    return tokens
+
+
+def _with_original_offsets(tokens: Iterable[Token], edited: EditedText) -> Iterator[Token]:
+    for token in tokens:
+        start = edited.original_offset(token.start)
+        end = edited.original_offset(token.end)
         yield Token(token.term, token.position, start, end, token.type)
+
+
+def _escaped_character(escape: re.Match[str]) -> str:
+    if escape["code"]:
+        return chr(int(escape["code"], 16))
+    return _CONTROLS.get(escape["character"], escape["character"])
 
 
 def unescape(text: str) -> str:
     """Replaces the backslash escapes in one side of a rule."""
-    text = _ESCAPE.sub(lambda match: chr(int(match[1], 16)) if match[1] else _CONTROLS.get(match[2], match[2]), text)
+    text = _ESCAPE.sub(_escaped_character, text)
+    # Two escapes can be the surrogates of one character.
     return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
 def parse_rules(options: Options, key: str) -> Iterator[tuple[str, str]]:
     """Yields the two sides of each rule of the form `LEFT => RIGHT`."""
     for rule in options.texts(key):
-        left, arrow, right = rule.rpartition("=>")
-        if rule.strip() and not (arrow and trim(left)):
+        if not rule.strip():
+            continue
+        left, _, right = rule.rpartition("=>")
+        if not trim(left):
             raise options.error(f"has the invalid rule [{rule}]")
-        if arrow:
-            yield trim(left), trim(right)
+        yield trim(left), trim(right)
 
 
-def _html_strip(kept: frozenset[str], text: str) -> Iterator[Edit]:
+def _html_strip(escaped_tags: frozenset[str], text: str) -> Iterator[Edit]:
     for markup in find_matches(_MARKUP, _MARKUP_START, text):
-        if not (kept and (tag := _TAG_NAME.match(markup[0])) and tag[1].lower() in kept):
-            yield *markup.span(), [html.unescape(markup[0]) if markup["entity"] else "" if markup["inline"] else "\n"]
+        if escaped_tags:
+            tag = _TAG_NAME.match(markup[0])
+            if tag and tag[1].lower() in escaped_tags:
+                continue
+        if markup["entity"]:
+            replacement = html.unescape(markup[0])
+        elif markup["inline"]:
+            replacement = ""
+        else:
+            replacement = "\n"
+        yield markup.start(), markup.end(), [replacement]
+
+
+def _character_class(characters: Collection[str]) -> re.Pattern[str]:
+    """Returns a pattern that matches at least the given characters."""
+    if not characters:
+        return re.compile("(?!)")
+    narrow = [character for character in characters if character <= "\uffff"]
+    members = re.escape("".join(narrow))
+    if len(narrow) < len(characters):
+        # `re` compares a character with each member above U+FFFF in turn, so one range stands for all of those.
+        members += "\U00010000-\U0010ffff"
+    return re.compile(f"[{members}]")
 
 
 def _mapping(options: Options) -> CharFilter:
     if "mappings" not in options.unread:
         raise options.error("requires [mappings]")
     rules = {unescape(left): unescape(right) for left, right in parse_rules(options, "mappings")}
-    lengths: dict[str, list[int]] = {}
+    # For each first character, the lengths of the keys in descending order, because the longest key applies.
+    key_lengths: dict[str, list[int]] = {}
     for first, length in sorted({(key[0], len(key)) for key in rules}, reverse=True):
-        if length > MAPPING_KEY_LENGTH_MAX:
-            raise unsupported(f"a mapping of more than {MAPPING_KEY_LENGTH_MAX} characters")
-        lengths.setdefault(first, []).append(length)
-    # `re` compares a character with each member above U+FFFF in turn, so one range stands for all of those.
-    narrow = "".join(each for each in lengths if each <= "\uffff")
-    wide = "\U00010000-\U0010ffff" * (len(narrow) < len(lengths))
-    starts = re.compile(f"[{re.escape(narrow)}{wide}]" if rules else "(?!)")
+        key_lengths.setdefault(first, []).append(length)
+    first_characters = _character_class(key_lengths)
 
-    def edits(text: str) -> Iterator[Edit]:
-        at = 0
-        while match := starts.search(text, at):
-            start, at = match.span()
-            charge_analysis(STEP_WORK * (2 + len(own := lengths.get(match[0], ()))))
-            candidates = (text[start : start + length] for length in own)
-            if key := next(filter(rules.__contains__, candidates), ""):
-                at = start + len(key)
-                yield start, at, [rules[key]]
+    def find_edits(text: str) -> Iterator[Edit]:
+        offset = 0
+        while match := first_characters.search(text, offset):
+            check_deadline()
+            start, offset = match.span()
+            for length in key_lengths.get(match[0], ()):
+                key = text[start : start + length]
+                if key in rules:
+                    offset = start + len(key)
+                    yield start, offset, [rules[key]]
+                    break
 
-    return edits
+    return find_edits
 
 
 def pattern_edits(options: Options) -> CharFilter:
     """Returns the edits of the options `pattern`, `flags` and `replacement`."""
-    pattern = Pattern(options.text("pattern"), options.text("flags", ""))
+    pattern = patterns.Pattern(options.text("pattern"), options.text("flags", ""))
     replace = pattern.replacer(options.text("replacement", ""))
-    return lambda text: ((*spans[0], replace(text, spans)) for spans in pattern.find(text))
+
+    def find_edits(text: str) -> Iterator[Edit]:
+        for spans in pattern.find(text):
+            start, end = spans[0]
+            yield start, end, replace(text, spans)
+
+    return find_edits
 
 
 def build_char_filter(kind: str, options: Options) -> CharFilter:
     """Returns the character filter of the given type."""
     match kind:
         case "html_strip":
-            kept = frozenset(map(str.lower, options.texts("escaped_tags")))
-            return lambda text: _html_strip(kept, text)
+            escaped_tags = frozenset(tag.lower() for tag in options.texts("escaped_tags"))
+            return partial(_html_strip, escaped_tags)
         case "mapping":
             return _mapping(options)
         case "pattern_replace":

@@ -12,17 +12,22 @@ import msgspec
 
 from services.search.errors import MAPPER_PARSING
 from services.search.mapping.analysis import Analyzer
-from services.search.mapping.geo import GEOHASH_LENGTH_MAX, geohash, parse_point
+from services.search.mapping.geo import GEOHASH_LENGTH_MAX, geohash, is_coordinate_array, parse_point
 from services.search.options import Options, as_list, as_text
 
 SEPARATOR = "\x1f"
+"""The character between two terms of an analyzed form."""
 HOLE = "\x1e"
-"""The characters between two terms of an analyzed form, and in place of a removed term."""
+"""The character in place of a removed term."""
 CONTEXTS_MAX = 10
 FORMS_MAX = 64
-"""The limit on the analyzed forms of one input. Each synonym adds a form."""
+"""The analyzed forms of one input that are indexed. Each synonym adds a form."""
+_RESERVED = ("\0", SEPARATOR, HOLE)
+_WEIGHTS = range(2**31)
 _METERS = {"km": 1000.0, "mi": 1609.344, "cm": 0.01, "mm": 0.001, "yd": 0.9144, "ft": 0.3048, "m": 1.0}
-_CELL_DIAGONAL_METERS = 44_775_000
+_WORLD_DIAGONAL_METERS = 44_775_000
+_CELL_DIVISOR = 2**2.5
+"""The factor by which a cell's diagonal shrinks with each character of a geohash, which has five bits for two axes."""
 
 
 class Suggestion(msgspec.Struct, array_like=True):
@@ -51,13 +56,39 @@ class Context:
     precision: int
 
     def values(self, value: Any) -> list[str]:
-        """Returns the indexed form of the values that a document gives for this context. Raises ValueError."""
+        """Returns the indexed form of the values that an input gives for this context. Raises ValueError."""
         if self.type == "category":
-            if any(each is None or isinstance(each, dict | list) for each in as_list(value)):
+            categories = as_list(value)
+            if any(category is None or isinstance(category, dict | list) for category in categories):
                 raise ValueError("contexts must be a string, number or boolean or a list of them")
-            return [as_text(each) for each in as_list(value)]
-        points = [value] if isinstance(value, list) and value and type(value[0]) in (int, float) else as_list(value)
-        return [geohash(*parse_point(each), self.precision) for each in points]
+            return [as_text(category) for category in categories]
+        points = [value] if is_coordinate_array(value) else as_list(value)
+        return [geohash(*parse_point(point), self.precision) for point in points]
+
+    def path_values(self, values: list[Any]) -> set[str]:
+        """Returns the indexed form of the parsed values of the field `path`. It skips those of another type."""
+        if self.type == "category":
+            return {value for value in values if type(value) is str}
+        points = [value for value in values if type(value) is tuple and type(value[0]) is float]
+        return {geohash(latitude, longitude, self.precision) for latitude, longitude in points}
+
+
+def _parse_weight(value: Any) -> int:
+    text = str(value)
+    is_short_number = text.isdecimal() and len(text) <= len(str(_WEIGHTS.stop))
+    if not is_short_number or int(text) not in _WEIGHTS:
+        raise ValueError(f"weight must be an integer in the interval [0..{_WEIGHTS[-1]}], but was [{text}]")
+    return int(text)
+
+
+def _parse_inputs(value: Any) -> list[str]:
+    texts = as_list(value)
+    if not all(isinstance(text, str) for text in texts):
+        raise ValueError("input must be a string or an array of strings")
+    for reserved in _RESERVED:
+        if any(reserved in text for text in texts):
+            raise ValueError("input contains a reserved control character")
+    return texts
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,61 +102,64 @@ class Completion:
 
     def analyzed(self, analyzer: Analyzer, text: str) -> list[str]:
         """Returns the analyzed forms of an input or a prefix: one for each choice among the terms at a position."""
-        forms: list[str] = []
+        separator = SEPARATOR if self.preserve_separators else ""
+        forms = []
         for path in analyzer.paths(text):
-            positions: dict[int, list[str]] = {}
-            for term, position in path:
-                positions.setdefault(position, []).append(term)
-            choices = list(positions.values())
-            if self.preserve_position_increments and self.preserve_separators:
-                choices = [positions.get(at, [HOLE]) for at in range(max(positions, default=-1) + 1)]
-            forms += map((SEPARATOR * self.preserve_separators).join, islice(product(*choices), FORMS_MAX))
-        return list(dict.fromkeys(forms))[:FORMS_MAX]
+            combinations = product(*self._choices(path))
+            forms += [separator.join(terms) for terms in islice(combinations, FORMS_MAX)]
+        distinct = list(dict.fromkeys(forms))
+        return distinct[:FORMS_MAX]
+
+    def _choices(self, path: list[tuple[str, int]]) -> list[list[str]]:
+        """Returns the terms at each position."""
+        by_position: dict[int, list[str]] = {}
+        for term, position in path:
+            by_position.setdefault(position, []).append(term)
+        has_holes = self.preserve_position_increments and self.preserve_separators
+        if not has_holes:
+            return list(by_position.values())
+        position_count = max(by_position, default=-1) + 1
+        return [by_position.get(position, [HOLE]) for position in range(position_count)]
 
     def parse(self, value: Any) -> list[Suggestion]:
         """Returns the inputs of a string or an object with `input`, `weight` and `contexts`. Raises ValueError."""
-        value = {"input": value} if isinstance(value, str) else value
+        if isinstance(value, str):
+            value = {"input": value}
         if not isinstance(value, dict):
             raise ValueError("expected text or object")
         if unknown := value.keys() - {"input", "weight", "contexts"}:
             raise ValueError(f"unknown field name [{min(unknown)}], must be one of [input, weight, contexts]")
-        weight = str(value.get("weight", 1))
+        weight = _parse_weight(value.get("weight", 1))
         given = value.get("contexts", {})
-        if not (weight.isdecimal() and len(weight) <= 10 and int(weight) < 2**31):
-            raise ValueError(f"weight must be an integer in the interval [0..2147483647], but was [{weight}]")
         if not isinstance(given, dict) or given.keys() - self.contexts.keys():
             raise ValueError(f"contexts must be an object with the names [{', '.join(self.contexts)}]")
-        contexts = {name: self.contexts[name].values(each) for name, each in given.items()}
-        texts = as_list(value.get("input"))
-        if not all(isinstance(text, str) for text in texts):
-            raise ValueError("input must be a string or an array of strings")
-        if any(reserved in text for text in texts for reserved in ("\0", SEPARATOR, HOLE)):
-            raise ValueError("input contains a reserved control character")
-        return [Suggestion(text, int(weight), contexts) for text in texts]
+        contexts = {name: self.contexts[name].values(values) for name, values in given.items()}
+        return [Suggestion(text, weight, contexts) for text in _parse_inputs(value.get("input"))]
 
-    def path_contexts(self, others: dict[str, list[Any]]) -> dict[str, set[str]]:
-        """Returns the contexts that all inputs share. `others` has the parsed values of the document's fields."""
-        shared = {}
-        for name, context in self.contexts.items():
-            values = others.get(context.path, ())
-            if context.type == "category":
-                shared[name] = {each for each in values if type(each) is str}
-            else:
-                points = (each for each in values if type(each) is tuple and type(each[0]) is float)
-                shared[name] = {geohash(each[0], each[1], context.precision) for each in points}
-        return shared
+    def path_contexts(self, fields: dict[str, list[Any]]) -> dict[str, set[str]]:
+        """Returns the contexts that all inputs share. `fields` has the parsed values of the document."""
+        return {name: context.path_values(fields.get(context.path, [])) for name, context in self.contexts.items()}
 
     def keywords(self, analyzer: Analyzer, suggestion: Suggestion, shared: dict[str, set[str]]) -> list[str]:
         """Returns the indexed keywords of an input. `shared` is the result of `path_contexts`."""
         contexts = {}
-        for name, values in shared.items():
-            if own := values.union(suggestion.contexts.get(name, ())):
-                contexts[name] = sorted(own)
+        for name, shared_values in shared.items():
+            if values := shared_values.union(suggestion.contexts.get(name, ())):
+                contexts[name] = sorted(values)
         if self.contexts and not contexts:
             raise ValueError("Contexts are mandatory in context enabled completion field")
         text = suggestion.text[: self.max_input_length]
+        if not text.strip():
+            return []
         encoded = msgspec.json.encode(Suggestion(text, suggestion.weight, contexts)).decode()
-        return [f"{form}\0{encoded}" for form in self.analyzed(analyzer, text)] if text.strip() else []
+        return [f"{form}\0{encoded}" for form in self.analyzed(analyzer, text)]
+
+
+def _parse_meters(distance: str) -> float:
+    for unit, meters in _METERS.items():
+        if distance.endswith(unit):
+            return float(distance.removesuffix(unit)) * meters
+    return float(distance)
 
 
 def geohash_length(precision: Any) -> int:
@@ -135,30 +169,35 @@ def geohash_length(precision: Any) -> int:
         if not 1 <= int(text) <= GEOHASH_LENGTH_MAX:
             raise ValueError(f"precision must be between 1 and {GEOHASH_LENGTH_MAX}")
         return int(text)
-    unit = next((each for each in _METERS if text.endswith(each)), "")
-    meters = float(text.removesuffix(unit)) * _METERS.get(unit, 1)
-    lengths = range(1, GEOHASH_LENGTH_MAX)
-    return next((n for n in lengths if _CELL_DIAGONAL_METERS / 2 ** (2.5 * n) <= meters), GEOHASH_LENGTH_MAX)
+    meters = _parse_meters(text)
+    for length in range(1, GEOHASH_LENGTH_MAX):
+        if _WORLD_DIAGONAL_METERS / _CELL_DIVISOR**length <= meters:
+            return length
+    return GEOHASH_LENGTH_MAX
+
+
+def _parse_context(options: Options) -> Context:
+    try:
+        precision = geohash_length(options.get("precision", 6))
+    except ValueError as error:
+        raise options.error(str(error)) from None
+    kind = options.choice("type", ("category", "geo"), "")
+    return Context(kind, options.text("path", ""), precision)
 
 
 def build_completion(options: Options) -> Completion:
     """Reads the parameters of a completion field."""
     contexts = {}
     for definition in as_list(options.get("contexts")):
-        own = Options("contexts", definition, MAPPER_PARSING)
-        try:
-            precision = geohash_length(own.get("precision", 6))
-        except ValueError as error:
-            raise own.error(str(error)) from None
-        contexts[own.text("name")] = Context(
-            own.choice("type", ("category", "geo"), ""), own.text("path", ""), precision
-        )
-        own.finish()
+        context_options = Options("contexts", definition, MAPPER_PARSING)
+        context = _parse_context(context_options)
+        contexts[context_options.text("name")] = context
+        context_options.finish()
     if len(contexts) > CONTEXTS_MAX:
         raise options.error(f"has more than {CONTEXTS_MAX} contexts")
     return Completion(
         contexts,
-        options.flag("preserve_separators", True),
-        options.flag("preserve_position_increments", True),
-        options.integer("max_input_length", 50, 1),
+        preserve_separators=options.flag("preserve_separators", True),
+        preserve_position_increments=options.flag("preserve_position_increments", True),
+        max_input_length=options.integer("max_input_length", 50, lowest=1),
     )

@@ -9,66 +9,75 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from functools import cache, lru_cache
+from typing import Any
 from zoneinfo import available_timezones
 
 from runtime.time_zones import named_zone
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.date_patterns import date_pattern, match_first_format, matched_time, render_date
+from services.search.mapping.limits import FORMAT_LENGTH_MAX
 
 DEFAULT_FORMAT = "strict_date_optional_time||epoch_millis"
 NANOS_FORMAT = "strict_date_optional_time_nanos||epoch_millis"
 NANOS_PER_MS = 1_000_000
 UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "H": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _UNIT_MONTHS = {"M": 1, "q": 3, "y": 12}
+_CLOCK_UNITS = ("s", "m", "h", "H")
+"""The units that have a fixed length in every time zone."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
 _CYCLE_YEARS = 400
 _CYCLE_MS = 146_097 * 86_400_000
 """The period after which the Gregorian calendar repeats."""
+_SHIFTED_AFTER_MS = 19 * _CYCLE_MS
+_SHIFTED_BEFORE_MS = -4 * _CYCLE_MS
+"""The years 9570 and 370. Dates beyond them are moved by one cycle, because `datetime` has only the years 1 to 9999."""
 _LEAP_YEAR_MS = 366 * UNIT_MS["d"]
-_LENGTH_MAX = 200
-_EPOCH_SCALE = {"epoch_millis": 1, "epoch_second": 1000}
+_NANOS_DIGITS = 9
+_EPOCH_UNIT_MS = {"epoch_millis": 1, "epoch_second": 1000}
 _COMMON = re.compile(r"\d{4}-\d\d-\d\dT(?!24)\d\d:\d\d:\d\d(?:\.\d{3,6})?(?:Z|[+-]\d\d:[03]0)")
 """The usual form of a timestamp, which `datetime.fromisoformat` parses several times faster."""
 _UTC_NAMES = ("", "Z", "UT", "UTC", "GMT")
-_OFFSET = re.compile(r"(?:UTC?|GMT)?([+-])(\d\d?)(?::?(\d\d)(?::?(\d\d))?)?")
+_OFFSET = re.compile(r"(?:UTC?|GMT)?(?P<sign>[+-])(?P<hours>\d\d?)(?::?(?P<minutes>\d\d)(?::?(?P<seconds>\d\d))?)?")
 _SHORT_OFFSET = re.compile(r"[+-]\d\d(?::?\d\d)?")
 _JAVA_OFFSET = re.compile(r"(?:UTC?|GMT)?[+-](?:18:00|(?:0\d|1[0-7]):[0-5]\d(?::[0-5]\d)?)")
 _NOT_IN_JAVA = ("EST", "MST", "HST", "ROC", "Factory")
 _MATH = re.compile(r"(?:([+-]\d{1,9})|/)([yMwdhHms])")
+"""One operation of date math: an amount and its unit, or a unit to round to."""
+_zone_names = cache(available_timezones)
 
 
 def time_zone(name: str) -> tzinfo:
     """Returns the time zone for an offset such as `+01:00` or an IANA name."""
+    if name in _UTC_NAMES:
+        return UTC
     try:
-        if name in _UTC_NAMES:
-            return UTC
-        if offset := _OFFSET.fullmatch(name):
-            hours, minutes, seconds = (int(each or 0) for each in offset.groups()[1:])
-            return timezone(int(offset[1] + "1") * timedelta(hours=hours, minutes=minutes, seconds=seconds))
+        if match := _OFFSET.fullmatch(name):
+            parts = match.groupdict("0")
+            offset = timedelta(hours=int(parts["hours"]), minutes=int(parts["minutes"]), seconds=int(parts["seconds"]))
+            return timezone(-offset if parts["sign"] == "-" else offset)
         return named_zone(name)
     except ValueError:
         raise SearchError(ILLEGAL_ARGUMENT, f"unknown time zone [{name}]") from None
 
 
-_zone_names = cache(available_timezones)
-
-
 @lru_cache(1024)
 def _zone_of_date(name: str) -> tzinfo:
-    """Returns the zone that ends a date. A document can have many dates, and a failed lookup searches the disk."""
-    is_plain = name in _UTC_NAMES or _SHORT_OFFSET.fullmatch(name)
-    if not (is_plain or _JAVA_OFFSET.fullmatch(name) or (name not in _NOT_IN_JAVA and name in _zone_names())):
+    """Returns the zone that ends a date. Raises ValueError unless Java accepts its name."""
+    if name in _UTC_NAMES or _SHORT_OFFSET.fullmatch(name) or _JAVA_OFFSET.fullmatch(name):
+        return time_zone(name)
+    # The list is checked first, because a failed lookup searches the disk, and a document can have many dates.
+    if name in _NOT_IN_JAVA or name not in _zone_names():
         raise ValueError(name)
     return time_zone(name)
 
 
 def check_format(formats: str) -> str:
     """Returns `formats`. Raises SearchError if one of its alternatives is not supported."""
-    if len(formats) > _LENGTH_MAX:
-        raise unsupported(f"a date format of more than {_LENGTH_MAX} characters")
+    if len(formats) > FORMAT_LENGTH_MAX:
+        raise unsupported(f"a date format of more than {FORMAT_LENGTH_MAX} characters")
     for name in formats.split("||"):
-        if name not in _EPOCH_SCALE:
+        if name not in _EPOCH_UNIT_MS:
             date_pattern(name)
     return formats
 
@@ -88,34 +97,62 @@ def parse_date(
     With `nanos`, the result is in nanoseconds. `is_first_format` is set for a document of an index in that format.
     With `is_local_epoch`, an epoch time is a local time in `zone`, which is how OpenSearch reads a bound of a range.
     """
-    if formats == DEFAULT_FORMAT and not (nanos or round_up) and _COMMON.fullmatch(text):
+    if formats == DEFAULT_FORMAT and not nanos and not round_up and _COMMON.fullmatch(text):
         with suppress(ValueError):
             return _to_ms(datetime.fromisoformat(text))
     for name in formats.split("||"):
         try:
-            if name in _EPOCH_SCALE:
-                scale = _EPOCH_SCALE[name]
-                ms = int(round(float(text) * scale, 3)) if "." in text else int(text) * scale + round_up * (scale - 1)
-                _to_datetime(ms + _LEAP_YEAR_MS * (ms < 0 and not is_first_format), UTC)  # Checks the range.
-                shift_ms = 0
-                if is_local_epoch and zone is not UTC:
-                    shift_ms = _to_ms(_to_datetime(ms, UTC).replace(tzinfo=zone)) - ms
-                if nanos and "." in text:
-                    return int((Decimal(text) * scale + shift_ms) * NANOS_PER_MS)
-                ms += shift_ms
-                return ms * NANOS_PER_MS + round_up * (NANOS_PER_MS - 1) if nanos else ms
-            if match := match_first_format(name, text) if is_first_format else date_pattern(name).fullmatch(text):
-                found = match.groupdict()
-                own_zone = _zone_of_date(found["zone"]) if found.get("zone") else zone
-                fraction = int((found.get("S") or ("999999999" if round_up else "0")).ljust(9, "0"))
-                # `datetime` starts at year 1, and so does `yyyy`, which is the year of the era.
-                if is_year_zero := found.get("y") == "0000" and not is_first_format and "yyy" not in name:
-                    found["y"] = _CYCLE_YEARS
-                ms = _to_ms(matched_time(found, own_zone, round_up)) - is_year_zero * _CYCLE_MS
-                return ms * NANOS_PER_MS + fraction if nanos else ms + fraction // NANOS_PER_MS
+            if name in _EPOCH_UNIT_MS:
+                epoch_zone = zone if is_local_epoch else UTC
+                return _parse_epoch(text, _EPOCH_UNIT_MS[name], epoch_zone, round_up, nanos, is_first_format)
+            match = match_first_format(name, text) if is_first_format else date_pattern(name).fullmatch(text)
+            if match:
+                # `yyyy` is the year of the era, which starts at 1.
+                has_year_zero = not is_first_format and "yyy" not in name
+                date_nanos = _matched_nanos(match.groupdict(), zone, round_up, has_year_zero)
+                return date_nanos if nanos else date_nanos // NANOS_PER_MS
         except (ValueError, ArithmeticError, SearchError):
             continue
     raise ValueError(f"failed to parse date field [{text}] with format [{formats}]")
+
+
+def _parse_epoch(text: str, unit_ms: int, zone: tzinfo, round_up: bool, nanos: bool, is_first_format: bool) -> int:
+    """Parses a number of units since the epoch, which is a local time in `zone`."""
+    has_fraction = "." in text
+    if has_fraction:
+        ms = int(round(float(text) * unit_ms, 3))  # Rounding to microseconds removes the error of the multiplication.
+    else:
+        ms = int(text) * unit_ms
+        if round_up:
+            ms += unit_ms - 1
+    # The conversion checks the range. `datetime` lacks the year 0, which only the first format rejects.
+    may_be_year_zero = ms < 0 and not is_first_format
+    _to_datetime(ms + _LEAP_YEAR_MS if may_be_year_zero else ms, UTC)
+    shift_ms = 0
+    if zone is not UTC:
+        shift_ms = _to_ms(_to_datetime(ms, UTC).replace(tzinfo=zone)) - ms
+    if not nanos:
+        return ms + shift_ms
+    if has_fraction:
+        return int((Decimal(text) * unit_ms + shift_ms) * NANOS_PER_MS)
+    start_nanos = (ms + shift_ms) * NANOS_PER_MS
+    return start_nanos + NANOS_PER_MS - 1 if round_up else start_nanos
+
+
+def _matched_nanos(groups: dict[str, Any], zone: tzinfo, round_up: bool, has_year_zero: bool) -> int:
+    """Returns the date, in nanoseconds, that the groups of a `date_pattern` describe."""
+    if zone_name := groups.get("zone"):
+        zone = _zone_of_date(zone_name)
+    shift_ms = 0
+    if has_year_zero and groups.get("year") == "0000":  # `datetime` starts at year 1.
+        groups["year"] = _CYCLE_YEARS
+        shift_ms = _CYCLE_MS
+    nanos = (_to_ms(matched_time(groups, zone, round_up)) - shift_ms) * NANOS_PER_MS
+    if fraction := groups.get("fraction"):
+        return nanos + int(fraction.ljust(_NANOS_DIGITS, "0"))
+    if round_up:
+        return nanos + int("9" * _NANOS_DIGITS)
+    return nanos
 
 
 def parse_date_math(
@@ -129,33 +166,39 @@ def parse_date_math(
     is_local_epoch: bool = False,
 ) -> int:
     """Parses a date or an expression such as `now-1d/d` or `2024-01-01||+1M`. With `nanos`, returns nanoseconds."""
-    rest = 0
+    extra_nanos = 0
     if text.startswith("now"):
         ms = now_ms
-        math = text[3:]
+        math = text.removeprefix("now")
     else:
         anchor, separator, math = text.partition("||")
-        ms = parse_date(anchor, formats, zone, round_up and not separator, nanos=nanos, is_local_epoch=is_local_epoch)
-        ms, rest = divmod(ms, NANOS_PER_MS) if nanos else (ms, 0)
-    if len(math) > _LENGTH_MAX or _MATH.sub("", math):
+        rounds_anchor = round_up and not separator
+        ms = parse_date(anchor, formats, zone, rounds_anchor, nanos=nanos, is_local_epoch=is_local_epoch)
+        if nanos:
+            ms, extra_nanos = divmod(ms, NANOS_PER_MS)
+    if len(math) > FORMAT_LENGTH_MAX or _MATH.sub("", math):
         raise ValueError(f"failed to parse the date math [{math}]")
     for amount, unit in _MATH.findall(math):
         if amount:
             ms = _keep_offset(add_units(ms, int(amount), unit, zone), ms, unit, zone)
-        else:
-            ms = _keep_offset(round_down(ms, unit, zone), ms, unit, zone)
-            rest = 0
-            ms = _keep_offset(add_units(ms, 1, unit, zone), ms, unit, zone) - 1 if round_up else ms
-    return ms * NANOS_PER_MS + rest if nanos else ms
+            continue
+        ms = _keep_offset(round_down(ms, unit, zone), ms, unit, zone)
+        extra_nanos = 0
+        if round_up:
+            next_start_ms = _keep_offset(add_units(ms, 1, unit, zone), ms, unit, zone)
+            ms = next_start_ms - 1
+    return ms * NANOS_PER_MS + extra_nanos if nanos else ms
 
 
 def _keep_offset(ms: int, previous_ms: int, unit: str, zone: tzinfo) -> int:
     """Resolves a repeated local time as Java does after a calendar operation: with the previous offset, if possible."""
-    if unit in "smhH" or zone is UTC:
+    if unit in _CLOCK_UNITS or zone is UTC:
         return ms
-    offset_ms = utc_offset_ms(previous_ms, zone)
-    other_ms = ms + utc_offset_ms(ms, zone) - offset_ms
-    return other_ms if utc_offset_ms(other_ms, zone) == offset_ms else ms
+    previous_offset_ms = utc_offset_ms(previous_ms, zone)
+    alternative_ms = ms + utc_offset_ms(ms, zone) - previous_offset_ms
+    if utc_offset_ms(alternative_ms, zone) == previous_offset_ms:
+        return alternative_ms
+    return ms
 
 
 def _out_of_range() -> SearchError:
@@ -175,45 +218,67 @@ def _to_ms(moment: datetime) -> int:
 
 def _cycles(ms: int) -> int:
     """Returns the cycles to subtract from a date near the limits of `datetime`, such as the placeholder 9999-12-31."""
-    return 1 if ms > 19 * _CYCLE_MS else -1 if ms < -4 * _CYCLE_MS else 0
+    if ms > _SHIFTED_AFTER_MS:
+        return 1
+    if ms < _SHIFTED_BEFORE_MS:
+        return -1
+    return 0
+
+
+def _add_months(moment: datetime, months: int) -> datetime:
+    """Adds months. A day that the resulting month lacks becomes its last day."""
+    year, month_index = divmod(moment.year * 12 + moment.month - 1 + months, 12)
+    month = month_index + 1
+    _, last_day = calendar.monthrange(year, month)
+    return moment.replace(year, month, min(moment.day, last_day))
 
 
 def add_units(ms: int, amount: int, unit: str, zone: tzinfo) -> int:
     """Adds calendar units to a date. Days and longer units follow the local time."""
-    shift = _cycles(ms) * _CYCLE_MS
-    moment = _to_datetime(ms - shift, zone)
+    shift_ms = _cycles(ms) * _CYCLE_MS
+    moment = _to_datetime(ms - shift_ms, zone)
     try:
         if unit in _UNIT_MONTHS:
-            year, month = divmod(moment.year * 12 + moment.month - 1 + amount * _UNIT_MONTHS[unit], 12)
-            day = min(moment.day, calendar.monthrange(year, month + 1)[1])
-            return shift + _to_ms(moment.replace(year, month + 1, day))
-        return shift + _to_ms(moment + amount * UNIT_MS[unit] * _MS) if unit in "dw" else ms + amount * UNIT_MS[unit]
+            return shift_ms + _to_ms(_add_months(moment, amount * _UNIT_MONTHS[unit]))
+        if unit in ("d", "w"):
+            return shift_ms + _to_ms(moment + amount * UNIT_MS[unit] * _MS)
     except (ValueError, OverflowError):
         raise _out_of_range() from None
+    return ms + amount * UNIT_MS[unit]
 
 
 def utc_offset_ms(ms: int, zone: tzinfo) -> int:
     """Returns the offset of a time zone from UTC at the given date."""
-    return (_to_datetime(ms - _cycles(ms) * _CYCLE_MS, zone).utcoffset() or timedelta()) // _MS
+    offset = _to_datetime(ms - _cycles(ms) * _CYCLE_MS, zone).utcoffset()
+    assert offset is not None
+    return offset // _MS
 
 
 def round_down(ms: int, unit: str, zone: tzinfo) -> int:
     """Returns the start of the calendar unit that contains a date."""
-    if unit in "smhH":
-        return ms - (ms + utc_offset_ms(ms, zone)) % UNIT_MS[unit]
-    shift = _cycles(ms) * _CYCLE_MS
-    day = _to_datetime(ms - shift, zone).replace(hour=0, minute=0, second=0, microsecond=0, fold=0)
+    if unit in _CLOCK_UNITS:
+        local_ms = ms + utc_offset_ms(ms, zone)
+        return ms - local_ms % UNIT_MS[unit]
+    shift_ms = _cycles(ms) * _CYCLE_MS
+    start = _to_datetime(ms - shift_ms, zone).replace(hour=0, minute=0, second=0, microsecond=0, fold=0)
     if unit in _UNIT_MONTHS:
-        return shift + _to_ms(day.replace(month=day.month - (day.month - 1) % _UNIT_MONTHS[unit], day=1))
-    return shift + _to_ms(day - timedelta(days=day.weekday() if unit == "w" else 0))
+        months_into_unit = (start.month - 1) % _UNIT_MONTHS[unit]
+        start = start.replace(month=start.month - months_into_unit, day=1)
+    elif unit == "w":
+        start -= timedelta(days=start.weekday())
+    return shift_ms + _to_ms(start)
 
 
 def format_date(date: int, formats: str, zone: tzinfo = UTC, *, nanos: bool = False) -> str:
     """Formats a date with the first of the formats. With `nanos`, the date is in nanoseconds."""
     name = formats.partition("||")[0]
-    ms, rest = divmod(date, NANOS_PER_MS) if nanos else (date, 0)
-    if name in _EPOCH_SCALE:
-        return f"{(Decimal(ms * NANOS_PER_MS + rest) / NANOS_PER_MS / _EPOCH_SCALE[name]).normalize():f}"
-    moment = _to_datetime(ms - _cycles(ms) * _CYCLE_MS, zone)
-    year = moment.year + _cycles(ms) * _CYCLE_YEARS
-    return render_date(name, moment, year, moment.microsecond * 1000 + rest)
+    date_nanos = date if nanos else date * NANOS_PER_MS
+    if name in _EPOCH_UNIT_MS:
+        units = Decimal(date_nanos) / NANOS_PER_MS / _EPOCH_UNIT_MS[name]
+        return f"{units.normalize():f}"
+    ms = date_nanos // NANOS_PER_MS
+    cycles = _cycles(ms)
+    moment = _to_datetime(ms - cycles * _CYCLE_MS, zone)
+    year = moment.year + cycles * _CYCLE_YEARS
+    nanos_of_second = moment.microsecond * 1000 + date_nanos % NANOS_PER_MS
+    return render_date(name, moment, year, nanos_of_second)

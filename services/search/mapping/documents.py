@@ -1,10 +1,13 @@
-"""Validation of documents, and their conversion to index entries."""
+"""Validation of documents, and their conversion to index entries.
+
+A new document is validated under the request's deadline, and is rejected if it exceeds a limit. A stored document is
+indexed without a deadline, so that every replica gets the same entries. If a later mapping makes it exceed a limit,
+its further values are skipped, so that a rebuild can finish.
+"""
 
 import re
-from collections import Counter
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-from itertools import accumulate, starmap
+from itertools import product
 from typing import Any
 
 import msgspec
@@ -12,51 +15,32 @@ import msgspec
 from services.search.engine.deadline import check_deadline
 from services.search.engine.interface import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
-from services.search.mapping.analysis import POSITION_GAP
-from services.search.mapping.analysis_work import AnalysisWork
-from services.search.mapping.document_parser import Parser, is_plain, terms_size
-from services.search.mapping.fields import (
-    COPIES_MAX,
-    IGNORED,
-    LONG_MARK,
-    LONG_TEXT_MIN,
-    MARKS,
-    NESTED_MARK,
-    NODE,
-    PARENT,
-    REPEATS_MARK,
-    REPEATS_MAX,
-    ROOT,
-    STRUCTURED_TYPES,
-    range_keys,
-)
-from services.search.mapping.geo import encode_point
-from services.search.mapping.mapping import DEPTH_MAX, Mapping
-from services.search.options import as_list, decode_json
+from services.search.mapping.analysis import Analyzer, fits_simple_analyzer
+from services.search.mapping.analyzer_output import AnalyzerOutput
+from services.search.mapping.document_parser import Parser, is_plain
+from services.search.mapping.entries import EntryBuilder, long_text_mark
+from services.search.mapping.fields import LONG_TEXT_MIN, MARKS, NODE, Field
+from services.search.mapping.fields import NODE_BITS as NODE_BITS
+from services.search.mapping.limits import DEPTH_MAX
+from services.search.mapping.mapping import Mapping
+from services.search.options import decode_json
 from structures.json_values import decode_json_value
 
 DOCUMENT_BYTES_MAX = 8 << 20
 INDEXED_SIZE_MAX = 64 << 20
-INDEXED_SIZE_MIN = 64 << 10
-INDEXED_RATIO_MAX = 100
-"""The limit on a document's values, counted for each multi-field and `copy_to` target, is a multiple of its size
-between these bounds. A batch of small documents is thus limited too.
+"""The limit on a document's values, which count once for each multi-field and `copy_to` target.
+
+The terms of analyzers other than `standard` are counted separately, and have the same limit.
 """
-ANALYZED_SIZE_MAX = 32_000_000
-"""The limit on all terms that other analyzers than `standard` produce for a document."""
 REBUILD_FACTOR = 2
-"""The factor by which a stored document may exceed its limit under a later mapping before values are skipped."""
-FREE_PASSES = 2
-"""The passes for new fields repeat normalizers. Their work counts only beyond this multiple of the limit."""
-ENTRY_COST = 128
-ANALYZED_COST_FACTOR = 2
-"""The indexing cost of an entry and of a character of analyzed terms. A character of a value costs 1."""
-WORK_PER_COST = 2
-"""The units of `AnalysisWork` that have a cost of 1."""
-NODE_BITS = 14
-"""`NODE` is a sequence number, followed by this many bits."""
-_SURROGATES = re.compile(rb"((?>\\\\|\\ud[89ab]..\\ud[c-f]..){1,64}+)|\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
-_LOOKED_UP_LENGTH_MAX = 256
+"""The factor by which the values of a stored document may exceed their limit under a later mapping."""
+ENTRY_SIZE = 128
+"""The size that is counted for an entry, in addition to its values and terms."""
+_SURROGATES = re.compile(
+    rb"(?P<valid>(?>\\\\|\\ud[89ab]..\\ud[c-f]..){1,64}+)"  # Escaped backslashes and pairs of surrogates.
+    rb"|\\ud[89a-f][0-9a-f]{2}",
+    re.IGNORECASE,
+)
 
 
 class Document(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -81,12 +65,19 @@ decode_stored = msgspec.msgpack.Decoder(Stored).decode
 _encode_stored = msgspec.msgpack.Encoder().encode
 
 
-def _indexed_size_max(source: bytes) -> int:
-    return min(INDEXED_SIZE_MIN + INDEXED_RATIO_MAX * len(source), INDEXED_SIZE_MAX)
-
-
 class UnmappedFields(Exception):
     """A document needs a new mapping, which takes time in proportion to the number of all fields."""
+
+
+def repair_surrogates(source: bytes) -> bytes:
+    """Replaces each escape of an unpaired surrogate in JSON with that of U+FFFD, because UTF-8 cannot encode it."""
+    if len(source) > 2 * DOCUMENT_BYTES_MAX:  # No request accepts it, even as an update with an upsert.
+        return source
+    if b"\\" not in source:  # Searching for one byte is much faster than for three.
+        return source
+    if b"\\ud" not in source and b"\\uD" not in source:
+        return source
+    return _SURROGATES.sub(lambda match: match["valid"] or b"\\ufffd", source)
 
 
 def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = True) -> Mapping:
@@ -99,163 +90,103 @@ def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = Tru
     value = decode_json(source, MAPPER_PARSING)
     if is_plain(mapping, value):
         return mapping
-    # Each pass maps one more level of objects, or the targets of `copy_to`.
-    earlier_work = 0
+    # Each pass maps one more level of objects: first those of the document, then those of the targets of `copy_to`.
     for _ in range(2 * DEPTH_MAX):
-        with AnalysisWork() as work:
-            work.units = max(0, earlier_work - FREE_PASSES * work.units_max)
-            earlier_work -= work.units
-            new = Parser(mapping, False, _indexed_size_max(source), ANALYZED_SIZE_MAX).parse(value).new
-        if not new:
-            return mapping
+        with AnalyzerOutput():
+            parser = Parser(mapping, INDEXED_SIZE_MAX, is_lenient=False).parse(value)
+            if not parser.new_fields:
+                if parser.texts:
+                    _check_texts(parser.texts)
+                if mapping.completions:
+                    _check_completions(parser)
+                return mapping
         if not may_extend:
             raise UnmappedFields
-        earlier_work += work.units
-        mapping.require_space_for(new)
-        mapping = mapping.merged({"properties": new})
+        mapping.require_space_for(parser.new_fields)
+        mapping = mapping.merged({"properties": parser.new_fields})
     raise SearchError(MAPPER_PARSING, "the dynamic fields of the document cannot be mapped")
 
 
-def repair_surrogates(source: bytes) -> bytes:
-    """Replaces each escape of an unpaired surrogate in JSON with that of U+FFFD, because UTF-8 cannot encode it."""
-    is_rejected = len(source) > 2 * DOCUMENT_BYTES_MAX  # No request accepts it, even as an update.
-    if is_rejected or b"\\" not in source or (b"\\ud" not in source and b"\\uD" not in source):
-        return source
-    return _SURROGATES.sub(lambda match: match[1] or b"\\ufffd", source)
+def _check_texts(texts: list[tuple[Analyzer, str]]) -> None:
+    """Raises SearchError if the texts produce too many terms. It analyzes them only if that is possible."""
+    total_length = sum(len(text) + 1 for _, text in texts)
+    if fits_simple_analyzer(total_length) and all(analyzer.is_simple for analyzer, _ in texts):
+        return
+    size = 0
+    for analyzer, text in texts:
+        size += analyzer.terms_size(text)
+        if size > INDEXED_SIZE_MAX:
+            raise SearchError(ILLEGAL_ARGUMENT, f"the terms of the document exceed {INDEXED_SIZE_MAX} characters")
+
+
+def _check_completions(parser: Parser) -> None:
+    """Raises SearchError if an input of a completion field cannot be indexed."""
+    for node, field in product(parser.nodes, parser.mapping.completions):
+        if field.name in node.values:
+            parser.completion_keywords(field, node)
 
 
 def may_expand(mapping: Mapping) -> bool:
-    """Returns whether the cost of indexing a document can be many times its size."""
-    return mapping.has_nested or any(
-        len(field.multi_fields) > 1
-        or field.copy_to
-        or field.completion
-        or field.constant
-        or field.counted is not None
-        or field.null_value is not None
-        or (field.analyzer is not None and not field.analyzer.is_standard)
-        for field in mapping.fields.values()
-    )
+    """Returns whether the entries of a document can be many times its size."""
+    return mapping.has_nested or any(map(_may_expand_field, mapping.fields.values()))
 
 
-def index_entries(mapping: Mapping, document: Document, add_cost: Callable[[int], None] | None = None) -> list[Entry]:
+def _may_expand_field(field: Field) -> bool:
+    if len(field.multi_fields) > 1 or field.copy_to:
+        return True
+    if field.constant or field.null_value is not None:
+        return True
+    if field.completion is not None or field.counted is not None:
+        return True
+    return field.analyzer is not None and not field.analyzer.is_standard
+
+
+def index_entries(mapping: Mapping, document: Document, add_size: Callable[[int], None] | None = None) -> list[Entry]:
     """Converts a validated document. Values that a later mapping rejects are skipped, so a rebuild never fails.
 
-    `add_cost` receives an estimate of the work of indexing the entries, in characters.
+    `add_size` receives the size of the entries, in characters.
     """
-    if is_plain(mapping, source := decode_json_value(document.source)):
-        if add_cost is not None:
-            add_cost(len(document.source) + ENTRY_COST)
+    source = decode_json_value(document.source)
+    if is_plain(mapping, source):
+        if add_size is not None:
+            add_size(len(document.source) + ENTRY_SIZE)
         return [_plain_entry(mapping, document, source)]
-    with AnalysisWork(REBUILD_FACTOR) as work:
-        entries, values_size, analyzed_size = _entries(mapping, document, source)
-    if add_cost is not None:
-        analysis_cost = max(ANALYZED_COST_FACTOR * analyzed_size, work.units // WORK_PER_COST)
-        add_cost(values_size + analysis_cost + ENTRY_COST * len(entries))
+    entries = []
+    with AnalyzerOutput():
+        parser = Parser(mapping, REBUILD_FACTOR * INDEXED_SIZE_MAX, is_lenient=True).parse(source)
+        builder = EntryBuilder(parser, document.seq_no, bool(document.routing), INDEXED_SIZE_MAX)
+        for node in parser.nodes:
+            indexed_values, stored_values = builder.build(node)
+            part = document
+            if node.parent is not None:
+                part = msgspec.structs.replace(document, source=msgspec.json.encode(node.source))
+            entries.append(Entry(indexed_values, _encode_stored(Stored(part, stored_values, node.location))))
+    if add_size is not None:
+        values_size = max(len(document.source), parser.size)
+        add_size(values_size + builder.terms_size + ENTRY_SIZE * len(entries))
     return entries
 
 
 def _plain_entry(mapping: Mapping, document: Document, source: dict[str, Any]) -> Entry:
-    fields: dict[str, list[Any]] = {NODE: [document.seq_no << NODE_BITS]}
+    """Returns the entry that `EntryBuilder` would build for a document that satisfies `is_plain`."""
+    indexed_values: dict[str, list[Any]] = {NODE: [document.seq_no << NODE_BITS]}
+    stored_values = {}
     marks = []
-    sortable = {}
     root_fields = mapping.root_fields
     for name, value in source.items():
         field = root_fields[name]
-        fields[field.key] = values = [value]
+        values = [value]
+        indexed_values[field.key] = values
         if field.type == "text":
             marks.append(f"has:{field.key}")
             if len(value) >= LONG_TEXT_MIN:
-                marks.append(f"{LONG_MARK}{len(value).bit_length()}:{field.key}")
+                marks.append(long_text_mark(field, len(value)))
         else:
-            sortable[field.key] = values
+            stored_values[field.key] = values
     if document.routing:
         marks.append("has:_routing")
-    fields[MARKS] = marks
-    return Entry(fields, _encode_stored(Stored(document, sortable, [])))
-
-
-def _has_many_repeats(values: list[list[tuple[str, int]]]) -> bool:
-    repeats = sum(len(terms) - len(set(terms)) for terms in values)
-    if not 0 < repeats <= REPEATS_MAX:
-        return repeats > 0
-    return any(count > COPIES_MAX for terms in values for count in Counter(terms).values())
-
-
-def _entries(mapping: Mapping, document: Document, source: Any) -> tuple[list[Entry], int, int]:
-    """Returns the entries of a document, the size of its values, and the size of its analyzed terms."""
-    size_max = REBUILD_FACTOR * _indexed_size_max(document.source)
-    parser = Parser(mapping, True, size_max, ANALYZED_SIZE_MAX).parse(source)
-    root = document.seq_no << NODE_BITS
-    entries = []
-    analyzed_size_left = REBUILD_FACTOR * ANALYZED_SIZE_MAX
-    for node in parser.nodes:
-        fields: dict[str, list[Any]] = {NODE: [root + node.number]}
-        marks = [NESTED_MARK, f"path:{node.scope}"] if node.parent else []
-        sortable = {}
-        for name, values in node.values.items():
-            field = mapping.fields[name]
-            if field.type in STRUCTURED_TYPES:
-                if field.key[0] in "rv":
-                    marks.append(f"has:{field.key}")
-                    if field.vector is not None:
-                        sortable[field.key] = values
-                    else:
-                        for keys, bounds in zip(range_keys(field), values, strict=False):
-                            fields[keys[0]] = [bounds[0]]
-                            fields[keys[1]] = [bounds[1]]
-                    continue
-                own: Iterable[Any] = starmap(encode_point, values)
-                if indexed := sorted(set(parser.completion_keywords(field, node)) if field.completion else own):
-                    fields[field.key] = sortable[field.key] = indexed
-                    marks += [f"many:{field.key}"] * (len(indexed) > 1)
-                continue
-            if field.type != "text":
-                if len(values) > 1:
-                    values[:] = sorted(set(values) if field.key[0] == "k" else values)
-                    if len(values) > 1:
-                        marks.append(f"many:{field.key}")
-                fields[field.key] = sortable[field.key] = values
-                continue
-            marks.append(f"has:{field.key}")
-            if field.analyzer is None or field.analyzer.is_standard:
-                if len(values) > 1:
-                    marks.append(f"many:{field.key}")
-                fields[field.key] = values
-                length = sum(map(len, values))
-            else:
-                analyzed: list[list[tuple[str, int]]] = []
-                with suppress(SearchError):
-                    for value in values:
-                        if analyzed_size_left < 0:
-                            break
-                        terms = field.analyzer.terms(value)
-                        analyzed_size_left -= terms_size(terms)
-                        analyzed.append([(term, at + POSITION_GAP) for term, at in terms] if analyzed else terms)
-                    if analyzed:
-                        fields[field.key] = analyzed
-                if _has_many_repeats(analyzed):
-                    marks.append(REPEATS_MARK + field.key)
-                length = 2 * sum(map(len, analyzed))  # An analyzer can produce more terms than the text has characters.
-            if length >= LONG_TEXT_MIN:
-                marks.append(f"{LONG_MARK}{length.bit_length()}:{field.key}")
-        for name, count in node.negative_zeros.items():
-            marks.append(f"negative_zero:{name}")
-            if count == node.values[name].count(0.0):
-                marks.append(f"only_negative_zero:{name}")
-        if document.routing and node.parent is None:
-            marks.append("has:_routing")
-        fields[MARKS] = marks + sorted(node.marks) if node.marks else marks
-        if parser.ignored and node.parent is None and "_ignored" not in mapping.fields:
-            fields[IGNORED] = sortable[IGNORED] = sorted(parser.ignored)
-            fields[MARKS] += [f"many:{IGNORED}"] * (len(parser.ignored) > 1)
-        own_document = document
-        if node.parent is not None:
-            fields[ROOT] = [root]
-            fields[PARENT] = [root + node.parent.number]
-            own_document = msgspec.structs.replace(document, source=msgspec.json.encode(node.source))
-        entries.append(Entry(fields, _encode_stored(Stored(own_document, sortable, node.location))))
-    return entries, max(len(document.source), parser.size), REBUILD_FACTOR * ANALYZED_SIZE_MAX - analyzed_size_left
+    indexed_values[MARKS] = marks
+    return Entry(indexed_values, _encode_stored(Stored(document, stored_values, [])))
 
 
 def field_values(mapping: Mapping, source: Any, scope: str, *, copies: bool) -> dict[str, list[Any]]:
@@ -266,38 +197,51 @@ def field_values(mapping: Mapping, source: Any, scope: str, *, copies: bool) -> 
     if scope:
         for key in reversed(scope.split(".")):
             source = {key: source}
-    found: dict[str, list[Any]] = {}
-    for node in Parser(mapping, True, REBUILD_FACTOR * INDEXED_SIZE_MAX, ANALYZED_SIZE_MAX, copies).parse(source).nodes:
+    parser = Parser(mapping, REBUILD_FACTOR * INDEXED_SIZE_MAX, is_lenient=True, applies_copy_to=copies).parse(source)
+    by_field: dict[str, list[Any]] = {}
+    for node in parser.nodes:
         for name, values in node.values.items():
-            found.setdefault(name, []).extend(values)
-    return found
+            by_field.setdefault(name, []).extend(values)
+    return by_field
 
 
 def values_at(source: Any, path: str) -> list[Any]:
-    """Returns the scalar values at a dotted path of a source, whose own keys may contain dots.
-
-    It checks the deadline once, and then takes time proportional to the size of the source.
-    """
+    """Returns the scalar values at a dotted path of a source, whose own keys may contain dots."""
     check_deadline()
-    _collect(source, path, 0, found := list[Any]())
-    return found
+    values: list[Any] = []
+    _collect(source, path, 0, values)
+    return values
 
 
-def _collect(value: Any, path: str, start: int, found: list[Any]) -> None:
+def _collect(value: Any, path: str, start: int, values: list[Any]) -> None:
+    """Appends the scalars at `path[start:]` to `values`."""
     if isinstance(value, list):
-        for each in value:
-            _collect(each, path, start, found)
+        for element in value:
+            _collect(element, path, start, values)
     elif isinstance(value, dict):
         for key in _candidate_keys(value, path, start):
-            if path.startswith(key, start) and path[(stop := start + len(key)) : stop + 1] in ("", "."):
-                _collect(value[key], path, min(stop + 1, len(path)), found)
-    elif start == len(path):
-        found += as_list(value)
+            if not path.startswith(key, start):
+                continue
+            end = start + len(key)
+            if end == len(path):
+                _collect(value[key], path, end, values)
+            elif path[end] == ".":
+                _collect(value[key], path, end + 1, values)
+    elif start == len(path) and value is not None:
+        values.append(value)
 
 
 def _candidate_keys(members: dict[str, Any], path: str, start: int) -> Iterable[str]:
-    """Returns at least the keys with which the rest of a path starts, in the order of the source."""
-    if len(members) < len(path) - start or len(path) - start > _LOOKED_UP_LENGTH_MAX:
+    """Returns at least the keys with which `path[start:]` starts, in the order of the source."""
+    rest_length = len(path) - start
+    if len(members) < rest_length:  # Reading all keys is faster than looking up each prefix.
         return members
-    keys = [key for key in accumulate(path[start:].split("."), "{}.{}".format) if key in members]
-    return keys if len(keys) < 2 else members
+    keys = []
+    prefix = ""
+    for name in path[start:].split("."):
+        prefix += name
+        if prefix in members:
+            keys.append(prefix)
+        prefix += "."
+    # Only the object itself has the order of several keys.
+    return members if len(keys) > 1 else keys

@@ -22,21 +22,26 @@ from services.search.mapping.vectors import VectorSpace, unpack_vector
 from services.search.options import as_text
 
 TERM_BYTES_MAX = 32_766
-UNCHECKED_TEXT_LENGTH_MAX = 32_768
-"""Validation analyzes a longer text, because the index omits a value that exceeds the analyzer's limit on tokens."""
+"""Lucene's limit on the length of a keyword."""
 INTEGER_BITS = {"long": 64, "integer": 32, "short": 16, "byte": 8}
-RANGE_TYPES = tuple(f"{each}_range" for each in ("integer", "long", "float", "double", "date", "ip"))
+RANGE_TYPES = ("integer_range", "long_range", "float_range", "double_range", "date_range", "ip_range")
 RANGES_MAX = 16
 """The limit on the values of one range field in a document."""
 FLAT_TYPES = ("flat_object", "flattened")
 """The types that index all leaves of an object as keywords of one field."""
 STRUCTURED_TYPES = frozenset(("geo_point", "completion", "knn_vector", *RANGE_TYPES))
 """The types of which one value can be an object or an array."""
+RANGE_KIND = "r"
+VECTOR_KIND = "v"
+"""The kinds of keys, besides those of `field_kinds`, that name no index field. A document has only their marks."""
 
 NODE = "i:_node"
 """A number that identifies a root or nested document in its shard and increases in indexing order."""
+NODE_BITS = 14
+"""`NODE` is the document's sequence number, followed by this many bits that number its nested documents."""
 ROOT = "i:_root"
 PARENT = "i:_parent"
+"""The `NODE` of a nested document's root, and of its parent."""
 LONG_MARK = "long:"
 LONG_TEXT_MIN = 1 << 10
 """A text field F with at least this many characters is marked `long:N:F`, where N is the bit length of their number.
@@ -56,6 +61,16 @@ IGNORED = "k:_ignored"
 """The names of the fields in which `ignore_malformed` skipped a value."""
 NESTED_MARK = "nested"
 """The mark of every nested document. Root documents have no path, which saves them one term."""
+
+_LONG_END = 2**63
+_FLOAT_ENCODINGS = {"double": struct.Struct("<d"), "float": struct.Struct("<f"), "half_float": struct.Struct("<e")}
+_FLOAT32_MANTISSA_BITS = 23
+_FLOAT32_DIGITS = 9
+"""The decimal digits that identify any float of 32 bits."""
+_FEATURE_DROPPED_BITS = 15
+"""The low bits of a float that Lucene does not store for a `rank_feature`."""
+_IPV4_MAPPED_PREFIX = 0xFFFF << 32
+_QUOTED_VALUE_LENGTH = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +99,8 @@ class Field:
     """The length up to which a string is valid, needs no conversion and belongs to no other field."""
     plain_bits: int = 0
     """The same limit for the bit length of an integer, exclusive."""
+    keeps_strings: bool = False
+    """Whether every string is its own indexed form."""
     declared_type: str = ""
     """The type in the mapping. `type` differs from it if the field behaves like a field of another type."""
     vector: VectorSpace | None = None
@@ -117,40 +134,42 @@ class Field:
         if value is None or isinstance(value, dict | list):
             raise ValueError("expected a string, number or boolean")
         match self.type:
+            case "keyword" if self.analyzer is not None:
+                return "".join([term for term, _ in self.analyzer.terms(as_text(value))])
             case "text" | "keyword" | "join":
-                text = as_text(value)
-                if self.analyzer is not None and self.type == "keyword":
-                    return "".join(term for term, _ in self.analyzer.terms(text))
-                return text
+                return as_text(value)
             case "date":
                 return parse_date(as_text(value), self.format)
             case "date_nanos":
-                if not 0 <= (nanos := parse_date(as_text(value), self.format, nanos=True)) < 2**63:
-                    side = "before the epoch in 1970" if nanos < 0 else "after 2262-04-11T23:47:16.854775807"
-                    raise ValueError(f"date[{value}] is {side} and cannot be stored in nanosecond resolution")
-                return nanos
+                return _parse_date_nanos(value, self.format)
             case "boolean":
-                if (text := as_text(value)) not in ("", "false", "true"):
-                    raise ValueError(f"[{text[:100]}] is neither [true] nor [false]")
-                return int(text == "true")
+                text = as_text(value)
+                if text not in ("", "false", "true"):
+                    raise ValueError(f"[{text[:_QUOTED_VALUE_LENGTH]}] is neither [true] nor [false]")
+                return 1 if text == "true" else 0
             case "ip":
                 return encode_address(ipaddress.ip_address(as_text(value)))
         if isinstance(value, str) and not self.coerce:
             raise ValueError("expected a number")
         number = parse_number(value)
-        if bits := INTEGER_BITS.get(self.type):
-            if not -(2 ** (bits - 1)) <= number < 2 ** (bits - 1):
-                raise ValueError(f"Value [{value}] is out of range for the type [{self.type}]")
+        if self.type in INTEGER_BITS:
+            end = 1 << (INTEGER_BITS[self.type] - 1)
+            if not -end <= number < end:
+                raise self._out_of_range(value)
             return int(number)
         try:
             if self.type == "scaled_float":
                 return math.floor(float(number) * self.scaling_factor + 0.5) / self.scaling_factor
             if self.type == "rank_feature":
                 return _feature(float(number), self.positive_score_impact)
-            code = {"double": "<d", "float": "<f", "half_float": "<e"}[self.type]
-            return float(struct.unpack(code, struct.pack(code, float(number)))[0]) or 0.0  # See `MARKS` for -0.0.
+            encoding = _FLOAT_ENCODINGS[self.type]
+            rounded: float = encoding.unpack(encoding.pack(float(number)))[0]
         except OverflowError:
-            raise ValueError(f"Value [{value}] is out of range for the type [{self.type}]") from None
+            raise self._out_of_range(value) from None
+        return 0.0 if rounded == 0 else rounded  # See `MARKS` for -0.0.
+
+    def _out_of_range(self, value: Any) -> ValueError:
+        return ValueError(f"Value [{value}] is out of range for the type [{self.type}]")
 
     def convert_document_value(self, value: Any) -> Value:
         """Returns the indexed form of a value in a document, to which some types apply further rules."""
@@ -158,12 +177,9 @@ class Field:
             return parse_date(value, self.format, is_first_format=True)
         if self.counted is not None and not isinstance(value, dict):
             return self.counted.count_positions(as_text(value))
-        if (
-            self.declared_type == "unsigned_long"
-            and not isinstance(value, dict)
-            and not 0 <= parse_number(value) < 2**63
-        ):
-            raise ValueError(f"Value [{value}] is out of the supported range, which is 0 to {2**63 - 1}")
+        is_unsigned = self.declared_type == "unsigned_long" and not isinstance(value, dict)
+        if is_unsigned and not 0 <= parse_number(value) < _LONG_END:
+            raise ValueError(f"Value [{value}] is out of the supported range, which is 0 to {_LONG_END - 1}")
         converted = self.convert(value)
         if self.constant is not None and converted != self.constant:
             raise ValueError(f"the field must have the value [{self.constant}]")
@@ -171,17 +187,35 @@ class Field:
 
     @property
     def has_signed_zero(self) -> bool:
-        return self.type in ("double", "float", "half_float")
+        return self.type in _FLOAT_ENCODINGS
 
 
-def _feature(number: float, is_positive: bool) -> float:
-    if (
-        number <= 0
-        or math.isinf(1 / number)
-        or not (bits := struct.unpack("<I", struct.pack("<f", number if is_positive else 1 / number))[0]) >> 23
-    ):
-        raise ValueError(f"the value must be a positive normal float, but found [{number}]")
-    return float(struct.unpack("<f", struct.pack("<I", bits >> 15 << 15))[0])
+def _parse_date_nanos(value: Any, formats: str) -> int:
+    nanos = parse_date(as_text(value), formats, nanos=True)
+    if 0 <= nanos < _LONG_END:
+        return nanos
+    side = "before the epoch in 1970" if nanos < 0 else "after 2262-04-11T23:47:16.854775807"
+    raise ValueError(f"date[{value}] is {side} and cannot be stored in nanosecond resolution")
+
+
+def float32_bits(number: float) -> int:
+    """Returns the bits of the nearest float of 32 bits. Raises OverflowError if there is none."""
+    return int.from_bytes(struct.pack("<f", number), "little")
+
+
+def float32_from_bits(bits: int) -> float:
+    """Returns the float that has the given 32 bits."""
+    return float(struct.unpack("<f", bits.to_bytes(4, "little"))[0])
+
+
+def _feature(number: float, has_positive_impact: bool) -> float:
+    """Returns the indexed form of a `rank_feature`."""
+    if number > 0 and math.isfinite(1 / number):
+        bits = float32_bits(number if has_positive_impact else 1 / number)
+        exponent = bits >> _FLOAT32_MANTISSA_BITS
+        if exponent != 0:
+            return float32_from_bits(bits >> _FEATURE_DROPPED_BITS << _FEATURE_DROPPED_BITS)
+    raise ValueError(f"the value must be a positive normal float, but found [{number}]")
 
 
 def range_keys(field: Field) -> list[tuple[str, str]]:
@@ -190,7 +224,8 @@ def range_keys(field: Field) -> list[tuple[str, str]]:
     Both bounds are inclusive, and an open bound is the type's extreme value. Separate fields keep the bounds paired.
     """
     assert field.bound is not None
-    return [(f"{field.bound.key}..gte{at}", f"{field.bound.key}..lte{at}") for at in range(RANGES_MAX)]
+    key = field.bound.key
+    return [(f"{key}..gte{number}", f"{key}..lte{number}") for number in range(RANGES_MAX)]
 
 
 def is_negative(value: Any) -> bool:
@@ -211,49 +246,76 @@ def parse_number(value: Any) -> int | float | Decimal:
 
 def encode_address(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> str:
     """Returns an IP address as 32 hexadecimal digits, which sort in address order."""
-    return f"{int(address) | (0xFFFF << 32 if address.version == 4 else 0):032x}"
+    number = int(address)
+    if address.version == 4:
+        number |= _IPV4_MAPPED_PREFIX
+    return f"{number:032x}"
 
 
 def display_value(field_type: str, value: Any, date_format: str = DEFAULT_FORMAT) -> Any:
     """Returns an indexed value in the form that responses use."""
-    if field_type == "ip":
-        address = ipaddress.IPv6Address(int(value, 16))
-        return str(address.ipv4_mapped or address)
-    if field_type == "date":
-        return format_date(int(value), date_format)
-    if field_type == "date_nanos":
-        return format_date(int(value), date_format, nanos=True)
-    if field_type == "geo_point":
-        return "{}, {}".format(*decode_point(value))
-    if field_type == "knn_vector":
-        return unpack_vector(value)
-    if field_type == "completion":
-        return decode_suggestion(value)[1].text
-    return bool(value) if field_type == "boolean" else value
+    match field_type:
+        case "ip":
+            address = ipaddress.IPv6Address(int(value, 16))
+            return str(address.ipv4_mapped or address)
+        case "date":
+            return format_date(int(value), date_format)
+        case "date_nanos":
+            return format_date(int(value), date_format, nanos=True)
+        case "geo_point":
+            latitude, longitude = decode_point(value)
+            return f"{latitude}, {longitude}"
+        case "knn_vector":
+            return unpack_vector(value)
+        case "completion":
+            _, suggestion = decode_suggestion(value)
+            return suggestion.text
+        case "boolean":
+            return bool(value)
+    return value
 
 
 def source_value(field: Field, value: Any) -> Any:
-    """Returns a result of `field_values` as `fields` shows it. A float has the fewest digits that identify it."""
+    """Returns a result of `field_values` as the option `fields` shows it."""
     if field.type in ("float", "half_float"):
-        for digits in range(1, 10):
-            with suppress(ValueError):  # Rounding can exceed the type's range.
-                if field.convert(rounded := float(f"{value:.{digits}g}")) == value:
-                    return rounded
+        return _shortest_float(field, value)
     if field.type == "geo_point":
-        return {"type": "Point", "coordinates": value[::-1]}
+        latitude, longitude = value
+        return {"type": "Point", "coordinates": (longitude, latitude)}
     if field.type == "completion":
         return value.text
     if field.bound is not None:
-        bounds = zip(("gte", "lte"), value, range_extremes(field.bound.type), strict=True)
-        return {key: source_value(field.bound, each) for key, each, extreme in bounds if each != extreme}
+        return _source_range(field.bound, *value)
     return display_value(field.type, value, field.format)
 
 
-def range_extremes(kind: str) -> tuple[Any, Any]:
+def _shortest_float(field: Field, value: float) -> float:
+    """Returns the number with the fewest digits that the field converts to `value`."""
+    for digits in range(1, _FLOAT32_DIGITS + 1):
+        rounded = float(f"{value:.{digits}g}")
+        with suppress(ValueError):  # Rounding can exceed the type's range.
+            if field.convert(rounded) == value:
+                return rounded
+    return value
+
+
+def _source_range(bound: Field, lower: Any, upper: Any) -> dict[str, Any]:
+    """Returns a range without its open bounds."""
+    lowest, highest = range_extremes(bound.type)
+    bounds = {}
+    if lower != lowest:
+        bounds["gte"] = source_value(bound, lower)
+    if upper != highest:
+        bounds["lte"] = source_value(bound, upper)
+    return bounds
+
+
+def range_extremes(bound_type: str) -> tuple[Any, Any]:
     """Returns the values that stand for the missing bounds of a range."""
-    if kind == "ip":
+    if bound_type == "ip":
         return "0" * 32, "f" * 32
-    if kind in ("float", "double"):
+    if bound_type in ("float", "double"):
         return -math.inf, math.inf
-    limit = 2 ** (INTEGER_BITS.get(kind, 64) - 1)
-    return -limit, limit - 1
+    bits = INTEGER_BITS["long" if bound_type == "date" else bound_type]
+    end = 1 << (bits - 1)
+    return -end, end - 1

@@ -3,14 +3,16 @@
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from itertools import islice
 
-from services.search.mapping.tokenizers import Token, TokenFilter, gram_spans
+from msgspec.structs import replace
+
+from services.search.mapping.limits import PHRASE_WORDS_MAX
+from services.search.mapping.tokenizers import Token, gram_spans
 from services.search.options import Options
 
-SHINGLE_SIZE_MAX = 16
-SEPARATOR_LENGTH_MAX = 64
 _FILLER = "filler"
+"""The type of a token that stands for a removed word."""
 _SCRIPTS = {
     "han": "\u2e80-\u2fd5\u3005\u3007\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufad9\U00020000-\U000323af",
     "hiragana": "\u3041-\u309f",
@@ -18,80 +20,108 @@ _SCRIPTS = {
     "hangul": "\u1100-\u11ff\u3131-\u318e\uac00-\ud7a3",
 }
 SCRIPT_TYPES = {
-    "<IDEOGRAPHIC>" if name == "han" else f"<{name.upper()}>": re.compile(f"[{characters}]+")
-    for name, characters in _SCRIPTS.items()
+    "<IDEOGRAPHIC>": re.compile(f"[{_SCRIPTS['han']}]+"),
+    "<HIRAGANA>": re.compile(f"[{_SCRIPTS['hiragana']}]+"),
+    "<KATAKANA>": re.compile(f"[{_SCRIPTS['katakana']}]+"),
+    "<HANGUL>": re.compile(f"[{_SCRIPTS['hangul']}]+"),
 }
 """The token types of the standard tokenizer for East Asian scripts, with their characters."""
 
 
-def grams(shortest: int, longest: int, edge: bool, preserve: bool, tokens: Iterable[Token]) -> Iterator[Token]:
-    """Yields the n-grams of each term at its position. With `preserve`, it also yields a term that is no n-gram."""
+def grams(
+    tokens: Iterable[Token], *, shortest: int, longest: int, is_edge: bool, preserves_original: bool
+) -> Iterator[Token]:
+    """Yields the n-grams of each term at its position. `preserves_original` adds a term that is no n-gram itself."""
     for token in tokens:
         term = token.term
-        rest = token[1:]
-        for start, end in gram_spans(len(term), shortest, longest, edge):
-            yield Token(term[start:end], *rest)
-        if preserve and not shortest <= len(term) <= longest:
+        for start, end in gram_spans(len(term), shortest, longest, is_edge):
+            # The constructor is faster than `replace`.
+            yield Token(
+                term[start:end], token.position, token.start, token.end, token.type, token.length, token.is_keyword
+            )
+        if preserves_original and not shortest <= len(term) <= longest:
             yield token
 
 
 def _with_fillers(tokens: Iterable[Token], filler: str, count_max: int) -> Iterator[Token]:
-    position = -1
+    """Inserts a filler for each empty position, up to `count_max` in a row."""
+    next_position = 0
     for token in tokens:
-        for _ in range(min(token.position - position - 1, count_max)):
-            yield Token(filler, 0, token.start, token.start, _FILLER)
+        if token.position > next_position:
+            for _ in range(min(token.position - next_position, count_max)):
+                yield Token(filler, 0, token.start, token.start, _FILLER)
         yield token
-        position = token.position
+        next_position = token.position + 1
 
 
-def _windows(tokens: Iterator[Token], size: int) -> Iterator[list[Token]]:
-    """Yields each token with up to `size - 1` following ones."""
+def _windows(tokens: Iterator[Token], size: int) -> Iterator[deque[Token]]:
+    """Yields each token with up to `size - 1` following ones. A window is valid until the next one is requested."""
     window = deque(islice(tokens, size))
     while window:
-        yield list(window)
+        yield window
         window.popleft()
-        window.extend(islice(tokens, 1))
+        if (following := next(tokens, None)) is not None:
+            window.append(following)
 
 
-def shingles(options: Options) -> TokenFilter:
-    """Returns the `shingle` filter. Like Lucene's, it treats tokens at one position as consecutive."""
-    shortest = options.integer("min_shingle_size", 2, 2, SHINGLE_SIZE_MAX)
-    if (longest := options.integer("max_shingle_size", 2, 2, SHINGLE_SIZE_MAX)) < shortest:
-        raise options.error("requires a [max_shingle_size] of at least [min_shingle_size]")
-    has_unigrams = options.flag("output_unigrams", True)
-    falls_back = options.flag("output_unigrams_if_no_shingles")
-    separator = options.text("token_separator", " ")
-    filler = options.text("filler_token", "_")
-    if len(separator + filler) > SEPARATOR_LENGTH_MAX:
-        raise options.error(f"has a separator and a filler of more than {SEPARATOR_LENGTH_MAX} characters")
+class Shingles:
+    """The `shingle` filter. Like Lucene's, it treats tokens at one position as consecutive."""
 
-    def apply(tokens: Iterable[Token]) -> Iterator[Token]:
+    def __init__(self, options: Options) -> None:
+        self._shortest = options.integer("min_shingle_size", 2, lowest=2, highest=PHRASE_WORDS_MAX)
+        self._longest = options.integer("max_shingle_size", 2, lowest=2, highest=PHRASE_WORDS_MAX)
+        if self._longest < self._shortest:
+            raise options.error("requires a [max_shingle_size] of at least [min_shingle_size]")
+        self._has_unigrams = options.flag("output_unigrams", True)
+        self._has_unigrams_if_short = options.flag("output_unigrams_if_no_shingles")
+        self._separator = options.text("token_separator", " ")
+        self._filler = options.text("filler_token", "_")
+
+    def __call__(self, tokens: Iterable[Token]) -> Iterator[Token]:
+        has_unigrams = self._has_unigrams
         position = 0
-        unigrams = has_unigrams
-        for number, window in enumerate(_windows(_with_fillers(tokens, filler, longest - 1), longest)):
-            unigrams = unigrams or (falls_back and number == 0 and len(window) < shortest)
-            first = window[0]
-            own = [Token(first.term, position, *first[2:])] if unigrams and first.type != _FILLER else []
-            for size in range(shortest, len(window) + 1):
-                if any(each.type != _FILLER for each in window[:size]):
-                    term = separator.join([each.term for each in window[:size]])
-                    length = size if unigrams else size - shortest + 1
-                    own.append(Token(term, position, first.start, window[size - 1].end, "shingle", length))
-            yield from own
-            position += bool(own)
+        filled = _with_fillers(tokens, self._filler, self._longest - 1)
+        for number, window in enumerate(_windows(filled, self._longest)):
+            if number == 0 and len(window) < self._shortest and self._has_unigrams_if_short:
+                has_unigrams = True
+            output = self._starting_at(window, position, has_unigrams)
+            if output:
+                yield from output
+                position += 1
 
-    return apply
+    def _starting_at(self, window: deque[Token], position: int, has_unigrams: bool) -> list[Token]:
+        """Returns the unigram and the shingles that start with the first token of a window."""
+        first = window[0]
+        output = []
+        if has_unigrams and first.type != _FILLER:
+            output.append(replace(first, position=position))
+        terms = []
+        has_word = False
+        for last in window:
+            terms.append(last.term)
+            if last.type != _FILLER:
+                has_word = True
+            size = len(terms)
+            if has_word and size >= self._shortest:
+                length = size if has_unigrams else size - self._shortest + 1
+                output.append(Token(self._separator.join(terms), position, first.start, last.end, "shingle", length))
+        return output
 
 
-def fixed_shingles(size: int, is_padded: bool, tokens: Iterable[Token]) -> Iterator[Token]:
+def fixed_shingles(tokens: Iterable[Token], *, size: int, is_padded: bool) -> Iterator[Token]:
     """Yields the shingles of `size` positions. With `is_padded`, each of the last tokens also starts one."""
-    for window in _windows(_with_fillers(_first_at_each_position(tokens), "", size - 1), size):
-        if window[0].type != _FILLER and (is_padded or len(window) == size):
-            term = " ".join([each.term for each in window] + [""] * (size - len(window)))
-            yield Token(term, window[0].position, window[0].start, window[-1].end, "shingle")
+    filled = _with_fillers(first_at_each_position(tokens), "", size - 1)
+    for window in _windows(filled, size):
+        first = window[0]
+        missing = size - len(window)
+        if first.type == _FILLER or (missing and not is_padded):
+            continue
+        term = " ".join([token.term for token in window]) + " " * missing
+        yield Token(term, first.position, first.start, window[-1].end, "shingle")
 
 
-def _first_at_each_position(tokens: Iterable[Token]) -> Iterator[Token]:
+def first_at_each_position(tokens: Iterable[Token]) -> Iterator[Token]:
+    """Removes each token that has the position of the previous one."""
     position = -1
     for token in tokens:
         if token.position != position:
@@ -99,34 +129,56 @@ def _first_at_each_position(tokens: Iterable[Token]) -> Iterator[Token]:
         position = token.position
 
 
-def cjk_bigrams(options: Options) -> TokenFilter:
-    """Returns the `cjk_bigram` filter, which pairs adjacent East Asian characters."""
-    ignored = options.texts("ignored_scripts")
-    has_unigrams = options.flag("output_unigrams")
-    characters = "".join(each for name, each in _SCRIPTS.items() if name not in ignored)
-    is_cjk = re.compile(f"[{characters}]+" if characters else "(?!)").fullmatch
+def _characters(token: Token) -> Iterator[Token]:
+    """Yields a token for each character of a term. Their offsets stay within those of `token`."""
+    start = token.start
+    for character in token.term[:-1]:
+        end = min(start + 1, token.end)
+        yield Token(character, 0, min(start, end), end)
+        start = end
+    yield Token(token.term[-1], 0, min(start, token.end), token.end)
 
-    def apply(tokens: Iterable[Token]) -> Iterator[Token]:
-        run: list[tuple[str, int, int]] = []
-        position = previous = -1
-        for token in chain(tokens, [None]):
-            joins = token is not None and token.type[0] == "<" and is_cjk(token.term)
-            if run and not (token and joins and token.start == run[-1][2]):
-                for at, (character, start, end) in enumerate(run):
-                    if has_unigrams or len(run) == 1:
-                        yield Token(character, position := position + 1, start, end, "<SINGLE>")
-                    if at + 1 < len(run):
-                        position += not has_unigrams
-                        following, _, end = run[at + 1]  # noqa: PLW2901
-                        yield Token(character + following, position, start, end, "<DOUBLE>", 1 + has_unigrams)
+
+class CjkBigrams:
+    """The `cjk_bigram` filter, which pairs adjacent East Asian characters."""
+
+    def __init__(self, options: Options) -> None:
+        ignored = options.texts("ignored_scripts")
+        self._has_unigrams = options.flag("output_unigrams")
+        members = "".join(characters for name, characters in _SCRIPTS.items() if name not in ignored)
+        self._cjk_word = re.compile(f"[{members}]+" if members else "(?!)")
+
+    def __call__(self, tokens: Iterable[Token]) -> Iterator[Token]:
+        run: list[Token] = []  # The adjacent East Asian characters that have not been paired yet.
+        input_position = -1
+        output_position = -1
+        for token in tokens:
+            # Only word segmentation produces types such as `<ALPHANUM>`.
+            is_cjk = token.type.startswith("<") and self._cjk_word.fullmatch(token.term) is not None
+            if run and not (is_cjk and token.start == run[-1].end):
+                paired = self._pair(run, output_position + 1)
+                yield from paired
+                output_position = paired[-1].position
                 run = []
-            if token is None:
-                return
-            if joins:
-                starts = [min(token.start + at, token.end) for at in range(len(token.term))]
-                run += zip(token.term, starts, [*starts[1:], token.end], strict=True)
+            if is_cjk:
+                run += _characters(token)
             else:
-                yield token._replace(position=(position := position + token.position - previous))
-            previous = token.position
+                output_position += token.position - input_position
+                yield replace(token, position=output_position)
+            input_position = token.position
+        yield from self._pair(run, output_position + 1)
 
-    return apply
+    def _pair(self, run: list[Token], first_position: int) -> list[Token]:
+        """Returns the bigrams and unigrams of adjacent characters. A lone character is always a unigram."""
+        has_unigrams = self._has_unigrams or len(run) == 1
+        bigram_length = 2 if has_unigrams else 1
+        output = []
+        for index, character in enumerate(run):
+            position = first_position + index
+            if has_unigrams:
+                output.append(Token(character.term, position, character.start, character.end, "<SINGLE>"))
+            if index + 1 < len(run):
+                following = run[index + 1]
+                term = character.term + following.term
+                output.append(Token(term, position, character.start, following.end, "<DOUBLE>", bigram_length))
+        return output

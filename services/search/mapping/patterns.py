@@ -1,61 +1,83 @@
-"""Users' regular expressions. RE2 runs them, so they cannot backtrack, and lookaround is rejected."""
+"""Users' regular expressions. RE2 runs them, so they cannot backtrack, and lookaround is rejected.
+
+A call to RE2 cannot be interrupted. The limits on a pattern bound the time that it takes for each byte of text.
+"""
 
 import re
 import sys
 from array import array
 from collections.abc import Callable, Iterator
 from functools import cache, lru_cache
-from itertools import chain, count
+from itertools import chain
 from typing import Any
 
 import tantivy
 
-from services.search.engine.deadline import until_deadline
+from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
-from services.search.mapping.analysis_work import charge_analysis
-from services.search.mapping.pattern_work import GROUP_WORK, MATCH_WORK, pattern_work
-from services.search.work_budget import charge_inline, require_thread
+from services.search.work_budget import INLINE_BYTES_MAX, require_thread
 from structures.regexp_cost import check_compile_time
 
 LENGTH_MAX = 4096
+"""The characters of a pattern or a replacement."""
 GROUPS_MAX = 32
-PATTERNS_MAX = 128
-"""The limit on the components with patterns in an index's analyzers, and on the patterns in its dynamic templates."""
 PROGRAM_SIZE_MAX = 10_000
 """The limit on RE2's instructions. The worst time per byte of text is proportional to their number."""
-STEPS_PER_CHARACTER = 32
-"""The steps of RE2's slowest engine that take as long as the analysis of one character."""
 MEMORY_BYTES_MAX = 1 << 20
+"""The memory of one compiled pattern, which grows with the texts that it has matched."""
 COMPILED_PATTERNS_MAX = 512
-"""All indexes share the compiled patterns, each of which grows with the texts that it has matched."""
+"""The size of the cache of compiled patterns, which all indexes share."""
 WINDOW_BYTES = 16_384
+"""The text in which a match is sought first. A pattern such as `a.*b|a` would read the whole text for each match."""
 NARROW_WINDOW_BYTES = 1024
 WIDE_MATCHES_MAX = 1024
-"""The text in which a match is sought first. A pattern such as `a.*b|a` would read the whole text for each match.
+"""The matches in one text after which the narrow window applies. The windows can affect the indexed terms."""
+_WINDOW_GROWTH = 4
+_SHORT_PROGRAM_SIZE = 32
+"""The instructions of a pattern that may match `INLINE_BYTES_MAX` on the event loop. A larger one may match less."""
 
-After `WIDE_MATCHES_MAX` matches in one text, the narrow window applies, which costs less than a match's other work.
-"""
-_WIDE_WORK_MAX = 2_000_000
-"""The sum of `per_match` after which a large pattern gets the narrow window, in which its matches cost less."""
-_ALPHABETIC_END = 0x40001
-"""A bound above the last alphabetic character, which is in plane 3."""
 Span = tuple[int, int]
-_FLAGS = {"CASE_INSENSITIVE": "i", "MULTILINE": "m", "DOTALL": "s", "UNICODE_CASE": "", "": ""}
+"""The start and end of a match or a group."""
+
+_FLAGS = {"CASE_INSENSITIVE": "(?i)", "MULTILINE": "(?m)", "DOTALL": "(?s)", "UNICODE_CASE": "", "": ""}
 _POSIX = ("Lower", "Upper", "ASCII", "Alpha", "Digit", "Alnum", "Punct", "Graph", "Print", "Blank", "Cntrl", "Space")
 _SYNTAX = re.compile(
-    r"\\Q(?>[^\\]|\\(?!E))*+(?:\\E)?|\\u(?P<code>[0-9a-fA-F]{4})|\\[pP]\{(?P<name>\w+)\}|\\.|\[\^?\]?|\]|&&|\(\?[a-z-]{0,9}U",
+    r"\\Q(?>[^\\]|\\(?!E))*+(?:\\E)?"  # Quoted text.
+    r"|\\u(?P<code>[0-9a-fA-F]{4})"
+    r"|\\[pP]\{(?P<property>\w+)\}"
+    r"|\\."
+    r"|\[\^?\]?|\]|&&"  # The start, the end and the intersection of classes.
+    r"|\(\?[a-z-]{0,9}U",  # Flags that include `U`.
     re.DOTALL,
 )
 _REPLACEMENT = re.compile(r"\\(.)|\$(\d\d?)|\$\{(\w+)\}|([^\\$]+)|.", re.DOTALL)
+"""One part of a replacement: an escaped character, a group's number, a group's name, text, or an invalid character."""
+_SURROGATES = range(0xD800, 0xE000)
+_ALPHABETIC_END = 0x40001
+"""A bound above the last alphabetic character, which is in plane 3."""
 
 
 @cache
 def _alphabetic_ranges(escape: str) -> str:
     """Returns the members of a class for `\\p{Alphabetic}` or `\\P{Alphabetic}`. RE2 lacks this property."""
     runs = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.regex(f"{escape}{{Alphabetic}}+")).build()
-    codes = chain(range(0xD800), range(0xE000, _ALPHABETIC_END), [sys.maxunicode])
+    codes = chain(range(_SURROGATES.start), range(_SURROGATES.stop, _ALPHABETIC_END), [sys.maxunicode])
     characters = array("I", codes).tobytes().decode("utf-32")
     return "".join(rf"\x{{{ord(run[0]):x}}}-\x{{{ord(run[-1]):x}}}" for run in runs.analyze(characters))
+
+
+def _translate_property(escape: str, name: str, in_class: bool) -> str:
+    """Returns RE2's form of a character property. `escape` is `\\p`, or `\\P` for its complement."""
+    if name in _POSIX:
+        negation = "^" if escape == r"\P" else ""
+        members = f"[:{negation}{name.lower()}:]"
+    elif name == "IsAlphabetic":
+        members = _alphabetic_ranges(escape)
+    elif name == "IsDigit":
+        return f"{escape}{{Nd}}"
+    else:
+        return f"{escape}{{{name.removeprefix('Is')}}}"
+    return members if in_class else f"[{members}]"
 
 
 def _translate(pattern: str) -> str:
@@ -65,22 +87,30 @@ def _translate(pattern: str) -> str:
     def convert(match: re.Match[str]) -> str:
         nonlocal in_class
         text = match[0]
-        name = match["name"]
-        if in_class and (text[0] == "[" or text == "&&"):
+        if match["property"]:
+            return _translate_property(text[:2], match["property"], in_class)
+        if match["code"]:
+            return rf"\x{{{match['code']}}}"
+        opens_class = text.startswith("[")
+        if in_class and (opens_class or text == "&&"):
             raise unsupported(f"a nested character class in the pattern [{pattern}]")
-        if text[0] == "(" and not in_class:  # In RE2, the flag makes repetitions lazy.
+        if text.startswith("(") and not in_class:  # In RE2, the flag makes repetitions lazy.
             raise unsupported(f"the flag [U] in the pattern [{pattern}]")
-        if text[0] in "[]":
-            in_class = text[0] == "["
-        if name in _POSIX or name == "IsAlphabetic":
-            posix = f"[:{'^' * (text[1] == 'P')}{name.lower()}:]"
-            members = posix if name in _POSIX else _alphabetic_ranges(text[:2])
-            return members if in_class else f"[{members}]"
-        if name:
-            return f"{text[:2]}{{{'Nd' if name == 'IsDigit' else name.removeprefix('Is')}}}"
-        return rf"\x{{{match['code']}}}" if match["code"] else text
+        if opens_class:
+            in_class = True
+        elif text == "]":
+            in_class = False
+        return text
 
     return _SYNTAX.sub(convert, pattern)
+
+
+def _inline_flags(flags: str) -> str:
+    """Converts the names of Java's flags to a prefix for a pattern."""
+    names = [name.strip() for name in flags.upper().split("|")]
+    if unknown := set(names) - _FLAGS.keys():
+        raise unsupported(f"the regular expression flag [{min(unknown)}]")
+    return "".join(_FLAGS[name] for name in names)
 
 
 @lru_cache(maxsize=COMPILED_PATTERNS_MAX)
@@ -101,6 +131,15 @@ def evict_compiled_patterns() -> None:
     _compile.cache_clear()
 
 
+def _decoded(text: str | bytes) -> str:
+    return text.decode(errors="replace") if isinstance(text, bytes) else text
+
+
+def _is_inside_character(data: bytes, offset: int) -> bool:
+    """Returns whether an offset points to a continuation byte of UTF-8."""
+    return offset < len(data) and data[offset] & 0b1100_0000 == 0b1000_0000
+
+
 class Pattern:
     """A regular expression in Java's syntax. `flags` has names of Java's flags, separated by `|`."""
 
@@ -108,80 +147,110 @@ class Pattern:
         require_thread()
         import re2  # Most indexes have no pattern, and the library takes memory.
 
-        names = [each.strip() for each in flags.upper().split("|")]
-        if unknown := set(names) - _FLAGS.keys():
-            raise unsupported(f"the regular expression flag [{min(unknown)}]")
+        prefix = _inline_flags(flags)
         if len(pattern) > LENGTH_MAX:
             raise unsupported(f"a regular expression of more than {LENGTH_MAX} characters")
-        prefix = "".join(f"(?{_FLAGS[name]})" for name in names if _FLAGS[name])
         try:
             check_compile_time(pattern)
             self._source = (prefix + _translate(pattern)).encode()
             compiled = _compile(self._source)
         except (re2.error, ValueError) as error:
-            reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error.args[0]
-            raise SearchError(ILLEGAL_ARGUMENT, f"invalid or unsupported pattern [{pattern}]: {reason}") from None
-        self.groups: int = compiled.groups
-        self._byte_cost: float = compiled.programsize / STEPS_PER_CHARACTER
-        self._work = pattern_work(pattern)
-        if self.groups > GROUPS_MAX or compiled.programsize > PROGRAM_SIZE_MAX or r"\C" in pattern.replace("\\\\", ""):
+            reason = f"invalid or unsupported pattern [{pattern}]: {_decoded(error.args[0])}"
+            raise SearchError(ILLEGAL_ARGUMENT, reason) from None
+        matches_single_bytes = r"\C" in pattern.replace("\\\\", "")
+        if compiled.groups > GROUPS_MAX or compiled.programsize > PROGRAM_SIZE_MAX or matches_single_bytes:
             raise SearchError(ILLEGAL_ARGUMENT, f"the pattern [{pattern}] is too complex")
+        self.groups: int = compiled.groups
+        self._inline_bytes_max: int = INLINE_BYTES_MAX * _SHORT_PROGRAM_SIZE // compiled.programsize
 
     @property
     def _compiled(self) -> Any:
         return _compile(self._source)
 
+    def _encode(self, text: str) -> bytes:
+        """Returns the input for RE2. Raises ThreadRequired if matching it could block the event loop."""
+        data = text.encode()
+        if len(data) > self._inline_bytes_max:
+            require_thread()
+        return data
+
     def matches(self, text: str) -> bool:
         """Returns whether the whole text matches."""
-        charge_analysis(int(len(text) * self._work.per_character))
-        charge_inline(1 + len(data := text.encode()) * self._byte_cost)
-        return self._compiled.fullmatch(data) is not None
+        check_deadline()
+        return self._compiled.fullmatch(self._encode(text)) is not None
 
-    def _search(self, data: bytes, at: int, window: int) -> Any:
+    def _search(self, data: bytes, start: int, window: int) -> Any:
         """Returns the next match or None. The window grows until a match ends in its first half."""
-        charge_inline(1 + (len(data) - at) * self._byte_cost)
-        while at + window < len(data):
-            if (match := self._compiled.search(data, at, at + window)) and match.end() <= at + window // 2:
+        check_deadline()
+        while start + window < len(data):
+            match = self._compiled.search(data, start, start + window)
+            if match and match.end() <= start + window // 2:
                 return match
-            window *= 4
-        return self._compiled.search(data, at)
+            window *= _WINDOW_GROWTH
+        return self._compiled.search(data, start)
 
     def find(self, text: str) -> Iterator[list[Span]]:
         """Yields the character offsets of each match and its groups. An unmatched group has (-1, -1)."""
-        charge_analysis(int(len(text) * self._work.per_character))
-        data = text.encode()
-        at = characters = 0
-        wide_matches = min(WIDE_MATCHES_MAX, _WIDE_WORK_MAX // max(1, self._work.per_match))
+        data = self._encode(text)
+        is_ascii = len(data) == len(text)
+        # The next search starts at this byte of `data`, which is this character of `text`.
+        next_byte = 0
+        next_character = 0
 
-        def offset(byte: int) -> int:
-            return byte if byte < 0 or len(data) == len(text) else characters + len(data[at:byte].decode())
+        def to_character(byte: int) -> int:
+            if is_ascii or byte < 0:
+                return byte
+            return next_character + len(data[next_byte:byte].decode())
 
-        for number in until_deadline(count()):
-            window = WINDOW_BYTES if number < wide_matches else NARROW_WINDOW_BYTES
-            if at > len(data) or (match := self._search(data, at, window)) is None:
+        match_count = 0
+        while next_byte <= len(data):
+            window = WINDOW_BYTES if match_count < WIDE_MATCHES_MAX else NARROW_WINDOW_BYTES
+            match = self._search(data, next_byte, window)
+            if match is None:
                 return
-            reread = self._work.per_match * min(len(data) - match.end(), window) // NARROW_WINDOW_BYTES
-            charge_analysis(MATCH_WORK + GROUP_WORK * self.groups + reread)
-            is_aligned = (
-                match.start() == len(data) or data[match.start()] & 0xC0 != 0x80
-            )  # `\B` matches in a character.
-            if is_aligned:
-                yield [(offset(start), offset(stop)) for start, stop in map(match.span, range(self.groups + 1))]
-            following = match.end() + (match.start() == match.end())
-            while following < len(data) and data[following] & 0xC0 == 0x80:
-                following += 1
-            characters = offset(following)
-            at = following
+            match_count += 1
+            start, end = match.span()
+            if not _is_inside_character(data, start):  # `\B` also matches between the bytes of a character.
+                spans = [match.span(group) for group in range(self.groups + 1)]
+                yield spans if is_ascii else [(to_character(first), to_character(last)) for first, last in spans]
+            if start == end:  # The next search must not find the same empty match.
+                end += 1
+            while _is_inside_character(data, end):
+                end += 1
+            next_character = to_character(end)
+            next_byte = end
 
     def replacer(self, replacement: str) -> Callable[[str, list[Span]], Iterator[str]]:
         """Parses a replacement with `$1` or `${name}`, and returns a function that yields its parts for a match."""
-        names = {name.decode() if isinstance(name, bytes) else name: n for name, n in self._compiled.groupindex.items()}
+        parts = self._parse_replacement(replacement)
+
+        def replace(text: str, spans: list[Span]) -> Iterator[str]:
+            for part in parts:
+                if isinstance(part, str):
+                    yield part
+                else:
+                    start, end = spans[part]
+                    yield text[start:end]
+
+        return replace
+
+    def _parse_replacement(self, replacement: str) -> list[str | int]:
+        """Returns the literal texts and the group numbers of a replacement."""
+        invalid = SearchError(ILLEGAL_ARGUMENT, f"invalid replacement [{replacement}]")
+        if len(replacement) > LENGTH_MAX:
+            raise invalid
+        numbers = {_decoded(name): number for name, number in self._compiled.groupindex.items()}
         parts: list[str | int] = []
         for escaped, digits, name, literal in _REPLACEMENT.findall(replacement):
-            # As in Java, a second digit belongs to the number only if that group exists.
-            number = digits if digits and int(digits) <= self.groups else digits[:1]
-            parts.append(part := escaped or literal or (int(number) if number else names.get(name, GROUPS_MAX + 1)))
-            if (isinstance(part, int) and part > self.groups) or len(replacement) > LENGTH_MAX:
-                raise SearchError(ILLEGAL_ARGUMENT, f"invalid replacement [{replacement}]")
-            parts.extend(digits[len(number) :])
-        return lambda text, spans: (each if isinstance(each, str) else text[slice(*spans[each])] for each in parts)
+            if escaped or literal:
+                parts.append(escaped or literal)
+            elif name in numbers:
+                parts.append(numbers[name])
+            elif digits and int(digits) <= self.groups:
+                parts.append(int(digits))
+            elif digits and int(digits[0]) <= self.groups:
+                # As in Java, a second digit belongs to the number only if that group exists.
+                parts += [int(digits[0]), digits[1]]
+            else:
+                raise invalid
+        return parts

@@ -4,14 +4,11 @@ from typing import Any
 
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping.analysis import FORMAT, FORMAT_SETTING, Analysis
+from services.search.mapping.limits import CHARACTER_BYTES_MAX, DEPTH_MAX, new_expanded_size
 from services.search.options import Options, as_text, glob_matches
 from services.search.result_size import ResultSize
 
 SHARDS_MAX = 64
-WINDOW_MAX = 10_000
-NAMES_BYTES_MAX = 64 << 20
-"""The total length of the dotted names, each of which repeats the names of its parents."""
-KEY_DEPTH_MAX = 8
 LIMITS = {
     "analyze.max_token_count": 10_000,
     "highlight.max_analyzed_offset": 1_000_000,
@@ -26,8 +23,8 @@ LIMITS = {
     "max_ngram_diff": 1,
     "max_refresh_listeners": 1000,
     "max_regex_length": 1000,
-    "max_rescore_window": WINDOW_MAX,
-    "max_result_window": WINDOW_MAX,
+    "max_rescore_window": 10_000,
+    "max_result_window": 10_000,
     "max_script_fields": 32,
     "max_shingle_diff": 3,
     "max_slices_per_pit": 1024,
@@ -36,8 +33,15 @@ LIMITS = {
     "query.max_nested_depth": 20,
 }
 """The limits that an index can set, with their defaults."""
-FLAGS = {"knn": False, "mapping.coerce": True, "mapping.ignore_malformed": False, "query_string.lenient": False}
-FLAGS |= dict.fromkeys(("blocks.read_only", "blocks.read_only_allow_delete", "blocks.write"), False)
+FLAGS = {
+    "blocks.read_only": False,
+    "blocks.read_only_allow_delete": False,
+    "blocks.write": False,
+    "knn": False,
+    "mapping.coerce": True,
+    "mapping.ignore_malformed": False,
+    "query_string.lenient": False,
+}
 """The boolean settings, with their defaults."""
 _POSITIVE_LIMITS = ("max_result_window", "mapping.total_fields.limit")
 _STATIC = (
@@ -46,6 +50,7 @@ _STATIC = (
     "replication.type", "shard.check_on_startup", "similarity.*", "soft_deletes.*", "sort.field",
     "sort.missing", "sort.mode", "sort.order", "store.*", "knn.space_type",
 )  # fmt: skip
+"""The patterns of the settings that cannot change while an index is open."""
 _DYNAMIC = (
     *LIMITS, "allocation.max_retries", "auto_expand_replicas", "blocks.read_only", "blocks.read_only_allow_delete",
     "blocks.write", "compound_format", "gc_deletes", "indexing.slowlog.*",
@@ -66,43 +71,60 @@ _ONLY_DEFAULTS = {
 }
 """The settings of which only the default value is supported."""
 _BM25 = {"type": "BM25", "k1": "1.2", "b": "0.75", "discount_overlaps": "true"}
+"""The only supported parameters of a similarity."""
 _DEFAULTS = {"number_of_shards": "1", "number_of_replicas": "1"}
+_JAVA_INTEGER_END = 2**31
 
 
 def flatten_settings(settings: Any) -> dict[str, Any]:
     """Returns settings with dotted keys and without the prefix `index.`. A value of None resets a setting."""
     flat: dict[str, Any] = {}
-    _flatten(settings, "", flat, ResultSize("names of the settings", NAMES_BYTES_MAX, status=400))
+    _flatten(settings, "", flat, new_expanded_size("names of the settings"))
     return flat
 
 
 def _flatten(settings: Any, prefix: str, flat: dict[str, Any], size: ResultSize) -> None:
+    """Adds the settings below `prefix` to `flat`. `size` counts the names, each of which repeats its prefix."""
     for key, value in Options("settings", settings, ILLEGAL_ARGUMENT).unread.items():
-        size.add(len(name := prefix + key))
-        if name.count(".") > KEY_DEPTH_MAX:
-            raise unsupported(f"the setting [{name}]")
+        path = prefix + key
+        size.add(len(path) * CHARACTER_BYTES_MAX)
+        if path.count(".") > DEPTH_MAX:
+            raise unsupported(f"the setting [{path}]")
+        name = path.removeprefix("index.")
         if isinstance(value, dict):
-            _flatten(value, name + ".", flat, size)
+            _flatten(value, f"{path}.", flat, size)
         elif isinstance(value, list):
-            flat[name.removeprefix("index.")] = [as_text(each) for each in value]
+            flat[name] = [as_text(element) for element in value]
+        elif value is None:
+            flat[name] = None
         else:
-            flat[name.removeprefix("index.")] = None if value is None else as_text(value)
+            flat[name] = as_text(value)
 
 
-def _lookup(settings: Any, name: str) -> Any:
+def _lookup(settings: dict[str, Any], name: str) -> Any:
+    """Returns the value with a dotted name in nested settings, or None."""
+    value: Any = settings
     for key in name.split("."):
-        settings = settings.get(key) if isinstance(settings, dict) else None
-    return settings
+        if not isinstance(value, dict):
+            return None
+        value = value.get(key)
+    return value
 
 
 def setting_limit(settings: dict[str, Any], name: str) -> int:
     """Returns the value of one of `LIMITS`."""
-    return LIMITS[name] if (value := _lookup(settings, name)) is None else int(float(value))
+    value = _lookup(settings, name)
+    if value is None:
+        return LIMITS[name]
+    return int(float(value))
 
 
 def setting_flag(settings: dict[str, Any], name: str) -> bool:
     """Returns the value of one of `FLAGS`."""
-    return FLAGS[name] if (value := _lookup(settings, name)) is None else bool(value.lower() == "true")
+    value: str | None = _lookup(settings, name)
+    if value is None:
+        return FLAGS[name]
+    return value.lower() == "true"
 
 
 def defines_similarity(settings: dict[str, Any], name: str) -> bool:
@@ -114,17 +136,28 @@ def _matches(patterns: tuple[str, ...], name: str) -> bool:
     return any(glob_matches(pattern, name) for pattern in patterns)
 
 
+def _only_supported_value(name: str) -> str | None:
+    """Returns the one value that a setting can have, or None if it is not such a setting."""
+    if name.startswith("similarity."):
+        parameter = name.rpartition(".")[2]
+        return _BM25.get(parameter, "")
+    return _ONLY_DEFAULTS.get(name)
+
+
 def _validate_setting(name: str, value: Any) -> None:
     """Raises SearchError unless a setting is supported. A value of None resets it."""
-    options = Options("settings", {name: value}, ILLEGAL_ARGUMENT)
-    default = _BM25.get(name.rpartition(".")[2], "") if name.startswith("similarity.") else _ONLY_DEFAULTS.get(name)
-    if default is not None:
-        if value not in (None, default):
+    only_value = _only_supported_value(name)
+    if only_value is not None:
+        if value not in (None, only_value):
             raise unsupported(f"the setting [index.{name}] with the value [{value}]")
-    elif not _matches(_STATIC + _DYNAMIC, name):
+        return
+    if not _matches(_STATIC + _DYNAMIC, name):
         raise unsupported(f"the setting [index.{name}]")
-    elif name in LIMITS:
-        options.integer(name, 0, int(name in _POSITIVE_LIMITS), max(LIMITS[name], 2**31 - 1))
+    options = Options("settings", {name: value}, ILLEGAL_ARGUMENT)
+    if name in LIMITS:
+        lowest = 1 if name in _POSITIVE_LIMITS else 0
+        highest = max(LIMITS[name], _JAVA_INTEGER_END - 1)
+        options.integer(name, 0, lowest, highest)
     elif name in FLAGS:
         options.flag(name)
 
@@ -133,17 +166,18 @@ def nest_settings(flat: dict[str, Any]) -> dict[str, Any]:
     """Returns settings as nested objects. As in OpenSearch, a key keeps its dot if its parent has a value."""
     nested: dict[str, Any] = {}
     for name, value in sorted(flat.items()):
-        node = nested
-        key, *children = name.split(".")
-        for child in children:
-            if isinstance(node.setdefault(key, {}), dict):
-                node = node[key]
-                key = child
+        parent = nested
+        key, *following_keys = name.split(".")
+        for following in following_keys:
+            child = parent.setdefault(key, {})
+            if isinstance(child, dict):
+                parent = child
+                key = following
             elif name.startswith("analysis."):
                 raise SearchError(ILLEGAL_ARGUMENT, f"the setting [index.{name}] conflicts with [{key}]")
             else:
-                key += f".{child}"
-        node[key] = value
+                key = f"{key}.{following}"
+        parent[key] = value
     return nested
 
 
@@ -165,18 +199,24 @@ def merge_settings(current: dict[str, Any], update: Any, *, static: bool = True)
     changes = flatten_settings(update)
     if not current:  # A new index.
         before[FORMAT_SETTING] = FORMAT
+    changes_analysis = False
     for name, value in changes.items():
         _validate_setting(name, value)
-        if not static and _matches(_STATIC, name) and value != before.get(name):
+        if value == before.get(name):
+            continue
+        if not static and _matches(_STATIC, name):
             raise SearchError(ILLEGAL_ARGUMENT, f"Can't update non dynamic settings [[index.{name}]] for open indices")
-    flat = _DEFAULTS | {name: value for name, value in (before | changes).items() if value is not None}
+        if name.startswith("analysis."):
+            changes_analysis = True
+    merged = before | changes
+    flat = _DEFAULTS | {name: value for name, value in merged.items() if value is not None}
     options = Options("settings", flat, ILLEGAL_ARGUMENT)
-    flat["number_of_shards"] = str(shards := options.integer("number_of_shards", 1, 1, SHARDS_MAX))
-    options.integer("number_of_routing_shards", shards, shards)
+    shards = options.integer("number_of_shards", 1, lowest=1, highest=SHARDS_MAX)
+    options.integer("number_of_routing_shards", shards, lowest=shards)
     options.integer("number_of_replicas", 1)
+    flat["number_of_shards"] = str(shards)
     nested = nest_settings(flat)
-    is_new = any(name.startswith("analysis.") and value != before.get(name) for name, value in changes.items())
-    Analysis(nested.get("analysis", {}), nested, is_new=is_new)
+    Analysis(nested.get("analysis", {}), nested, is_new=changes_analysis)  # The constructor validates the analyzers.
     return nested
 
 
@@ -188,6 +228,8 @@ def check_fixed_settings(old: dict[str, Any], new: dict[str, Any]) -> None:
     before = flatten_settings(old)
     after = flatten_settings(new)
     for name, default in fixed.items():
-        if str(before.get(name, default)).lower() != str(after.get(name, default)).lower():
+        old_value = str(before.get(name, default))
+        new_value = str(after.get(name, default))
+        if old_value.lower() != new_value.lower():
             reason = f"the setting [index.{name}] cannot be changed; create a new index instead"
             raise SearchError(ILLEGAL_ARGUMENT, reason)

@@ -41,4 +41,6 @@ class Unimplemented(SearchError):
 def unknown_component(section: str, name: str) -> SearchError:
     """Returns the error for a component without an implementation, which is Unimplemented if OpenSearch has it."""
     component = f"the {section} [{name}]"
-    return Unimplemented(component) if name in _COMPONENTS[section] else unsupported(component)
+    if name in _COMPONENTS[section]:
+        return Unimplemented(component)
+    return unsupported(component)

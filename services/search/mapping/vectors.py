@@ -34,7 +34,9 @@ class VectorSpace:
 
     def pack(self, value: Any) -> bytes:
         """Returns a JSON array as packed float32. Raises ValueError if it is not a valid vector of this space."""
-        if not isinstance(value, list) or not (value or self.dimension):
+        if not isinstance(value, list):
+            raise ValueError("expected an array of numbers")
+        if not value and self.dimension == 0:
             raise ValueError("expected an array of numbers")
         if len(value) != self.dimension:
             raise ValueError(f"Vector dimension mismatch. Expected: {self.dimension}, Given: {len(value)}")
@@ -43,9 +45,10 @@ class VectorSpace:
             packed = struct.pack(f"<{self.dimension}f", *numbers)
         except (TypeError, OverflowError):
             raise ValueError("expected an array of 32-bit floats") from None
-        if bool in map(type, value) or not math.isfinite(sum(numbers)):
+        has_boolean = bool in map(type, value)
+        if has_boolean or not math.isfinite(sum(numbers)):
             raise ValueError("expected an array of finite numbers")
-        if self.is_bytes and not all(each.is_integer() and -128 <= each <= 127 for each in numbers):
+        if self.is_bytes and not all(number.is_integer() and -128 <= number <= 127 for number in numbers):
             raise ValueError("the values of a byte vector must be integers between -128 and 127")
         if self.space == "cosinesimil" and not any(unpack_vector(packed)):
             raise ValueError("zero vector is not supported when space type is [cosinesimil]")
@@ -54,22 +57,29 @@ class VectorSpace:
 
 def unpack_vector(packed: bytes) -> tuple[float, ...]:
     """Returns the numbers of a packed vector."""
-    return struct.unpack(f"<{len(packed) // 4}f", packed)
+    dimension = len(packed) // struct.calcsize("<f")
+    return struct.unpack(f"<{dimension}f", packed)
 
 
-def vector_space(kind: str, options: Options, default_space: str) -> VectorSpace:
-    """Reads the parameters of a vector field. `default_space` is the setting `knn.space_type`."""
-    size_key, type_key = ("dims", "element_type") if kind == "dense_vector" else ("dimension", "data_type")
-    if not (dimension := options.integer(size_key, 0, 1, DIMENSION_MAX)) and kind != "dense_vector":
-        raise options.error(f"requires [{size_key}]")
-    is_bytes = options.choice(type_key, ("float", "byte"), "float") == "byte"
-    if kind == "dense_vector":
-        space = _SIMILARITIES[options.choice("similarity", _SIMILARITIES, "cosine")]
-        return VectorSpace(dimension, space, "lucene", is_bytes)
+def dense_vector_space(options: Options) -> VectorSpace:
+    """Reads the parameters of Elasticsearch's type `dense_vector`."""
+    dimension = options.integer("dims", 0, lowest=1, highest=DIMENSION_MAX)
+    element_type = options.choice("element_type", ("float", "byte"), "float")
+    similarity = options.choice("similarity", _SIMILARITIES, "cosine")
+    return VectorSpace(dimension, _SIMILARITIES[similarity], "lucene", is_bytes=element_type == "byte")
+
+
+def knn_vector_space(options: Options, default_space: str) -> VectorSpace:
+    """Reads the parameters of the type `knn_vector`. `default_space` is the setting `knn.space_type`."""
+    dimension = options.integer("dimension", 0, lowest=1, highest=DIMENSION_MAX)
+    if dimension == 0:
+        raise options.error("requires [dimension]")
+    data_type = options.choice("data_type", ("float", "byte"), "float")
     method = Options("method", options.object("method"), MAPPER_PARSING)
-    is_explicit = "space_type" in options.unread
-    outer = options.choice("space_type", _SPACES, default_space)
-    if (space := method.choice("space_type", _SPACES, outer)) != outer and is_explicit:
+    has_field_space = "space_type" in options.unread
+    field_space = options.choice("space_type", _SPACES, default_space)
+    space = method.choice("space_type", _SPACES, field_space)
+    if has_field_space and space != field_space:
         raise options.error("has different values for [space_type] and [method.space_type]")
     method.choice("name", ("hnsw", "ivf", "flat"), "hnsw")
     engine = method.choice("engine", ("faiss", "lucene", "nmslib"), "faiss")
@@ -77,4 +87,4 @@ def vector_space(kind: str, options: Options, default_space: str) -> VectorSpace
     method.finish()
     options.choice("mode", ("in_memory", "on_disk"), "in_memory")
     options.get("compression_level")
-    return VectorSpace(dimension, space, engine, is_bytes)
+    return VectorSpace(dimension, space, engine, is_bytes=data_type == "byte")

@@ -1,27 +1,57 @@
 """The filters `word_delimiter` and `word_delimiter_graph`, which split terms such as `Wi-Fi` and `PowerShot500`."""
 
+import string
 import unicodedata
 from collections.abc import Iterable, Iterator
 from itertools import groupby, product
-from typing import NamedTuple
+from operator import attrgetter
+
+import msgspec
+from msgspec.structs import replace
 
 from services.search.mapping.char_filters import parse_rules, unescape
 from services.search.mapping.tokenizers import Token
 from services.search.options import Options
 
+# The type of a character is a set of these bits. They are plain integers, because each character needs several tests.
 _DELIMITER = 0
 _LOWER = 1
 _UPPER = 2
-_ALPHA = 3
 _DIGIT = 4
+_ALPHA = _LOWER | _UPPER
 _TYPES = {
-    "SUBWORD_DELIM": _DELIMITER, "LOWER": _LOWER, "UPPER": _UPPER, "ALPHA": _ALPHA, "DIGIT": _DIGIT,
+    "SUBWORD_DELIM": _DELIMITER,
+    "LOWER": _LOWER,
+    "UPPER": _UPPER,
+    "ALPHA": _ALPHA,
+    "DIGIT": _DIGIT,
     "ALPHANUM": _ALPHA | _DIGIT,
-}  # fmt: skip
+}
 _CATEGORIES = {"Ll": _LOWER, "Lu": _UPPER, "L": _ALPHA, "M": _ALPHA, "N": _DIGIT}
+"""The types of Unicode's general categories and major classes."""
 
 
-class _Part(NamedTuple):
+def _default_type(character: str) -> int:
+    if character > "\uffff":  # Lucene sees two surrogates.
+        return _ALPHA | _DIGIT
+    category = unicodedata.category(character)
+    if category in _CATEGORIES:
+        return _CATEGORIES[category]
+    return _CATEGORIES.get(category[0], _DELIMITER)
+
+
+_ASCII_TYPES = {character: _default_type(character) for character in string.printable}
+
+
+class _Subword(msgspec.Struct, frozen=True, gc=False):
+    """The characters between two breaks of a term."""
+
+    start: int
+    end: int
+    starts_with_letter: bool
+
+
+class _Part(msgspec.Struct, frozen=True, gc=False):
     """An output term, with its offsets in the input term and its first and following position relative to it."""
 
     term: str
@@ -31,101 +61,35 @@ class _Part(NamedTuple):
     next_position: int
 
 
+def _join(term: str, subwords: list[_Subword], position: int, next_position: int) -> _Part:
+    joined = "".join([term[subword.start : subword.end] for subword in subwords])
+    return _Part(joined, subwords[0].start, subwords[-1].end, position, next_position)
+
+
 class WordDelimiter:
     """A filter that yields the parts of each term, and optionally their concatenations and the term itself."""
 
     def __init__(self, options: Options, is_graph: bool) -> None:
         self.is_graph = is_graph
-        self._generates = options.flag("generate_number_parts", True), options.flag("generate_word_parts", True)
-        self._catenates = options.flag("catenate_numbers"), options.flag("catenate_words")
+        self._generates_numbers = options.flag("generate_number_parts", True)
+        self._generates_words = options.flag("generate_word_parts", True)
+        self._catenates_numbers = options.flag("catenate_numbers")
+        self._catenates_words = options.flag("catenate_words")
         self._catenates_all = options.flag("catenate_all")
-        self._preserves = options.flag("preserve_original")
+        self._preserves_original = options.flag("preserve_original")
         self._splits_case = options.flag("split_on_case_change", True)
         self._splits_numbers = options.flag("split_on_numerics", True)
         self._stems_possessive = options.flag("stem_english_possessive", True)
         self._adjusts_offsets = options.flag("adjust_offsets", True)
         self._ignores_keywords = options.flag("ignore_keywords")
         self._protected = frozenset(options.texts("protected_words"))
-        self._types = {}
-        for character, name in parse_rules(options, "type_table"):
-            if name not in _TYPES or len(unescape(character)) != 1:
-                raise options.error(f"has the invalid rule [{character} => {name}]")
-            self._types[unescape(character)] = _TYPES[name]
-
-    def _type(self, character: str) -> int:
-        if character in self._types:
-            return self._types[character]
-        if character > "\uffff":  # Lucene sees two surrogates.
-            return _ALPHA | _DIGIT
-        category = unicodedata.category(character)
-        return _CATEGORIES.get(category) or _CATEGORIES.get(category[0], _DELIMITER)
-
-    def _is_break(self, last: int, own: int) -> bool:
-        if last & own:
-            return False
-        if last & _ALPHA and own & _ALPHA:
-            return self._splits_case and not last & _UPPER
-        return self._splits_numbers
-
-    def _words(self, term: str) -> Iterator[tuple[int, int, bool]]:
-        """Yields the start and end of each part, and whether it starts with a letter."""
-        types = [*map(self._type, term), _DELIMITER]
-        at = 0
-        while at < len(term):
-            start, at = at, at + 1
-            if types[start]:
-                while types[at] and not self._is_break(types[at - 1], types[at]):
-                    at += 1
-                yield start, at, bool(types[start] & _ALPHA)
-                if self._stems_possessive and term[at : at + 2] in ("'s", "'S") and types[at - 1] & _ALPHA:
-                    at += 0 if types[at + 2] else 2
-
-    def _parts(self, term: str, words: list[tuple[int, int, bool]]) -> list[_Part]:
-        def joined(own: list[tuple[int, int, bool]], first: int, following: int) -> _Part:
-            return _Part("".join(term[start:end] for start, end, _ in own), own[0][0], own[-1][1], first, following)
-
-        if len(words) == 1:
-            return [joined(words, 0, 1)]
-        parts = []
-        position = 0
-        longest = 0
-        for is_alpha, group in groupby(words, lambda word: word[2]):
-            own = list(group)
-            first = position
-            if self._generates[is_alpha]:
-                parts += [joined([word], at, at + 1) for at, word in enumerate(own, first)]
-                position += len(own)
-            if self._catenates[is_alpha] and (len(own) > 1 or not self._generates[is_alpha]):
-                parts.append(joined(own, first, position := max(position, first + 1)))
-                longest = len(own)
-        if self._catenates_all and longest < len(words):
-            parts.append(joined(words, 0, max(position, 1)))
-        return sorted(parts, key=lambda part: (part.start, -part.end * self.is_graph))
-
-    def _split(self, token: Token) -> list[Token]:
-        """Returns the tokens that replace one token, with positions relative to it."""
-        term = token.term
-        if term in self._protected or (token.is_keyword and self._ignores_keywords):
-            return [token._replace(position=0)]
-        words = list(self._words(term))
-        if len(words) == 1 and words[0][:2] == (0, len(term)):
-            return [token._replace(position=0)]
-        parts = self._parts(term, words) if words else []
-        if self._preserves:
-            parts.insert(0, _Part(term, 0, len(term), 0, max((part.next_position for part in parts), default=1)))
-        has_offsets = self._adjusts_offsets and token.end - token.start == len(term)
-        return [
-            Token(
-                part.term,
-                part.position,
-                token.start + part.start if has_offsets else token.start,
-                token.start + part.end if has_offsets else token.end,
-                token.type,
-                part.next_position - part.position if self.is_graph else 1,
-                token.is_keyword,
-            )
-            for part in parts
-        ]
+        self._known_types = dict(_ASCII_TYPES)
+        """The types of printable ASCII and of the characters in `type_table`."""
+        for escaped, name in parse_rules(options, "type_table"):
+            character = unescape(escaped)
+            if name not in _TYPES or len(character) != 1:
+                raise options.error(f"has the invalid rule [{escaped} => {name}]")
+            self._known_types[character] = _TYPES[name]
 
     def __call__(self, tokens: Iterable[Token]) -> Iterator[Token]:
         return self._place((token, self._split(token)) for token in tokens)
@@ -133,34 +97,123 @@ class WordDelimiter:
     def paths(self, tokens: Iterable[Token]) -> Iterator[Iterable[Token]]:
         """Yields one stream for each way to read the terms: by their parts, or by a token that spans several."""
         if not self.is_graph:
-            return iter([self(tokens)])
+            yield self(tokens)
+            return
         splits = [(token, self._split(token)) for token in tokens]
-        choices = ([None, *(part for part in parts if part.length > 1)] for _, parts in splits)
+        choices = []
+        for _, parts in splits:
+            spanning = [part for part in parts if part.length > 1]
+            choices.append([None, *spanning])
+
+        def routes(chosen: tuple[Token | None, ...]) -> Iterator[tuple[Token, list[Token]]]:
+            for (token, parts), spanning in zip(splits, chosen, strict=True):
+                yield token, _route(parts, spanning)
+
         # The streams are lazy, so that the caller can reject too many of them before any is built.
-        return (
-            self._place((token, _route(parts, each)) for (token, parts), each in zip(splits, chosen, strict=True))
-            for chosen in product(*choices)
-        )
+        for chosen in product(*choices):
+            yield self._place(routes(chosen))
 
     def _place(self, replacements: Iterable[tuple[Token, list[Token]]]) -> Iterator[Token]:
-        shift = last = 0
+        """Converts the relative positions of each token's parts to positions in the output, which never decrease."""
+        shift = 0
+        position = 0
         for token, parts in replacements:
+            base = token.position + shift
             for part in parts:
-                yield part._replace(position=(last := max(last, token.position + shift + part.position)))
+                position = max(position, base + part.position)
+                yield replace(part, position=position)
             if parts:
-                shift += max(part.position for part in parts)
-            elif not self.is_graph and token.position + shift:
+                shift += max([part.position for part in parts])
+            elif not self.is_graph and base != 0:  # A term of only delimiters leaves no gap.
                 shift -= 1
+
+    def _split(self, token: Token) -> list[Token]:
+        """Returns the tokens that replace one token, with positions relative to it."""
+        term = token.term
+        if term in self._protected or (token.is_keyword and self._ignores_keywords):
+            return [replace(token, position=0)]
+        subwords = self._subwords(term)
+        if len(subwords) == 1 and subwords[0].end - subwords[0].start == len(term):
+            return [replace(token, position=0)]
+        parts = self._parts(term, subwords)
+        if self._preserves_original:
+            next_position = max((part.next_position for part in parts), default=1)
+            parts.insert(0, _Part(term, 0, len(term), 0, next_position))
+        return [self._to_token(part, token) for part in parts]
+
+    def _to_token(self, part: _Part, original: Token) -> Token:
+        start = original.start
+        end = original.end
+        if self._adjusts_offsets and end - start == len(original.term):
+            start = original.start + part.start
+            end = original.start + part.end
+        length = part.next_position - part.position if self.is_graph else 1
+        return Token(part.term, part.position, start, end, original.type, length, original.is_keyword)
+
+    def _is_break(self, previous: int, current: int) -> bool:
+        """Returns whether a subword ends between characters of disjoint types, neither of which is a delimiter."""
+        if previous & _ALPHA and current & _ALPHA:
+            return self._splits_case and not previous & _UPPER
+        return self._splits_numbers
+
+    def _subwords(self, term: str) -> list[_Subword]:
+        known = self._known_types
+        types = [known[character] if character in known else _default_type(character) for character in term]
+        types.append(_DELIMITER)
+        subwords = []
+        start = 0
+        while start < len(term):
+            if types[start] == _DELIMITER:
+                start += 1
+                continue
+            end = start + 1
+            while types[end] != _DELIMITER:
+                shares_type = types[end - 1] & types[end]
+                if not shares_type and self._is_break(types[end - 1], types[end]):
+                    break
+                end += 1
+            subwords.append(_Subword(start, end, starts_with_letter=bool(types[start] & _ALPHA)))
+            start = end
+            if self._stems_possessive and term.startswith(("'s", "'S"), end):
+                after_possessive = end + len("'s")
+                if types[end - 1] & _ALPHA and types[after_possessive] == _DELIMITER:
+                    start = after_possessive
+        return subwords
+
+    def _parts(self, term: str, subwords: list[_Subword]) -> list[_Part]:
+        """Returns the subwords and their concatenations that the options select, in the order of their offsets."""
+        if len(subwords) == 1:
+            return [_join(term, subwords, 0, 1)]
+        parts = []
+        position = 0
+        catenated_count = 0
+        for is_word, group in groupby(subwords, attrgetter("starts_with_letter")):
+            run = list(group)
+            generates = self._generates_words if is_word else self._generates_numbers
+            catenates = self._catenates_words if is_word else self._catenates_numbers
+            run_position = position
+            if generates:
+                for subword in run:
+                    parts.append(_join(term, [subword], position, position + 1))
+                    position += 1
+            if catenates and (len(run) > 1 or not generates):
+                position = max(position, run_position + 1)
+                parts.append(_join(term, run, run_position, position))
+                catenated_count = len(run)
+        if self._catenates_all and catenated_count < len(subwords):
+            parts.append(_join(term, subwords, 0, max(position, 1)))
+        if self.is_graph:  # Of the parts with one start, the longest is first.
+            return sorted(parts, key=lambda part: (part.start, -part.end))
+        return sorted(parts, key=attrgetter("start"))
 
 
 def _route(parts: list[Token], spanning: Token | None) -> list[Token]:
     """Returns the single parts. The token `spanning`, if any, replaces those that it spans."""
-    single = [part for part in parts if part.length == 1]
+    singles = [part for part in parts if part.length == 1]
     if spanning is None:
-        return single
-    following = (part for part in single if part.position >= spanning.position + spanning.length)
-    return [
-        *(part for part in single if part.position < spanning.position),
-        spanning,
-        *(part._replace(position=part.position - spanning.length + 1) for part in following),
-    ]
+        return singles
+    before = [part for part in singles if part.position < spanning.position]
+    after = [part for part in singles if part.position >= spanning.position + spanning.length]
+    saved_positions = spanning.length - 1
+    moved = [replace(part, position=part.position - saved_positions) for part in after]
+    return [*before, spanning, *moved]

@@ -12,7 +12,7 @@ from services.search.errors import SearchError
 from services.search.mapping.analysis import FORMAT, FORMAT_SETTING, Analysis
 from services.search.mapping.analyze_api import analyze
 from services.search.mapping.mapping import Mapping
-from services.search.mapping.patterns import PATTERNS_MAX, Pattern, evict_compiled_patterns
+from services.search.mapping.patterns import Pattern, evict_compiled_patterns
 from services.search.mapping.settings import merge_settings
 
 FIRST_FORMAT = {"number_of_shards": "1"}
@@ -157,9 +157,6 @@ def test_captures_are_produced_lazily():
 
 
 def test_limits_of_definitions_and_replacements():
-    analyzers = {str(n): {"type": "pattern", "pattern": f"[a-z]{n}"} for n in range(PATTERNS_MAX + 1)}
-    with pytest.raises(SearchError, match="regular expressions"):
-        merge_settings({}, {"analysis": {"analyzer": analyzers}})
     with pytest.raises(SearchError, match="max_ngram_diff"):
         terms(chain({"type": "ngram", "max_gram": 4}), "a", merge_settings({}, {"max_ngram_diff": 2}))
     with pytest.raises(SearchError, match="too many characters"):

@@ -55,8 +55,6 @@ async def test_minimum_should_match_ends_at_the_first_condition_that_fails(load)
     assert await matches(index, match={"v": {"query": "a b c", "minimum_should_match": "3<1 1<2"}}) == [1]
     with pytest.raises(SearchError, match="invalid minimum_should_match"):
         await matches(index, match={"v": {"query": "a b c", "minimum_should_match": "2 1"}})
-    with pytest.raises(SearchError, match="longer than 256"):
-        await matches(index, match={"v": {"query": "a b c", "minimum_should_match": "1<1 " * 100}})
 
 
 def test_the_built_in_edge_ngram_filter_keeps_one_character():

@@ -303,6 +303,10 @@ def test_the_inputs_of_a_completion_share_the_geohashes_of_its_path(monkeypatch)
     assert len(calls) == 30
 
 
+def test_equal_points_are_all_indexed():
+    assert len(entry(mapped({"type": "geo_point"}), {"f": ["1,2", "1,2"]}).fields["i:f"]) == 2
+
+
 def test_a_range_is_no_geo_context():
     mapping = mapped({"type": "completion", "contexts": [{"name": "place", "type": "geo", "path": "g"}]})
     mapping = mapping.merged({"properties": {"g": {"type": "double_range"}}})
@@ -311,7 +315,8 @@ def test_a_range_is_no_geo_context():
     assert index_entries(mapping, Document("1", source, 1))
 
 
-def test_a_constant_counts_for_each_nested_document():
+def test_a_constant_counts_for_each_nested_document(monkeypatch):
+    monkeypatch.setattr("services.search.mapping.documents.INDEXED_SIZE_MAX", 100_000)
     mapping = mapped({"type": "nested", "properties": {"c": {"type": "constant_keyword", "value": "x" * 30_000}}})
     source = msgspec.json.encode({"f": [{}] * 100})
     with pytest.raises(SearchError, match="values of the document"):
@@ -322,7 +327,7 @@ def test_a_constant_counts_for_each_nested_document():
 @pytest.mark.parametrize("value", [{"input": ["a"] * 100}, {"input": "a", "contexts": {"kind": ["a"] * 100}}])
 def test_completion_inputs_count_while_they_are_parsed(value):
     mapping = mapped(CATEGORIES | {"fields": {f"m{at}": CATEGORIES for at in range(20)}})
-    assert len(Parser(mapping, True, 2000, 0).parse({"f": value}).nodes[0].values) == 3
+    assert len(Parser(mapping, 2000, is_lenient=True).parse({"f": value}).nodes[0].values) == 3
 
 
 @pytest.mark.parametrize(
