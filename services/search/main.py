@@ -5,6 +5,7 @@ from math import inf
 
 from cluster.jobs import spawn_job
 from cluster.pb.orrery.search.v1 import search_pb2
+from cluster.replica.state import LocalReplicatedState
 from cluster.service import Process
 from cluster.service.placed import PlacedService
 from net.http import HttpLimits
@@ -112,8 +113,10 @@ class SearchService(PlacedService[SearchConfig]):
     async def open(self) -> None:
         await super().open()
         FEATURES.register_rpc(self.internal_port.server)
+        catalog_state = await self.replicate(CATALOG_GROUP, Catalog())
+        assert isinstance(catalog_state, LocalReplicatedState)  # Every node has a replica of the catalog.
         self.catalog = CatalogStore(
-            await self.replicate(CATALOG_GROUP, Catalog()),
+            catalog_state,
             self.process.runtime,
             self.full_disks,
             self.create_feature_gate(FEATURES),

@@ -36,7 +36,7 @@ def validate_name(name: str, kind: str = "index") -> None:
     raise SearchError(f"invalid_{kind}_name_exception", f"Invalid {kind} name [{name}], {problem}")
 
 
-def alias_definition(name: str, options: Options, mapping: Mapping | None, _filters: object = None) -> dict[str, Any]:
+def alias_definition(name: str, options: Options, mapping: Mapping | None) -> dict[str, Any]:
     """Returns the validated definition of an alias. Only a filter requires `mapping`. Raises SearchError."""
     validate_name(name, "alias")
     definition: dict[str, Any] = {}
@@ -53,9 +53,7 @@ def alias_definition(name: str, options: Options, mapping: Mapping | None, _filt
     return definition
 
 
-def build_index(
-    name: str, layers: list[Any], _filters: object = None, is_composable: bool = False, is_first_format: bool = False
-) -> Index:
+def build_index(name: str, layers: list[Any], *, is_composable: bool = False, is_first_format: bool = False) -> Index:
     """Returns an index without an ID. Raises SearchError.
 
     Each layer has settings, mappings and aliases, and overrides the earlier layers.

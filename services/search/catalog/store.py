@@ -19,6 +19,7 @@ from cluster.replica import NoLeader, ReplicaError
 from cluster.replica.state import LocalReplicatedState
 from cluster.service.features import FeatureGate
 from cluster.service.full_disks import FullDiskTracker
+from net.rpc.response_budget import SMALL_RESPONSE_BYTES
 from runtime import Runtime
 from services.search.catalog.cluster_settings import require_auto_creation
 from services.search.catalog.compatibility import (
@@ -27,12 +28,11 @@ from services.search.catalog.compatibility import (
     require_compatible_change,
     require_implemented_parts,
 )
-from services.search.catalog.definitions import NAME_BYTES_MAX as NAME_BYTES_MAX
-from services.search.catalog.definitions import alias_definition as alias_definition
-from services.search.catalog.definitions import build_from_templates, matching_templates
-from services.search.catalog.definitions import build_index as build_index
-from services.search.catalog.definitions import validate_name as validate_name
-from services.search.catalog.edit import EditSteps
+from services.search.catalog.definitions import (
+    build_from_templates,
+    matching_templates,
+    validate_name,
+)
 from services.search.catalog.model import (
     Catalog,
     ChangeCatalog,
@@ -42,13 +42,16 @@ from services.search.catalog.model import (
     is_changed,
     require_unblocked,
 )
-from services.search.catalog.validation import ALIASES_MAX as ALIASES_MAX
-from services.search.catalog.validation import ChangeSize as ChangeSize
-from services.search.catalog.validation import encoded_bytes, reject_blocked_change, validate_catalog
+from services.search.catalog.validation import (
+    ChangeSize,
+    encoded_bytes,
+    reject_blocked_change,
+    validate_catalog,
+)
 from services.search.errors import SearchError
 from services.search.mapping.mapping import Mapping
 from services.search.options import Options
-from services.search.result_size import SMALL_RESPONSE_BYTES, NodeMemory
+from services.search.result_size import NodeMemory
 from services.search.work_budget import WorkBudget, WorkThreads
 
 ATTEMPTS_MAX = 20
@@ -166,12 +169,6 @@ class CatalogStore:
         """Returns the budget for a new request."""
         return WorkBudget(self.threads, self._runtime.clock.monotonic_s)
 
-    def steps(self) -> EditSteps:
-        return EditSteps(self.budget())
-
-    def outdated_bytes(self, mappings: Iterable[Mapping]) -> int:
-        return 0
-
     def cached_mapping(self, index: Index) -> Mapping | None:
         """Returns the mapping of this version of an index, if it has been built."""
         cached = self._mappings.get(index.id)
@@ -208,12 +205,8 @@ class CatalogStore:
 
         return await self.change(add_index)
 
-    async def build(
-        self, catalog: Catalog, name: str, body: Any, caller: Caller, budget: WorkBudget | EditSteps
-    ) -> Index:
+    async def build(self, catalog: Catalog, name: str, body: Any, caller: Caller, budget: WorkBudget) -> Index:
         """Builds an index from the matching templates and `body`. The caller needs `admin` for aliases in `body`."""
-        if isinstance(budget, EditSteps):
-            budget = budget.budget
         self._check_creation(name, body, caller)
         if catalog.named(name):
             raise SearchError("resource_already_exists_exception", f"index [{name}] already exists")
@@ -231,7 +224,7 @@ class CatalogStore:
         for alias in Options("index", body).object("aliases"):
             caller.require("admin", alias.replace("{index}", name))
 
-    async def change(self, edit: Edit, _steps: object = None) -> Catalog:
+    async def change(self, edit: Edit) -> Catalog:
         """Calls `edit` on a copy of the catalog, and commits and returns the copy. A conflict repeats `edit`."""
         for attempt in range(ATTEMPTS_MAX):
             async with self._exclusive_change():
@@ -282,7 +275,7 @@ class CatalogStore:
         is_committed = await self._state.propose(ChangeCatalog(old.version, encoded_indexes, templates))
         return new if is_committed else None
 
-    def _require_memory(self, new_bytes: int, replaced: list[object]) -> None:
+    def _require_memory(self, new_bytes: int, replaced: Iterable[object]) -> None:
         """Rejects a large growth of the catalog while memory is exhausted. Every node keeps the catalog decoded."""
         if new_bytes <= SMALL_RESPONSE_BYTES or not self._memory.is_exhausted():
             return

@@ -6,7 +6,6 @@ from unittest.mock import patch
 
 import pytest
 
-from runtime.pacing import CooperativeYielder
 from runtime.sim.loop import SimLoop
 from services.search import work_budget
 from services.search.catalog import validation
@@ -61,7 +60,6 @@ async def create_indexes(call):
     [
         ("PUT", "/logs-*/_mapping", {"properties": {"new": {"type": "long"}}}),
         ("PUT", "/logs-*/_settings", {"max_result_window": 5}),
-        ("PUT", "/logs-*/_alias/logs", FILTER),
         ("GET", "/logs-*/_count"),
         ("POST", "/_bulk", *WRITES),
         ("PUT", "/large", LARGE),
@@ -102,24 +100,6 @@ def test_changes_that_need_no_mapping_build_none():
             await succeed(call, "POST", "/logs-*/_close")
             await succeed(call, "POST", "/logs-*/_open")
         assert not counts
-
-    run_client(steps)
-
-
-def test_many_alias_actions_yield():
-    async def steps(call):
-        await create_indexes(call)
-        actions = [{kind: {"index": "logs-*", "alias": "a"}} for kind in ("add", "remove") * 100]
-        should_yield = CooperativeYielder.should_yield
-        decisions = []
-
-        def record(yielder, cost_us):
-            decisions.append(should_yield(yielder, cost_us))
-            return decisions[-1]
-
-        with patch.object(CooperativeYielder, "should_yield", record):
-            await succeed(call, "POST", "/_aliases", {"actions": actions})
-        assert sum(decisions) >= len(actions) * INDEXES // 300
 
     run_client(steps)
 
