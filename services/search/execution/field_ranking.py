@@ -8,7 +8,7 @@ from sys import getsizeof
 from typing import Any
 
 from services.search.engine import query as q
-from services.search.engine.field_kinds import is_keyword, is_numeric, is_text
+from services.search.engine.field_kinds import ID_KEY, is_keyword, is_numeric, is_text
 from services.search.engine.interface import COUNT_NONE, Address, Snapshot
 from services.search.execution.order import BY_NODE, Ranked, sentinel, sort_items
 from services.search.mapping.documents import decode_stored
@@ -21,7 +21,6 @@ PROBES_MAX = 4096
 """The range of the number of matches that are read to resolve a tie of scores. Beyond it, columns are cheaper."""
 PROBE_FACTOR = 4
 """The growth of that number with each attempt."""
-_ID_KEY = "k:_id"
 _sort_values = attrgetter("values")
 
 
@@ -239,6 +238,6 @@ def _column(snapshot: Snapshot, query: q.Query, key: SortKey, addresses: list[Ad
     if is_numeric(key.key):
         return [key.missing if value is None else value for value in snapshot.numbers(key.key, addresses)]
     records = map(decode_stored, snapshot.stored(addresses))
-    if key.key == _ID_KEY:
+    if key.key == ID_KEY:
         return [stored.document.id for stored in records]
     return [stored.values.get(key.key, [key.missing])[0] for stored in records]

@@ -3,7 +3,7 @@
 from typing import Any
 
 from services.search.engine.deadline import check_deadline
-from services.search.options import find_text, glob_matches
+from services.search.options import glob_matches
 from services.search.result_size import ITEM_BYTES
 
 CACHE_BYTES_MAX = 2 << 20
@@ -36,7 +36,7 @@ class _PathPatterns:
     def _matches(self, path: str) -> bool:
         check_deadline()
         for pattern, literal in self._literals.items():
-            if find_text(path, literal) < 0:
+            if literal not in path:
                 continue
             check_deadline()
             if glob_matches(pattern, path):

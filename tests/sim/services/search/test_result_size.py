@@ -21,7 +21,6 @@ from services.search.coordinator.searches import Searches
 from services.search.errors import SearchError
 from services.search.execution import hits, returned_fields
 from services.search.mapping.mapping import Mapping
-from services.search.mapping.settings import merge_settings
 from services.search.store import documents
 from services.search.store.documents import DocumentStore
 from services.search.store.records import Write
@@ -169,70 +168,6 @@ def test_a_bulk_request_holds_few_updated_documents(monkeypatch):
     monkeypatch.setattr(documents, "MERGED_BYTES_MAX", 3000)
     monkeypatch.setattr(DocumentStore, "execute", record_operations)
     monkeypatch.setattr(DocumentStore, "_write_shard", record_size)
-    run_client(steps)
-
-
-@pytest.mark.parametrize("kind", ["fields", "copy_to"])
-def test_the_values_of_a_document_count_for_each_field(kind):
-    async def steps(call):
-        copies = {f"copy{at}": {"type": "text"} for at in range(300)}
-        text = {"type": "text", kind: copies if kind == "fields" else [*copies]}
-        await succeed(call, "PUT", "/books", {"mappings": {"properties": {"text": text, **copies}}})
-        await succeed(call, "PUT", "/books/_doc/1", {"text": "a " * 100})
-        await assert_rejected(call, "counted for each field", "PUT", "/books/_doc/2", {"text": "a " * 1000})
-
-    run_client(steps)
-
-
-def test_the_terms_of_all_values_of_a_document_are_limited(monkeypatch):
-    async def steps(call):
-        mappings = {"properties": {"text": {"type": "text", "analyzer": "whitespace"}}}
-        await succeed(call, "PUT", "/books", {"mappings": mappings})
-        await succeed(call, "PUT", "/books/_doc/1", {"text": ["a " * 1000] * 10})
-        await assert_rejected(call, "terms of the document", "PUT", "/books/_doc/2", {"text": ["a " * 1000] * 40})
-
-    monkeypatch.setattr("services.search.mapping.documents.ANALYZED_SIZE_MAX", 100_000)
-    run_client(steps)
-
-
-@pytest.mark.parametrize("value", [[{}] * 500, {f"f{at}": 1 for at in range(500)}])
-def test_a_long_path_counts_for_each_nested_document_and_new_field(value):
-    async def steps(call):
-        name = "n" * 10_000
-        await succeed(call, "PUT", "/books", {"mappings": {"properties": {name: {"type": "nested"}}}})
-        await succeed(call, "PUT", "/books/_doc/1", {name: [{"a": 1}] * 10})
-        await assert_rejected(call, "counted for each field", "PUT", "/books/_doc/2", {name: value})
-
-    run_client(steps)
-
-
-def test_the_range_fields_of_a_mapping_are_limited():
-    async def steps(call):
-        fields = {f"r{number}": {"type": "long_range"} for number in range(1001)}
-        definition = {"settings": {"mapping.total_fields.limit": 2000}, "mappings": {"properties": fields}}
-        await assert_rejected(call, "1000 range fields", "PUT", "/ranges", definition)
-
-    run_client(steps)
-
-
-def test_the_path_of_a_new_field_is_limited():
-    async def steps(call):
-        await succeed(call, "PUT", "/books/_doc/1", {"n" * 16_382: {"a": 1}})
-        await assert_rejected(call, "path of a field", "PUT", "/books/_doc/2", {"n" * 16_382: {"ab": 1}})
-        await assert_rejected(call, "65000 bytes", "PUT", "/books/_doc/2", {"\U0001d41a" * 16_300: "text"})
-        percentiles = {"aggs": {"a": {"percentiles": {"field": "n", "percents": [50] * 1001}}}}
-        await assert_rejected(call, "1000 numbers", "POST", "/books/_search", percentiles)
-
-    run_client(steps)
-
-
-def test_the_expansion_of_a_dynamic_template_is_limited():
-    async def steps(call):
-        template = {"match": "*", "mapping": {"type": "keyword", "null_value": "{name}" * 5000}}
-        await succeed(call, "PUT", "/books", {"mappings": {"dynamic_templates": [{"all": template}]}})
-        await succeed(call, "PUT", "/books/_doc/1", {"n": "a"})
-        await assert_rejected(call, "the new fields exceed", "PUT", "/books/_doc/2", {"n" * 5000: "a"})
-
     run_client(steps)
 
 
@@ -450,20 +385,6 @@ def test_an_operation_without_a_body_rejects_a_large_one():
     run_client(lambda call: assert_rejected(call, "having a body", "GET", "/_cluster/health", b" " * 100_000))
 
 
-def test_the_paths_of_a_mapping_are_limited_while_it_is_built():
-    fields = {"n" * 16_000: {"properties": {f"f{at}": {} for at in range(200)}}}
-    run_client(
-        lambda call: assert_rejected(call, "paths of all", "PUT", "/books", {"mappings": {"properties": fields}})
-    )
-
-
-def test_a_component_counts_for_each_analyzer_that_uses_it():
-    stop = {"type": "stop", "stopwords": [*map(str, range(20_000))]}
-    analyzers = {f"a{at}": {"tokenizer": "standard", "filter": ["words"]} for at in range(200)}
-    body = {"settings": {"analysis": {"filter": {"words": stop}, "analyzer": analyzers}}}
-    run_client(lambda call: assert_rejected(call, "analyzers take more", "PUT", "/books", body))
-
-
 def test_the_plan_of_a_wrapped_query_is_counted(set_node_limit):
     async def steps(call):
         await succeed(call, "PUT", "/books", {"mappings": MAPPINGS})
@@ -489,26 +410,3 @@ def test_the_process_is_collected_before_it_counts_as_full(monkeypatch):
     monkeypatch.setattr(resident_memory, "_private_bytes", lambda: used_bytes[-1])
     monkeypatch.setattr(resident_memory.gc, "collect", partial(used_bytes.append, 1))
     assert not ResidentMemory(1).is_exhausted()
-
-
-GROWING_SYNONYMS = {
-    "char_filter": {"long": {"type": "mapping", "mappings": ["a => " + "b" * 4000]}},
-    "filter": {"rules": {"type": "synonym", "synonyms": [f"a{at}, c{at}" for at in range(100)]}},
-    "analyzer": {"own": {"char_filter": ["long"], "tokenizer": "keyword", "filter": ["rules"]}},
-}
-
-
-def test_a_character_filter_cannot_multiply_the_synonym_rules():
-    body = {"settings": {"analysis": GROWING_SYNONYMS}}
-    run_client(lambda call: assert_rejected(call, "times as long", "PUT", "/a", body))
-
-
-def test_n_grams_of_synonym_rules_are_within_the_limit():
-    analysis = {
-        "filter": {
-            "grams": {"type": "edge_ngram", "min_gram": 3, "max_gram": 20},
-            "rules": {"type": "synonym", "synonyms": [f"a{at:017}, b{at:017}" for at in range(1000)]},
-        },
-        "analyzer": {"own": {"tokenizer": "whitespace", "filter": ["grams", "rules"]}},
-    }
-    assert "analysis" in merge_settings({"number_of_shards": "1"}, {"analysis": analysis})

@@ -1,4 +1,4 @@
-"""Small requests that cause much work run in a thread."""
+"""Large requests, and small ones with a step that cannot be interrupted, run in a thread."""
 
 import inspect
 from unittest.mock import patch
@@ -18,7 +18,7 @@ INDEX = {
     "mappings": {"properties": {"code": {"type": "keyword", "normalizer": "long"}, "year": {"type": "long"}}},
 }
 SYNONYMS = {
-    "filter": {"own": {"type": "synonym", "synonyms": ["a, b"] * 100}},
+    "filter": {"own": {"type": "synonym", "synonyms": ["a, b"] * 5000}},
     "analyzer": {"own": {"tokenizer": "standard", "filter": [*FILTERS, "own"]}},
 }
 LOOKUP = {"terms": {"year": {"index": "a", "id": "1", "path": "year"}}}
@@ -34,7 +34,7 @@ BUILD = (definitions, "build_index")
     ("step", "request_", "uses_thread"),
     [
         (COMPILE, ("POST", "/a/_search", {"query": {"term": {"code": "a"}}}), False),
-        (COMPILE, ("POST", "/a/_search", {"query": {"term": {"code": "a" * 2000}}}), True),
+        (COMPILE, ("POST", "/a/_search", {"query": {"terms": {"code": ["a"] * 5000}}}), True),
         (COMPILE, ("GET", "/a/_search?q=code:/a.b/"), True),
         (COMPILE, ("POST", "/a,b/_validate/query", {"query": LOOKUP}), True),
         (COMPILE, ("POST", "/a,b/_field_caps?fields=year", {"index_filter": LOOKUP}), True),
@@ -47,7 +47,7 @@ BUILD = (definitions, "build_index")
             True,
         ),
         (VALIDATE, ("PUT", "/a/_doc/2", {"code": "a"}), False),
-        (VALIDATE, ("PUT", "/a/_doc/2", {"code": ["a"] * 200}), True),
+        (VALIDATE, ("PUT", "/a/_doc/2", {"code": ["a"] * 5000}), True),
         (BUILD, ("PUT", "/c", INDEX), False),
         (BUILD, ("PUT", "/c", INDEX | {"aliases": {"d": {"filter": {"regexp": {"code": "a.b"}}}}}), True),
         (BUILD, ("PUT", "/c", {"settings": {"analysis": SYNONYMS}}), True),
@@ -68,7 +68,7 @@ def test_only_costly_steps_use_a_thread(step, request_, uses_thread):
     async def steps(call):
         for name in "ab":
             await succeed(call, "PUT", f"/{name}", INDEX)
-        await succeed(call, "PUT", "/a/_doc/1?refresh", {"year": [2000] * 1000})
+        await succeed(call, "PUT", "/a/_doc/1?refresh", {"year": [2000] * 4000})
         with patch.object(*step, record):
             await succeed(call, *request_)
         assert places == {uses_thread}

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from services.search.engine.real import index as search_index
+from services.search.engine.real.files import STORED_BLOCK_BYTES
 from services.search.engine.real.index import TantivyIndexes
 from services.search.execution import field_ranking
 from services.search.mapping.mapping import Mapping
@@ -46,7 +46,7 @@ async def test_hits_and_totals_equal_those_of_a_scan(index, deleted):
 
 def test_an_index_keeps_its_block_size_after_a_commit(index, tmp_path):
     settings = json.loads((tmp_path / "x-0" / "meta.json").read_text())["index_settings"]
-    assert settings["docstore_blocksize"] == search_index.STORED_BLOCK_BYTES
+    assert settings["docstore_blocksize"] == STORED_BLOCK_BYTES
     assert settings["docstore_compress_dedicated_thread"] is False
 
 
