@@ -18,7 +18,6 @@ from structures.json_values import decode_json_value
 JSON_DEPTH_MAX = 100
 PATTERN_LENGTH_MAX = 32_768
 """The length of a pattern of fields or indexes."""
-_SHORT_PART_LENGTH_MAX = 256
 DIAGNOSED_BYTES_MAX = 64 << 10
 """The size up to which JSON is parsed again to name a duplicate key."""
 _decode_floats_as_text = msgspec.json.Decoder(float_hook=str).decode
@@ -106,17 +105,6 @@ def parse_seconds(text: str) -> float:
         return parse_duration(text) * 1e-9
     except ValueError:
         raise SearchError(ILLEGAL_ARGUMENT, f"failed to parse the duration [{text}]") from None
-
-
-def find_text(text: str, part: str, start: int = 0) -> int:
-    """Returns the result of `text.find` in linear time.
-
-    CPython compares a long `part` up to 2,000 times, and holds the GIL, unless the text is three times as long.
-    """
-    if not _SHORT_PART_LENGTH_MAX < len(part) <= len(text) - start:
-        return text.find(part, start)
-    found = text.ljust(start + 4 * len(part) + 2500).find(part, start)
-    return found if found + len(part) <= len(text) else -1
 
 
 def check_patterns(patterns: list[str]) -> list[str]:
