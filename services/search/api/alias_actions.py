@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from services.search.api.name_patterns import is_pattern, select_aliases
@@ -115,11 +116,12 @@ class _AliasEdit:
         query = options.unread.get("filter", {})
         if query is None:  # It could replace a filter by mistake.
             raise options.error("option [filter] must not be null")
+        alias_bytes = ITEM_BYTES + len(msgspec.json.encode(query))  # The catalog stores the filter with each name.
         for index in until_deadline(indexes):
             mapping = self._mapping(index) if query else None
             # Reading consumes the options, so each index gets a copy. All names share the definition.
             definition = alias_definition(names[0], Options(options.name, options.unread), mapping)
-            self._size.add(ITEM_BYTES * len(names))
+            self._size.add(alias_bytes * len(names))
             self._current_aliases(index).update(dict.fromkeys(names, definition))
             self._aliased_indexes.add(index.name)
 

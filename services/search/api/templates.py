@@ -221,8 +221,13 @@ def _can_match_same_name(one: str, other: str) -> bool:
     if "*" not in one or "*" not in other:
         return glob_matches(one, other) or glob_matches(other, one)
     # A `*` can match all inner parts of the other pattern, so only the ends can conflict.
-    prefix, *_, suffix = one.split("*")
-    other_prefix, *_, other_suffix = other.split("*")
+    prefix, suffix = _literal_ends(one)
+    other_prefix, other_suffix = _literal_ends(other)
     prefixes_agree = prefix.startswith(other_prefix) or other_prefix.startswith(prefix)
     suffixes_agree = suffix.endswith(other_suffix) or other_suffix.endswith(suffix)
     return prefixes_agree and suffixes_agree
+
+
+def _literal_ends(pattern: str) -> tuple[str, str]:
+    """Returns the text before the first `*` of a pattern, and the text after the last."""
+    return pattern[: pattern.index("*")], pattern[pattern.rindex("*") + 1 :]

@@ -38,7 +38,7 @@ def _maps_new_fields(definition: dict[str, Any]) -> bool:
 
 def _parent_paths(paths: Iterable[str]) -> set[str]:
     """Returns the paths of the objects that contain the fields."""
-    parents = set()
+    parents: set[str] = set()
     for path in paths:
         parts = path.split(".")
         parents.update(".".join(parts[:length]) for length in range(1, len(parts)))

@@ -10,7 +10,6 @@ from cluster.pipeline import ClientRequest
 from services.search.api import by_query
 from services.search.engine.simulated import SimulatedIndexes
 from services.search.indexing import feeder
-from services.search.result_size import NODE_BYTES_MAX
 from tests.sim.services.search.test_requests import run_client, run_with_disk
 
 EVERYTHING = {"query": {"match_all": {}}}
@@ -375,14 +374,15 @@ def test_many_alias_actions_are_applied_atomically():
     run_client(steps)
 
 
-def test_added_aliases_count_toward_the_memory_budget(monkeypatch):
-    monkeypatch.setattr("services.search.api.alias_actions.ITEM_BYTES", NODE_BYTES_MAX // 10)
-
+def test_added_aliases_count_toward_the_memory_budget():
     async def steps(call):
         await succeed(call, "PUT", "/books")
-        addition = {"add": {"index": "books", "alias": "a"}}
-        assert (await call("POST", "/_aliases", {"actions": [addition] * 11}))[0] == 429
-        assert await succeed(call, "GET", "/_alias") == {"books": {"aliases": {}}}
+        await succeed(call, "PUT", "/films")
+        names = [f"tenant-{number}" for number in range(1000)]
+        large_filter = {"terms": {"tag": ["x" * 1000] * 600}}
+        addition = {"add": {"index": "*", "aliases": names, "filter": large_filter}}
+        assert (await call("POST", "/_aliases", {"actions": [addition]}))[0] == 429
+        assert await succeed(call, "GET", "/_alias") == {"books": {"aliases": {}}, "films": {"aliases": {}}}
 
     run_client(steps)
 
