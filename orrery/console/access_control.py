@@ -77,13 +77,17 @@ class AccessControl:
 
     def find_user(self, request: Request) -> "Principal | None":
         """Returns the stored user on whose behalf a request is made, or None."""
-        return None if self.users is None or self.has_valid_key(request) else self.users.find_principal(request)
+        if self.users is None or self.has_valid_key(request):
+            return None
+        return self.users.find_principal(request)
 
     def require_grant(self, request: Request, action: str, *services: str, kind: str = "") -> None:
         """Rejects a stored user who may not perform `action` on all resources of `services`, or all of one kind."""
-        if self.users is not None and (user := self.find_user(request)) is not None:
-            for service in services:
-                self.users.require(request, user, action, service, kind)
+        user = self.find_user(request)
+        if self.users is None or user is None:
+            return
+        for service in services:
+            self.users.require(request, user, action, service, kind)
 
     @property
     def relying_party(self) -> "RelyingParty | None":
@@ -91,8 +95,12 @@ class AccessControl:
 
     def find_session(self, request: Request) -> "Session | None":
         party = self.relying_party
-        session = None if party is None else party.find_session(cookie_header(request))
-        return session if session is not None and self._is_current(session) else None
+        if party is None:
+            return None
+        session = party.find_session(cookie_header(request))
+        if session is None or not self._is_current(session):
+            return None
+        return session
 
     def _is_current(self, session: "Session") -> bool:
         """Returns whether a single sign-on session has neither expired nor been ended by a logout."""
@@ -115,7 +123,8 @@ class AccessControl:
         """Rejects cross-origin requests and requests for a public host name."""
         host = (request.headers.get("host") or "").lower()
         party = self.relying_party
-        if not host or (is_public_host(host) and (party is None or host != party.authority)):
+        is_login_host = party is not None and host == party.authority
+        if not host or (is_public_host(host) and not is_login_host):
             raise HttpError(421, "the console rejects public host names: open it by its IP address")
         origin = request.headers.get("origin")
         if origin is not None and origin.partition("://")[2].lower() != host:
@@ -130,7 +139,8 @@ class AccessControl:
 
     def require_read_access(self, request: Request) -> None:
         """Rejects a read without the operator key or a session, unless the cluster allows unauthenticated reads."""
-        if not self._is_open or self.users is not None or (self._login is not None and self._login.exists):
+        has_logins = self.users is not None or (self._login is not None and self._login.exists)
+        if has_logins or not self._is_open:
             self._require_permission(request, "read")
 
     def require_operator_key(self, request: Request, permission: str = "admin") -> None:
@@ -169,7 +179,8 @@ class AccessControl:
     def _require_permission(self, request: Request, permission: str) -> None:
         if self.has_valid_key(request):
             return
-        if self.users is not None and (user := self.find_user(request)) is not None:
+        user = self.find_user(request)
+        if self.users is not None and user is not None:
             self.users.require(request, user, permission)
             return
         session = self.find_session(request)
@@ -177,7 +188,8 @@ class AccessControl:
             raise HttpError(401, "log in to use the console")
         if session is None:
             raise HttpError(401, "the console key is required: open the full URL that `orrery up` prints")
-        if set(session.roles).isdisjoint(PERMISSIONS[PERMISSIONS.index(permission) :]):
+        sufficient_roles = PERMISSIONS[PERMISSIONS.index(permission) :]  # Each role includes the earlier ones.
+        if set(session.roles).isdisjoint(sufficient_roles):
             raise HttpError(403, f"your account does not have the {permission} role")
 
 

@@ -40,7 +40,9 @@ class RequestRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         target = f"{self.protocol}:{escape_resource(self.operation).replace(':', '?')}"
         if self.resource is not None:
             target += f":{escape_resource(self.resource)}"
-        return f"{target}#{self.nth} {self.fault}" if self.nth else f"{target} {self.fault}"
+        if self.nth:
+            target += f"#{self.nth}"
+        return f"{target} {self.fault}"
 
     @property
     def command_line(self) -> str:
@@ -55,11 +57,13 @@ class FaultRules:
         self._directory = directory
 
     async def read(self) -> list[RuleStatus]:
-        return (await self._call(FaultClient.read)).rules
+        report = await self._call(FaultClient.read)
+        return report.rules
 
     async def operations(self) -> list[OperationFaults]:
         """Returns the operations of the running nodes that can get faults."""
-        return (await self._call(FaultClient.operations))[0]
+        operations, _ = await self._call(FaultClient.operations)
+        return operations
 
     async def add(self, body: bytes) -> ActionOutcome:
         """Adds the JSON-encoded RequestRule in `body`. The outcome names the nodes that do not have it."""
@@ -71,7 +75,8 @@ class FaultRules:
         try:
             added = await self._call(lambda client: client.add(new))
         except OperatorError as error:
-            raise HttpError(400 if error.code == 2 else 503, str(error)) from error
+            is_usage_error = error.code == 2
+            raise HttpError(400 if is_usage_error else 503, str(error)) from error
         return _outcome(rule.command_line, "the rule does not apply to the requests of", added.failures)
 
     async def remove(self, rule_id: str) -> ActionOutcome:
@@ -86,5 +91,7 @@ class FaultRules:
 
 
 def _outcome(command_line: str, consequence: str, failures: dict[str, str]) -> ActionOutcome:
+    if not failures:
+        return ActionOutcome(command_line, True, "")
     nodes = ", ".join(f"{name} ({reason})" for name, reason in sorted(failures.items()))
-    return ActionOutcome(command_line, not failures, f"{consequence} {nodes}" if failures else "")
+    return ActionOutcome(command_line, False, f"{consequence} {nodes}")

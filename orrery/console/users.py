@@ -92,29 +92,36 @@ class ConsoleUsers:
 
     async def wait_until_loaded(self, request: Request) -> None:
         """Delays a request with a session until the users are loaded, because an idle console restarts on demand."""
-        if not self._loaded.is_set() and (self._session_token(request) or request.headers.get("authorization")):
+        if self._loaded.is_set():
+            return
+        if self._session_token(request) or request.headers.get("authorization"):
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._loaded.wait(), LOAD_S_MAX)
 
     def find_principal(self, request: Request) -> Principal | None:
         """Returns the user of a valid session cookie or bearer token, or None."""
         token = self._token(request)
-        return self._access.find_token(token) if token and not self._has_ended(token) else None
+        if not token or self._has_ended(token):
+            return None
+        return self._access.find_token(token)
 
     def require_editor(self, request: Request) -> Principal:
         """Returns the user who changes data. Raises HttpError.
 
         Browsers send the cookie to all ports of the host, so a session also needs the edit token of its login.
         """
-        token = self._token(request)
-        given = request.headers.get(EDIT_HEADER, "").encode("latin-1")
-        is_proven = not token.startswith(SIGNED_PREFIX) or any(
-            hmac.compare_digest(given, _edit_token(key, token).encode()) for key in self._access.keys
-        )
-        if (principal := self.find_principal(request)) is None or not is_proven:
+        principal = self.find_principal(request)
+        if principal is None or self._lacks_edit_token(request):
             raise HttpError(401, "log in to change data")
         self.require(request, principal, "read")
         return principal
+
+    def _lacks_edit_token(self, request: Request) -> bool:
+        token = self._token(request)
+        if not token.startswith(SIGNED_PREFIX):  # It is not a session, so it needs none.
+            return False
+        given = request.headers.get(EDIT_HEADER, "").encode("latin-1")
+        return not any(hmac.compare_digest(given, _edit_token(key, token).encode()) for key in self._access.keys)
 
     def delegate(self, principal: Principal) -> tuple[str, Credentials]:
         """Returns a token and AWS credentials with a user's permissions in all services. They stay in this process."""
@@ -123,7 +130,9 @@ class ConsoleUsers:
 
     def allows(self, principal: Principal, action: str, service: str = SERVICE, kind: str = "") -> bool:
         """Returns whether a user may perform an action on all resources of a service, or all of one kind."""
-        policy = self._access.granted_policy(principal, service) if principal.policy is not None else None
+        if principal.policy is None:
+            return False
+        policy = self._access.granted_policy(principal, service)
         if policy is None or not policy.allows(action, None, kind):
             return False
         # `read` implies the broker's `describe`, which can be denied separately.
@@ -151,15 +160,25 @@ class ConsoleUsers:
             raise HttpError(429, str(error)) from None
         except LoginFailed as error:
             raise HttpError(401, str(error)) from None
-        # Only the expiry time distinguishes the sessions of a user, and the credentials can limit it.
-        remaining_s = principal.expires_s - int(self._access.clock.wall_s()) if principal.expires_s else SESSION_S
-        lifetimes_s = (max(1, min(SESSION_S, remaining_s) - less_s) for less_s in range(SAME_SECOND_LOGINS_MAX))
-        tokens = [self._access.sign_token(principal, each) for each in lifetimes_s]
-        tokens.sort(key=self._issued.__contains__)
-        if (token := next((each for each in tokens if not self._has_ended(each)), None)) is None:
-            raise HttpError(429, "this login has ended recently; retry, or log in with a password")
-        self._issued.append(token)
+        token = self._issue_session_token(principal)
         return self._cookie_response(token, SESSION_S, {"edit_token": _edit_token(self._access.keys[0], token)})
+
+    def _issue_session_token(self, principal: Principal) -> str:
+        """Returns a token that has not ended, and if possible one that no other login has. Raises HttpError.
+
+        Only the expiry time distinguishes the sessions of a user, so each candidate expires a second earlier.
+        """
+        lifetime_s = SESSION_S
+        if principal.expires_s:  # The credentials limit the session.
+            lifetime_s = min(lifetime_s, principal.expires_s - int(self._access.clock.wall_s()))
+        lifetimes_s = [max(1, lifetime_s - offset_s) for offset_s in range(SAME_SECOND_LOGINS_MAX)]
+        candidates = [self._access.sign_token(principal, candidate_s) for candidate_s in lifetimes_s]
+        candidates.sort(key=lambda token: token in self._issued)
+        for token in candidates:
+            if not self._has_ended(token):
+                self._issued.append(token)
+                return token
+        raise HttpError(429, "this login has ended recently; retry, or log in with a password")
 
     async def log_out(self, request: Request) -> Response:
         """Ends the session, and deletes its cookie."""
@@ -169,11 +188,16 @@ class ConsoleUsers:
 
     def _find_session(self, token: str) -> Claims | None:
         """Returns the claims of a token that `log_in` has issued, even if it has ended."""
-        claims = verify_claims(self._access.keys, token) if token.startswith(SIGNED_PREFIX) else None
-        return claims if claims is not None and claims.audience == SERVICE else None
+        if not token.startswith(SIGNED_PREFIX):
+            return None
+        claims = verify_claims(self._access.keys, token)
+        if claims is None or claims.audience != SERVICE:
+            return None
+        return claims
 
     def _has_ended(self, token: str) -> bool:
-        return (session := self._find_session(token)) is not None and self.logouts.has_ended(session, session.expires_s)
+        session = self._find_session(token)
+        return session is not None and self.logouts.has_ended(session, session.expires_s)
 
     def _cookie_response(self, token: str, lifetime_s: int, body: dict[str, str]) -> Response:
         cookie = f"{self._cookie}={token}; Max-Age={lifetime_s}; {self._cookie_attributes}"
@@ -184,7 +208,8 @@ class ConsoleUsers:
         return token if scheme.lower() == "bearer" else self._session_token(request)
 
     def _session_token(self, request: Request) -> str:
-        return next(iter(find_cookie_values(";".join(request.headers.get_all("cookie")), self._cookie)), "")
+        header = ";".join(request.headers.get_all("cookie"))
+        return next(iter(find_cookie_values(header, self._cookie)), "")
 
 
 def _edit_token(key: bytes, session_token: str) -> str:
@@ -193,4 +218,4 @@ def _edit_token(key: bytes, session_token: str) -> str:
 
 def _key_lines(keys_file: str) -> list[str]:
     lines = (line.strip() for line in Path(keys_file).read_text(encoding="utf-8").splitlines())
-    return [line for line in lines if line and line[0] != "#"]
+    return [line for line in lines if line and not line.startswith("#")]

@@ -60,7 +60,9 @@ class Dispatcher:
 
     async def run(self) -> None:
         """Runs until it is cancelled, which also cancels the attempts in progress."""
-        state = self._state = self._sender.state = await self._retries.persist(self._store.shard.read)
+        state = await self._retries.persist(self._store.shard.read)
+        self._state = state
+        self._sender.state = state
 
         def resume(subscription_id: str) -> None:
             if subscription_id in self._active:
@@ -73,7 +75,8 @@ class Dispatcher:
         state.on_change = self._wakeups.wake
         try:
             async with TaskScope("dispatcher") as scope:
-                await self._wakeups.run((name for name, each in state.backlogs.items() if each.pending), resume)
+                waiting = (name for name, backlog in state.backlogs.items() if backlog.pending)
+                await self._wakeups.run(waiting, resume)
         finally:
             state.on_change = lambda _: None
             self._store.forget_signatures()
@@ -85,8 +88,8 @@ class Dispatcher:
         """
         state = self._state
         wakeup = self._active[subscription_id]
-        busy = dict[int, int]()
-        abandonment = ""
+        busy = dict[int, int]()  # The size of each running HTTP request, by its message's sequence.
+        abandonment = ""  # The first error of a deleted subscription, which fails its remaining messages.
         batch_messages = BATCH_MESSAGES_MAX
 
         async def post(subscription: Subscription, policy: DeliveryPolicy, request: list[HttpRequest]) -> None:
@@ -101,35 +104,42 @@ class Dispatcher:
             wakeup.set()
 
         def start(subscription: Subscription, policy: DeliveryPolicy, requests: list[HttpRequest]) -> None:
-            for each in requests:
-                busy[each.delivery.sequence] = each.size
-                scope.spawn(post(subscription, policy, [each]), name="request")
+            for request in requests:
+                busy[request.delivery.sequence] = request.size
+                scope.spawn(post(subscription, policy, [request]), name="request")
+
+        def has_pending() -> bool:
+            backlog = state.backlogs.get(subscription_id)
+            return backlog is not None and backlog.pending > 0
 
         async with TaskScope("subscription") as scope:
-            while ((backlog := state.backlogs.get(subscription_id)) is not None and backlog.pending) or busy:
+            while has_pending() or busy:
                 wakeup.clear()
-                if not (backlog and backlog.pending):
+                if not has_pending():
                     await wakeup.wait()
                     continue
                 subscription = state.subscriptions[subscription_id]
                 policy = state.delivery_policy(subscription)
                 bytes_max = min(BATCH_BYTES_MAX, SHARED_BYTES // len(self._active)) - sum(busy.values())
-                if not (due := self._select(subscription, policy, busy, batch_messages)) or bytes_max <= 0:
+                due = self._select(subscription, policy, busy, batch_messages)
+                if not due or bytes_max <= 0:
                     if not busy:
                         break
                     await wakeup.wait()
                 elif subscription.is_http:
                     requests = await self._sender.prepare_requests(subscription, due, bytes_max)
-                    policy = state.delivery_policy(subscription := self._sender.current(subscription))
+                    subscription = self._sender.current(subscription)
+                    policy = state.delivery_policy(subscription)
                     start(subscription, policy, requests)
                     started = len(requests)
-                    requests = []
+                    del requests  # They must not stay in memory while this task waits.
                     if policy.receives_per_s_max and not abandonment:
                         await asyncio.sleep(started / policy.receives_per_s_max)
                 else:
                     done = await self._deliver(subscription, policy, due, bytes_max)
-                    # After a batch was cut short, a full one would mostly be rendered in vain.
-                    batch_messages = min(BATCH_MESSAGES_MAX, max(2 * done, batch_messages if done == len(due) else 1))
+                    if done < len(due):  # After a batch was cut short, a full one would mostly be rendered in vain.
+                        batch_messages = 1
+                    batch_messages = min(BATCH_MESSAGES_MAX, max(2 * done, batch_messages))
             del self._active[subscription_id]
             if not self._active:
                 self._store.forget_signatures()
@@ -139,20 +149,32 @@ class Dispatcher:
     ) -> list[Delivery]:
         """Returns the deliveries that are due and whose sequences are not `busy`. Requests a wakeup for later ones."""
         now_ms = self._store.now_ms()
-        if any(each in self._state.subscriptions for each in subscription.predecessors):
+        if any(predecessor in self._state.subscriptions for predecessor in subscription.predecessors):
             self._wakeups.wake_at(subscription.id, now_ms + PREDECESSOR_POLL_MS)
             return []
-        fresh = (each for each in self._state.first_attempts(subscription.id) if each.sequence not in busy)
+
+        def is_idle(delivery: Delivery) -> bool:
+            return delivery.sequence not in busy
+
+        fresh = filter(is_idle, self._state.first_attempts(subscription.id))
         if not subscription.is_http:
-            return [*islice(fresh, batch_messages)]
-        share = max(1, SHARED_REQUESTS // len(self._active))
-        limit = max(0, min(min(ENDPOINT_REQUESTS_MAX, share) - len(busy), policy.receives_per_s_max or share))
-        retries = [*islice((each for each in self._state.retries(subscription.id) if each.sequence not in busy), limit)]
-        due = takewhile(lambda each: each.due_ms <= now_ms or subscription.state == "deleted", retries)
-        alternating = filter(None, chain.from_iterable(zip_longest(due, fresh)))
+            return list(islice(fresh, batch_messages))
+        limit = self._startable_requests(policy, len(busy))
+        retries = list(islice(filter(is_idle, self._state.retries(subscription.id)), limit))  # In order of due time.
         if retries and retries[0].due_ms > now_ms:
             self._wakeups.wake_at(subscription.id, retries[0].due_ms)
-        return [*islice(alternating, limit)]
+        if subscription.state != "deleted":
+            retries = list(takewhile(lambda retry: retry.due_ms <= now_ms, retries))
+        alternating = filter(None, chain.from_iterable(zip_longest(retries, fresh)))
+        return list(islice(alternating, limit))
+
+    def _startable_requests(self, policy: DeliveryPolicy, running: int) -> int:
+        """Returns how many requests an HTTP subscription may start in addition to its `running` ones."""
+        share = max(1, SHARED_REQUESTS // len(self._active))
+        limit = min(ENDPOINT_REQUESTS_MAX, share) - running
+        if policy.receives_per_s_max:
+            limit = min(limit, policy.receives_per_s_max)
+        return max(0, limit)
 
     async def _deliver(
         self, subscription: Subscription, policy: DeliveryPolicy, due: list[Delivery], bytes_max: int
@@ -164,9 +186,10 @@ class Dispatcher:
         """
         outcomes = await self._sender.send_batch(subscription, due, bytes_max)
         is_ordered = subscription.topic.endswith(".fifo") and self._sender.current(subscription).dead_letter_queue
-        if is_ordered and any(each.failure for each in outcomes):
+        if is_ordered and any(outcome.failure for outcome in outcomes):
             del outcomes[1:]
-        await self._record(subscription, *await self._resolve(subscription, policy, outcomes))
+        attempts, error = await self._resolve(subscription, policy, outcomes)
+        await self._record(subscription, attempts, error)
         return len(outcomes)
 
     async def _record(self, subscription: Subscription, attempts: list[Attempt], error: str) -> None:
@@ -182,11 +205,14 @@ class Dispatcher:
         error = ""
         is_deleted = subscription.state == "deleted"
         for delivery, failure, is_notification in outcomes:
-            error = str(failure or error)
             if failure is None:
                 self._results.labels("delivered").inc()
                 attempts.append(Attempt(delivery))
-            elif failure.retryable and not is_deleted and (delay_s := policy.delay_s(delivery.retries + 1)) is not None:
+                continue
+            error = str(failure)
+            may_retry = failure.retryable and not is_deleted
+            delay_s = policy.delay_s(delivery.retries + 1) if may_retry else None
+            if delay_s is not None:
                 self._results.labels("retried").inc()
                 retry = Delivery(delivery.sequence, delivery.retries + 1, self._store.now_ms() + int(delay_s * 1000))
                 attempts.append(Attempt(delivery, retry))
@@ -202,16 +228,21 @@ class Dispatcher:
     async def _move_to_dead_letter_queue(
         self, subscription: Subscription, deliveries: list[Delivery], error: str
     ) -> tuple[list[Attempt], str]:
-        failures = [await self._send_dead_letter(subscription, each) for each in deliveries]
-        discarded = [each is not None for each in failures]
-        if subscription.dead_letter_queue and any(discarded):
-            error += f"; dead letter: {next(filter(None, failures))}"
-        self._results.labels("dead-lettered").inc(discarded.count(False))
-        if any(discarded):
-            self._results.labels("discarded").inc(sum(discarded))
-            fields = {"subscription": subscription.arn, "messages": sum(discarded), "reason": error}
+        attempts = []
+        failures = []
+        for delivery in deliveries:
+            failure = await self._send_dead_letter(subscription, delivery)
+            attempts.append(Attempt(delivery, is_discarded=failure is not None))
+            if failure is not None:
+                failures.append(failure)
+        self._results.labels("dead-lettered").inc(len(deliveries) - len(failures))
+        if failures:
+            if subscription.dead_letter_queue:
+                error += f"; dead letter: {failures[0]}"
+            self._results.labels("discarded").inc(len(failures))
+            fields = {"subscription": subscription.arn, "messages": len(failures), "reason": error}
             _log.warning("undeliverable SNS messages were discarded", extra=fields)
-        return [Attempt(delivery, None, each) for delivery, each in zip(deliveries, discarded, strict=True)], error
+        return attempts, error
 
     async def _send_dead_letter(self, subscription: Subscription, delivery: Delivery) -> DeliveryFailed | None:
         """Returns None if the dead-letter queue has accepted a message, as raw text or as a document.

@@ -103,7 +103,7 @@ class TelemetryApi:
             service=request.service,
             start_ns=request.start_ns,
             end_ns=request.end_ns or TIME_NS_MAX,
-            min_level=0 if severity is None else 4 * severity + 1,
+            min_level=0 if severity is None else _lowest_severity_number(severity),
             trace_ids=[parse_id(request.trace_id, 16)] if request.trace_id else (),
             span_id=parse_id(request.span_id, 8) if request.span_id else b"",
             attributes=_parse_attributes(request.attributes),
@@ -129,8 +129,11 @@ class TelemetryApi:
         """Repeats `search(position) -> (found, end)` until it finds a match or times out. Returns the next cursor."""
         if wait_ms > WAIT_MS_MAX:
             raise InvalidQuery(f"wait_ms may be at most {WAIT_MS_MAX}")
-        deadline_s = self._clock.monotonic_s() + (wait_ms / 1000 if cursor else 0)
-        has_match, position = await search(parse_cursor(cursor) if cursor else None)
+        if not cursor:  # The first page never waits.
+            wait_ms = 0
+        deadline_s = self._clock.monotonic_s() + wait_ms / 1000
+        after = parse_cursor(cursor) if cursor else None
+        has_match, position = await search(after)
         while not has_match and await store.wait_for_records(position, deadline_s, lambda: self.is_draining):
             has_match, position = await search(position)
         return str(position)
@@ -148,8 +151,10 @@ class TelemetryApi:
         trace.logs.extend(logs[-LIMIT_MAX:])
         trace.warnings.extend(dict.fromkeys(scanner.warnings + log_scanner.warnings))
         if not trace.spans and not trace.logs:
-            kind = TraceUnavailable if STALE_WARNING in trace.warnings else TraceNotFound
-            raise kind("; ".join([f"trace {trace.trace_id} was not found", *trace.warnings]))
+            message = "; ".join([f"trace {trace.trace_id} was not found", *trace.warnings])
+            if STALE_WARNING in trace.warnings:
+                raise TraceUnavailable(message)
+            raise TraceNotFound(message)
         return trace
 
     async def list_services(self, request: pb.ListServicesRequest) -> pb.ListServicesResponse:
@@ -164,12 +169,13 @@ class TelemetryApi:
         return pb.ListServicesResponse(services=listed, warnings=list(dict.fromkeys(warnings)))
 
     async def list_dependencies(self, request: pb.ListDependenciesRequest) -> pb.ListDependenciesResponse:
-        default_start_ns = (request.end_ns or int(self._clock.wall_s() * 1e9)) - DEPENDENCY_WINDOW_S * 10**9
+        window_end_ns = request.end_ns or int(self._clock.wall_s() * 1e9)
+        default_start_ns = window_end_ns - DEPENDENCY_WINDOW_S * 10**9
         async with self._traces.query() as scanner:
             start_ns = request.start_ns or max(0, default_start_ns)
             end_ns = request.end_ns or TIME_NS_MAX
-            found = await find_dependencies(scanner, start_ns, end_ns, with_backends=request.include_backends)
-            return pb.ListDependenciesResponse(dependencies=found, warnings=scanner.warnings)
+            dependencies = await find_dependencies(scanner, start_ns, end_ns, with_backends=request.include_backends)
+            return pb.ListDependenciesResponse(dependencies=dependencies, warnings=scanner.warnings)
 
     async def list_dropped(self, request: pb.ListDroppedRequest) -> pb.ListDroppedResponse:
         return await self._dropped.collect()
@@ -185,6 +191,11 @@ def _with_status_codes(method: Unary) -> Behavior:
     return call
 
 
+def _lowest_severity_number(severity: int) -> int:
+    """Returns the first of the four OTLP severity numbers that an index of SEVERITIES covers."""
+    return 4 * severity + 1
+
+
 def _check_limit(limit: int) -> int:
     if limit > LIMIT_MAX:
         raise InvalidQuery(f"limit may be at most {LIMIT_MAX}")
@@ -198,9 +209,11 @@ def _parse_before(before: str, after: str) -> int | None:
 
 
 def _parse_choice(name: str, text: str, choices: Sequence[str]) -> int | None:
-    if text and text.lower() not in choices:
+    if not text:
+        return None
+    if text.lower() not in choices:
         raise InvalidQuery(f"{name} must be one of: {', '.join(choices)}")
-    return choices.index(text.lower()) if text else None
+    return choices.index(text.lower())
 
 
 def _parse_attributes(texts: Iterable[str]) -> list[tuple[str, str]]:

@@ -26,7 +26,8 @@ async def render_classic_trace(spans: Sequence[Record], scanner: BatchScanner) -
         resource = record.origin.resource
         if resource not in process_ids:
             process_ids[resource] = f"p{len(process_ids) + 1}"
-            tags = _tags(each for each in Resource.FromString(resource).attributes if each.key != "service.name")
+            attributes = Resource.FromString(resource).attributes
+            tags = _tags(attribute for attribute in attributes if attribute.key != "service.name")
             processes[process_ids[resource]] = Raw(encode({"serviceName": record.service, "tags": tags}))
             await scanner.pacer.record_work(len(resource) // 4)
         rendered.append(Raw(encode(_classic_span(record, process_ids[resource]))))
@@ -69,12 +70,13 @@ def _tag(key: str, value: object, kind: str = "string") -> dict[str, object]:
 
 def _tags(attributes: Iterable[KeyValue]) -> list[dict[str, object]]:
     tags = []
-    for each in attributes:
-        field = each.value.WhichOneof("value") or ""
-        if field in _TAG_TYPES and math.isfinite(value := getattr(each.value, field)):
-            tags.append(_tag(each.key, value, _TAG_TYPES[field]))
+    for attribute in attributes:
+        field = attribute.value.WhichOneof("value") or ""
+        value = getattr(attribute.value, field) if field in _TAG_TYPES else None
+        if value is not None and math.isfinite(value):
+            tags.append(_tag(attribute.key, value, _TAG_TYPES[field]))
         else:
-            tags.append(_tag(each.key, format_value(each.value)))
+            tags.append(_tag(attribute.key, format_value(attribute.value)))
     return tags
 
 
@@ -92,18 +94,19 @@ def _classic_span(record: Record, process_id: str) -> dict[str, object]:
     }
     tags = _tags(span.attributes) + [_tag(key, value) for key, value in derived.items() if value]
     if record.level == ERROR_STATUS:
-        tags = [each for each in tags if (each["key"], each["value"]) != ("error", True)]
+        tags = [tag for tag in tags if (tag["key"], tag["value"]) != ("error", True)]
         tags.append(_tag("error", True, "bool"))
-    references = [("CHILD_OF", trace_id, f"{record.parent_id:016x}")] if record.parent_id else []
-    references += [
-        ("FOLLOWS_FROM", _trace_id(int.from_bytes(link.trace_id[:16], "big")), link.span_id.hex())
-        for link in span.links
-    ]
+    references = []
+    if record.parent_id:
+        references.append({"refType": "CHILD_OF", "traceID": trace_id, "spanID": f"{record.parent_id:016x}"})
+    for link in span.links:
+        linked_trace_id = _trace_id(int.from_bytes(link.trace_id[:16], "big"))
+        references.append({"refType": "FOLLOWS_FROM", "traceID": linked_trace_id, "spanID": link.span_id.hex()})
     return {
         "traceID": trace_id,
         "spanID": f"{record.span_id:016x}",
         "operationName": span.name,
-        "references": [dict(zip(("refType", "traceID", "spanID"), each, strict=True)) for each in references],
+        "references": references,
         "startTime": record.time_ns // 1000,
         "duration": record.duration_ns // 1000,
         "tags": tags,

@@ -60,7 +60,8 @@ def _to_milliseconds(duration: timedelta | None) -> int:
 
 
 def _range_ms(duration: timedelta | None) -> int:
-    if (range_ms := _to_milliseconds(duration)) <= 0:
+    range_ms = _to_milliseconds(duration)
+    if range_ms <= 0:
         raise parse_error("duration must be greater than 0")
     return range_ms
 
@@ -130,27 +131,29 @@ class _AstConverter:
     def _convert_matchers(self, node: ast.VectorSelector) -> tuple[Matcher, ...]:
         if node.matchers.or_matchers:
             raise parse_error('unexpected "or" in label matching, expected "," or "}"')
-        matchers = [] if node.name is None else [Matcher(NAME_LABEL, "=", node.name)]
-        for each in node.matchers.matchers:
-            if each.value not in self._scanned.operators:
-                raise parse_error(f"unexpected identifier {quote(each.value)} in label matching, expected string")
-            matchers.append(
-                Matcher(
-                    self._resolve_placeholder(each.name),
-                    self._scanned.operators[each.value],
-                    self._resolve_placeholder(each.value),
-                )
-            )
-        if node.name is not None and any(each.name == NAME_LABEL for each in matchers[1:]):
-            raise parse_error(f"metric name must not be set twice: {quote(node.name)}")
-        # The list is complete, so that every regular expression is validated.
-        if all([self._matches_empty(each) for each in matchers]):  # noqa: C419
+        matchers = [self._convert_matcher(matcher) for matcher in node.matchers.matchers]
+        if node.name is not None:
+            if any(matcher.name == NAME_LABEL for matcher in matchers):
+                raise parse_error(f"metric name must not be set twice: {quote(node.name)}")
+            matchers.insert(0, Matcher(NAME_LABEL, "=", node.name))
+        # No matcher is skipped, so that every regular expression is validated.
+        match_empty = [self._matches_empty(matcher) for matcher in matchers]
+        if all(match_empty):
             raise parse_error("vector selector must contain at least one non-empty matcher")
         return tuple(matchers)
 
+    def _convert_matcher(self, node: ast.Matcher) -> Matcher:
+        if node.value not in self._scanned.operators:
+            raise parse_error(f"unexpected identifier {quote(node.value)} in label matching, expected string")
+        name = self._resolve_placeholder(node.name)
+        value = self._resolve_placeholder(node.value)
+        return Matcher(name, self._scanned.operators[node.value], value)
+
     def _matches_empty(self, matcher: Matcher) -> bool:
-        if matcher.operator in ("=", "!="):
-            return (matcher.value == "") == (matcher.operator == "=")
+        if matcher.operator == "=":
+            return matcher.value == ""
+        if matcher.operator == "!=":
+            return matcher.value != ""
         try:
             pattern = compile_pattern(matcher.value)
         except ValueError as error:
@@ -158,7 +161,8 @@ class _AstConverter:
         self._instructions += pattern.programsize
         if self._instructions > PATTERN_INSTRUCTIONS_MAX:
             raise parse_error("error parsing regexp: expression too large")
-        return (pattern.fullmatch("") is not None) == (matcher.operator == "=~")
+        is_match = pattern.fullmatch("") is not None
+        return is_match if matcher.operator == "=~" else not is_match
 
     def _convert_binary(self, node: ast.BinaryExpr) -> Binary:
         operator = str(node.op)
@@ -199,7 +203,8 @@ class _AstConverter:
         expected = node.func.arg_types
         for index, argument in enumerate(arguments):
             # promql-parser omits this check for some functions.
-            wanted = str(expected[min(index, len(expected) - 1)]).rpartition(".")[2].lower()
+            parameter_type = expected[min(index, len(expected) - 1)]  # The last parameter can repeat.
+            wanted = str(parameter_type).rpartition(".")[2].lower()
             if argument.type != wanted:
                 raise parse_error(f"expected type {wanted} in call to function {quote(name)}, got {argument.type}")
         return Call(name, arguments, "scalar" if node.func.return_type == ast.ValueType.Scalar else "vector")

@@ -49,6 +49,7 @@ class _DepthEstimator:
     def __init__(self, depth_max: int) -> None:
         self._depth_max = depth_max
         self._outer: list[tuple[int, int, int]] = []
+        """The three following values for each enclosing pair of parentheses."""
         self._operators = 0
         """The number of operators in the current argument."""
         self._operand_depth = 0
@@ -60,7 +61,9 @@ class _DepthEstimator:
         depth = max(self._argument_depth, self._operators + self._operand_depth)
         if text == "(":
             self._outer.append((self._operators, self._operand_depth, self._argument_depth))
-            self._operators = self._operand_depth = self._argument_depth = 0
+            self._operators = 0
+            self._operand_depth = 0
+            self._argument_depth = 0
         elif text == ")" and self._outer:
             self._operators, operand_depth, self._argument_depth = self._outer.pop()
             self._operand_depth = max(operand_depth, depth + 1)
@@ -83,15 +86,16 @@ def scan(query: str, limits: QueryLimits) -> ScannedQuery:
     scanned = ScannedQuery()
     nesting = _DepthEstimator(limits.nesting_max)
     parts: list[str] = []
-    in_braces = in_brackets = False
+    in_braces = False
+    in_brackets = False
     operator: MatchOperator = "="
-    modifier = ""
-    sign = 1
+    modifier = ""  # `@` or `offset`, while its value is expected.
+    sign = 1  # The sign of the time after `@`.
     position = 0
-    while found := _TOKEN.match(query, position):
-        kind = found.lastgroup
-        text = found.group()
-        position = found.end()
+    while token := _TOKEN.match(query, position):
+        kind = token.lastgroup
+        text = token.group()
+        position = token.end()
         lowered = text.lower()
         if kind == "space":
             parts.append(" ")
@@ -110,20 +114,23 @@ def scan(query: str, limits: QueryLimits) -> ScannedQuery:
                 text = "= "
         elif modifier and text in ("+", "-"):
             nesting.add(text)
-            if modifier == "@":
-                sign = -sign if text == "-" else sign
-            else:
+            if modifier != "@":
                 parts.append(text)
+            elif text == "-":
+                sign = -sign
             continue
         elif kind == "number":
-            text = _rewrite_number(text.replace("_", ""), modifier or ("[" if in_brackets else ""), sign, scanned)
+            text = text.replace("_", "")
+            if modifier or in_brackets:
+                text = _rewrite_time(text, sign, scanned, is_timestamp=modifier == "@")
         else:
             _check_supported(lowered, modifier, in_brackets)
             if lowered in ("anchored", "smoothed") and "".join(parts[-2:]).rstrip().endswith(("]", "}")):
                 raise parse_error(f"the experimental {lowered} modifier is not supported")
             nesting.add(lowered)
             in_braces = text == "{"
-            in_brackets = text == "[" or (in_brackets and text != "]")
+            if text in ("[", "]"):
+                in_brackets = text == "["
         modifier = lowered if lowered in ("@", "offset") and not in_braces else ""
         sign = 1
         parts.append(text)
@@ -140,20 +147,20 @@ def _check_supported(text: str, modifier: str, in_brackets: bool) -> None:
         raise parse_error("experimental duration expressions are not supported")
 
 
-def _rewrite_number(text: str, modifier: str, sign: int, scanned: ScannedQuery) -> str:
-    """Rewrites a number or duration after `modifier` (`@`, `offset`, `[` or empty) for promql-parser."""
-    if not modifier:
-        return text
+def _rewrite_time(text: str, sign: int, scanned: ScannedQuery, *, is_timestamp: bool) -> str:
+    """Rewrites the timestamp after `@`, or a duration after `offset` or in brackets, for promql-parser."""
     try:
         if text[:2].lower() == "0x":
             value_ms = int(text, 16) * 1000.0
+        elif text[-1].isalpha():
+            value_ms = parse_duration(text)
         else:
-            value_ms = parse_duration(text) if text[-1].isalpha() else float(text) * 1000
+            value_ms = float(text) * 1000
     except (ValueError, OverflowError):
         raise parse_error(f"bad number or duration syntax: {quote(text[:64])}") from None
     except QueryError as error:
         raise parse_error(error.message) from None
-    if modifier == "@":
+    if is_timestamp:
         if value_ms > TIME_MS_MAX:
             raise parse_error("timestamp out of bounds for @ modifier")
         scanned.times_ms.append(sign * round(value_ms))

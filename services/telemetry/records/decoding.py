@@ -17,6 +17,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span
 from runtime.pacing import CooperativeYielder
 from services.telemetry.records.batch import Operation, RecordChunk, ResourceAndScope, pack_row
 from services.telemetry.records.truncation import MESSAGE_FIELDS_MAX, Truncator
+from services.telemetry.records.values import ERROR_STATUS
 from services.telemetry.records.wire import InvalidPayload, PayloadTooLarge, is_invalid_utf8, iter_fields
 
 FIELDS_MAX = 200_000
@@ -37,6 +38,7 @@ UNKNOWN_SERVICE = "unknown_service"
 
 _ELEMENT_COUNT_THRESHOLD_BYTES = 2 * ELEMENTS_MAX
 """The message size below which elements are not counted: such a message cannot exceed ELEMENTS_MAX."""
+_SEVERITY_NUMBER_MAX = 24
 _NO_TRACE = bytes(16)
 _NO_SPAN = bytes(8)
 _TOO_MANY_FIELDS = f"has over {MESSAGE_FIELDS_MAX} fields, or its request has too much to truncate"
@@ -74,17 +76,18 @@ class RequestDecoder:
         """Decodes the export request, and stores the result in `chunks` and `rejection`. Raises InvalidPayload."""
         origins = 0
         try:
-            for bounds in (await self._find_field_bounds(0, len(self._payload)))[0]:
+            groups, _ = await self._find_field_bounds(0, len(self._payload))
+            for bounds in groups:
                 resources, scopes = await self._find_field_bounds(*bounds)
                 resource = await self._read_resource_or_scope(resources, Resource)
                 service = _service_name(Resource.FromString(resource))
-                origins += len(scopes) or 1
+                origins += max(1, len(scopes))
                 if origins > ORIGINS_MAX:
                     raise PayloadTooLarge(f"the request has more than {ORIGINS_MAX} scopes; send smaller batches")
                 for scope_bounds in scopes:
-                    scope, records = await self._find_field_bounds(*scope_bounds)
-                    origin = ResourceAndScope(resource, await self._read_resource_or_scope(scope, InstrumentationScope))
-                    await self._add_records(origin, service, records)
+                    scope_parts, records = await self._find_field_bounds(*scope_bounds)
+                    scope = await self._read_resource_or_scope(scope_parts, InstrumentationScope)
+                    await self._add_records(ResourceAndScope(resource, scope), service, records)
         except DecodeError as error:
             raise InvalidPayload(f"the protobuf message is malformed or nested too deeply: {error}") from None
 
@@ -110,7 +113,8 @@ class RequestDecoder:
         """Returns the validated bytes of an OTLP resource or scope, merging repeated occurrences as protobuf does."""
         data = b"".join([self._payload[start:end] for start, end in parts])
         if len(data) > ORIGIN_BYTES_MAX or _has_too_many_elements(kind.FromString(data), len(data)):
-            if (message := await self._truncator.truncate(data, kind, ORIGIN_BYTES_MAX, ELEMENTS_MAX)) is None:
+            message = await self._truncator.truncate(data, kind, ORIGIN_BYTES_MAX, ELEMENTS_MAX)
+            if message is None:
                 raise PayloadTooLarge(f"a resource or scope {_TOO_MANY_FIELDS}")
             self.truncated["resource" if kind is Resource else "scope"] += 1
             data = message.SerializeToString()
@@ -139,12 +143,14 @@ class RequestDecoder:
         rows = list[bytes]()
         parts = list[bytes]()
         offset = 0
+        record: Message | None
         for start, end in run:
             data = payload[start:end]
             size = end - start
             try:
-                record = parse(data) if size <= _ELEMENT_COUNT_THRESHOLD_BYTES else None
-                if record is None:
+                if size <= _ELEMENT_COUNT_THRESHOLD_BYTES:
+                    record = parse(data)
+                else:
                     record, data = await self._parse_large_record(data)
                     size = len(data)
             except DecodeError as error:
@@ -169,10 +175,12 @@ class RequestDecoder:
     async def _parse_large_record(self, data: bytes) -> tuple[Any, bytes]:
         """Returns a record within the limits and its encoding. The record is None if it cannot be truncated."""
         await self._pacer.record_work(2 * ELEMENTS_MAX)
-        parsed = self._record_type.FromString(data) if len(data) <= RECORD_BYTES_MAX else None
-        if parsed is not None and not _has_too_many_elements(parsed, len(data)):
-            return parsed, data
-        if (record := await self._truncator.truncate(data, self._record_type, RECORD_BYTES_MAX, ELEMENTS_MAX)) is None:
+        if len(data) <= RECORD_BYTES_MAX:
+            parsed = self._record_type.FromString(data)
+            if not _has_too_many_elements(parsed, len(data)):
+                return parsed, data
+        record = await self._truncator.truncate(data, self._record_type, RECORD_BYTES_MAX, ELEMENTS_MAX)
+        if record is None:
             return None, b""
         self.truncated["record"] += 1
         return record, record.SerializeToString()
@@ -207,7 +215,7 @@ class SpanDecoder(RequestDecoder):
         code = record.status.code
         operation = operations.setdefault((record.name[:NAME_CHARACTERS_MAX], record.kind), len(operations))
         duration_ns = end_ns - start_ns if end_ns > start_ns else 0
-        status = code if 0 <= code <= 2 else 0
+        status = code if 0 <= code <= ERROR_STATUS else 0
         return pack_row(trace_id, span_id, parent_id, start_ns, duration_ns, offset, size, operation, 0, status)
 
 
@@ -221,13 +229,15 @@ class LogDecoder(RequestDecoder):
         trace_id = record.trace_id if len(record.trace_id) == 16 else b""
         span_id = record.span_id if len(record.span_id) == 8 else b""
         time_ns = record.time_unix_nano or record.observed_time_unix_nano or self._now_ns
-        severity = record.severity_number if 0 <= record.severity_number <= 24 else 0
+        severity = record.severity_number if 0 <= record.severity_number <= _SEVERITY_NUMBER_MAX else 0
         return pack_row(trace_id, span_id, b"", time_ns, 0, offset, size, 0, 0, severity)
 
 
 def _service_name(resource: Resource) -> str:
-    names = (each.value.string_value for each in resource.attributes if each.key == "service.name")
-    return next(names, "")[:NAME_CHARACTERS_MAX] or UNKNOWN_SERVICE
+    for attribute in resource.attributes:
+        if attribute.key == "service.name":
+            return attribute.value.string_value[:NAME_CHARACTERS_MAX] or UNKNOWN_SERVICE
+    return UNKNOWN_SERVICE
 
 
 def _has_too_many_elements(message: Message, size: int) -> bool:
@@ -241,6 +251,8 @@ def _has_too_many_elements(message: Message, size: int) -> bool:
                 count += len(value)
                 if count > ELEMENTS_MAX:
                     return True
-            if field.message_type is not None:
-                pending += value if field.is_repeated else [value]
+                if field.message_type is not None:
+                    pending += value
+            elif field.message_type is not None:
+                pending.append(value)
     return False

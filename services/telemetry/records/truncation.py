@@ -19,6 +19,7 @@ MESSAGE_FIELDS_MAX = 100_000
 """Maximum number of protobuf fields in a message that is truncated. It bounds the memory of the parsed message."""
 REQUEST_FIELDS_MAX = 1_000_000
 """Maximum number of protobuf fields that the truncation of one request visits."""
+_UINT32_MAX = 2**32 - 1
 _FIELD_COST_US = 2
 _BYTES_PER_US = 500
 
@@ -34,7 +35,9 @@ class _Value(NamedTuple):
 def truncate_text(text: str, bytes_max: int) -> str:
     """Returns a text of at most `bytes_max` bytes in UTF-8. A cut text ends with a whole character and MARKER."""
     data = text.encode()
-    return text if len(data) <= bytes_max else data[: bytes_max - len(MARKER)].decode(errors="ignore") + MARKER.decode()
+    if len(data) <= bytes_max:
+        return text
+    return data[: bytes_max - len(MARKER)].decode(errors="ignore") + MARKER.decode()
 
 
 class Truncator:
@@ -59,9 +62,11 @@ class Truncator:
         while items_max and self._fields < REQUEST_FIELDS_MAX:
             values = await self._cut_lists(message, items_max, elements_max - 1)
             await self._pacer.record_work(len(data) // _BYTES_PER_US)
-            if values is not None and _cut_values(values, message.ByteSize() + notice.ByteSize() - bytes_max):
-                message.MergeFrom(notice)
-                return message
+            if values is not None:
+                excess_bytes = message.ByteSize() + notice.ByteSize() - bytes_max
+                if _cut_values(values, excess_bytes):
+                    message.MergeFrom(notice)
+                    return message
             items_max //= 2
         return None
 
@@ -96,7 +101,8 @@ class Truncator:
                 await self._visit_field()
                 if field.is_repeated:
                     _cut_list(message, field.name, items_max)
-                    if (elements := elements + len(value)) > elements_max:
+                    elements += len(value)
+                    if elements > elements_max:
                         return None
                     if field.message_type is not None:
                         pending += value
@@ -112,26 +118,37 @@ class Truncator:
 def _cut_list(message: Any, name: str, items_max: int) -> None:
     """Drops the last items of a list, and adds them to OTLP's count of dropped attributes, events or links."""
     items = getattr(message, name)
+    dropped = len(items) - items_max
+    if dropped <= 0:
+        return
+    del items[items_max:]
     counter = f"dropped_{name}_count"
-    if (dropped := len(items) - items_max) > 0:
-        del items[items_max:]
-        if hasattr(message, counter):
-            setattr(message, counter, min(getattr(message, counter) + dropped, 2**32 - 1))
+    if hasattr(message, counter):
+        total = getattr(message, counter) + dropped
+        setattr(message, counter, min(total, _UINT32_MAX))
 
 
 def _cut_values(values: list[_Value], excess_bytes: int) -> bool:
     """Cuts the longest values to one length that saves `excess_bytes`. Returns False, and cuts none, if it cannot."""
     if excess_bytes <= 0:
         return True
-    values.sort(key=lambda each: len(each.data), reverse=True)
-    remaining_bytes = -excess_bytes
+    values.sort(key=lambda value: len(value.data), reverse=True)
+    remaining_bytes = -excess_bytes  # The size that the first `count` values may have together.
     for count, value in enumerate(values, 1):
         remaining_bytes += len(value.data)
         length = remaining_bytes // count
-        if length >= (len(values[count].data) if count < len(values) else VALUE_BYTES_MIN):
-            for message, field, data in values[:count]:
-                is_text = field.type == FieldDescriptor.TYPE_STRING
-                cut = truncate_text(data.decode(), length) if is_text else data[: length - len(MARKER)] + MARKER
-                setattr(message, field.name, cut)
+        next_length = len(values[count].data) if count < len(values) else VALUE_BYTES_MIN
+        if length >= next_length:
+            for longer in values[:count]:
+                _cut_value(longer, length)
             return True
     return False
+
+
+def _cut_value(value: _Value, length: int) -> None:
+    cut: str | bytes
+    if value.field.type == FieldDescriptor.TYPE_STRING:
+        cut = truncate_text(value.data.decode(), length)
+    else:
+        cut = value.data[: length - len(MARKER)] + MARKER
+    setattr(value.message, value.field.name, cut)

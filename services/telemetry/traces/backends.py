@@ -25,7 +25,7 @@ def may_use_backend(data: bytes) -> bool:
 
 def find_backend(span: Span) -> Backend | None:
     """Returns the backend that a span of one of KINDS uses, or None."""
-    attributes = {each.key: each.value for each in span.attributes}
+    attributes = {attribute.key: attribute.value for attribute in span.attributes}
 
     def first(*keys: str) -> str:
         return next((attributes[key].string_value for key in keys if key in attributes), "")
@@ -35,10 +35,10 @@ def find_backend(span: Span) -> Backend | None:
 
     if system := first("db.system.name", "db.system"):
         return Backend(name("database", system, first("db.namespace", "db.name")), is_source=False)
+    system = first("messaging.system")
     operation = first("messaging.operation.type", "messaging.operation")
-    if (system := first("messaging.system")) and operation != "settle":
-        destination = first("messaging.destination.template", "messaging.destination.name", "messaging.destination")
-        return Backend(
-            name("queue", system, destination), span.kind == Span.SPAN_KIND_CONSUMER or operation == "receive"
-        )
-    return None
+    if not system or operation == "settle":
+        return None
+    destination = first("messaging.destination.template", "messaging.destination.name", "messaging.destination")
+    is_source = span.kind == Span.SPAN_KIND_CONSUMER or operation == "receive"
+    return Backend(name("queue", system, destination), is_source)

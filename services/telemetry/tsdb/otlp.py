@@ -94,7 +94,8 @@ class OtlpConverter:
 
     async def convert(self, payload: bytes) -> SampleBatch:
         """Returns the samples of an `ExportMetricsServiceRequest`. Raises DecodeError, InvalidPayload."""
-        work = yielded_at = 0
+        work = 0
+        yielded_at = 0
         for amount in self._convert_request(payload):
             work += amount
             if work - yielded_at >= WORK_PER_STEP:
@@ -112,7 +113,8 @@ class OtlpConverter:
 
     def _convert_request(self, payload: bytes) -> Iterator[int]:
         """Converts the metrics of an OTLP request incrementally, yielding the amount of work done in each step."""
-        for resource in (yield from _split_repeated_field(payload, 1))[0]:
+        resources, _ = yield from _split_repeated_field(payload, 1)
+        for resource in resources:
             yield from self._convert_resource(resource)
 
     def _convert_resource(self, data: bytes) -> Iterator[int]:
@@ -151,7 +153,8 @@ class OtlpConverter:
         """Splits a metric into several encoded metrics, each with a subset of its data points."""
         kind = 0
         for number, _, _ in iter_fields(data, 0, len(data)):
-            kind = number if number in _DATA_FIELDS else kind
+            if number in _DATA_FIELDS:
+                kind = number
             yield MESSAGE_WORK
         bodies, header = yield from _split_repeated_field(data, kind or -1)
         points, options = yield from _split_repeated_field(b"".join(bodies), 1)
@@ -219,32 +222,38 @@ class OtlpConverter:
             return
         # The buckets are the last series of a histogram, and an exemplar belongs to the one that contains its value.
         bounds = point.explicit_bounds[:] if len(series) > 1 and point.bucket_counts else []
-        for each in point.exemplars:
-            exemplar = convert_exemplar(each, point.time_unix_nano // 1_000_000)
+        for message in point.exemplars:
+            exemplar = convert_exemplar(message, point.time_unix_nano // 1_000_000)
             index = len(series) - 1 - len(bounds) + bisect_left(bounds, exemplar.value)
             is_added = len(self.labels) - first == len(series)  # A delta can be merged into an earlier sample.
-            self.exemplars.append((series[index], first + index if is_added else -1, exemplar))
-            yield _EXEMPLAR_WORK + len(each.filtered_attributes)
+            sample_position = first + index if is_added else -1
+            self.exemplars.append((series[index], sample_position, exemplar))
+            yield _EXEMPLAR_WORK + len(message.filtered_attributes)
 
     def _convert_point(self, point: Any, metric: Metric) -> Sequence[Labels]:
         """Adds the samples of a data point, and returns their series. Raises ValueError before adding any."""
         is_stale = bool(point.flags & pb.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK)
         (series, owned, stream, has_renamed), values = self._translator.translate(point, metric, is_stale=is_stale)
-        histogram = convert_exponential_histogram(point) if metric.kind == EXPONENTIAL and not is_stale else None
+        histogram = None
+        if metric.kind == EXPONENTIAL and not is_stale:
+            histogram = convert_exponential_histogram(point)
         time_ms = point.time_unix_nano // 1_000_000
         start_ms = point.start_time_unix_nano // 1_000_000
         new_group = StreamPoints(stream, owned, start_ms, time_ms, time_ms, has_renamed)
-        if (group := self.groups.setdefault((owned, stream.id), new_group)) is not new_group:
+        group = self.groups.setdefault((owned, stream.id), new_group)
+        if group is not new_group:
             group.first_ms = min(group.first_ms, time_ms)
             group.last_ms = max(group.last_ms, time_ms)
         first = len(self.labels)
         if metric.is_delta and not is_stale:
             data = metric.origin.digest + metric.otlp_name.encode() + point.SerializeToString()
             increment_id = int.from_bytes(blake2b(data, digest_size=8).digest()) % _INCREMENT_ID_MAX + 1
-            for each, value in zip(series, values, strict=True):
-                self._add_delta(each, time_ms, value, increment_id, histogram)
+            for labels, value in zip(series, values, strict=True):
+                self._add_delta(labels, time_ms, value, increment_id, histogram)
+        elif is_stale:
+            self._add_samples(series, time_ms, [STALE] * len(series))
         else:
-            self._add_samples(series, time_ms, [STALE] * len(series) if is_stale else values)
+            self._add_samples(series, time_ms, values)
         if histogram is not None and len(self.labels) > first:
             self._histograms[first] = histogram
         group.positions += range(first, len(self.labels))
@@ -254,17 +263,20 @@ class OtlpConverter:
         self, labels: Labels, time_ms: int, value: float, increment_id: int, histogram: Histogram | None
     ) -> None:
         """Adds a delta as a sample, or to an earlier delta with the same series and time."""
-        if not math.isfinite(value if histogram is None else histogram.sum):  # The running total would never recover.
+        total = value if histogram is None else histogram.sum
+        if not math.isfinite(total):  # The running total would never recover.
             self.dropped.reject("invalid_point", "a delta is not a finite number")
             return
         # Each delta keeps its own ID, because a collector can retry the deltas of one request separately.
         earlier = self._increments.setdefault((labels, time_ms, histogram is None), [])
         ids = self._increment_ids
-        if len(earlier) >= (_SIMULTANEOUS_DELTAS_MAX if self._has_delta_ids else 1):
-            self._values[earlier[-1]] += value
+        deltas_max = _SIMULTANEOUS_DELTAS_MAX if self._has_delta_ids else 1
+        if len(earlier) >= deltas_max:
+            last = earlier[-1]
+            self._values[last] += value
             if histogram is not None:
-                self._histograms[earlier[-1]] = limit_buckets(add([self._histograms[earlier[-1]], histogram]))
-            ids[earlier[-1]] = (ids[earlier[-1]] + increment_id) % _INCREMENT_ID_MAX + 1
+                self._histograms[last] = limit_buckets(add([self._histograms[last], histogram]))
+            ids[last] = (ids[last] + increment_id) % _INCREMENT_ID_MAX + 1
             return
         used = {ids[position] for position in earlier} if earlier else ()
         while increment_id in used:  # Equal points of one request are not retries of each other.
@@ -301,8 +313,8 @@ def _split_repeated_field(data: bytes, number: int) -> Generator[int, None, tupl
     values = list[bytes]()
     rest = list[bytes]()
     field_start = 0
-    for each, start, end in iter_fields(data, 0, len(data)):
-        if each == number:
+    for field_number, start, end in iter_fields(data, 0, len(data)):
+        if field_number == number:
             values.append(data[start:end])
         else:
             rest.append(data[field_start:end])

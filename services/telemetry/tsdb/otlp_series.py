@@ -26,6 +26,7 @@ from services.telemetry.tsdb.otlp_streams import Stream, stable_hash
 EXPONENTIAL = "exponential_histogram"
 BUCKETS_MAX = 1000
 """Maximum number of buckets or quantiles of a data point."""
+_TOO_MANY_BUCKETS = f"a data point has more than {BUCKETS_MAX} buckets or quantiles"
 _ENTRY_BYTES = 550
 _ATTRIBUTE_BYTES = 240
 _SERIES_BYTES = 64
@@ -82,7 +83,8 @@ class Metric:
             scope = self.origin.scope
             instrument = stable_hash((scope.library, self.otlp_name, [key for key, _, _ in shape]))
             stream_id = 0 if self.is_delta else stable_hash((instrument, scope.version, self._unit, self.kind, shape))
-            stream = self._streams[shape] = Stream(scope.name, instrument, stream_id)
+            stream = Stream(scope.name, instrument, stream_id)
+            self._streams[shape] = stream
         return stream
 
 
@@ -106,21 +108,23 @@ class PointTranslator:
 
     def translate(self, point: Any, metric: Metric, *, is_stale: bool) -> tuple[PointSeries, list[float]]:
         """Returns the series of a data point and their values. Raises ValueError."""
-        if len(attributes := point.attributes) > LABELS_MAX:
+        attributes = point.attributes
+        if len(attributes) > LABELS_MAX:
             raise ValueError(f"a data point has more than {LABELS_MAX} attributes")
         values, has_sum, bounds = _read_values(point, metric.kind, is_stale=is_stale)
-        encoded = tuple([each.SerializeToString() for each in attributes])
-        key = metric.digest, has_sum, len(values), array("d", bounds).tobytes() if bounds else b"", encoded
-        if (found := self._cache.get(key)) is None:
-            found = _find_series(point, metric, has_sum=has_sum)
+        encoded = tuple([attribute.SerializeToString() for attribute in attributes])
+        packed_bounds = array("d", bounds).tobytes() if bounds else b""
+        key = (metric.digest, has_sum, len(values), packed_bounds, encoded)
+        if (series := self._cache.get(key)) is None:
+            series = _find_series(point, metric, has_sum=has_sum)
             size = _ENTRY_BYTES + metric.text_bytes + _ATTRIBUTE_BYTES * len(encoded) + 2 * sum(map(len, encoded))
-            size += len(values) * (_SERIES_BYTES + len(metric.name) + _LABEL_BYTES * len(found.labels[0]))
+            size += len(values) * (_SERIES_BYTES + len(metric.name) + _LABEL_BYTES * len(series.labels[0]))
             if self._bytes + size > CACHE_BYTES_MAX:
                 self._cache = {}
                 self._bytes = 0
-            self._cache[key] = found
+            self._cache[key] = series
             self._bytes += size
-        return found, values
+        return series, values
 
 
 def _read_values(point: Any, kind: str, *, is_stale: bool) -> tuple[list[float], bool, Sequence[float]]:
@@ -131,28 +135,37 @@ def _read_values(point: Any, kind: str, *, is_stale: bool) -> tuple[list[float],
         if not is_stale and point.WhichOneof("value") is None:
             raise ValueError("a data point has no value")
         return [point.as_double or float(point.as_int)], False, ()
-    has_sum = kind == "summary" or point.HasField("sum")
-    values = [float(point.count), point.sum] if has_sum else [float(point.count)]
-    if len(point.quantile_values if kind == "summary" else point.explicit_bounds) > BUCKETS_MAX:
-        raise ValueError(f"a data point has more than {BUCKETS_MAX} buckets or quantiles")
     if kind == "summary":
         quantiles = point.quantile_values
-        return values + [each.value for each in quantiles], True, [each.quantile for each in quantiles]
+        if len(quantiles) > BUCKETS_MAX:
+            raise ValueError(_TOO_MANY_BUCKETS)
+        values = [float(point.count), point.sum]
+        values += [quantile.value for quantile in quantiles]
+        return values, True, [quantile.quantile for quantile in quantiles]
+    if len(point.explicit_bounds) > BUCKETS_MAX:
+        raise ValueError(_TOO_MANY_BUCKETS)
     counts = point.bucket_counts[:]
     bounds = point.explicit_bounds[:]
-    if len(counts) not in (0, len(bounds) + 1):
+    if counts and len(counts) != len(bounds) + 1:
         raise ValueError("a histogram must have one more bucket than bounds")
-    return [*values, *map(float, accumulate(counts[:-1])), values[0]], has_sum, bounds
+    count = float(point.count)
+    has_sum = point.HasField("sum")
+    values = [count, point.sum] if has_sum else [count]
+    values += map(float, accumulate(counts[:-1]))
+    values.append(count)  # The bucket `+Inf`.
+    return values, has_sum, bounds
 
 
 def _layout(point: Any, kind: str, *, has_sum: bool) -> _Layout:
     if kind in ("counter", "gauge", EXPONENTIAL):
         return [("", {})]
-    totals: _Layout = [("_count", {}), ("_sum", {})] if has_sum else [("_count", {})]
+    layout: _Layout = [("_count", {})]
+    if has_sum:
+        layout.append(("_sum", {}))
     if kind == "summary":
-        return totals + [("", {"quantile": format_value(each.quantile)}) for each in point.quantile_values]
+        return layout + [("", {"quantile": format_value(entry.quantile)}) for entry in point.quantile_values]
     bounds = point.explicit_bounds if point.bucket_counts else ()
-    return totals + [("_bucket", {"le": format_value(each)}) for each in (*bounds, float("inf"))]
+    return layout + [("_bucket", {"le": format_value(bound)}) for bound in (*bounds, float("inf"))]
 
 
 def _find_series(point: Any, metric: Metric, *, has_sum: bool) -> PointSeries:
@@ -166,14 +179,14 @@ def _find_series(point: Any, metric: Metric, *, has_sum: bool) -> PointSeries:
     has_renamed_labels = rename_reserved(labels, reserved)
     labels = _fit_labels(labels, identity, metric.name, layout) | identity
     # All buckets share one sorted copy of the labels and the name.
-    shared = {end: make_labels({**labels, NAME_LABEL: metric.name + end}.items()) for end in dict(layout)}
-    series = tuple([_insert_labels(shared[end], extra) for end, extra in layout])
+    shared = {suffix: make_labels({**labels, NAME_LABEL: metric.name + suffix}.items()) for suffix in dict(layout)}
+    series = tuple([_insert_labels(shared[suffix], extra) for suffix, extra in layout])
     stream = metric.stream(shape)
     if metric.is_delta and metric.kind == "histogram":
         stream = stream._replace(id=stable_hash(tuple(point.explicit_bounds)))
     elif metric.is_delta and metric.kind == EXPONENTIAL:
         stream = stream._replace(id=stable_hash(EXPONENTIAL))
-    owned = tuple([each for each, (_, extra) in zip(series, layout, strict=True) if not extra])
+    owned = tuple([label_set for label_set, (_, extra) in zip(series, layout, strict=True) if not extra])
     return PointSeries(series, owned, stream, has_renamed_labels)
 
 
@@ -192,8 +205,9 @@ def _fit_labels(labels: dict[str, str], identity: dict[str, str], name: str, lay
     """
     room = LABEL_BYTES_MAX - len(NAME_LABEL) - len(name) - text_size_bytes(identity)
     size = text_size_bytes(labels)
-    if size + _ADDED_BYTES_MAX <= room or all(
-        size + len(end) + text_size_bytes(extra) <= room for end, extra in layout
-    ):
+    if size + _ADDED_BYTES_MAX <= room:
+        return labels
+    added_bytes = max(len(suffix) + text_size_bytes(extra) for suffix, extra in layout)
+    if size + added_bytes <= room:
         return labels
     return truncate_labels(labels, room - _ADDED_BYTES_MAX)

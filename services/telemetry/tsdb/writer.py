@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import accumulate, compress
+from itertools import chain, compress
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -148,7 +148,8 @@ class SampleWriter:
         if labels not in state.series.ids:
             if self.limits.error(state, name, planned[""], planned[name]) or label_validation_error(labels):
                 return False
-            planned.update(("", name))
+            planned[""] += 1
+            planned[name] += 1
         return True
 
     async def write(self, batch: SampleBatch, *, stores_histograms: bool = True) -> WriteResult:
@@ -177,31 +178,13 @@ class SampleWriter:
     ) -> tuple[_WriteChunk, int, int]:
         """Validates samples from index `start`. Returns a chunk of the valid ones, its size and the next index."""
         samples_max = PART_SAMPLES_MAX if batch.increment_ids is None else PART_INCREMENTS_MAX
-        end = _end_of_histograms(batch, start, start + samples_max) if batch.histograms else start + samples_max
-        state = self._machine.state
+        end = start + samples_max
+        if batch.histograms:
+            end = _end_of_histograms(batch, start, end)
         labels = batch.labels[start:end]
-        ids = np.zeros(len(labels), np.int64)
-        is_valid = np.ones(len(labels), bool)
-        size = 0
-        errors: dict[Labels, tuple[str, str]] = {}
-        # After a rejection the local state is current, so further new series need not go through the Raft log.
-        is_limited = "series_limit" in result.rejected
-        for position in _find_new_series(state, labels, ids):
-            series = labels[position]
-            if (error := errors.get(series)) is None:
-                if size >= PART_LABEL_BYTES:
-                    labels = labels[:position]
-                    ids = ids[:position]
-                    is_valid = is_valid[:position]
-                    break
-                reason = self.limits.error(state, metric_name(series)) if is_limited else ""
-                error = errors[series] = (
-                    ("series_limit", reason) if reason else ("invalid_labels", label_validation_error(series))
-                )
-                size += _SAMPLE_BYTES if error[1] else labels_size_bytes(series)
-            if error[1]:
-                result.reject(*error)
-                is_valid[position] = False
+        ids, is_valid, size = self._validate_series(labels, result)
+        if len(ids) < len(labels):
+            labels = labels[: len(ids)]
         span = slice(start, start + len(labels))
         times_ms = batch.times_ms[span]
         age_s = self._config.sample_age_s_max
@@ -214,8 +197,12 @@ class SampleWriter:
             unsupported = is_valid & [position in batch.histograms for position in range(start, span.stop)]
             result.reject(*UPGRADE_IN_PROGRESS, int(unsupported.sum()))
             is_valid &= ~unsupported
-        positions = (np.flatnonzero(is_valid) + start).tolist() if batch.histograms else ()
-        histograms = {at: batch.histograms[each] for at, each in enumerate(positions) if each in batch.histograms}
+        histograms = {}
+        if batch.histograms:
+            valid_positions = np.flatnonzero(is_valid) + start
+            for index, position in enumerate(valid_positions.tolist()):
+                if position in batch.histograms:
+                    histograms[index] = batch.histograms[position]
         if not is_valid.all():
             labels = [*compress(labels, is_valid.tolist())]
         is_increment = None if batch.is_increment is None else batch.is_increment[span][is_valid]
@@ -223,10 +210,45 @@ class SampleWriter:
         values = batch.values[span][is_valid]
         values[is_reference(values)] = np.nan  # A client's NaN must not refer to a histogram.
         valid = SampleBatch(labels, times_ms[is_valid], values, descriptions, is_increment, increment_ids, histograms)
-        size += sum([_histogram_size_bytes(valid, position) for position in histograms])
-        size += _SAMPLE_BYTES * len(labels) + sum(len(name) + len("".join(texts)) for name, texts in descriptions)
-        size += 0 if increment_ids is None else _INCREMENT_BYTES * int(np.count_nonzero(increment_ids))
-        return _WriteChunk(valid, ids[is_valid], state.manifest.epoch, result), size, span.stop
+        size += _samples_size_bytes(valid)
+        return _WriteChunk(valid, ids[is_valid], self._machine.state.manifest.epoch, result), size, span.stop
+
+    def _validate_series(self, labels: Sequence[Labels], result: WriteResult) -> tuple[Column, NDArray[np.bool_], int]:
+        """Returns the series ID of each sample, a mask of those with a valid series, and the size of the new series.
+
+        The arrays are shorter than `labels` if the new series reach PART_LABEL_BYTES.
+        """
+        state = self._machine.state
+        ids = np.zeros(len(labels), np.int64)
+        is_valid = np.ones(len(labels), bool)
+        size = 0
+        rejections: dict[Labels, tuple[str, str] | None] = {}
+        # After a rejection the local state is current, so further new series need not go through the Raft log.
+        checks_limits = "series_limit" in result.rejected
+        for position in _find_new_series(state, labels, ids):
+            series = labels[position]
+            if series in rejections:
+                rejection = rejections[series]
+            elif size >= PART_LABEL_BYTES:
+                return ids[:position], is_valid[:position], size
+            else:
+                rejection = self._check_new_series(series, checks_limits=checks_limits)
+                rejections[series] = rejection
+                size += _SAMPLE_BYTES if rejection else labels_size_bytes(series)
+            if rejection:
+                result.reject(*rejection)
+                is_valid[position] = False
+        return ids, is_valid, size
+
+    def _check_new_series(self, series: Labels, *, checks_limits: bool) -> tuple[str, str] | None:
+        """Returns the category and the message that reject a new series, or None."""
+        if checks_limits:
+            reason = self.limits.error(self._machine.state, metric_name(series))
+            if reason:
+                return "series_limit", reason
+        if reason := label_validation_error(series):
+            return "invalid_labels", reason
+        return None
 
     async def _commit(self, parts: list[_WriteChunk]) -> list[None]:
         for _ in range(ATTEMPTS_MAX):
@@ -236,20 +258,14 @@ class SampleWriter:
             except CommandRefused:
                 continue  # The epoch was stale. This replica has now applied the deletion.
             if rejected:
-                for part, column in zip(parts, references, strict=True):
-                    for position in (~column[column < 0]).tolist():
-                        if position in rejected:
-                            part.result.reject("series_limit", rejected[position])
-            if rejected:
-                for position, owner in enumerate(owners):
-                    if ~position in rejected:
-                        parts[owner].result.reject("out_of_order", rejected[~position])
+                _report_rejections(parts, references, owners, rejected)
             return [None] * len(parts)
         raise Overloaded("series are being deleted")
 
     def _build_command(self, parts: list[_WriteChunk]) -> tuple[AppendSamples, list[Column], list[int]]:
-        """Returns an `AppendSamples` for the write chunks, each chunk's series references, and each increment's
-        chunk.
+        """Returns the command for some chunks, the series references of each, and `_Extracted.owners`.
+
+        A reference is a series ID, or `~position` for the series at that position among the command's new ones.
         """
         state = self._machine.state
         new_series: dict[Labels, int] = {}
@@ -266,56 +282,112 @@ class SampleWriter:
         series = np.concatenate(references)
         times_ms = np.concatenate([batch.times_ms for batch in batches])
         values = np.concatenate([batch.values for batch in batches])
-        increments: list[tuple[int, int, float]] = []
-        increment_ids: list[int] = []
-        owners: list[int] = []
-        histograms: list[tuple[int, int, Histogram, int]] = []
+        extracted = _Extracted([], [], [], [])
         if any(batch.is_increment is not None or batch.histograms for batch in batches):
-            masks = [np.zeros(len(b.labels), bool) if b.is_increment is None else b.is_increment for b in batches]
-            columns = [
-                np.zeros(len(b.labels), np.int64) if b.increment_ids is None else b.increment_ids for b in batches
-            ]
-            mask = np.concatenate(masks)
-            ids = np.concatenate(columns)
-            sizes = [*map(len, masks)]
-            chunks = np.repeat(np.arange(len(parts)), sizes)
-            starts = accumulate(sizes, initial=0)
-            found = {first + at: h for first, b in zip(starts, batches, strict=False) for at, h in b.histograms.items()}
-            positions = sorted(found, key=times_ms.__getitem__)
-            mask[positions] = False
-            order = np.flatnonzero(mask)[np.argsort(times_ms[mask], kind="stable")]
-            increments += zip(series[order].tolist(), times_ms[order].tolist(), values[order].tolist(), strict=True)
-            increment_ids += ids[order].tolist()
-            histograms += [(int(series[at]), int(times_ms[at]), found[at], int(ids[at])) for at in positions]
-            owners += chunks[order].tolist() + chunks[positions].tolist()
-            mask[positions] = True
-            series = series[~mask]
-            times_ms = times_ms[~mask]
-            values = values[~mask]
+            extracted, is_plain = _extract(batches, series, times_ms, values)
+            series = series[is_plain]
+            times_ms = times_ms[is_plain]
+            values = values[is_plain]
+        descriptions = chain.from_iterable(batch.descriptions for batch in batches)
         command = AppendSamples(
             state.manifest.epoch,
             int(self._clock.wall_s() * 1000),
             self.limits,
-            [*new_series],
+            list(new_series),
             pack_columns([delta_encode(series), delta_encode(times_ms), values.view(np.int64)]),
-            increments,
-            [*dict.fromkeys(each for batch in batches for each in batch.descriptions)],
-            tuple(increment_ids),
-            tuple(histograms),
+            extracted.increments,
+            list(dict.fromkeys(descriptions)),
+            tuple(extracted.increment_ids),
+            tuple(extracted.histograms),
         )
-        return command, references, owners
+        return command, references, extracted.owners
+
+
+class _Extracted(NamedTuple):
+    """The samples that a command has outside its columns, in order of time."""
+
+    increments: list[tuple[int, int, float]]
+    """The series reference, time and value of each increment of a float."""
+    increment_ids: list[int]
+    histograms: list[tuple[int, int, Histogram, int]]
+    """The series reference, time, value and increment ID of each histogram."""
+    owners: list[int]
+    """The index of the batch of each increment, and then of each histogram."""
+
+
+def _extract(
+    batches: list[SampleBatch], series: Column, times_ms: Column, values: NDArray[np.float64]
+) -> tuple[_Extracted, NDArray[np.bool_]]:
+    """Returns the increments and histograms of the batches' concatenated columns, and a mask of the other samples."""
+    is_increment = np.zeros(len(series), bool)
+    increment_ids = np.zeros(len(series), np.int64)
+    owners = np.zeros(len(series), np.int64)
+    histograms: dict[int, Histogram] = {}
+    start = 0
+    for index, batch in enumerate(batches):
+        end = start + len(batch.labels)
+        owners[start:end] = index
+        if batch.is_increment is not None:
+            is_increment[start:end] = batch.is_increment
+        if batch.increment_ids is not None:
+            increment_ids[start:end] = batch.increment_ids
+        histograms |= {start + position: histogram for position, histogram in batch.histograms.items()}
+        start = end
+    positions = sorted(histograms, key=times_ms.__getitem__)
+    is_histogram = np.zeros(len(series), bool)
+    is_histogram[positions] = True
+    unordered = np.flatnonzero(is_increment & ~is_histogram)
+    order = unordered[np.argsort(times_ms[unordered], kind="stable")]
+    increments = zip(series[order].tolist(), times_ms[order].tolist(), values[order].tolist(), strict=True)
+    histogram_rows = [
+        (int(series[position]), int(times_ms[position]), histograms[position], int(increment_ids[position]))
+        for position in positions
+    ]
+    ordered_owners = owners[order].tolist() + owners[positions].tolist()
+    extracted = _Extracted(list(increments), increment_ids[order].tolist(), histogram_rows, ordered_owners)
+    return extracted, ~(is_increment | is_histogram)
+
+
+def _report_rejections(
+    parts: list[_WriteChunk], references: list[Column], owners: list[int], rejected: Mapping[int, str]
+) -> None:
+    """Adds a command's rejections to the results of its chunks.
+
+    A key of `rejected` is the position of a new series, or `~position` for a position in `owners`.
+    """
+    for part, column in zip(parts, references, strict=True):
+        new_series_positions = ~column[column < 0]
+        for position in new_series_positions.tolist():
+            if position in rejected:
+                part.result.reject("series_limit", rejected[position])
+    for position, owner in enumerate(owners):
+        if ~position in rejected:
+            parts[owner].result.reject("out_of_order", rejected[~position])
+
+
+def _samples_size_bytes(batch: SampleBatch) -> int:
+    """Returns the size that a batch counts for in a command, without the labels of its new series."""
+    size = _SAMPLE_BYTES * len(batch.labels)
+    size += sum([_histogram_size_bytes(batch, position) for position in batch.histograms])
+    size += sum(len(name) + len("".join(texts)) for name, texts in batch.descriptions)
+    if batch.increment_ids is not None:
+        size += _INCREMENT_BYTES * int(np.count_nonzero(batch.increment_ids))
+    return size
 
 
 def _histogram_size_bytes(batch: SampleBatch, position: int) -> int:
-    is_increment = batch.is_increment is not None and batch.is_increment[position]
-    return batch.histograms[position].size_bytes + (_HISTOGRAM_INCREMENT_BYTES if is_increment else 0)
+    size = batch.histograms[position].size_bytes
+    if batch.is_increment is not None and batch.is_increment[position]:
+        size += _HISTOGRAM_INCREMENT_BYTES
+    return size
 
 
 def _end_of_histograms(batch: SampleBatch, start: int, end: int) -> int:
     """Returns the position, at most `end`, at which the histograms from `start` on reach PART_HISTOGRAM_BYTES."""
     size = 0
     for position in filter(batch.histograms.__contains__, range(start, min(end, len(batch.labels)))):
-        if (size := size + _histogram_size_bytes(batch, position)) >= PART_HISTOGRAM_BYTES:
+        size += _histogram_size_bytes(batch, position)
+        if size >= PART_HISTOGRAM_BYTES:
             return position + 1
     return end
 
@@ -333,8 +405,10 @@ def _find_new_series(state: TsdbState, labels: Sequence[Labels], ids: Column) ->
     """
     for start in range(0, len(labels), LOOKUPS_PER_STEP):
         step = slice(start, start + LOOKUPS_PER_STEP)
-        ids[step] = found = look_up_series_ids(state, labels[step])
-        yield from (np.nonzero(found == 0)[0] + start).tolist()
+        step_ids = look_up_series_ids(state, labels[step])
+        ids[step] = step_ids
+        (unknown,) = np.nonzero(step_ids == 0)
+        yield from (unknown + start).tolist()
 
 
 def _new_family_metadata(
