@@ -28,7 +28,10 @@ class Action(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def command_line(self) -> str:
-        return " ".join(["orrery", self.command, *self.nodes, *(["--one-way"] if self.one_way else [])])
+        words = ["orrery", self.command, *self.nodes]
+        if self.one_way:
+            words.append("--one-way")
+        return " ".join(words)
 
 
 class ActionOutcome(msgspec.Struct, frozen=True):

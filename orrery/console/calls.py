@@ -88,7 +88,8 @@ class PageCalls:
             else:
                 assert access.users is not None
                 token, aws_credentials = access.users.delegate(user)
-                stack.callback((http := self._create_client(token)).close)
+                http = self._create_client(token)
+                stack.callback(http.close)
                 context = CallContext(create_api(service, http), token, user.name, aws_credentials, True)
             try:
                 async with nullcontext() if call.changes_data else self._limit_reads(request.path):

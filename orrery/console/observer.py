@@ -44,7 +44,8 @@ class ClusterObserver:
         self._rates: dict[str, ProcessRates] = {}
         self._applications: list[ApplicationStatus] = []
         self._poll_task: asyncio.Task[ClusterSnapshot] | None = None
-        self._began_s = self._measured_s = 0.0
+        self._began_s = 0.0
+        self._measured_s = 0.0
         self._poll_requested = asyncio.Event()
         self.moments: deque[PlotPoint] = deque(maxlen=PLOT_POINTS_MAX)
         self._changes: deque[HistoryEntry] = deque(maxlen=CHANGES_MAX)
@@ -101,7 +102,7 @@ class ClusterObserver:
             found_rates = {
                 name: compute_rates(self._samples[name], new) for name, new in samples.items() if name in self._samples
             }
-            self._rates = {name: each for name, each in found_rates.items() if each is not None}
+            self._rates = {name: node_rates for name, node_rates in found_rates.items() if node_rates is not None}
             self._samples = samples
             self._measured_s = self._began_s
         picture = build_snapshot(nodes, found, self._samples, self._rates, time.time())

@@ -65,7 +65,8 @@ async def _serve_until_unused(directory: ClusterDirectory, listening: socket.soc
     access = AccessControl(key, is_open=files is None, login=login, edit_key=edit_key)
     async with TaskScope("console") as scope:
         following = None
-        if (state := directory.require_state()).users_keys_file:
+        state = directory.require_state()
+        if state.users_keys_file:
             from orrery.console.users import ConsoleUsers  # Imported lazily: most clusters have no users.
 
             access.users = ConsoleUsers.for_local_cluster(directory, state)

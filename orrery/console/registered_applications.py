@@ -35,5 +35,5 @@ def registered_applications(nodes: Sequence[Node], registry_address: str) -> lis
         services = msgspec.json.decode(reply.body, type=_ServiceListResponse).services
     except (Unreachable, *DECODE_ERRORS):
         return []
-    built_in = RESERVED_NAMES | {each.service.name for each in nodes}
-    return [each for each in services if each.name not in built_in][:APPLICATIONS_MAX]
+    built_in = RESERVED_NAMES | {node.service.name for node in nodes}
+    return [service for service in services if service.name not in built_in][:APPLICATIONS_MAX]

@@ -130,7 +130,8 @@ def _encode_latest(entries: list[LogEntry]) -> tuple[dict[str, msgspec.Raw], int
     size = 0
     for entry in nlargest(BATCH_ENTRIES_MAX, entries, key=displayed_time):
         data = msgspec.json.encode(entry)
-        if (size := size + len(data)) > BATCH_BYTES_MAX:
+        size += len(data)
+        if size > BATCH_BYTES_MAX:
             break
         encoded[blake2b(data, digest_size=8).hexdigest()] = msgspec.Raw(data)
         count += 1

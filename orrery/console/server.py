@@ -100,9 +100,12 @@ class Console(RestDispatcher):
             if (http.method, http.path) == ("POST", party.logout_path):
                 self._access.end_session(http)
             status, text, headers = await party.handle(http.method, http.path, http.query, cookie_header(http))
-            return Response(status, f"{text}\n".encode(), headers=[each for each in headers if each not in HEADERS])
+            return Response(
+                status, f"{text}\n".encode(), headers=[header for header in headers if header not in HEADERS]
+            )
         response = await super().serve(request)
-        if isinstance(body := response.body, bytes):
+        body = response.body
+        if isinstance(body, bytes):
             return response
         has_session = not self._access.has_valid_key(http) and self._access.find_session(http) is not None
         is_allowed = partial(self._is_still_allowed, http, has_session=has_session)
@@ -226,7 +229,7 @@ class Console(RestDispatcher):
         if (users := self._access.users) is not None:
             attributes["data-passwords"] = "true"
             if (principal := self._access.find_user(request)) is not None:
-                roles = " ".join(each for each in PERMISSIONS if users.allows(principal, each))
+                roles = " ".join(permission for permission in PERMISSIONS if users.allows(principal, permission))
                 attributes |= {"data-user": principal.name, "data-roles": roles}
         return "<body" + "".join(f' {name}="{html.escape(value)}"' for name, value in attributes.items()) + ">"
 

@@ -138,7 +138,8 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
     @property
     def history_entry(self) -> HistoryEntry:
         processes = [
-            ProcessCondition(each.node, each.state, each.pid, each.role, each.problem) for each in self.processes
+            ProcessCondition(process.node, process.state, process.pid, process.role, process.problem)
+            for process in self.processes
         ]
         return HistoryEntry(self.moment, processes, self.cuts, dict(self.lacks))
 
@@ -188,7 +189,11 @@ def build_snapshot(
                 traffic[owners[peer], row.node] += rates.received.get(peer, 0.0)
     placements = {row.service: row.placement for row in report.rows if row.placement is not None}
     degraded = {row.service: _replica_status(row, report.rows) for row in report.rows if row.missing_replicas}
-    degraded |= {service: _shard_replica_status(service, each) for service, each in placements.items() if each.missing}
+    degraded |= {
+        service: _shard_replica_status(service, placement)
+        for service, placement in placements.items()
+        if placement.missing
+    }
     return ClusterSnapshot(
         moment=PlotPoint(at_s, **aggregate_by_service(known)),
         processes=processes,
@@ -198,7 +203,7 @@ def build_snapshot(
         registry=report.registry.problem,
         degraded=degraded,
         has_fault_rules=bool(report.nodes_with_fault_rules),
-        placement={service: _placement_table(service, each) for service, each in placements.items()},
+        placement={service: _placement_table(service, placement) for service, placement in placements.items()},
     )
 
 

@@ -114,7 +114,9 @@ class NotificationsService(ShardedService[NotificationsConfig]):
 
     def _serve_aws(self, http: Request) -> Awaitable[Response]:
         api = find_api(http.method, http.target, http.headers.get, http.body)
-        return self._ses(http) if api == "ses" or http.target.startswith(V2_PREFIX) else self._sns(http)
+        if api == "ses" or http.target.startswith(V2_PREFIX):
+            return self._ses(http)
+        return self._sns(http)
 
     async def _dispatch(self, _: Shard[SnsState]) -> None:
         url = self.config.notifications.public_url.rstrip("/")

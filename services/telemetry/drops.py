@@ -53,6 +53,11 @@ class DropCounters(Interceptor):
 
     def on_finish(self, request: ClientRequest) -> None:
         reason = _OUTCOME_REASONS.get(request.outcome)
-        if reason and (kind := _REQUEST_KINDS.get(request.operation.name)) and request.code != PARTIAL_WRITE:
-            reason = _HTTP_REASONS.get(request.status) or _GRPC_REASONS.get(request.code, reason)
-            self.add(kind, {reason: 1}, {reason: request.message or request.code or f"status {request.status}"})
+        if not reason or request.code == PARTIAL_WRITE:
+            return
+        kind = _REQUEST_KINDS.get(request.operation.name)
+        if not kind:
+            return
+        reason = _HTTP_REASONS.get(request.status) or _GRPC_REASONS.get(request.code, reason)
+        message = request.message or request.code or f"status {request.status}"
+        self.add(kind, {reason: 1}, {reason: message})

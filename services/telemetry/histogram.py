@@ -89,7 +89,7 @@ def make_histogram(
     if not SCHEMA_MIN <= schema <= 52:
         raise ValueError(f"a histogram has the scale or schema {schema}, which is not between {SCHEMA_MIN} and 52")
     counts = np.concatenate([negative[1], positive[1]])
-    if not (all(0 <= each < math.inf for each in (count, *zero)) and ((counts >= 0) & (counts < math.inf)).all()):
+    if not (all(0 <= number < math.inf for number in (count, *zero)) and ((counts >= 0) & (counts < math.inf)).all()):
         raise ValueError("a count or the zero threshold of a histogram is negative or not finite")
     stored_schema = min(schema, SCHEMA_MAX)
     indexes = _merge_indexes(np.concatenate([negative[0], positive[0]]), schema - stored_schema)
@@ -113,20 +113,20 @@ def add(histograms: Sequence[Histogram], subtracted: Histogram | None = None) ->
     """Returns the sum of histograms, less `subtracted`, with their lowest schema and their widest zero bucket."""
     terms = [*histograms] if subtracted is None else [*histograms, _negate(subtracted)]
     first = terms[0]
-    schema = min([each.schema for each in terms])
+    schema = min([term.schema for term in terms])
     threshold = first.zero_threshold
-    if any(each.zero_threshold != threshold for each in terms):
+    if any(term.zero_threshold != threshold for term in terms):
         threshold = _common_threshold(terms)
-        terms = [_widen_zero_bucket(each, threshold) for each in terms]
+        terms = [_widen_zero_bucket(term, threshold) for term in terms]
         first = terms[0]
-    counts = np.frombuffer(b"".join([each.packed_counts for each in terms]), "<f8")
-    if all(each.packed_keys == first.packed_keys and each.schema == schema for each in terms):
+    counts = np.frombuffer(b"".join([term.packed_counts for term in terms]), "<f8")
+    if all(term.packed_keys == first.packed_keys and term.schema == schema for term in terms):
         buckets = _pack(first.keys, counts.reshape(len(terms), -1).sum(axis=0))
     else:
-        buckets = _pack(*_add_equal_keys(np.concatenate([_keys_at(each, schema) for each in terms]), counts))
-    count = sum([each.count for each in terms])
-    total = _exact_sum([each.sum for each in terms])
-    return Histogram(schema, count, total, threshold, sum([each.zero_count for each in terms]), *buckets)
+        buckets = _pack(*_add_equal_keys(np.concatenate([_keys_at(term, schema) for term in terms]), counts))
+    count = sum([term.count for term in terms])
+    total = _exact_sum([term.sum for term in terms])
+    return Histogram(schema, count, total, threshold, sum([term.zero_count for term in terms]), *buckets)
 
 
 def multiply(histogram: Histogram, factor: float) -> Histogram:
@@ -229,11 +229,11 @@ def _magnitudes(keys: NDArray[np.integer], schema: int) -> tuple[_Floats, _Float
 
 def _common_threshold(histograms: Sequence[Histogram]) -> float:
     """Returns the lowest zero threshold to which all histograms can be widened without splitting a bucket."""
-    threshold = max([each.zero_threshold for each in histograms])
+    threshold = max([histogram.zero_threshold for histogram in histograms])
     # A bound at one schema is a bound at all higher schemas, so one pass from the highest schema suffices.
-    for each in sorted(histograms, key=lambda histogram: -histogram.schema):
-        if each.zero_threshold < threshold:
-            inner, outer = _magnitudes(each.keys, each.schema)
+    for source in sorted(histograms, key=lambda histogram: -histogram.schema):
+        if source.zero_threshold < threshold:
+            inner, outer = _magnitudes(source.keys, source.schema)
             threshold = float(outer[inner < threshold].max(initial=threshold))
     return threshold
 

@@ -131,13 +131,15 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         scrape = self.config.scrape
         net = self.process.runtime.net
         TargetsApi(self.tsdb, scrape, clock).add_routes(self.rest)
+        users = self.process.users
+        token = users.internal_token if users else ""
         self._scraper = Scraper(
             self.tsdb,
             scrape,
             clock=clock,
             registries=self.process.presence.registry_addresses,
             processes=self.process.presence.admin_endpoints,
-            registry_net=with_token(as_internal(net), users.internal_token if (users := self.process.users) else ""),
+            registry_net=with_token(as_internal(net), token),
             target_net=EgressFilterNet(net, [*map(ip_network, scrape.networks_denied)]),
             tls=self.process.tls,
         )
@@ -198,7 +200,7 @@ class TelemetryService(ShardedService[TelemetryConfig]):
         self.otlp_stores.update(traces=self.traces.ingest_otlp, logs=self.logs.ingest_otlp)
         JaegerApi(self.traces, clock).add_routes(self.rest)
         dropped = DroppedDataReport(
-            self.drops, lambda: {each.name: self.channel(each.id) for each in self.identity.others}
+            self.drops, lambda: {member.name: self.channel(member.id) for member in self.identity.others}
         )
         dropped.register_internal_rpc(self.internal_port.server)
         self._api = TelemetryApi(self.traces, self.logs, clock, dropped)

@@ -35,7 +35,8 @@ class NotificationsApi:
         """Limits the size of the running calls, which can wait for a filter policy, and converts their errors."""
 
         async def call(request: Any, context: Any) -> object:
-            self._running_bytes += (size := CALL_BYTES + (context.request_bytes or request.ByteSize()))
+            size = CALL_BYTES + (context.request_bytes or request.ByteSize())
+            self._running_bytes += size
             try:
                 if self._running_bytes > RUNNING_BYTES_MAX:
                     raise Overloaded("too many calls are running")
@@ -61,13 +62,13 @@ class NotificationsApi:
     async def get_topic(self, request: pb.GetTopicRequest) -> pb.Topic:
         state = await self._store.shard.read()
         message = _topic_message(state, state.require_topic(request.name))
-        for each in state.by_topic[request.name].values():
-            backlog = state.backlogs[each.id]
+        for subscription in state.by_topic[request.name].values():
+            backlog = state.backlogs[subscription.id]
             message.subscriptions.add(
-                arn=each.arn,
-                protocol=each.protocol,
-                endpoint=split_credentials(each.endpoint)[0].partition("?")[0],
-                confirmed=each.state == "confirmed",
+                arn=subscription.arn,
+                protocol=subscription.protocol,
+                endpoint=split_credentials(subscription.endpoint)[0].partition("?")[0],
+                confirmed=subscription.state == "confirmed",
                 pending=backlog.pending,
                 discarded=backlog.discarded,
                 error=backlog.error,
@@ -91,5 +92,5 @@ class NotificationsApi:
 
 def _topic_message(state: SnsState, topic: Topic) -> pb.Topic:
     ids = state.by_topic[topic.name]
-    pending = sum(state.backlogs[each].pending for each in ids)
+    pending = sum(state.backlogs[subscription_id].pending for subscription_id in ids)
     return pb.Topic(name=topic.name, arn=topic.arn, fifo=topic.is_fifo, subscription_count=len(ids), pending=pending)

@@ -35,7 +35,8 @@ class Parameters(NamedTuple):
 
     def get(self, name: str, kind: type[T]) -> T:
         """Returns a parameter, or an empty value if it is absent."""
-        if not isinstance(value := self.values.get(name) or kind(), kind):
+        value = self.values.get(name) or kind()
+        if not isinstance(value, kind):
             raise invalid(name)
         return value
 
@@ -43,19 +44,20 @@ class Parameters(NamedTuple):
         return self.get(name, str)
 
     def texts(self, name: str) -> list[str]:
-        return [Parameters({name: each}).text(name) for each in self.get(name, list)]
+        return [Parameters({name: item}).text(name) for item in self.get(name, list)]
 
     def mapping(self, name: str) -> dict[str, str]:
-        return {key: Parameters({name: each}).text(name) for key, each in self.get(name, dict).items()}
+        return {key: Parameters({name: item}).text(name) for key, item in self.get(name, dict).items()}
 
     def members(self, name: str) -> list["Parameters"]:
-        return [Parameters(Parameters({name: each}).get(name, dict)) for each in self.get(name, list)]
+        return [Parameters(Parameters({name: item}).get(name, dict)) for item in self.get(name, list)]
 
     def arn(self, name: str) -> list[str]:
         """Returns the elements of an ARN that follow the account."""
         if name not in self.values:
             raise invalid(f"{name} Reason: no value for required parameter")
-        if len(elements := self.text(name).split(":")) < 6:
+        elements = self.text(name).split(":")
+        if len(elements) < 6:
             raise invalid(f"{name} Reason: An ARN must have at least 6 elements, not {len(elements)}")
         if elements[2] != "sns":
             raise invalid(name)

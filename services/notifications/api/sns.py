@@ -53,7 +53,8 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
         self._yielder = CooperativeYielder(asyncio.Lock())
         self._slots = asyncio.Semaphore(REQUESTS_MAX)
         self._delayed: set[SnsRequest] = set()
-        self.protocol.fault_support = self.faults = SnsFaultSupport(self.protocol)
+        self.faults = SnsFaultSupport(self.protocol)
+        self.protocol.fault_support = self.faults
         for name in (*_ACTIONS, GET_CERTIFICATE):
             self.add_operation(name, name, is_write=not name.startswith(("Get", "List", "Check")))
 
@@ -94,7 +95,8 @@ class SnsApi(AwsHandler[SnsRequest, Call]):
         return Call(request, Parameters(nest_parameters(parameters)), self._store)
 
     async def execute(self, request: SnsRequest, decoded: Call) -> Response:
-        if (action := request.operation.name) == GET_CERTIFICATE:
+        action = request.operation.name
+        if action == GET_CERTIFICATE:
             signer = await self._store.signer()
             if request.http.path != signer.certificate_path:
                 raise AwsError("NotFound", "The certificate does not exist", 404)

@@ -69,12 +69,19 @@ _SUPERSETS = {
 }
 """Codecs, with the narrower codecs that senders name instead (as in WHATWG Encoding) and labels that Python lacks."""
 _PREFERRED = {name: codec for codec, names in _SUPERSETS.items() for name in names.split()}
-_CODECS = {
-    _LABEL_NOISE.sub("", name): _PREFERRED.get(codec, codec)
-    for alias, codec in (aliases | _PREFERRED).items()
-    for name in (alias, codec)
-    if codec not in _UNSAFE_CODECS and not codec.endswith("_codec")
-}
+
+
+def _codecs_by_label() -> dict[str, str]:
+    codecs = {}
+    for alias, codec in (aliases | _PREFERRED).items():
+        if codec in _UNSAFE_CODECS or codec.endswith("_codec"):
+            continue
+        for label in (alias, codec):
+            codecs[_LABEL_NOISE.sub("", label)] = _PREFERRED.get(codec, codec)
+    return codecs
+
+
+_CODECS = _codecs_by_label()
 """The codecs by charset name. Python's own lookup also finds codecs that are not charsets, and caches every name."""
 
 

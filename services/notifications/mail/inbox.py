@@ -115,7 +115,8 @@ class Inbox:
     async def search(self, terms: Sequence[Term] = ()) -> list[str]:
         """Returns the IDs of the messages that match all terms, newest first."""
         await self.shard.read()
-        await (yielder := CooperativeYielder(self.turns)).wait_for_turn()
+        yielder = CooperativeYielder(self.turns)
+        await yielder.wait_for_turn()
         mail_ids = [*reversed(self.shard.state.entries)]
         if not terms:
             return mail_ids
@@ -124,7 +125,8 @@ class Inbox:
             for term in terms:
                 if (entry := self.shard.state.entries.get(mail_id)) is None:
                     break
-                is_match = term(candidate := Candidate(self.shard.state, mail_id, entry))
+                candidate = Candidate(self.shard.state, mail_id, entry)
+                is_match = term(candidate)
                 await yielder.record_work(candidate.cost_us)
                 if not is_match:
                     break

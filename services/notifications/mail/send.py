@@ -38,7 +38,7 @@ def _fold(fields: dict[str, Any]) -> dict[str, Any]:
 
 
 def _addresses(*people: dict[str, Any]) -> list[str]:
-    return [f'"{quote(each.get("name", ""))}" <{each.get("email", "")}>' for each in map(_fold, people)]
+    return [f'"{quote(person.get("name", ""))}" <{person.get("email", "")}>' for person in map(_fold, people)]
 
 
 def _base64(content: str) -> str:
@@ -55,13 +55,13 @@ async def send(inbox: Inbox, message: Message, user: str) -> str:
         headers["X-Tags"] = ", ".join(message.tags)
     attachments = [
         {
-            "RawContent": _base64(each.get("content", "")),
-            "FileName": each.get("filename", ""),
-            "ContentType": each.get("contenttype", ""),
-            "ContentId": each.get("contentid", ""),
-            "ContentDisposition": "INLINE" if each.get("contentid") else "ATTACHMENT",
+            "RawContent": _base64(attachment.get("content", "")),
+            "FileName": attachment.get("filename", ""),
+            "ContentType": attachment.get("contenttype", ""),
+            "ContentId": attachment.get("contentid", ""),
+            "ContentDisposition": "INLINE" if attachment.get("contentid") else "ATTACHMENT",
         }
-        for each in map(_fold, message.attachments)
+        for attachment in map(_fold, message.attachments)
     ]
     content = {
         "Subject": {"Data": message.subject},

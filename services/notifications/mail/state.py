@@ -168,7 +168,8 @@ class AddMessage(Command[InboxState, None], tag="AddMail"):
             return
         state.put_chunk(self.upload, self.number, self.data)
         state.end_upload(self.upload)
-        entry = state.entries[self.mail_id] = Entry(state.sequence, self.upload, self.number + 1, self.size, self.tags)
+        entry = Entry(state.sequence, self.upload, self.number + 1, self.size, self.tags)
+        state.entries[self.mail_id] = entry
         state.size += self.size
         for prefix, value in ((ENTRY, entry), (SUMMARY, self.summary), (TEXT, self.search_text)):
             state.put(prefix + self.mail_id.encode(), encode_record(value))

@@ -37,14 +37,14 @@ def validate(resource: Resource) -> None:
     subject = ""
     try:
         settings.topic_attributes(topic, attributes, is_creation=True)
-        for each in resource.queue_subscriptions:
-            subject = f"the subscription of {each.queue}: "
-            if each.queue.endswith(".fifo") and not topic.is_fifo:
+        for subscription in resource.queue_subscriptions:
+            subject = f"the subscription of {subscription.queue}: "
+            if subscription.queue.endswith(".fifo") and not topic.is_fifo:
                 raise ValueError("a FIFO queue needs a FIFO topic")
-            record = Subscription("", topic.arn, "sqs", _queue_arn(topic.arn, each), "", "")
-            for name, value in _texts(each.attributes).items():
+            record = Subscription("", topic.arn, "sqs", _queue_arn(topic.arn, subscription), "", "")
+            for name, value in _texts(subscription.attributes).items():
                 _require_known_attribute(record, name, value)
-            settings.subscription_attributes(record, _texts(each.attributes), is_creation=True)
+            settings.subscription_attributes(record, _texts(subscription.attributes), is_creation=True)
     except ValueError as error:
         raise ValueError(subject + str(error).removeprefix("Invalid parameter: Attributes Reason: ")) from error
 
@@ -110,7 +110,7 @@ async def _subscribe(client: S3Client, topic_arn: str, subscription: QueueSubscr
         arn = await _call(client, "Subscribe", {}, **identity)
         # A nested policy is valid only while the scope is the message body.
         first = "FilterPolicyScope" if attributes.get("FilterPolicyScope") == "MessageBody" else "FilterPolicy"
-        for name in sorted(attributes, key=lambda each: each != first):
+        for name in sorted(attributes, key=lambda key: key != first):
             change = {"AttributeName": name, "AttributeValue": attributes[name]}
             await _call(client, "SetSubscriptionAttributes", {}, SubscriptionArn=arn, **change)
 

@@ -14,7 +14,8 @@ class NotificationsRestoreCheck(RestoreCheck):
     isolation = (f"notifications.networks_denied={ALL_NETWORKS}",)
 
     async def prepare(self) -> None:
-        await self._client.create_queue(queue := f"{self.name}-sns")
+        queue = f"{self.name}-sns"
+        await self._client.create_queue(queue)
         await self._client.call("CreateTopic", Name=self.name)
         for protocol, endpoint in (("sqs", arn("sqs", queue)), ("sms", PHONE_NUMBER)):
             raw = {"RawMessageDelivery": True} if protocol == "sqs" else {}

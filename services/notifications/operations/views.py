@@ -14,7 +14,9 @@ VIEWS = (
             "/v1/notifications/topics/{name}",
             "subscriptions",
             {
-                "Pending": lambda each: each["pending"] if each["confirmed"] else "not confirmed",
+                "Pending": lambda subscription: (
+                    subscription["pending"] if subscription["confirmed"] else "not confirmed"
+                ),
                 "Discarded": "discarded",
                 "Endpoint": "endpoint",
                 "Error": "error",

@@ -204,7 +204,10 @@ async def decode_form(http: Request, shape: type[T], yielder: CooperativeYielder
     parameters = {}
     for field in fields:
         name, _, value = field.partition(b"=")
-        if (value or name.endswith(b".Data")) and not _is_ignored(name := name[:_NAME_BYTES_MAX]):
+        if not value and not name.endswith(b".Data"):
+            continue
+        name = name[:_NAME_BYTES_MAX]
+        if not _is_ignored(name):
             parameters[unquote_to_bytes(name).decode()] = await _unquote(value, yielder)
     if raw := parameters.get("RawMessage.Data"):  # Ruby's and Perl's Base64 has line breaks.
         parameters["RawMessage.Data"] = raw.replace("\r", "").replace("\n", "")
@@ -217,7 +220,8 @@ async def _unquote(value: bytes, yielder: CooperativeYielder) -> str:
     while start < len(value):
         end = start + _SLICE_BYTES
         await yielder.record_work(20 + min(len(value) - start, _SLICE_BYTES) // 128 + value.count(b"%", start, end))
-        if (escape := value.find(b"%", end - 2, end)) >= 0:
+        escape = value.find(b"%", end - 2, end)
+        if escape >= 0:
             end = escape
         decoded += unquote_to_bytes(value[start:end].replace(b"+", b" "))
         start = end

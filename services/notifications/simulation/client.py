@@ -99,7 +99,7 @@ class Client(NamedTuple):
     async def read_inbox(self, prefix: str) -> list[str]:
         """Returns the bodies of the mail and SMS messages that contain `prefix`."""
         found = json.decode(await self.request("notifications.mail", "GET", f"/api/v1/search?limit=0&query={prefix}"))
-        paths = [f"/api/v1/message/{each['ID']}/raw" for each in found["messages"]]
+        paths = [f"/api/v1/message/{message['ID']}/raw" for message in found["messages"]]
         raws = [await self.request("notifications.mail", "GET", path) for path in paths]
         return [raw.decode(errors="replace").partition("\r\n\r\n")[2] for raw in raws]
 

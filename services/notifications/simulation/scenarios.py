@@ -56,8 +56,8 @@ class NotificationsCluster(SimCluster):
     def has_stored_messages(self) -> bool:
         """Returns whether any replica still has a record of a message, a delivery or a mail's content."""
         services = [self.services[host.name] for host in self.hosts_of_service("notifications")]
-        prefixes = [(each.store.shard.state, key) for each in services for key in (MESSAGE, REFERENCES, DELIVERY)]
-        prefixes += [(each.mail.inbox.shard.state, CHUNK) for each in services]
+        prefixes = [(service.store.shard.state, key) for service in services for key in (MESSAGE, REFERENCES, DELIVERY)]
+        prefixes += [(service.mail.inbox.shard.state, CHUNK) for service in services]
         return any(next(state.scan(key, bytes([key[0] + 1])), None) for state, key in prefixes)
 
 
@@ -113,7 +113,9 @@ async def run_scenario(
         cluster.heal()
         await asyncio.gather(*clients)
         await world.host("auditor").boot(partial(cluster.run_client, workload.audit))
-        await world.host("auditor").boot(partial(cluster.run_client, lambda each: each.delete_all("simulated", (), ())))
+        await world.host("auditor").boot(
+            partial(cluster.run_client, lambda service: service.delete_all("simulated", (), ()))
+        )
     if cluster.broken:
         raise InvariantViolation("invariants", "; ".join(cluster.broken))
     for _ in range(CLEAN_UP_S_MAX):
@@ -124,7 +126,8 @@ async def run_scenario(
 
 
 async def _skip_backlogs(run: Callable[..., Any], self: Dispatcher) -> None:
-    for backlog in (state := await self._store.shard.read()).backlogs.values():
+    state = await self._store.shard.read()
+    for backlog in state.backlogs.values():
         backlog.first_sequence = state.last_sequence + 1
     await run(self)
 
@@ -151,7 +154,7 @@ async def _acknowledge_early(add: Callable[..., Any], *arguments: Any, **options
 
 
 def _send_with_new_ids(send: Callable[..., Any], self: TargetSender, queue: str, batch: Any, timeout_s: float) -> Any:
-    batch = [each._replace(message_id=self._runtime.random.bytes(8).hex()) for each in batch]
+    batch = [item._replace(message_id=self._runtime.random.bytes(8).hex()) for item in batch]
     return send(self, queue, batch, timeout_s)
 
 

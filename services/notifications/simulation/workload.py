@@ -100,7 +100,8 @@ class NotificationsWorkload:
     async def _write(self, client: Client, kind: str, send: Callable[[str], Coroutine[Any, Any, Outcome]]) -> Outcome:
         text = f"{self._run}/{kind}/{next(self._numbers)}"
         invocation = self._history.invoke(text, "write", text, text)
-        outcome = self._outcomes[text] = await send(text)
+        outcome = await send(text)
+        self._outcomes[text] = outcome
         getattr(self._history, outcome)(invocation)
         await asyncio.sleep(client.runtime.random.random() * self._pause_s_max)
         return outcome
@@ -162,15 +163,17 @@ class NotificationsWorkload:
                 delays_s.append(now_s() - began_s)
         if len(self._arrived["flaky"]) == retried:
             raise GuaranteeViolation("messages never reached flaky, which accepts their second attempt")
-        if (median_s := sorted(delays_s)[1]) > DELAY_S_MAX:
+        median_s = sorted(delays_s)[1]
+        if median_s > DELAY_S_MAX:
             raise GuaranteeViolation(f"deliveries take {median_s:.0f} s while another endpoint hangs")
         self._hang_ended.set()
         await self._wait_for_deliveries(client)
         for name in QUEUES:
             bodies = await client.read_queue(f"{self._run}-{name}")
-            self._arrived[name] += bodies if name == "filtered" else [json.decode(each)["Message"] for each in bodies]
+            self._arrived[name] += bodies if name == "filtered" else [json.decode(body)["Message"] for body in bodies]
         for body in await client.read_inbox(f"{self._run}/"):
-            self._arrived["inbox"].append(text := body.partition("\r\n")[0])
+            text = body.partition("\r\n")[0]
+            self._arrived["inbox"].append(text)
             if "/mail/" in text and body != _mail_body(text):
                 raise GuaranteeViolation(f"the content of {text} has changed")
         self._check_arrivals()
@@ -181,12 +184,17 @@ class NotificationsWorkload:
             end_s = client.runtime.clock.monotonic_s() + DRAIN_S_MAX
             while True:
                 topic = json.decode(await client.request("notifications", "GET", f"/v1/notifications/topics/{name}"))
-                checked = [each for each in topic["subscriptions"] if each["endpoint"].split("/")[-1] not in ignored]
-                if not (pending := [each for each in checked if int(each["pending"])]):
+                checked = [
+                    subscription
+                    for subscription in topic["subscriptions"]
+                    if subscription["endpoint"].split("/")[-1] not in ignored
+                ]
+                if not (pending := [subscription for subscription in checked if int(subscription["pending"])]):
                     break
                 if client.runtime.clock.monotonic_s() > end_s:
                     raise GuaranteeViolation(f"a backlog remains after {DRAIN_S_MAX:g} s: {pending[0]}")
-                await asyncio.sleep(pause_s := min(5.0, pause_s * 1.2))
+                pause_s = min(5.0, pause_s * 1.2)
+                await asyncio.sleep(pause_s)
 
     def _check_arrivals(self) -> None:
         reached = defaultdict[str, set[str]](set)
@@ -199,7 +207,9 @@ class NotificationsWorkload:
                 reached[text].add(target)
         for text, outcome in self._outcomes.items():
             # A message with an unknown outcome reaches all of its targets or none.
-            if (outcome == "ok" or reached[text]) and (missing := {*TARGETS[text.split("/")[1]]} - reached[text]):
+            missing = set(TARGETS[text.split("/")[1]]) - reached[text]
+            was_stored = outcome == "ok" or len(reached[text]) > 0
+            if was_stored and missing:
                 raise GuaranteeViolation(f"{text} never reached {min(missing)}")
             self._history.ok(self._history.invoke("auditor", "read", text, None), text if reached[text] else None)
         for group in ("/group-a/", "/group-b/"):

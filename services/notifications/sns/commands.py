@@ -28,7 +28,9 @@ def _check_large_topic(topic: Topic, subscriptions: Collection[Subscription]) ->
     """Applies the limits of a topic for large messages, of which each delivery holds a copy in memory."""
     if topic.message_bytes_max <= DEFAULT_MESSAGE_BYTES_MAX:
         return
-    if len(subscriptions) > LARGE_TOPIC_QUEUES_MAX or any(each.protocol != "sqs" for each in subscriptions):
+    if len(subscriptions) > LARGE_TOPIC_QUEUES_MAX or any(
+        subscription.protocol != "sqs" for subscription in subscriptions
+    ):
         limit = f"at most {LARGE_TOPIC_QUEUES_MAX} subscriptions, all of them queues"
         reason = f"a topic with a MaximumMessageSize above {DEFAULT_MESSAGE_BYTES_MAX} has {limit}"
         raise CommandRefused("InvalidParameter", f"Invalid parameter: {reason}")
@@ -42,7 +44,9 @@ class PutTopic(Command[SnsState, None], tag="PutTopic"):
     def apply(self, state: SnsState) -> None:
         topic = self.topic
         old = state.topics.get(self.topic.name)
-        if (topic.id, topic.revision) != ((old.id, old.revision) if old else (topic.id, 0)):
+        is_replaced = old is not None and old.id != topic.id
+        stored_revision = old.revision if old else 0
+        if is_replaced or topic.revision != stored_revision:
             raise CommandRefused(CONFLICT, "The topic was changed concurrently.")
         _check_large_topic(topic, state.by_topic.get(topic.name, {}).values())
         topic = replace(topic, revision=topic.revision + 1)
@@ -60,9 +64,9 @@ class DeleteTopic(Command[SnsState, None], tag="DeleteTopic"):
     def apply(self, state: SnsState) -> None:
         if self.name not in state.topics:
             return
-        for each in [*state.by_topic[self.name].values()]:
-            state.save_subscription(replace(each, state="deleted"))
-            state.save_backlog(each.id)
+        for subscription in [*state.by_topic[self.name].values()]:
+            state.save_subscription(replace(subscription, state="deleted"))
+            state.save_backlog(subscription.id)
         state.resize(state.topics.pop(self.name), None)
         del state.by_topic[self.name]
         state.delete(TOPIC + self.name.encode())
@@ -81,7 +85,7 @@ class PutSubscription(Command[SnsState, None], tag="PutSubscription"):
         if new.revision:
             is_outdated = new.id not in others or others[new.id].revision != new.revision
         else:
-            is_outdated = new.destination in (each.destination for each in others.values())
+            is_outdated = new.destination in (other.destination for other in others.values())
         if is_outdated:
             raise CommandRefused(CONFLICT, "The subscription was changed concurrently.")
         if not new.revision and len(others) >= TOPIC_SUBSCRIPTIONS_MAX:
@@ -89,7 +93,7 @@ class PutSubscription(Command[SnsState, None], tag="PutSubscription"):
             raise CommandRefused("SubscriptionLimitExceeded", reason)
         if not new.revision:
             _check_large_topic(state.topics[new.topic], [*others.values(), new])
-        filtered = {each.id for each in others.values() if "FilterPolicy" in each.attributes}
+        filtered = {other.id for other in others.values() if "FilterPolicy" in other.attributes}
         if "FilterPolicy" in new.attributes and new.id not in filtered and len(filtered) >= FILTER_POLICIES_MAX:
             reason = f"A topic has at most {FILTER_POLICIES_MAX} filter policies."
             raise CommandRefused("FilterPolicyLimitExceeded", reason)
@@ -119,7 +123,7 @@ class PutResource(Command[SnsState, None], tag="PutResource"):
             resources[self.path] = new
             state.save(RESOURCE + self.path.encode(), new)
             return
-        for path in [path for path, each in resources.items() if self.path in (path, each.application)]:
+        for path in [path for path, resource in resources.items() if self.path in (path, resource.application)]:
             state.resize(resources.pop(path), None)
             state.delete(RESOURCE + path.encode())
 
@@ -154,15 +158,19 @@ class Publish(Command[SnsState, list[Receipt]], tag="Publish"):
         receipts = []
         changed = dict[str, None]()
         seen = dict[bytes, Receipt]()
-        for each in self.publications:
-            message = each.message
-            key = (self.topic_id + each.deduplication_key).encode()
-            receipt = (seen.get(key) or _find_original(state, key, message.time_ms)) if each.deduplication_key else None
+        for publication in self.publications:
+            message = publication.message
+            key = (self.topic_id + publication.deduplication_key).encode()
+            receipt = None
+            if publication.deduplication_key:
+                receipt = seen.get(key) or _find_original(state, key, message.time_ms)
             if receipt is None:
-                ids = [name for name in each.subscription_ids if name in state.by_topic[self.topic]]
+                ids = [name for name in publication.subscription_ids if name in state.by_topic[self.topic]]
                 changed.update(dict.fromkeys(ids))
-                receipt = seen[key] = Receipt(message.id, state.enqueue(message, ids), message.time_ms)
-                if each.deduplication_key:
+                sequence = state.enqueue(message, ids)
+                receipt = Receipt(message.id, sequence, message.time_ms)
+                seen[key] = receipt
+                if publication.deduplication_key:
                     state.save(_period_prefix(message.time_ms // DEDUPLICATION_MS) + key, receipt)
             receipts.append(receipt)
         for name in changed:

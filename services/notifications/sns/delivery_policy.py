@@ -49,7 +49,8 @@ class _Retries(_Section, frozen=True):
             raise ValueError(f"backoffFunction must be one of {', '.join(_BACKOFF)}")
         if self.min_delay_target > self.max_delay_target:
             raise ValueError("minDelayTarget must not be greater than maxDelayTarget")
-        if len(delays := self.delays_s()) > self.num_retries:
+        delays = self.delays_s()
+        if len(delays) > self.num_retries:
             raise ValueError("numRetries must not be less than the sum of the retries of all phases")
         if sum(delays) > RETRY_DURATION_S_MAX:
             raise ValueError(f"The total retry time must not exceed {RETRY_DURATION_S_MAX} seconds")

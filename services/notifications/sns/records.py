@@ -107,13 +107,19 @@ class Subscription(Struct, frozen=True, omit_defaults=True):
     def dead_letter_queue(self) -> str:
         """The name of the queue in the redrive policy, or an empty string."""
         policy = self.attributes.get("RedrivePolicy")
-        return arn_resource(json.decode(json.decode(policy, type=_RedrivePolicy).arn, type=str)) if policy else ""
+        if not policy:
+            return ""
+        encoded_arn = json.decode(policy, type=_RedrivePolicy).arn
+        return arn_resource(json.decode(encoded_arn, type=str))
 
     @property
     def shown_endpoint(self) -> str:
         """The endpoint without the password of a URL."""
         url, credentials = split_credentials(self.endpoint)
-        return url.replace("://", f"://{credentials.partition(':')[0]}:****@", 1) if credentials else url
+        if not credentials:
+            return url
+        user = credentials.partition(":")[0]
+        return url.replace("://", f"://{user}:****@", 1)
 
 
 class Resource(Struct, frozen=True):
@@ -126,7 +132,10 @@ class Resource(Struct, frozen=True):
     @property
     def application(self) -> str:
         """The path of an endpoint's application, or an empty string."""
-        return f"app{self.path.removeprefix('endpoint').rpartition('/')[0]}" if "Token" in self.attributes else ""
+        if "Token" not in self.attributes:  # Only an endpoint has one.
+            return ""
+        parent, _, _ = self.path.rpartition("/")
+        return "app" + parent.removeprefix("endpoint")
 
     def has_same_token(self, other: "Resource") -> bool:
         """Returns whether both are endpoints of one application for the same device."""

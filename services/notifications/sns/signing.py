@@ -55,7 +55,8 @@ class Signer:
     def sign(self, document: Mapping[str, object], version: str) -> str:
         """Returns the `Signature` of a message's JSON document."""
         text = "".join(f"{name}\n{document[name]}\n" for name in _SIGNED_FIELDS if name in document).encode()
-        if (digest := sha256(text).digest()) not in self._recent:
+        digest = sha256(text).digest()
+        if digest not in self._recent:
             if len(self._recent) >= RECENT_SIGNATURES_MAX:
                 self._recent.clear()
             algorithm = hashes.SHA256() if version == "2" else hashes.SHA1()  # noqa: S303 - version 1 is defined so

@@ -110,9 +110,9 @@ class SnsState(RecordState):
         self.backlogs = self._load_all(BACKLOG, Backlog)
         self.by_topic: dict[str, dict[str, Subscription]] = {name: {} for name in self.topics}
         """The subscriptions that are not deleted, by topic and ID."""
-        for each in self.subscriptions.values():
-            if each.state != "deleted":
-                self.by_topic[each.topic][each.id] = each
+        for subscription in self.subscriptions.values():
+            if subscription.state != "deleted":
+                self.by_topic[subscription.topic][subscription.id] = subscription
         self.last_sequence = self.load(SEQUENCE, int) or 0
         self.on_change: Callable[[str], None] = lambda _: None
         """Called with the ID of a subscription that has changed or has a new delivery."""
@@ -126,11 +126,12 @@ class SnsState(RecordState):
         return {key[1:].decode(): _decode(value, kind) for key, value in self.scan(prefix, prefix + b"\xff")}
 
     def load(self, key: bytes, kind: type[T]) -> T | None:
-        return None if (data := self.get(key)) is None else _decode(data, kind)
+        data = self.get(key)
+        return None if data is None else _decode(data, kind)
 
     @property
     def pending_deliveries(self) -> int:
-        return sum(each.pending for each in self.backlogs.values())
+        return sum(backlog.pending for backlog in self.backlogs.values())
 
     def live_bytes(self) -> int:
         """Returns the approximate size of the records."""
@@ -197,7 +198,8 @@ class SnsState(RecordState):
         if stored.state == "deleted" and stored.is_http:
             stored = replace(stored, topic_policy=effective_topic_policy(self._topic_policy(stored)))
         self.resize(self.subscriptions.get(stored.id), stored)
-        self.subscriptions[stored.id] = self.by_topic[stored.topic][stored.id] = stored
+        self.subscriptions[stored.id] = stored
+        self.by_topic[stored.topic][stored.id] = stored
         if stored.state == "deleted":
             del self.by_topic[stored.topic][stored.id]
         self.backlogs.setdefault(stored.id, Backlog())
@@ -218,16 +220,18 @@ class SnsState(RecordState):
 
     def enqueue(self, message: Message, subscription_ids: list[str]) -> int:
         """Stores a message for subscriptions, and returns its sequence. The caller then calls `save_backlog`."""
-        sequence = self.last_sequence = self.last_sequence + 1
+        self.last_sequence += 1
+        sequence = self.last_sequence
         self.save(SEQUENCE, sequence)
         if subscription_ids:
-            self.put(MESSAGE + sequence.to_bytes(8), data := FORMAT_VERSION + encode(message))
+            data = FORMAT_VERSION + encode(message)
+            self.put(MESSAGE + sequence.to_bytes(8), data)
             self.save(REFERENCES + sequence.to_bytes(8), (len(subscription_ids), len(data)))
             self.add(MESSAGE_BYTES, len(data))
         value = FORMAT_VERSION + encode(Delivery(sequence))
-        for each in subscription_ids:
-            self.put(_delivery_key(each, 0, sequence), value)
-            self.backlogs[each].pending += 1
+        for subscription_id in subscription_ids:
+            self.put(_delivery_key(subscription_id, 0, sequence), value)
+            self.backlogs[subscription_id].pending += 1
         return sequence
 
     def replace_delivery(self, subscription_id: str, old: Delivery, new: Delivery | None) -> bool:

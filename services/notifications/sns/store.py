@@ -124,18 +124,20 @@ class TopicStore:
         """Stores all messages or none, each for the confirmed subscriptions that it matches."""
         state = await self.shard.read()
         topic = state.require_topic(name)
-        subscriptions = [each for each in state.by_topic[name].values() if each.state == "confirmed"]
+        subscriptions = [
+            subscription for subscription in state.by_topic[name].values() if subscription.state == "confirmed"
+        ]
         size = sum(map(message_size, messages))
         if size > topic.message_bytes_max:
             raise MessagesTooLong("Invalid parameter: Message too long")
-        publications = [_prepare(topic, each) for each in messages]
+        publications = [_prepare(topic, message) for message in messages]
         await self._add_subscriptions(publications, subscriptions, size)
         self.require_free_space()
         receipts = await self.shard.propose(Publish(name, topic.id, publications))
         if self.immediate_delivery:
             # An HTTP endpoint may be served by the publisher, which cannot respond while it waits.
-            awaited = {each.id for each in subscriptions if not each.is_http}
-            awaited &= {each for publication in publications for each in publication.subscription_ids}
+            awaited = {subscription.id for subscription in subscriptions if not subscription.is_http}
+            awaited &= {name for publication in publications for name in publication.subscription_ids}
             with suppress(ReplicaError):  # The messages are stored, so the request has succeeded.
                 await wait_for_deliveries(partial(self._oldest_pending_times_ms, awaited), self.now_ms())
         return receipts
@@ -162,7 +164,7 @@ class TopicStore:
 
     async def _oldest_pending_times_ms(self, subscription_ids: set[str]) -> list[int]:
         state = await self.shard.read()
-        oldest = (next(state.first_attempts(each), None) for each in subscription_ids if each in state.backlogs)
+        oldest = (next(state.first_attempts(name), None) for name in subscription_ids if name in state.backlogs)
         sequences = {delivery.sequence for delivery in oldest if delivery is not None}
         return [message.time_ms for message in map(state.message, sequences) if message is not None]
 

@@ -40,8 +40,8 @@ class Wakeups:
         ready = [*first]
         yielder = CooperativeYielder()
         while True:
-            for each in ready:
-                handle(each)
+            for subscription_id in ready:
+                handle(subscription_id)
                 await yielder.record_work(WAKEUP_COST_US)
             wait_ms = min(WAIT_MS_MAX, self._heap[0][0] - self._now_ms()) if self._heap else None
             await wait_for_event(self._is_changed, wait_ms and wait_ms / 1000)

@@ -40,8 +40,20 @@ _MD5 = 5
 _SASL = 10
 _SASL_CONTINUE = 11
 _SASL_FINAL = 12
+_ROW_MISMATCH = "a row does not match its length or the columns"
 _PORTAL = "orrery_console"
 _COLUMN = struct.Struct(">IhIhih")
+_PROHIBITED_TABLES = (
+    stringprep.in_table_a1,
+    stringprep.in_table_c21_c22,
+    stringprep.in_table_c3,
+    stringprep.in_table_c4,
+    stringprep.in_table_c5,
+    stringprep.in_table_c6,
+    stringprep.in_table_c7,
+    stringprep.in_table_c8,
+    stringprep.in_table_c9,
+)
 
 
 class Login(Struct, frozen=True):
@@ -80,12 +92,14 @@ class Result(ResultRows):
         if len(self.notices) < NOTICES_MAX:
             fields = _parse_fields(body)
             text = f"{fields.get('S', '')}: {fields.get('M', '')}"
-            self.notices.append(text[:NOTICE_CHARACTERS_MAX] + "…" * (len(text) > NOTICE_CHARACTERS_MAX))
+            if len(text) > NOTICE_CHARACTERS_MAX:
+                text = text[:NOTICE_CHARACTERS_MAX] + "…"
+            self.notices.append(text)
         else:
             self.notices[NOTICES_MAX:] = ["Further notices are omitted."]
 
     def texts(self) -> list[list[str]]:
-        return [[each.data.decode(errors="replace") if each else "" for each in row] for row in self.rows]
+        return [[cell.data.decode(errors="replace") if cell else "" for cell in row] for row in self.rows]
 
 
 class TextClient:
@@ -228,27 +242,39 @@ class TextClient:
         if result.is_cut:
             await self._read_head(size, 0)
             return
-        row: list[Value | None] = []
-        cells = 1 if is_copy else int.from_bytes(await self._reader.readexactly(2))
-        unread = size if is_copy else size - 2
-        for _ in range(cells):
-            if not is_copy:
-                size = int.from_bytes(await self._reader.readexactly(4), signed=True)
-                unread -= 4
-            if (unread := unread - max(size, 0)) < 0:
-                break
-            data = await self._read_head(max(size, 0), cell_bytes_max(cells))
-            row.append(None if size < 0 else Value(data, size))
-        if unread or len(row) != len(result.columns):
-            raise ValueError("a row does not match its length or the columns")
+        if is_copy:
+            row: list[Value | None] = [Value(await self._read_head(size, cell_bytes_max(1)), size)]
+        else:
+            row = await self._read_cells(size)
+        if len(row) != len(result.columns):
+            raise ValueError(_ROW_MISMATCH)
         result.add_row(row)
+
+    async def _read_cells(self, size: int) -> list[Value | None]:
+        """Reads the body of a DataRow, which has `size` bytes."""
+        count = int.from_bytes(await self._reader.readexactly(2))
+        unread = size - 2
+        cells: list[Value | None] = []
+        for _ in range(count):
+            length = int.from_bytes(await self._reader.readexactly(4), signed=True)
+            unread -= 4 + max(length, 0)
+            if unread < 0:
+                break
+            if length < 0:  # NULL
+                cells.append(None)
+            else:
+                cells.append(Value(await self._read_head(length, cell_bytes_max(count)), length))
+        if unread:
+            raise ValueError(_ROW_MISMATCH)
+        return cells
 
     async def _read_authentication(self, *expected: int) -> tuple[int, bytes]:
         kind, size = await self._read_header()
         body = await self._read_head(size)
         if kind == m.ERROR_RESPONSE:
             raise ServerError(body)
-        if kind not in b"R" or (code := int.from_bytes(body[:4])) not in expected:
+        code = int.from_bytes(body[:4])
+        if kind not in b"R" or code not in expected:
             raise ConnectionError("the server does not verify the password with SCRAM or MD5")
         return code, body[4:]
 
@@ -268,8 +294,9 @@ class TextClient:
         first = b"n=,r=" + nonce
         self._send(b"p", b"SCRAM-SHA-256\0" + (3 + len(first)).to_bytes(4) + b"n,," + first)
         _, challenge = await self._read_authentication(_SASL_CONTINUE)
-        fields = {each[:1]: each[2:] for each in challenge.split(b",")}
-        if not fields[b"r"].startswith(nonce) or (iterations := int(fields[b"i"])) > SCRAM_ITERATIONS_MAX:
+        fields = {attribute[:1]: attribute[2:] for attribute in challenge.split(b",")}
+        iterations = int(fields[b"i"])
+        if not fields[b"r"].startswith(nonce) or iterations > SCRAM_ITERATIONS_MAX:
             raise ConnectionError("the server's SCRAM challenge has a wrong nonce or too many iterations")
         prepared = _saslprep(password).encode()
         salt = b64decode(fields[b"s"])
@@ -278,9 +305,12 @@ class TextClient:
         transcript = b",".join((first, challenge, final))
         key = hmac.digest(salted, b"Client Key", "sha256")
         signature = hmac.digest(hashlib.sha256(key).digest(), transcript, "sha256")
-        self._send(b"p", final + b",p=" + b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True))))
-        expected = hmac.digest(hmac.digest(salted, b"Server Key", "sha256"), transcript, "sha256")
-        if not hmac.compare_digest((await self._read_authentication(_SASL_FINAL))[1], b"v=" + b64encode(expected)):
+        proof = bytes(a ^ b for a, b in zip(key, signature, strict=True))
+        self._send(b"p", final + b",p=" + b64encode(proof))
+        server_key = hmac.digest(salted, b"Server Key", "sha256")
+        server_signature = hmac.digest(server_key, transcript, "sha256")
+        _, verifier = await self._read_authentication(_SASL_FINAL)
+        if not hmac.compare_digest(verifier, b"v=" + b64encode(server_signature)):
             raise ConnectionError("the server's SCRAM signature is wrong")
 
 
@@ -295,7 +325,7 @@ def _reject_malformed() -> Iterator[None]:
 
 def _parse_fields(body: bytes) -> dict[str, str]:
     """Returns the fields of an ErrorResponse or NoticeResponse, by their codes."""
-    return {each[:1]: each[1:] for each in body.decode(errors="replace").split("\0")}
+    return {entry[:1]: entry[1:] for entry in body.decode(errors="replace").split("\0")}
 
 
 def _parse_columns(body: bytes) -> list[tuple[str, int, int]]:
@@ -311,13 +341,24 @@ def _parse_columns(body: bytes) -> list[tuple[str, int, int]]:
 
 def _saslprep(password: str) -> str:
     """Normalizes a password (RFC 4013). As in PostgreSQL, a password that the profile prohibits is used unchanged."""
-    s = stringprep
-    mapped = "".join(" " if s.in_table_c12(each) else "" if s.in_table_b1(each) else each for each in password)
-    prohibited = (s.in_table_a1, s.in_table_c21_c22, s.in_table_c3, s.in_table_c4, s.in_table_c5, s.in_table_c6)
-    prohibited_tables = (*prohibited, s.in_table_c7, s.in_table_c8, s.in_table_c9)
-    if not mapped or any(contains(each) for each in mapped for contains in prohibited_tables):
+    mapped = "".join(map(_map_character, password))
+    if not mapped or any(map(_is_prohibited, mapped)):
         return password
-    is_right_to_left = list(map(s.in_table_d1, mapped))
-    if any(is_right_to_left) and (any(map(s.in_table_d2, mapped)) or not (is_right_to_left[0] & is_right_to_left[-1])):
-        return password
+    if any(map(stringprep.in_table_d1, mapped)):  # Right-to-left text must be so from its start to its end.
+        has_left_to_right = any(map(stringprep.in_table_d2, mapped))
+        is_enclosed = stringprep.in_table_d1(mapped[0]) and stringprep.in_table_d1(mapped[-1])
+        if has_left_to_right or not is_enclosed:
+            return password
     return unicodedata.normalize("NFKC", mapped)
+
+
+def _map_character(character: str) -> str:
+    if stringprep.in_table_c12(character):  # A space that is not ASCII.
+        return " "
+    if stringprep.in_table_b1(character):  # Mapped to nothing.
+        return ""
+    return character
+
+
+def _is_prohibited(character: str) -> bool:
+    return any(contains(character) for contains in _PROHIBITED_TABLES)

@@ -46,7 +46,7 @@ class _Parameters:
 
     def all(self, name: str) -> list[str]:
         wanted = name.replace("_", "").lower()
-        return [value for each, value in self.pairs if each.replace("_", "").lower() == wanted]
+        return [value for key, value in self.pairs if key.replace("_", "").lower() == wanted]
 
     def text(self, name: str) -> str:
         return next(iter(self.all(name)), "")
@@ -209,9 +209,9 @@ class JaegerApi:
         start_ms = max(0, end_ms - (parameters.integer("lookback") or DEFAULT_LOOKBACK_MS))
         service = parameters.text("service")
         return [
-            {"parent": each.parent, "child": each.child, "callCount": each.call_count}
-            for each in await find_dependencies(scanner, start_ms * 10**6, end_ms * 10**6)
-            if service in ("", each.parent, each.child)
+            {"parent": dependency.parent, "child": dependency.child, "callCount": dependency.call_count}
+            for dependency in await find_dependencies(scanner, start_ms * 10**6, end_ms * 10**6)
+            if service in ("", dependency.parent, dependency.child)
         ]
 
 
@@ -223,7 +223,9 @@ def _build_filter(tags: Sequence[tuple[str, str]], **conditions: Any) -> Filter:
             conditions["max_level"] = ERROR_STATUS - 1
             conditions["excluded_attributes"] = [ERROR_TAG]
         elif key == "otel.status_code" and value.lower() in STATUSES:
-            conditions["min_level"] = conditions["max_level"] = STATUSES.index(value.lower())
+            level = STATUSES.index(value.lower())
+            conditions["min_level"] = level
+            conditions["max_level"] = level
         elif key == "span.kind" and value in KINDS:
             conditions["kind"] = KINDS.index(value)
         else:

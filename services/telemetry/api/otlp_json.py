@@ -107,11 +107,14 @@ _SCALARS: dict[int, tuple[int, Callable[[Any], bytes]]] = {
 }
 
 
-def _scalar_encoder(field: FieldDescriptor) -> tuple[int, Callable[[Any], bytes]]:
+def _field_encoder(field: FieldDescriptor) -> tuple[int, Callable[[Any], bytes]]:
+    """Returns a field's wire type, and the function that encodes a value. A message's value is already encoded."""
+    if field.message_type is not None:
+        return LENGTH_DELIMITED, _encode_length_delimited
     if field.name in _ID_FIELDS:
         return LENGTH_DELIMITED, lambda value: _encode_length_delimited(bytes.fromhex(value))
     if field.enum_type is not None:
-        numbers = {each.name: each.number for each in field.enum_type.values}
+        numbers = {member.name: member.number for member in field.enum_type.values}
         return VARINT, lambda value: _SCALARS[FieldDescriptor.TYPE_INT32][1](numbers.get(value, value))
     return _SCALARS[field.type]
 
@@ -120,11 +123,11 @@ def _scalar_encoder(field: FieldDescriptor) -> tuple[int, Callable[[Any], bytes]
 def _fields_by_name(kind: Descriptor) -> dict[str, _Field]:
     fields = {}
     for field in kind.fields:
-        wire_type, encode = (
-            (LENGTH_DELIMITED, _encode_length_delimited) if field.message_type else _scalar_encoder(field)
-        )
+        wire_type, encode = _field_encoder(field)
         tag = encode_varint(field.number << 3 | wire_type)
-        fields[field.name] = fields[field.json_name] = _Field(tag, field.is_repeated, field.message_type, encode)
+        entry = _Field(tag, field.is_repeated, field.message_type, encode)
+        fields[field.name] = entry
+        fields[field.json_name] = entry
     return fields
 
 
@@ -192,12 +195,13 @@ async def _encode_message(document: object, kind: Descriptor, depth: int, pacer:
 
 def message_to_json(message: Message) -> dict[str, object]:
     """Converts a protobuf message to its OTLP/JSON form, as Python built-in types."""
-    return {
-        field.json_name: [_json_value(field, each) for each in value]
-        if field.is_repeated
-        else _json_value(field, value)
-        for field, value in message.ListFields()
-    }
+    document: dict[str, object] = {}
+    for field, value in message.ListFields():
+        if field.is_repeated:
+            document[field.json_name] = [_json_value(field, item) for item in value]
+        else:
+            document[field.json_name] = _json_value(field, value)
+    return document
 
 
 def _json_value(field: FieldDescriptor, value: Any) -> object:

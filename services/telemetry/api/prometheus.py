@@ -100,7 +100,8 @@ class _Parameters:
 
     def __init__(self, request: Request) -> None:
         media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-        form = request.body if request.method == "POST" and media_type == "application/x-www-form-urlencoded" else b""
+        has_form = request.method == "POST" and media_type == "application/x-www-form-urlencoded"
+        form = request.body if has_form else b""
         if len(form) > FORM_BYTES_MAX:
             raise QueryError("bad_data", f"error parsing form values: the form exceeds {FORM_BYTES_MAX} bytes")
         try:
@@ -109,7 +110,7 @@ class _Parameters:
             raise QueryError("bad_data", f"error parsing form values: {error}") from None
 
     def all(self, name: str) -> list[str]:
-        return [value for each, value in self._pairs if each == name]
+        return [value for key, value in self._pairs if key == name]
 
     def text(self, name: str) -> str:
         return next(iter(self.all(name)), "")
@@ -151,7 +152,8 @@ class _Parameters:
 
     def limit(self) -> int:
         """Returns the maximum number of results, or 0 if there is no limit."""
-        if (limit := self.integer("limit", 0)) < 0:
+        limit = self.integer("limit", 0)
+        if limit < 0:
             raise _invalid_parameter_error("limit", "limit must be non-negative")
         return limit
 
@@ -247,7 +249,8 @@ class PrometheusApi:
             for index in await execution.sort_order(series):
                 exemplars = await execution.map(_encode_exemplar, sorted(found[series[index]]))
                 piece = msgspec.json.encode({"seriesLabels": dict(series[index]), "exemplars": exemplars})
-                if (size := size + len(piece)) > EXEMPLAR_BYTES_MAX:
+                size += len(piece)
+                if size > EXEMPLAR_BYTES_MAX:
                     is_complete = False
                     break
                 pieces.append(msgspec.Raw(piece))
@@ -290,7 +293,10 @@ class PrometheusApi:
                     raise _invalid_parameter_error("match[]", error.message) from None
             for matchers in selectors or [[]]:
                 remaining = iter(await read(matchers, start_ms, end_ms))
-                while len(found) <= LISTED_MAX and (part := dict.fromkeys(islice(remaining, PIECE_SERIES))):
+                while len(found) <= LISTED_MAX:
+                    part = dict.fromkeys(islice(remaining, PIECE_SERIES))
+                    if not part:
+                        break
                     found.update(part)
                     await execution.yield_if_due()
             unsorted = list(found)
@@ -310,7 +316,7 @@ class PrometheusApi:
 
         def to_json(part: list[str]) -> object:
             kept = slice(per_metric if per_metric > 0 else None)
-            return {name: [each._asdict() for each in families[name][kept]] for name in part}
+            return {name: [description._asdict() for description in families[name][kept]] for name in part}
 
         pieces = _encode_collection(names[: limit if limit >= 0 else None], b"{}", to_json)
         return await self._respond(pieces, len(names) * _SAMPLES_PER_SERIES, warnings)

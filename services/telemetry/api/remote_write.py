@@ -143,7 +143,7 @@ class RemoteWriteApi:
         return SampleBatch(labels, *columns, descriptions, histograms=more.histograms, exemplars=more.exemplars)
 
     def _parse_series(self, messages: Sequence[bytes], earlier_samples: int, attachments: _Attachments) -> SampleBatch:
-        joined = b"".join([each[-_TAIL_BYTES:].rjust(_TAIL_BYTES, b"\xff") for each in messages])
+        joined = b"".join([message[-_TAIL_BYTES:].rjust(_TAIL_BYTES, b"\xff") for message in messages])
         tails = np.frombuffer(joined, np.uint8).reshape(-1, _TAIL_BYTES)
         # A tail is 12 10 09 <value> 10 <time>, or 12 07 10 <time>. The time is a varint of six bytes.
         has_time = (tails[:, 11] == 0x10) & (tails[:, 12:17] >= 0x80).all(axis=1) & (tails[:, 17] < 0x80)
@@ -151,7 +151,7 @@ class RemoteWriteApi:
         is_zero = has_time & (tails[:, 9] == 0x12) & (tails[:, 10] == 0x07)
         cuts = np.where(has_value, -_TAIL_BYTES, np.where(is_zero, -_ZERO_TAIL_BYTES, 0)).tolist()
         cache = self._cache
-        labels = [cache[each[:cut]] for each, cut in zip(messages, cuts, strict=True)]
+        labels = [cache[message[:cut]] for message, cut in zip(messages, cuts, strict=True)]
         times_ms = (tails[:, 12:] & 0x7F) @ _VARINT_WEIGHTS
         values = np.where(has_value, tails[:, 3:11].copy().view("<i8")[:, 0], 0).view(np.float64)
         if all(labels):
@@ -193,18 +193,19 @@ async def _convert_attachments(attachments: _Attachments, first_position: int, i
     for series, data in attachments.series:
         message = pb.TimeSeries.FromString(data)
         await pacer.record_work(len(data) // 20)
-        for each in message.histograms:
+        for encoded in message.histograms:
             await pacer.record_work(_HISTOGRAM_COST_US)
-            is_stale = np.float64(each.sum).view(np.int64) == STALE_BITS
+            is_stale = np.float64(encoded.sum).view(np.int64) == STALE_BITS
             try:
                 if not is_stale:
-                    histogram = histograms[first_position + len(labels)] = _convert_histogram(each)
+                    histogram = _convert_histogram(encoded)
+                    histograms[first_position + len(labels)] = histogram
                     buckets += len(histogram.counts)
             except ValueError as error:
                 invalid.reject("invalid_point", str(error))
                 continue
             labels.append(series)
-            times_ms.append(each.timestamp)
+            times_ms.append(encoded.timestamp)
             values.append(STALE if is_stale else 0.0)
         if buckets > REQUEST_BUCKETS_MAX:
             raise HttpError(413, f"the histograms of the request have more than {REQUEST_BUCKETS_MAX} buckets")
@@ -254,8 +255,8 @@ async def _parse_request(data: bytes) -> tuple[list[bytes], list[tuple[str, Fami
         _check_count(len(timeseries) + len(message.timeseries))
         timeseries += message.timeseries[:]
         descriptions += [
-            (each.metric_family_name, (_METRIC_TYPES.get(each.type, "unknown"), each.help, each.unit))
-            for each in message.metadata[: REQUEST_METADATA_MAX - len(descriptions)]
+            (metadata.metric_family_name, (_METRIC_TYPES.get(metadata.type, "unknown"), metadata.help, metadata.unit))
+            for metadata in message.metadata[: REQUEST_METADATA_MAX - len(descriptions)]
         ]
     return timeseries, descriptions
 

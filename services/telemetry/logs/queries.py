@@ -52,7 +52,7 @@ async def search_logs(
                     position = record.position
                     break
     converted = []
-    for record in sorted(found, key=lambda each: (each.time_ns, each.position)):
+    for record in sorted(found, key=lambda record: (record.time_ns, record.position)):
         converted.append(_to_log_record_proto(record))
         await scanner.pacer.record_work(30 + _size_bytes(record) // 4)
     return FoundLogs(converted, position, has_older)
@@ -62,7 +62,8 @@ async def _find_latest(scanner: BatchScanner, where: Filter, limit: int, before:
     """Returns the matches with the latest times, up to `limit` and about QUERY_BYTES_MAX, in any order."""
     end = None
     # If retention has deleted the record at `before`, only the order of arrival is known.
-    if before is not None and (end_ns := scanner.time_at(before)) is not None:
+    end_ns = None if before is None else scanner.time_at(before)
+    if before is not None and end_ns is not None:
         if end_ns < where.start_ns:
             return []
         where = replace(where, end_ns=min(where.end_ns, end_ns))

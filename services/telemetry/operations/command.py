@@ -171,7 +171,7 @@ def _find_parent_spans(spans: list[Row]) -> Iterator[int | None]:
     A server span that shares its ID with a client span is the child of that span. Of several spans with the ID of a
     parent, the one in the child's service is preferred, and then the server span.
     """
-    ordered = sorted(enumerate(spans), key=lambda each: each[1]["kind"] == "server")
+    ordered = sorted(enumerate(spans), key=lambda item: item[1]["kind"] == "server")
     by_id = {span["span_id"]: position for position, span in ordered}
     by_service = {(span["span_id"], span["service"]): position for position, span in ordered}
     clients = {span["span_id"]: position for position, span in ordered if span["kind"] == "client"}

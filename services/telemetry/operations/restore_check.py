@@ -26,7 +26,7 @@ class TelemetryRestoreCheck(RestoreCheck):
     async def find_problem(self) -> str:
         with closing(TelemetryClient(self.site.http_runtime.net, self.name)) as client:
             records = [await client.read_all(self.address("telemetry"), kind, self._latest_ms) for kind in KINDS]
-        return self.missing_writes({record.value for each in records for record in each})
+        return self.missing_writes({record.value for part in records for record in part})
 
 
 RESTORE_CHECK = TelemetryRestoreCheck

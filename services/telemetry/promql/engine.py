@@ -139,11 +139,11 @@ async def _sorted_matrix(execution: QueryExecution, series: list[Series]) -> Mat
         await execution.yield_if_due()
         mask = is_reference(values)
         histograms = execution.histograms_at(values[mask])
-        samples += len(values) - len(histograms) + sum([each.size_bytes for each in histograms]) // 8
+        samples += len(values) - len(histograms) + sum([histogram.size_bytes for histogram in histograms]) // 8
         if samples > execution.limits.samples_max:
             raise too_many_samples_error()
         if histograms:
             pairs = zip(times_ms[mask].tolist(), histograms, strict=True)
             series[index] = Series(labels, times_ms[~mask], values[~mask], [*pairs])
-    order = await execution.sort_order([each.labels for each in series])
+    order = await execution.sort_order([item.labels for item in series])
     return Matrix([series[index] for index in order])

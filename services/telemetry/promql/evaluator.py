@@ -108,7 +108,7 @@ class Evaluator:
                 ]
                 return np.full(len(times_ms), value_ms / 1e3)
             case Call(function="min_of" | "max_of"):
-                first, second = [await self.scalar(each, times_ms) for each in node.arguments]
+                first, second = [await self.scalar(argument, times_ms) for argument in node.arguments]
                 return np.minimum(first, second) if node.function == "min_of" else np.maximum(first, second)
             case Call(function="scalar"):
                 return await self._evaluate_to_scalar(node.arguments[0], times_ms)
@@ -186,8 +186,8 @@ class Evaluator:
     async def _evaluate_call(self, node: Call, times_ms: Integers) -> Table:
         execution = self._execution
         name = node.function
-        scalars = [await self.scalar(each, times_ms) for each in node.arguments if each.type == "scalar"]
-        operand = next((each for each in node.arguments if each.type in ("vector", "matrix")), None)
+        scalars = [await self.scalar(argument, times_ms) for argument in node.arguments if argument.type == "scalar"]
+        operand = next((argument for argument in node.arguments if argument.type in ("vector", "matrix")), None)
         if operand is None:
             # This is `vector(s)`, or a date function whose argument defaults to `vector(time())`.
             table = self._single_series_table((), scalars[0] if scalars else times_ms / 1e3)
@@ -210,7 +210,7 @@ class Evaluator:
         self, node: Call, operand: Expression, table: Table, scalars: list[Floats], times_ms: Integers
     ) -> Table:
         execution = self._execution
-        strings = [each.value for each in node.arguments if isinstance(each, StringLiteral)]
+        strings = [argument.value for argument in node.arguments if isinstance(argument, StringLiteral)]
         match node.function:
             case "absent":
                 return await self._evaluate_absent(operand, table)
@@ -266,9 +266,10 @@ class Evaluator:
             await self._execution.yield_if_due()
             if name == "clamp":
                 table.present[rows] &= ~(scalars[1] < scalars[0])
-            table.values[rows] = (
-                scalars[0] if name == "timestamp" else ELEMENTWISE_FUNCTIONS[name](table.values[rows], *scalars)
-            )
+            if name == "timestamp":
+                table.values[rows] = scalars[0]
+            else:
+                table.values[rows] = ELEMENTWISE_FUNCTIONS[name](table.values[rows], *scalars)
         return await relabel(self._execution, table, without_metric_name)
 
     def _range_ms(self, node: _Windowed) -> int:
@@ -396,7 +397,7 @@ class Evaluator:
         if first > last:
             return
         series = await self.series(node.operand, np.arange(first, last + 1) * node.step_ms)
-        offsets = np.cumsum([0, *[len(each.values) for each in series]])
+        offsets = np.cumsum([0, *[len(item.values) for item in series]])
         self._execution.count_read_samples(int(offsets[-1]))
         for rows in slices_by_sample_count(offsets, rows_max):
             await self._execution.yield_if_due()

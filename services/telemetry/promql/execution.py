@@ -151,7 +151,8 @@ class QueryExecution:
         outer = self._range
         samples = self.samples
         retained = self._retained
-        usage = self._range = RangeUsage(steps > 1, self._held_samples())
+        usage = RangeUsage(steps > 1, self._held_samples())
+        self._range = usage
         try:
             yield usage
         finally:

@@ -72,14 +72,14 @@ async def histogram_quantiles(execution: QueryExecution, table: Table, name: str
     if any(await execution.map(lambda labels: label_value(labels, name), table.labels)):
         raise QueryError("execution", f"label {quote(name)} already exists in the input of histogram_quantiles()")
     parts = []
-    for each in quantiles:
-        if len(np.unique(each)) > 1:
+    for quantile in quantiles:
+        if len(np.unique(quantile)) > 1:
             raise QueryError(
                 "execution", "quantiles that change between steps are not supported in histogram_quantiles()"
             )
-        text = format_value(float(each[0]))
+        text = format_value(float(quantile[0]))
         label = partial(with_label, name=name, value=f"{text}.0" if text.lstrip("-").isdigit() else text)
-        parts.append(await relabel(execution, await histogram_quantile(execution, table, each), label))
+        parts.append(await relabel(execution, await histogram_quantile(execution, table, quantile), label))
     return await merge_equal_rows(execution, await concatenate(execution, parts, table.values.shape[1]))
 
 

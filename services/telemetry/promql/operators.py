@@ -63,10 +63,11 @@ async def _apply_to_samples(
     execution: QueryExecution, node: Binary, left: Floats, right: Floats, present: Mask
 ) -> Floats | Mask:
     """Returns an operator's results, or the mask of a filtering comparison. Removes undefined ones from `present`."""
-    is_filter = _is_filtering_comparison(node)
-    results = (
-        _COMPARISONS[node.operator](left, right) if is_filter else apply_binary_operator(node.operator, left, right)
-    )
+    results: Floats | Mask
+    if _is_filtering_comparison(node):
+        results = _COMPARISONS[node.operator](left, right)
+    else:
+        results = apply_binary_operator(node.operator, left, right)
     if execution.histograms:
         mask, values = await combine_histograms(execution, node.operator, left, right, present)
         results[mask] = values
@@ -77,13 +78,17 @@ async def combine_with_scalar(execution: QueryExecution, node: Binary, table: Ta
     """Applies an operator between a vector and a scalar, in the order that `node` specifies."""
     for rows in row_slices(*table.values.shape):
         await execution.yield_if_due()
-        left, right = (scalar, table.values[rows]) if node.left.type == "scalar" else (table.values[rows], scalar)
-        results = await _apply_to_samples(execution, node, left, right, table.present[rows])
+        if node.left.type == "scalar":
+            results = await _apply_to_samples(execution, node, scalar, table.values[rows], table.present[rows])
+        else:
+            results = await _apply_to_samples(execution, node, table.values[rows], scalar, table.present[rows])
         if _is_filtering_comparison(node):
             table.present[rows] &= results.astype(np.bool_, copy=False)
         else:
             table.values[rows] = results
-    return table if _is_filtering_comparison(node) else await relabel(execution, table, without_metric_name)
+    if _is_filtering_comparison(node):
+        return table
+    return await relabel(execution, table, without_metric_name)
 
 
 async def combine_vectors(execution: QueryExecution, node: Binary, left: Table, right: Table) -> Table:

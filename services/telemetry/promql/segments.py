@@ -47,7 +47,8 @@ class Segments:
     def mean(self) -> Floats:
         """Returns the mean of each segment. The result is correct even if the segment's sum overflows."""
         means = self.sum() / self.counts
-        if not (finite := np.isfinite(means)).all():
+        finite = np.isfinite(means)
+        if not finite.all():
             return np.where(finite, means, self.with_values(self.values / self.counts.repeat(self.counts)).sum())
         return means
 

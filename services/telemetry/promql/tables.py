@@ -15,8 +15,8 @@ SAME_LABELS = "vector cannot contain metrics with the same labelset"
 
 def label_value(labels: Labels, name: str) -> str:
     """Returns the value of a label, or an empty string if the label is missing."""
-    for each, value in labels:
-        if each == name:
+    for label, value in labels:
+        if label == name:
             return value
     return ""
 

@@ -96,7 +96,11 @@ async def _linear_regression(execution: QueryExecution, windows: Windows, *, pre
         deviations = times.deviations_from_mean()
         covariance = np.add.reduceat(deviations * segments.deviations_from_mean(), segments.starts)
         slope: Floats = covariance / np.add.reduceat(deviations**2, segments.starts)
-        return segments.mean() + slope * (windows.parameters[0][steps] - times.mean()) if predicts else slope
+        if not predicts:
+            return slope
+        ahead_s = windows.parameters[0][steps]
+        prediction: Floats = segments.mean() + slope * (ahead_s - times.mean())
+        return prediction
 
     return await _reduce_windows(execution, windows.values, windows.first, windows.last - windows.first + 1, compute)
 
@@ -126,7 +130,8 @@ async def _double_exponential_smoothing(execution: QueryExecution, windows: Wind
         ("smoothing factor. Expected: 0 < sf", smoothing),
         ("trend factor. Expected: 0 < tf", trending),
     ):
-        if len(invalid := factors[(factors <= 0) | (factors >= 1)]):
+        invalid = factors[(factors <= 0) | (factors >= 1)]
+        if len(invalid):
             raise QueryError("execution", f"invalid {name} < 1, got: {invalid[0]:f}")
     results = np.empty(len(windows.first))
     for index, (first, last) in enumerate(zip(windows.first.tolist(), windows.last.tolist(), strict=True)):
@@ -152,7 +157,8 @@ async def _reset_corrections(execution: QueryExecution, windows: Windows) -> Flo
     first = resets.searchsorted(windows.first)
     counts = resets.searchsorted(windows.last) - first
     corrections = np.zeros(len(first))
-    if (affected := counts > 0).any():
+    affected = counts > 0
+    if affected.any():
         corrections[affected] = await _reduce_windows(
             execution, windows.values[resets], first[affected], counts[affected], lambda segments, *_: segments.sum()
         )

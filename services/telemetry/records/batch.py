@@ -125,7 +125,9 @@ def encode_batch(chunks: Sequence[RecordChunk], received_s: float) -> tuple[byte
     operations: dict[Operation, int] = {}
     rows = np.frombuffer(bytearray().join(chunk.rows for chunk in chunks), ROW)
     counts = [len(chunk.rows) // ROW.itemsize for chunk in chunks]
-    numbers = np.array([operations.setdefault(each, len(operations)) for chunk in chunks for each in chunk.operations])
+    numbers = np.array(
+        [operations.setdefault(operation, len(operations)) for chunk in chunks for operation in chunk.operations]
+    )
 
     def batch_start_offsets(sizes: list[int]) -> NDArray[np.uint32]:
         return np.repeat(np.cumsum([0, *sizes[:-1]], dtype=np.uint32), counts)

@@ -56,7 +56,7 @@ class SearchableContent(NamedTuple):
 def searchable_span_content(data: bytes) -> SearchableContent:
     """Returns the searchable parts of an encoded span."""
     span = Span.FromString(data)
-    attributes = [*span.attributes, *(each for event in span.events for each in event.attributes)]
+    attributes = [*span.attributes, *(attribute for event in span.events for attribute in event.attributes)]
     tags = _jaeger_derived_tags(
         ("otel.status_description", span.status.message),
         (ERROR_TAG[0], ERROR_TAG[1] if span.status.code == ERROR_STATUS else ""),
@@ -64,7 +64,7 @@ def searchable_span_content(data: bytes) -> SearchableContent:
         *(("event", event.name) for event in span.events),
     )
     texts = [span.name, span.status.message, span.trace_state, *(event.name for event in span.events)]
-    return SearchableContent(attributes + tags, texts, [each.value for each in attributes])
+    return SearchableContent(attributes + tags, texts, [attribute.value for attribute in attributes])
 
 
 def _jaeger_derived_tags(*pairs: tuple[str, str]) -> list[KeyValue]:
@@ -139,7 +139,9 @@ class Filter:
     def match_columns(self, batch: Batch) -> NDArray[np.intp]:
         """Returns the numbers of the rows that satisfy all conditions except `attributes` and `text`."""
         rows = batch.rows
-        mask = np.array([self._matches_operation(each) for each in batch.header.operations])[rows["operation"]]
+        mask = np.array([self._matches_operation(operation) for operation in batch.header.operations])[
+            rows["operation"]
+        ]
         for name, low, high in (
             ("time_ns", self.start_ns, self.end_ns),
             ("duration_ns", self.min_duration_ns, self.max_duration_ns),
@@ -178,10 +180,10 @@ class ContentMatcher:
             await self._pacer.record_work(10 + sum(map(len, origin)) // 4)
         ends = (batch.rows["offset"] + batch.rows["size"]).tolist()
         if self._text:
-            has_scalar = await self._find_rows(data, ends, [each.SerializeToString() for each in self._scalars])
+            has_scalar = await self._find_rows(data, ends, [scalar.SerializeToString() for scalar in self._scalars])
             rows = rows[(has_scalar | await self._find_rows(data.lower(), ends, [self._text]))[rows]]
         for pair in self._attributes:
-            in_resource = np.array([pair not in each for each in self._missing])[batch.rows["origin"]]
+            in_resource = np.array([pair not in missing for missing in self._missing])[batch.rows["origin"]]
             if pair == ERROR_TAG:
                 in_resource |= batch.rows["level"] == ERROR_STATUS
             if not in_resource[rows].all():
@@ -193,10 +195,11 @@ class ContentMatcher:
         mask = np.zeros(len(ends), np.bool_)
         for needle in needles:
             found = []
-            position = 0
-            while 0 <= (position := data.find(needle, position)) < len(data):
-                found.append(bisect_right(ends, position))
-                position = ends[found[-1]]
+            position = data.find(needle)
+            while 0 <= position < len(data):
+                row = bisect_right(ends, position)
+                found.append(row)
+                position = data.find(needle, ends[row])
             mask[found] = True
             await self._pacer.record_work(len(found) + len(data) // 500)
         return mask
@@ -239,7 +242,7 @@ def _scalar_values(text: str) -> list[AnyValue]:
 
 def _missing_attributes(wanted: Sequence[tuple[str, str]], attributes: Iterable[KeyValue]) -> list[tuple[str, str]]:
     keys = {key for key, _ in wanted}
-    present = [each for each in attributes if each.key in keys]
+    present = [attribute for attribute in attributes if attribute.key in keys]
     return [(key, text) for key, text in wanted if not any(e.key == key and _equals(e.value, text) for e in present)]
 
 
@@ -251,7 +254,7 @@ def _attribute_search_patterns(key: str, text: str) -> list[bytes]:
     """Returns byte patterns, at least one of which occurs in any record whose attribute `key` has value `text`."""
     if text in ("", "nan", "inf", "-inf", "true", "false") or text[0] in "[{":
         return [key.encode()]
-    needles = [text.encode(), *(each.SerializeToString() for each in _scalar_values(text))]
+    needles = [text.encode(), *(scalar.SerializeToString() for scalar in _scalar_values(text))]
     with suppress(ValueError):
         needles.append(base64.b64decode(text, validate=True))
     return needles
@@ -260,6 +263,7 @@ def _attribute_search_patterns(key: str, text: str) -> list[bytes]:
 def _iter_nested_values(values: Iterable[AnyValue]) -> Iterator[AnyValue]:
     pending = [*values]
     while pending:
-        yield (value := pending.pop())
+        value = pending.pop()
+        yield value
         if not value.string_value:
-            pending += [*value.array_value.values, *(each.value for each in value.kvlist_value.values)]
+            pending += [*value.array_value.values, *(entry.value for entry in value.kvlist_value.values)]

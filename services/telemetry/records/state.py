@@ -62,7 +62,9 @@ class BatchStoreState(RecordState):
 
     def totals(self) -> StoreTotals:
         value = self.get(_TOTALS_KEY)
-        return StoreTotals() if value is None else msgspec.msgpack.decode(strip_version(value), type=StoreTotals)
+        if value is None:
+            return StoreTotals()
+        return msgspec.msgpack.decode(strip_version(value), type=StoreTotals)
 
     def stored_batch_bytes(self) -> int:
         """Returns the size of the stored batches."""
@@ -75,7 +77,9 @@ class BatchStoreState(RecordState):
     def batch(self, sequence: int, header: Header) -> Batch | None:
         columns = self.get(_encode_key(_COLUMNS, sequence))
         payload = self.get(_encode_key(_PAYLOAD, sequence))
-        return None if columns is None or payload is None else Batch(sequence, header, columns, payload)
+        if columns is None or payload is None:
+            return None
+        return Batch(sequence, header, columns, payload)
 
     def segment(self, number: int) -> Segment | None:
         value = self.get(_encode_key(_SEGMENT, number))
@@ -144,7 +148,9 @@ class DropBatches(Command[BatchStoreState, None], tag="records.drop"):
             if sequence == totals.first_unsealed_batch:
                 totals.first_unsealed_batch += 1
                 totals.unsealed_header_bytes -= len(value)
-        while (segment := state.segment(totals.first_segment)) and segment.end_batch <= totals.first_batch:
+        while segment := state.segment(totals.first_segment):
+            if segment.end_batch > totals.first_batch:
+                break
             state.delete(_encode_key(_SEGMENT, totals.first_segment))
             state.delete(_encode_key(_BLOOM, totals.first_segment))
             totals.first_segment += 1
@@ -152,7 +158,7 @@ class DropBatches(Command[BatchStoreState, None], tag="records.drop"):
 
 
 def _seal_segment(state: BatchStoreState, totals: StoreTotals) -> None:
-    headers = [each for each in map(state.header, range(totals.first_unsealed_batch, totals.next_batch)) if each]
+    headers = [header for header in map(state.header, range(totals.first_unsealed_batch, totals.next_batch)) if header]
     segment = Segment(
         totals.first_unsealed_batch,
         totals.next_batch,

@@ -190,7 +190,10 @@ class RecordStore:
 
     async def wait_for_records(self, after: int, deadline_s: float, is_cancelled: Callable[[], bool]) -> bool:
         """Waits for a record after position `after`. Returns False if cancelled or if `deadline_s` is reached."""
-        while (remaining_s := deadline_s - self._clock.monotonic_s()) > 0 and not is_cancelled():
+        while not is_cancelled():
+            remaining_s = deadline_s - self._clock.monotonic_s()
+            if remaining_s <= 0:
+                break
             await asyncio.sleep(min(remaining_s, FOLLOW_INTERVAL_S))
             if BatchScanner(self._shard.machine, self._signal.content).last_position > after:
                 return True

@@ -57,8 +57,13 @@ def webhook_body(alerts: Sequence[Alert], external_url: str) -> bytes:
         "commonAnnotations": _common_pairs([alert.annotations for alert in alerts]),
         "externalURL": external_url,
         "alerts": [
-            {"status": each.state, **_to_json(each, None), "generatorURL": "", "fingerprint": fingerprint(each.labels)}
-            for each in alerts
+            {
+                "status": alert.state,
+                **_to_json(alert, None),
+                "generatorURL": "",
+                "fingerprint": fingerprint(alert.labels),
+            }
+            for alert in alerts
         ],
     }
     return msgspec.json.encode(message)

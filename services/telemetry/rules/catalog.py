@@ -51,7 +51,8 @@ class RuleCatalog:
                 except RuleFileError as error:  # A member with a different release accepted the file.
                     _log.warning("ignoring an invalid rule file", extra={"error": str(error)})
                     known = text, []
-            parsed[name] = self._uploaded[name] = known
+            parsed[name] = known
+            self._uploaded[name] = known
         self._uploaded = parsed
         return [*self._configured, *(group for _, groups in parsed.values() for group in groups)]
 

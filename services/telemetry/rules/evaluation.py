@@ -72,7 +72,8 @@ class _TemplateQueries:
                 raise ValueError("the templates of the rule run too many queries")
             self._results[query] = await self._evaluate(query)
             self._size += max(100, len(self._results[query]))
-        if isinstance(result := self._results[query], str):
+        result = self._results[query]
+        if isinstance(result, str):
             raise ValueError(result)
         return result
 
@@ -132,7 +133,7 @@ class GroupEvaluator:
                 if isinstance(rule, RecordingRule):
                     recorded[rule.name].update(self._write_recorded_series(rule, samples))
                 else:
-                    known = [each for each in alerts if each.state == "firing" or not after_outage]
+                    known = [alert for alert in alerts if alert.state == "firing" or not after_outage]
                     other_bytes = alert_bytes - _alert_size_bytes(alerts)
                     query = _TemplateQueries(self._engine, self._clock, sample_time_ms).run
                     environment = Environment(query, time_ms, self._external_url)
@@ -230,7 +231,7 @@ async def _compute_active_alerts(
         if labels in alerts:
             raise _RuleFailed("vector contains metrics with the same labelset after applying alert labels")
         annotations = _sorted_labels(
-            {name: await each.expand(sample, environment) for name, each in rule.annotations.items()}
+            {name: await template.expand(sample, environment) for name, template in rule.annotations.items()}
         )
         old = known.pop(labels, None) or Alert(labels, (), 0.0, time_ms)
         is_due = old.state == "pending" and time_ms - old.active_at_ms >= rule.for_ms
@@ -239,7 +240,8 @@ async def _compute_active_alerts(
         if alert.size_bytes > ALERT_BYTES_MAX:
             raise _RuleFailed(f"the labels and annotations of an alert exceed {ALERT_BYTES_MAX} bytes")
         alerts[labels] = alert
-        if (size_bytes := size_bytes + alert.size_bytes) > bytes_max:
+        size_bytes += alert.size_bytes
+        if size_bytes > bytes_max:
             break
     for labels, old in known.items():
         since_ms = time_ms if old.keep_firing_since_ms is None else old.keep_firing_since_ms

@@ -94,7 +94,8 @@ async def parse_rule_file(file: str, text: str, default_interval_ms: int) -> lis
                 rule = _parse_rule(rule_node, labels)
                 occurrences[rule.key] += 1
                 group.rules.append(replace(rule, key=f"{rule.key}/{occurrences[rule.key]}"))
-                if (rule_count := rule_count + 1) > RULES_MAX:
+                rule_count += 1
+                if rule_count > RULES_MAX:
                     raise LineError(rule_node.line, f"the file has more than {RULES_MAX} rules")
             if len(groups) > GROUPS_MAX:
                 raise LineError(node.line, f"the file has more than {GROUPS_MAX} groups")
@@ -106,8 +107,10 @@ async def parse_rule_file(file: str, text: str, default_interval_ms: int) -> lis
 def is_basic_file(text: str, groups: Iterable[RuleGroup]) -> bool:
     """Returns whether members without the feature TEMPLATES can load a valid file, which has the given groups."""
     rules = [rule for group in groups for rule in group.rules if isinstance(rule, AlertingRule)]
-    templates = [each for rule in rules for each in (*rule.labels.values(), *rule.annotations.values())]
-    return all(each.is_basic for each in templates) and "kind" not in _require_mapping(read_document(text), "the file")
+    templates = [template for rule in rules for template in (*rule.labels.values(), *rule.annotations.values())]
+    return all(template.is_basic for template in templates) and "kind" not in _require_mapping(
+        read_document(text), "the file"
+    )
 
 
 def _find_groups(root: Node) -> Node | None:
@@ -138,9 +141,10 @@ def _parse_rule(node: Node, group_labels: Mapping[str, Node]) -> RecordingRule |
     if ("record" in fields) == ("alert" in fields):
         raise LineError(node.line, 'a rule must have exactly one of the fields "alert" and "record"')
     is_recording = "record" in fields
-    _require_mapping(
-        node, *(("a recording rule", _RECORDING_FIELDS) if is_recording else ("an alert", _ALERTING_FIELDS))
-    )
+    if is_recording:
+        _require_mapping(node, "a recording rule", _RECORDING_FIELDS)
+    else:
+        _require_mapping(node, "an alert", _ALERTING_FIELDS)
     name = _parse_name(node, fields, "record" if is_recording else "alert")
     query = _require_text(fields.get("expr"), "expr").strip()
     if not query:

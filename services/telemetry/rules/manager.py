@@ -113,7 +113,7 @@ class RuleManager:
             # A deleted group is evaluated once more without rules, which resolves its alerts and ends its series.
             groups |= {key: RuleGroup(*key, interval_ms=1) for key in self.state.groups if key not in groups}
             running = {key: task for key, task in running.items() if not task.done()}
-            evaluators = {key: each for key, each in evaluators.items() if key in groups or key in running}
+            evaluators = {key: evaluator for key, evaluator in evaluators.items() if key in groups or key in running}
             now_ms = int(self._clock.wall_s() * 1000)
             for key, group in groups.items():
                 if key not in running and self._due_time_ms(group, now_ms) is not None:
@@ -121,9 +121,9 @@ class RuleManager:
                         evaluators[key] = GroupEvaluator(self._engine, self._store, self._clock, self._external_url)
                     running[key] = scope.spawn(self._try_evaluate(group, evaluators[key]), name="evaluate")
             waits_s = [
-                (each.interval_ms - _time_since_scheduled_ms(each, now_ms)) / 1000
-                for each in groups.values()
-                if each.rules
+                (group.interval_ms - _time_since_scheduled_ms(group, now_ms)) / 1000
+                for group in groups.values()
+                if group.rules
             ]
             await asyncio.sleep(max(TICK_S_MIN, min([POLL_S, *waits_s])))
 

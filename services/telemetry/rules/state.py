@@ -71,8 +71,12 @@ class RuleGroupStatus(Struct, frozen=True):
 
     def firing(self) -> dict[tuple[str, Labels], Alert]:
         """Returns the firing alerts by rule key and labels."""
-        rules = self.rules.items()
-        return {(key, each.labels): each for key, rule in rules for each in rule.alerts if each.state == "firing"}
+        firing = {}
+        for key, rule in self.rules.items():
+            for alert in rule.alerts:
+                if alert.state == "firing":
+                    firing[key, alert.labels] = alert
+        return firing
 
 
 NOT_EVALUATED = RuleGroupStatus(0, 0, {})
@@ -164,11 +168,11 @@ class RecordEvaluation(Command[RulesState, None], tag="RecordEvaluation"):
         before = previous.firing()
         after = self.status.firing()
         changed = [
-            replace(each, resolved_at_ms=self.status.time_ms) for key, each in before.items() if key not in after
+            replace(alert, resolved_at_ms=self.status.time_ms) for key, alert in before.items() if key not in after
         ]
-        changed += [each for key, each in after.items() if key not in before]
+        changed += [alert for key, alert in after.items() if key not in before]
         state.queue += changed
-        state.queue_bytes += sum(each.size_bytes for each in changed)
+        state.queue_bytes += sum(alert.size_bytes for alert in changed)
         state.trim_queue()
         if self.status.rules:
             state.groups[self.group] = self.status

@@ -43,7 +43,8 @@ def _samples(value: Value) -> list[Struct]:
 
 
 def _labels_of(sample: Value) -> Mapping[str, Value]:
-    if not isinstance(sample, Struct) or not isinstance(labels := sample.fields["Labels"], Mapping):
+    labels = sample.fields["Labels"] if isinstance(sample, Struct) else None
+    if not isinstance(labels, Mapping):
         raise ValueError("expected a sample of a query's result")
     return labels
 
@@ -140,19 +141,23 @@ def _replace_all(expression: Value, replacement: Value, text: Value) -> str:
             continue
         result = result + text[max(0, end) : found.start()]
         position = 0
-        for each in references:
-            group = groups.get(each[2] or each[3])
-            value = each[1] or ("" if group is None else found.group(group) or "")
-            result = check_length(result + template[position : each.start()] + value)
-            position = each.end()
+        for reference in references:
+            group = groups.get(reference[2] or reference[3])
+            value = reference[1] or ("" if group is None else found.group(group) or "")
+            result = check_length(result + template[position : reference.start()] + value)
+            position = reference.end()
         result = check_length(result + template[position:])
         end = found.end()
     return result + text[max(0, end) :]
 
 
 def _split_port(address: Value) -> tuple[str, str]:
-    found = _HOST_AND_PORT.fullmatch(text := _text(address))
-    return (text, "") if found is None else (found[1] or found[3] or "", found[2] or found[4] or "")
+    text = _text(address)
+    match = _HOST_AND_PORT.fullmatch(text)
+    if match is None:
+        return text, ""
+    ipv6_host, ipv6_port, host, port = match.groups("")
+    return ipv6_host or host, ipv6_port or port
 
 
 def _strip_domain(address: Value) -> str:
@@ -172,7 +177,7 @@ def _parse_duration(text: Value) -> float:
 
 FUNCTIONS: dict[str, Callable[..., Value]] = {
     **{name: partial(_compare, getattr(operator, name)) for name in ("ne", "lt", "le", "gt", "ge")},
-    "eq": lambda left, right, *more: any(_compare(operator.eq, left, each) for each in (right, *more)),
+    "eq": lambda left, right, *more: any(_compare(operator.eq, left, other) for other in (right, *more)),
     "not": operator.not_,
     "len": _length,
     "index": _index,

@@ -146,8 +146,8 @@ class _Expansion:
         await self._environment.charge(len(value) if isinstance(value, Mapping) else 0)  # Its keys are sorted.
         for key, element in _elements(value):
             names = node.pipeline.variables
-            for name, each in zip(reversed(names), (element, key), strict=False):
-                _assign(scope, name, each)
+            for name, item in zip(reversed(names), (element, key), strict=False):
+                _assign(scope, name, item)
             if await self.run(node.body, scope.new_child({".": element}), depth) == Jump("break"):
                 break
         return None
@@ -182,8 +182,8 @@ class _Expansion:
     async def _call(self, node: Call, scope: ChainMap[str, Value]) -> Value:
         name = node.function
         arguments = list[Value]()
-        for each in node.arguments:
-            arguments.append(await self._evaluate(each, scope))
+        for argument in node.arguments:
+            arguments.append(await self._evaluate(argument, scope))
             if name in ("and", "or") and bool(arguments[-1]) == (name == "or"):
                 break
         match name, arguments:
@@ -216,7 +216,7 @@ def _to_struct(sample: Sample) -> Struct:
 
 
 def _assign(scope: ChainMap[str, Value], name: str, value: Value) -> None:
-    next((each for each in scope.maps if name in each), scope.maps[0])[name] = value
+    next((variables for variables in scope.maps if name in variables), scope.maps[0])[name] = value
 
 
 def _elements(value: Value) -> Iterable[tuple[Value, Value]]:

@@ -75,7 +75,8 @@ def process_targets(processes: Iterable[tuple[str, str, str]], scheme: str) -> d
     targets = {}
     for service, node, address in processes:
         labels = make_labels({"job": ORRERY_JOB, "instance": address, "service": service, "node": node}.items())
-        if not is_oversized(labels, url := f"{scheme}://{address}/metrics"):
+        url = f"{scheme}://{address}/metrics"
+        if not is_oversized(labels, url):
             targets[labels] = url
     return targets
 
@@ -113,7 +114,8 @@ async def _fetch_target_groups(
         request = prepare_request(parse_url(f"{url}?{query}"), headers=headers)
         return await fetch(net, request, within_s=TIMEOUT_S, limits=limits, tls=tls)
 
-    if (response := await get(_LABELS)).status == 400:  # A registry of release 0.4 rejects the parameter `label`.
+    response = await get(_LABELS)
+    if response.status == 400:  # A registry of release 0.4 rejects the parameter `label`.
         response = await get(())
     if response.status != 200:
         raise FetchFailed(f"HTTP status {response.status}")
@@ -144,7 +146,8 @@ def _choose_targets(groups: Sequence[_TargetGroup], cluster_scheme: str, *, is_c
         scheme = meta.get("metadata_metrics_scheme", cluster_scheme if is_orrery else "http")
         path = meta.get("metadata_metrics_path", "/metrics").removeprefix("/")
         labels = make_labels({"job": job, "instance": address, "service": service, "node": node}.items())
-        if is_oversized(labels, url := f"{scheme}://{address}/{path}"):
+        url = f"{scheme}://{address}/{path}"
+        if is_oversized(labels, url):
             oversized.append(service)
             continue
         targets.setdefault(labels, url)

@@ -156,7 +156,8 @@ class Scraper:
 
     async def scrape_round(self, round_ms: int) -> None:
         """Refreshes the list of scrape targets, and scrapes each target once. Raises ReplicaError."""
-        if (term := self._store.replica.leadership.term) != self._term:
+        term = self._store.replica.leadership.term
+        if term != self._term:
             await self._load_targets(round_ms)
             self._term = term
             self._failing_since_s = None
@@ -173,7 +174,9 @@ class Scraper:
                 writes += [group.create_task(self._write(pending.pop(task), *task.result())) for task in done]
         for error in filter(None, (write.result() for write in writes)):
             raise error
-        statuses = [TargetStatus(each.labels, each.url, each.error) for _, each in sorted(self._targets.items())]
+        statuses = [
+            TargetStatus(target.labels, target.url, target.error) for _, target in sorted(self._targets.items())
+        ]
         if statuses != self._store.state.targets:
             await self._store.shard.propose(SetTargets(statuses))
 
@@ -182,7 +185,8 @@ class Scraper:
         await self._store.read_barrier()
         self._targets = {}
         for labels, url, _ in self._store.state.targets:
-            target = self._targets[labels] = _Target(labels, url, self._config.samples_max)
+            target = _Target(labels, url, self._config.samples_max)
+            self._targets[labels] = target
             matchers = [Matcher(name, "=", value) for name, value in labels]
             latest = await latest_samples(self._store, matchers, now_ms - LOOKBACK_MS, now_ms + LOOKBACK_MS)
             scraped_ms, _ = latest.get(target.report_series[0], (-1, 0.0))
@@ -245,7 +249,9 @@ class Scraper:
         for labels in [labels for labels in self._targets if labels not in found]:
             target = self._targets[labels]
             time_ms = self._sample_time_ms(round_ms)
-            await self._store.append((each, time_ms, STALE) for each in [*sorted(target.live), *target.report_series])
+            await self._store.append(
+                (series, time_ms, STALE) for series in [*sorted(target.live), *target.report_series]
+            )
             del self._targets[labels]
         for labels, url in found.items():
             if labels not in self._targets:
@@ -275,7 +281,8 @@ class Scraper:
         deadline_s = self._clock.monotonic_s() + timeout_s
         for _ in range(REDIRECTS_MAX + 1):
             response = await self._get(url, deadline_s - self._clock.monotonic_s())
-            if response.status not in _REDIRECT_STATUSES or not (location := response.headers.get("location")):
+            location = response.headers.get("location")
+            if response.status not in _REDIRECT_STATUSES or not location:
                 break
             url = _redirected_url(url, location)
         else:

@@ -140,11 +140,11 @@ class TelemetryClient:
     async def _read_samples(self, address: str, kind: Kind, matchers: str, until_ms: int) -> list[Record]:
         query = {"query": f'{METRICS[kind]}{{job="{self._run}"{matchers}}}[7d]', "time": until_ms // 1000 + 1}
         response = await self._get(address, f"/api/v1/query?{urlencode(query)}")
-        return [
-            Record(kind, series["metric"]["group"], round(time_s * 1000), int(value))
-            for series in response["data"]["result"]
-            for time_s, value in series["values"]
-        ]
+        records = []
+        for series in response["data"]["result"]:
+            group = series["metric"]["group"]
+            records += [Record(kind, group, round(time_s * 1000), int(value)) for time_s, value in series["values"]]
+        return records
 
     async def _search_all_pages(self, address: str, signal: str, **filters: str) -> list[Any]:
         results = []
@@ -170,7 +170,9 @@ class TelemetryClient:
     async def _request(self, address: str, target: str, body: bytes) -> tuple[int, bytes]:
         url = parse_url(f"http://{address}{target}")
         response = bytearray()
-        headers = [("host", url.authority), *([("content-type", "application/x-protobuf")] if body else [])]
+        headers = [("host", url.authority)]
+        if body:
+            headers.append(("content-type", "application/x-protobuf"))
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 async with await self._http.request("POST" if body else "GET", url, headers, body) as reply:

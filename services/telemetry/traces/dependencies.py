@@ -151,18 +151,20 @@ async def _load_spans(scanner: BatchScanner, where: Filter, services: dict[str, 
 async def _mark_backends(scanner: BatchScanner, batch: Batch, rows: Rows, spans: Rows, services: dict[str, int]) -> int:
     """Sets the backends of `spans`, and adds their names to `services`. Returns the number of parsed spans."""
     is_candidate = np.array([kind in KINDS for _, _, kind in batch.header.operations])
-    if not len(candidates := np.flatnonzero(is_candidate[rows["operation"]])):
+    candidates = np.flatnonzero(is_candidate[rows["operation"]])
+    if not len(candidates):
         return 0
     data = batch.payload[1]
     parsed = 0
     await scanner.pacer.record_work(len(data) // 300)
     if not may_use_backend(data):
         return 0
-    for at, (start, size) in zip(candidates.tolist(), rows[candidates][["offset", "size"]].tolist(), strict=True):
-        if may_use_backend(encoded := data[start : start + size]):
+    for row, (start, size) in zip(candidates.tolist(), rows[candidates][["offset", "size"]].tolist(), strict=True):
+        encoded = data[start : start + size]
+        if may_use_backend(encoded):
             parsed += 1
             if backend := find_backend(Span.FromString(encoded)):
-                spans["backend"][at] = services.setdefault(backend.name, len(services))
-                spans["is_from_backend"][at] = backend.is_source
+                spans["backend"][row] = services.setdefault(backend.name, len(services))
+                spans["is_from_backend"][row] = backend.is_source
         await scanner.pacer.record_work(10 + size // 20)
     return parsed

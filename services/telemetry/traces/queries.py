@@ -72,7 +72,7 @@ async def find_later_trace_ids(scanner: BatchScanner, where: Filter, limit: int,
                 position = record.position - 1
                 break
             found[record.trace_id] = None
-    return [each.to_bytes(16, "big") for each in found], position
+    return [trace_id.to_bytes(16, "big") for trace_id in found], position
 
 
 async def load_traces(scanner: BatchScanner, trace_ids: Sequence[bytes], *, with_data: bool) -> list[list[Record]]:
@@ -82,7 +82,7 @@ async def load_traces(scanner: BatchScanner, trace_ids: Sequence[bytes], *, with
     traces, with_repeated_ids = await _collect_spans(scanner, trace_ids, read_data=with_data, keep_data=with_data)
     if with_repeated_ids:
         # Only these traces need their payloads decompressed, to distinguish copies from different spans.
-        repeated = [each.to_bytes(16, "big") for each in sorted(with_repeated_ids)]
+        repeated = [trace_id.to_bytes(16, "big") for trace_id in sorted(with_repeated_ids)]
         traces |= (await _collect_spans(scanner, repeated, read_data=True, keep_data=False))[0]
     ordered = []
     for spans in traces.values():
@@ -101,7 +101,8 @@ async def _collect_spans(
     with_repeated_ids: set[int] = set()
     resources: set[tuple[int, bytes]] = set()
     shared: dict[bytes, bytes] = {}  # One copy of each resource, because each stored batch has its own.
-    count = size = 0
+    count = 0
+    size = 0
     async with aclosing(scanner.records(Filter(trace_ids=trace_ids), with_data=read_data)) as records:
         async for found in records:
             spans = traces.setdefault(found.trace_id, {})
@@ -171,16 +172,18 @@ async def add_spans(trace: pb.Trace, spans: Sequence[Record], scanner: BatchScan
             status_message=span.status.message,
             attributes=format_attributes(span.attributes),
             events=[
-                pb.SpanEvent(time_ns=each.time_unix_nano, name=each.name, attributes=format_attributes(each.attributes))
-                for each in span.events
+                pb.SpanEvent(
+                    time_ns=event.time_unix_nano, name=event.name, attributes=format_attributes(event.attributes)
+                )
+                for event in span.events
             ],
             links=[
                 pb.SpanLink(
-                    trace_id=each.trace_id.hex(),
-                    span_id=each.span_id.hex(),
-                    attributes=format_attributes(each.attributes),
+                    trace_id=link.trace_id.hex(),
+                    span_id=link.span_id.hex(),
+                    attributes=format_attributes(link.attributes),
                 )
-                for each in span.links
+                for link in span.links
             ],
             resource=resources[resource],
             scope=InstrumentationScope.FromString(record.origin.scope).name,

@@ -93,13 +93,15 @@ def decode_page(data: bytes) -> Run:
 
     starts = np.cumsum(counts) - counts
     bits = np.repeat(firsts, counts)
-    if (scaled := encodings >= _FIRST_SCALED).any():
+    scaled = encodings >= _FIRST_SCALED
+    if scaled.any():
         lengths = counts[scaled] - 1
         integers = _cumsum_per_row(changes, np.cumsum(lengths) - lengths, lengths) + np.repeat(firsts[scaled], lengths)
         scales = _SCALES[encodings[scaled]]
         bits[starts[scaled]] = (firsts[scaled] / scales).view(np.int64)
         bits[expand_ranges(starts[scaled] + 1, lengths)] = (integers / np.repeat(scales, lengths)).view(np.int64)
-    if (xored := encodings == _XOR).any():
+    xored = encodings == _XOR
+    if xored.any():
         lengths = counts[xored] - 1
         totals = np.bitwise_xor.accumulate(xors)
         first = np.cumsum(lengths) - lengths
@@ -130,7 +132,8 @@ def _choose_encodings(bits: Column, starts: Column, counts: Column) -> tuple[Col
     encodings = np.where(is_constant, _CONSTANT, _XOR)
     integers = bits
     for encoding in range(_FIRST_SCALED, len(_SCALES)):
-        if not (undecided := encodings == _XOR).any():
+        undecided = encodings == _XOR
+        if not undecided.any():
             break
         with np.errstate(all="ignore"):
             rounded = np.rint(bits.view(np.float64) * _SCALES[encoding])

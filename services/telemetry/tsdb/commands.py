@@ -117,12 +117,16 @@ class AppendSamples(Command[TsdbState, dict[int, str]], tag="TsdbAppend"):
         totals = []
         for position, (reference, time_ms, increment) in enumerate(self.increments):
             series_id = reference if reference > 0 else assigned[~reference]
+            if not series_id:  # The series was rejected.
+                continue
             increment_id = self.increment_ids[position] if self.increment_ids else 0
             try:
-                if series_id and (total := add_delta(state, series_id, time_ms, increment, increment_id, written)):
-                    totals.append((series_id, *total))
+                total = add_delta(state, series_id, time_ms, increment, increment_id, written)
             except LateDelta:
                 rejected[~position] = _LATE_DELTA
+                continue
+            if total is not None:
+                totals.append((series_id, *total))
         return totals
 
     def _store_histograms(
@@ -133,14 +137,21 @@ class AppendSamples(Command[TsdbState, dict[int, str]], tag="TsdbAppend"):
         totals = dict[int, Histogram]()
         for position, (reference, time_ms, histogram, increment_id) in enumerate(self.histograms, len(self.increments)):
             series_id = reference if reference > 0 else assigned[~reference]
+            if not series_id:  # The series was rejected.
+                continue
+            if not increment_id:
+                samples.append((series_id, time_ms, histogram))
+                continue
             try:
-                if series_id and not increment_id:
-                    samples.append((series_id, time_ms, histogram))
-                elif series_id and (total := add_delta(state, series_id, time_ms, 0.0, increment_id, written)):
-                    samples.append((series_id, total[0], add_histogram_delta(state, series_id, histogram, totals)))
+                total = add_delta(state, series_id, time_ms, 0.0, increment_id, written)
             except LateDelta:
                 rejected[~position] = _LATE_DELTA
-        references = to_references(state.histograms.append([each for _, _, each in samples], self.now_ms)).tolist()
+                continue
+            if total is not None:
+                total_ms, _ = total
+                samples.append((series_id, total_ms, add_histogram_delta(state, series_id, histogram, totals)))
+        numbers = state.histograms.append([histogram for _, _, histogram in samples], self.now_ms)
+        references = to_references(numbers).tolist()
         return [(series_id, time_ms, value) for (series_id, time_ms, _), value in zip(samples, references, strict=True)]
 
 
@@ -249,7 +260,7 @@ class CommitBlock(Command[TsdbState, None], tag="TsdbCommitBlock"):
         block = self.block
         manifest = state.manifest
         _require_pending_block(state, block.id)
-        if not {each.id for each in state.blocks}.issuperset(self.sources):
+        if not {block.id for block in state.blocks}.issuperset(self.sources):
             raise CommandRefused("Superseded", "a source block was deleted")
         if self.sources:
             _delete_blocks(state, self.sources)

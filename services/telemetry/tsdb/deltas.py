@@ -48,9 +48,12 @@ def add_delta(
     """
     last_ms, total = state.totals.get(series_id, (-1, 0.0))
     key = record_key(RECENT_DELTAS, series_id)
-    recent = written.get(series_id) if delta_id else None
-    if delta_id and recent is None and (stored := state.get(key)):
-        recent = decode_record(stored, RecentDeltas)
+    recent = None
+    if delta_id:
+        recent = written.get(series_id)
+        if recent is None:
+            stored = state.get(key)
+            recent = decode_record(stored, RecentDeltas) if stored else None
     if recent is None or recent.total_ms != last_ms:
         recent = RecentDeltas(last_ms, last_ms, [])
     if (time_ms, delta_id) in recent.deltas or (time_ms == last_ms and not recent.deltas):
@@ -62,7 +65,8 @@ def add_delta(
     state.totals[series_id] = (recent.total_ms, total + value)
     state.put(record_key(TOTAL, series_id), encode_record(state.totals[series_id]))
     if delta_id:
-        deltas = recent.deltas = sorted([*recent.deltas, (time_ms, delta_id)])
+        deltas = sorted([*recent.deltas, (time_ms, delta_id)])
+        recent.deltas = deltas
         while len(deltas) > RECENT_DELTAS_MAX or deltas[0][0] < deltas[-1][0] - RECENT_MS:
             recent.horizon_ms = deltas.pop(0)[0]
         state.put(key, encode_record(recent))
@@ -74,8 +78,9 @@ def add_histogram_delta(state: TsdbState, series_id: int, delta: Histogram, writ
     """Adds a histogram that `add_delta` has accepted, and returns the new total. `written` is as in `add_delta`."""
     key = record_key(HISTOGRAM_TOTAL, series_id)
     total = written.get(series_id)
-    if total is None and (stored := state.get(key)):
-        total = decode_record(stored, Histogram)
+    if total is None:
+        stored = state.get(key)
+        total = decode_record(stored, Histogram) if stored else None
     if total is None or not total.count:  # SDKs give an empty histogram an arbitrary scale.
         total = delta
     elif delta.count:

@@ -82,27 +82,32 @@ class ExemplarStore:
 
         Above QUERY_EXEMPLARS_MAX, it returns those that arrived last.
         """
+        if not ids:
+            return {}, True
         found: dict[Labels, list[Exemplar]] = {}
         seen = set[bytes]()
         pacer = CooperativeYielder()
         totals = self._shard.state.exemplars.totals
-        for number in reversed(range(totals.first, totals.next) if ids else ()):
+        for number in reversed(range(totals.first, totals.next)):
             state = self._shard.state
             record = state.exemplars.read_record(number)
-            if record is None or record[0] + AHEAD_MS_MAX < start_ms:
+            if record is None:
                 break
-            for series_id, exemplar in record[1]:
-                labels = state.series.labels.get(series_id) if series_id in ids else None
-                if (
-                    labels
-                    and start_ms <= exemplar.time_ms <= end_ms
-                    and (key := exemplar.digest(series_id)) not in seen
-                ):
-                    if len(seen) == QUERY_EXEMPLARS_MAX:
-                        return found, False
-                    seen.add(key)
-                    found.setdefault(labels, []).append(exemplar)
-            await pacer.record_work(_RECORD_COST_US + _EXEMPLAR_COST_US * len(record[1]))
+            received_ms, items = record
+            if received_ms + AHEAD_MS_MAX < start_ms:
+                break
+            for series_id, exemplar in items:
+                if series_id not in ids or not start_ms <= exemplar.time_ms <= end_ms:
+                    continue
+                labels = state.series.labels.get(series_id)
+                digest = exemplar.digest(series_id)
+                if not labels or digest in seen:
+                    continue
+                if len(seen) == QUERY_EXEMPLARS_MAX:
+                    return found, False
+                seen.add(digest)
+                found.setdefault(labels, []).append(exemplar)
+            await pacer.record_work(_RECORD_COST_US + _EXEMPLAR_COST_US * len(items))
         return found, True
 
 

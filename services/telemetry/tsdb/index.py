@@ -82,7 +82,7 @@ class LabelIndex:
         """Returns the ascending IDs of the series that satisfy all matchers. Raises ValueError for a bad pattern."""
         last_id = next(reversed(self.labels), 0)
         result: Column | None = None
-        for name, operator, text in sorted(matchers, key=lambda each: each.operator != "=" or not each.value):
+        for name, operator, text in sorted(matchers, key=lambda matcher: matcher.operator != "=" or not matcher.value):
             # A series without the label behaves like the empty value, so list the values that behave differently.
             if operator in ("=", "!="):
                 matches_empty = not text

@@ -80,25 +80,27 @@ class Maintenance:
     async def step(self) -> bool:
         """Runs one due task: deletes expired data, seals the head, or downsamples. Returns False if none is due."""
         state = self._shard.state
-        config = self._config
         if expired := self._blocks_to_delete(state):
             await self._shard.propose(DeleteBlocks([block.id for block in expired]))
-        elif (
-            state.manifest.frozen_index
-            or state.head.size >= config.head_samples_max
-            or (
-                (state.active or state.head.size)
-                and abs(self._clock.wall_s() - state.manifest.sealed_ms / 1000) >= config.seal_interval_s
-            )
-        ):
+        elif self._is_seal_due(state):
             await self.seal_head()
         elif sources := self._blocks_to_downsample(state):
             await self._write_block(sources)
-        elif (drop := self._queue_retention(state)).would_delete_record(state):
-            await self._shard.propose(drop)
         else:
-            return False
+            drop = self._queue_retention(state)
+            if not drop.would_delete_record(state):
+                return False
+            await self._shard.propose(drop)
         return True
+
+    def _is_seal_due(self, state: TsdbState) -> bool:
+        is_interrupted = state.manifest.frozen_index > 0
+        if is_interrupted or state.head.size >= self._config.head_samples_max:
+            return True
+        if not state.active and not state.head.size:
+            return False
+        age_s = abs(self._clock.wall_s() - state.manifest.sealed_ms / 1000)  # The clock can step backwards.
+        return age_s >= self._config.seal_interval_s
 
     async def seal_head(self) -> None:
         """Writes the in-memory head to an immutable block. Raises ReplicaError, CommandRefused, BlockDeleted."""
@@ -179,7 +181,8 @@ class Maintenance:
                 directory.lasts.append(last_key)
                 pages.append(page)
                 size_bytes += len(page)
-                if len(batch := first_batch(pages, bytes_max=COMMAND_BYTES, size=len)) < len(pages):
+                batch = first_batch(pages, bytes_max=COMMAND_BYTES, size=len)
+                if len(batch) < len(pages):
                     await self._shard.propose(PutBlockPages(block_id, len(directory.firsts) - len(pages), batch))
                     pages = pages[len(batch) :]
                 await asyncio.sleep(0)

@@ -58,7 +58,8 @@ WORK_PER_STEP = 2000
 REQUEST_WORK_MAX = 6_000_000
 _DATA_FIELDS = frozenset(field.number for field in pb.Metric.DESCRIPTOR.oneofs_by_name["data"].fields)
 _INCREMENT_ID_MAX = 2**63 - 1
-_HISTOGRAM_WORK = _EXEMPLAR_WORK = 40
+_HISTOGRAM_WORK = 40
+_EXEMPLAR_WORK = 40
 _SCOPE_NAME_BYTES_MAX = 96
 _SIMULTANEOUS_DELTAS_MAX = RECENT_DELTAS_MAX // 2
 """The number of deltas with one series and time in a request that get their own IDs. The last includes all others."""

@@ -25,7 +25,9 @@ def convert_exemplar(exemplar: pb.Exemplar, point_ms: int) -> Exemplar:
     """Converts an exemplar. Without a time of its own, it gets that of its data point."""
     labels = attribute_labels(read_attributes(exemplar.filtered_attributes[: EXEMPLAR_LABELS_MAX + 1]))
     labels |= {
-        name: each.hex() for name, each in (("trace_id", exemplar.trace_id), ("span_id", exemplar.span_id)) if each
+        name: identifier.hex()
+        for name, identifier in (("trace_id", exemplar.trace_id), ("span_id", exemplar.span_id))
+        if identifier
     }
     value = exemplar.as_double or float(exemplar.as_int)
     return Exemplar(exemplar.time_unix_nano // 1_000_000 or point_ms, value, make_labels(labels.items()))

@@ -44,7 +44,8 @@ def without_renamed_labels(labels: Labels) -> Labels:
 
 def truncate_value(value: str, bytes_max: int) -> str:
     """Truncates a label value. A truncated value ends with a hash, so that different values stay different."""
-    if len(data := value.encode()) <= bytes_max:
+    data = value.encode()
+    if len(data) <= bytes_max:
         return value
     return truncate_text(value, bytes_max - _HASH_CHARACTERS) + _hash_text(data)
 
@@ -72,7 +73,7 @@ def read_attributes(attributes: Sequence[KeyValue], value_bytes_max: int = LABEL
 
     An array or map of more than `value_bytes_max` bytes is replaced by a marker and its hash.
     """
-    return sorted([_read_attribute(each, value_bytes_max) for each in attributes])
+    return sorted([_read_attribute(attribute, value_bytes_max) for attribute in attributes])
 
 
 def attribute_labels(attributes: list[Attribute]) -> dict[str, str]:
@@ -106,9 +107,9 @@ def _any_value_to_python(value: AnyValue) -> object:
         case None:
             return ""
         case "array_value":
-            return [_any_value_to_python(each) for each in value.array_value.values]
+            return [_any_value_to_python(item) for item in value.array_value.values]
         case "kvlist_value":
-            return {each.key: _any_value_to_python(each.value) for each in value.kvlist_value.values}
+            return {entry.key: _any_value_to_python(entry.value) for entry in value.kvlist_value.values}
         case "bytes_value":
             return base64.b64encode(value.bytes_value).decode()
         case field:

@@ -42,11 +42,17 @@ class ResourceLabels(NamedTuple):
 
 def convert_resource(resource: Resource) -> ResourceLabels:
     """Returns the labels of a resource of any size."""
-    read = [each for at, each in enumerate(resource.attributes) if at < ATTRIBUTES_MAX or each.key in _IDENTITY_KEYS]
+    read = [
+        attribute
+        for position, attribute in enumerate(resource.attributes)
+        if position < ATTRIBUTES_MAX or attribute.key in _IDENTITY_KEYS
+    ]
     attributes = attribute_labels(read_attributes(read, _ARRAY_BYTES_MAX))
     name, namespace, instance = (attributes.pop(key.replace(".", "_"), "") for key in _IDENTITY_KEYS)
     job = f"{namespace}/{name}" if namespace and name else name
-    bytes_max = IDENTITY_BYTES_MAX // 2 if len((job + instance).encode()) > IDENTITY_BYTES_MAX else IDENTITY_BYTES_MAX
+    bytes_max = IDENTITY_BYTES_MAX
+    if len((job + instance).encode()) > IDENTITY_BYTES_MAX:
+        bytes_max //= 2
     identity = {key: truncate_value(value, bytes_max) for key, value in (("job", job), ("instance", instance)) if value}
     fixed = {**identity, NAME_LABEL: TARGET_INFO}
     rename_reserved(attributes, fixed)

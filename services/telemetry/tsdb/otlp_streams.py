@@ -78,7 +78,7 @@ class StreamPoints:
 
     def series_with(self, label_value: str) -> tuple[Labels, ...]:
         """Returns `series` with a value of STREAM_LABEL."""
-        return tuple([_add_label(each, label_value) for each in self.series]) if label_value else self.series
+        return tuple([_add_label(labels, label_value) for labels in self.series]) if label_value else self.series
 
 
 class StreamAssigner:
@@ -129,7 +129,8 @@ class StreamAssigner:
         request_ms: dict[Labels, int] = {}
         for group in groups:
             for series in group.series_with(group.label_value):
-                if (owner := self._machine.state.owners.get(series)) and owner.stream == group.stream.id:
+                owner = self._machine.state.owners.get(series)
+                if owner and owner.stream == group.stream.id:
                     request_ms[series] = group.last_ms
             await pacer.record_work(_LOOKUP_COST_US)
         claims = list[Claim]()
@@ -141,15 +142,19 @@ class StreamAssigner:
                 candidate = group.series_with(value)
                 group.label_value = value
                 others = dict(_other_owners(self._machine.state.owners, candidate, stream))
-                if all(claimed.get(each, stream.id) == stream.id for each in candidate) and all(
-                    _can_replace(group, owner, stored_ms.get(each, 0), request_ms.get(each, -1))
-                    for each, owner in others.items()
-                ):
-                    claimed |= dict.fromkeys(candidate, stream.id)
-                    if self._writer.admit(candidate[0], group.last_ms, planned):
-                        owner = Owner(stream.id, stream.instrument, group.last_ms, bool(others))
-                        claims.append(Claim(candidate, owner, [each.stream for each in others.values()]))
-                    break
+                if any(claimed.get(series, stream.id) != stream.id for series in candidate):
+                    continue
+                can_replace_all = all(
+                    _can_replace(group, owner, stored_ms.get(series, 0), request_ms.get(series, -1))
+                    for series, owner in others.items()
+                )
+                if not can_replace_all:
+                    continue
+                claimed |= dict.fromkeys(candidate, stream.id)
+                if self._writer.admit(candidate[0], group.last_ms, planned):
+                    owner = Owner(stream.id, stream.instrument, group.last_ms, bool(others))
+                    claims.append(Claim(candidate, owner, [other.stream for other in others.values()]))
+                break
             await pacer.record_work(_CLAIM_COST_US)
         return claims
 
@@ -157,10 +162,13 @@ class StreamAssigner:
         """Returns the value of STREAM_LABEL with which a stream owns all its series, or None."""
         owners = self._machine.state.owners
         stream = group.stream
-        if len(group.series) == 1 and (owner := owners.get(group.series[0])) and owner.stream == stream.id:
-            return ""  # The usual case needs no other label values.
+        if len(group.series) == 1:
+            owner = owners.get(group.series[0])
+            if owner and owner.stream == stream.id:
+                return ""  # The usual case needs no other label values.
         for value in stream.label_values():
-            if all((owner := owners.get(each)) and owner.stream == stream.id for each in group.series_with(value)):
+            series_owners = map(owners.get, group.series_with(value))
+            if all(owner and owner.stream == stream.id for owner in series_owners):
                 return value
         return None
 
@@ -169,7 +177,7 @@ class StreamAssigner:
         contested: dict[int, Labels] = {}
         for group in groups:
             state = self._machine.state
-            if any(each in state.owners for each in group.series):
+            if any(labels in state.owners for labels in group.series):
                 for value in group.stream.label_values():
                     for series, _ in _other_owners(state.owners, group.series_with(value), group.stream):
                         contested[state.series.ids.get(series, 0)] = series
@@ -191,7 +199,10 @@ def _add_label(labels: Labels, value: str) -> Labels:
 def _other_owners(
     owners: Mapping[Labels, Owner], series: Sequence[Labels], stream: Stream
 ) -> Iterator[tuple[Labels, Owner]]:
-    return ((each, owner) for each in series if (owner := owners.get(each)) and owner.stream != stream.id)
+    for labels in series:
+        owner = owners.get(labels)
+        if owner and owner.stream != stream.id:
+            yield labels, owner
 
 
 def _can_replace(group: StreamPoints, owner: Owner, stored_ms: int, request_ms: int) -> bool:

@@ -162,8 +162,12 @@ def _overlapping_blocks(state: TsdbState, start_ms: int, end_ms: int) -> list[Bl
 
 def _pages_containing(directory: PageDirectory, keys: Sequence[SeriesKey]) -> Iterator[int]:
     """Yields the numbers of the pages whose range contains one of the sorted `keys`."""
-    number = position = 0
-    while (number := bisect_left(directory.lasts, keys[position], number)) < len(directory.lasts):
+    number = 0
+    position = 0
+    while True:
+        number = bisect_left(directory.lasts, keys[position], number)
+        if number == len(directory.lasts):
+            return
         position = bisect_left(keys, directory.firsts[number], position)
         if position == len(keys):
             return

@@ -139,8 +139,12 @@ class TimeSeriesStore:
     async def append(self, samples: Iterable[tuple[Labels, int, float | Histogram]]) -> WriteResult:
         """Durably stores (labels, time in milliseconds, value) samples, skipping invalid ones. Raises ReplicaError."""
         labels, times_ms, values = [*zip(*samples, strict=True)] or ((), (), ())
-        histograms = {at: limit_buckets(each) for at, each in enumerate(values) if isinstance(each, Histogram)}
-        floats = np.array([0.0 if at in histograms else each for at, each in enumerate(values)], np.float64)
+        histograms = {
+            position: limit_buckets(value) for position, value in enumerate(values) if isinstance(value, Histogram)
+        }
+        floats = np.array(
+            [0.0 if position in histograms else value for position, value in enumerate(values)], np.float64
+        )
         return await self.write(SampleBatch(labels, np.array(times_ms, np.int64), floats, histograms=histograms))
 
     async def ingest_otlp(self, payload: bytes) -> tuple[int, str]:
@@ -162,7 +166,10 @@ class TimeSeriesStore:
         if renamed := [group for group in groups if group.has_renamed_labels]:
             now_ms = int(self._clock.wall_s() * 1000)
             markers = await continue_previous_series(self.state, self._reader, batch, renamed, now_ms)
-        exemplars = [(series if at < 0 else batch.labels[at], each) for series, at, each in converter.exemplars]
+        exemplars = [
+            (series if position < 0 else batch.labels[position], exemplar)
+            for series, position, exemplar in converter.exemplars
+        ]
         result = await self.write(batch._replace(exemplars=exemplars))
         if markers:  # They are written last, because a retry carries over only the total of a live series.
             await self.append(markers)
@@ -207,7 +214,10 @@ class TimeSeriesStore:
 
     async def label_values(self, name: str, matchers: Sequence[Matcher], start_ms: int, end_ms: int) -> Iterable[str]:
         steps = self._label_pairs([*matchers, Matcher(name, "!=", "")], start_ms, end_ms)
-        return {value async for pairs in steps for each, value in pairs if each == name}
+        values: set[str] = set()
+        async for pairs in steps:
+            values.update([value for label, value in pairs if label == name])
+        return values
 
     async def _label_pairs(
         self, matchers: Sequence[Matcher], start_ms: int, end_ms: int
@@ -220,4 +230,4 @@ class TimeSeriesStore:
 
     async def metadata(self) -> Mapping[str, Sequence[MetricMetadata]]:
         """Returns the distinct metadata entries of each metric family, keyed by the family's name."""
-        return {name: [MetricMetadata(*each) for each in known] for name, known in self.state.descriptions.items()}
+        return {name: [MetricMetadata(*item) for item in known] for name, known in self.state.descriptions.items()}

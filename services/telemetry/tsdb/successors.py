@@ -50,20 +50,25 @@ async def _find_successors(
 ) -> dict[int, tuple[Labels, int]]:
     """Returns the labels of each replaced series and the position of its successor's first sample, by series ID."""
     ids = state.series.ids
-    found = dict[int, tuple[Labels, int]]()
-    for count, (group, position) in enumerate(((each, at) for each in groups for at in each.positions), 1):
+    successors = dict[int, tuple[Labels, int]]()
+    samples = ((group, position) for group in groups for position in group.positions)
+    for count, (group, position) in enumerate(samples, 1):
         if count % SAMPLES_PER_STEP == 0:
             await asyncio.sleep(0)
         if batch.labels[position] in ids or without_renamed_labels(group.series[0]) in state.owners:
             continue
         previous = without_renamed_labels(batch.labels[position])
-        if (series_id := ids.get(previous, 0)) in state.active and (
-            series_id not in found or batch.times_ms[position] < batch.times_ms[found[series_id][1]]
-        ):
-            found[series_id] = previous, position
+        series_id = ids.get(previous, 0)
+        if series_id not in state.active:
+            continue
+        earlier = successors.get(series_id)
+        if earlier is None or batch.times_ms[position] < batch.times_ms[earlier[1]]:
+            successors[series_id] = previous, position
+    if not successors:
+        return successors
     # During an upgrade no series has an owner, but the request itself can show that one is still in use.
-    for start in range(0, len(batch.labels) if found else 0, SAMPLES_PER_STEP):
+    for start in range(0, len(batch.labels), SAMPLES_PER_STEP):
         for labels in batch.labels[start : start + SAMPLES_PER_STEP]:
-            found.pop(ids.get(labels, 0), None)
+            successors.pop(ids.get(labels, 0), None)
         await asyncio.sleep(0)
-    return found
+    return successors

@@ -80,15 +80,25 @@ async def _transact(
 ) -> None:
     """Runs the commands that `plan` returns, if the key has the type `kind` and has not changed since `plan` began."""
     for _ in range(ATTEMPTS_MAX):
-        found = (await connection.run_all([("WATCH", key), ("TYPE", key)]))[1].decode()
-        if found != kind:
-            problem = "already exists" if kind == "none" else "does not exist" if found == "none" else f"is a {found}"
-            raise HttpError(409, f"the key {problem}")
-        replies = (await connection.run_all([("MULTI",), *await plan(), ("EXEC",)]))[-1]
+        _, actual = await connection.run_all([("WATCH", key), ("TYPE", key)])
+        _require_type(kind, actual.decode())
+        commands = await plan()
+        *_, replies = await connection.run_all([("MULTI",), *commands, ("EXEC",)])
         if replies is not None:
             raise_first_error(replies)
             return
     raise HttpError(409, "other clients keep changing the key; try again")
+
+
+def _require_type(expected: str, actual: str) -> None:
+    """Raises HttpError unless two results of TYPE are equal. A missing key has the type `none`."""
+    if actual == expected:
+        return
+    if expected == "none":
+        raise HttpError(409, "the key already exists")
+    if actual == "none":
+        raise HttpError(409, "the key does not exist")
+    raise HttpError(409, f"the key is a {actual}")
 
 
 def _add_command(key: bytes, kind: str, content: Content) -> Command:
@@ -115,8 +125,10 @@ async def create_key(context: CallContext, asked: CreateKey) -> str:
     """Creates a key, and returns its ID."""
 
     async def plan() -> list[Command]:
-        expire = [("EXPIRE", asked.name, asked.ttl_s)] if asked.ttl_s else []
-        return [_add_command(asked.name, asked.type, asked.content), *expire]
+        commands = [_add_command(asked.name, asked.type, asked.content)]
+        if asked.ttl_s:
+            commands.append(("EXPIRE", asked.name, asked.ttl_s))
+        return commands
 
     async with open_database(context, asked) as connection:
         await _transact(connection, asked.name, "none", plan)
@@ -199,9 +211,12 @@ async def change_element(context: CallContext, asked: ChangeElement) -> str:
     content = asked.content
 
     async def plan() -> list[Command]:
-        if (element := await source.find(name)) is None or version_of(element) != asked.version:
+        element = await source.find(name)
+        if element is None or version_of(element) != asked.version:
             raise HttpError(409, "the element has changed; reload it and try again")
-        return _delete_commands(source, name) if content is None else await _replace_commands(source, name, content)
+        if content is None:
+            return _delete_commands(source, name)
+        return await _replace_commands(source, name, content)
 
     if content is not None:
         _require_valid_score(content)
@@ -209,4 +224,7 @@ async def change_element(context: CallContext, asked: ChangeElement) -> str:
         source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
         name = await resolve(source, asked.element)
         await _transact(connection, source.key, source.type, plan)
-    return "" if content is None else id_of(content.name if source.type in ("set", "zset") else name)
+    if content is None:
+        return ""
+    is_renamed = source.type in ("set", "zset")  # The content of a member is its name.
+    return id_of(content.name if is_renamed else name)

@@ -163,7 +163,7 @@ async def list_keys(context: CallContext, asked: ListKeys) -> ListPage[KeyRow]:
 async def _search_keys(connection: Connection, asked: ListKeys, limit: int) -> ListPage[KeyRow]:
     """Returns the matches of a glob pattern, except for the key whose name equals it."""
     source = Keys(connection, asked.pattern or b"*", asked.type)
-    found = await search(source, asked.cursor, limit, lambda each: not asked.pattern or each.name != asked.pattern)
+    found = await search(source, asked.cursor, limit, lambda key: not asked.pattern or key.name != asked.pattern)
     rows = await describe_keys(connection, [key.name for key in found.rows])
     note = "Very long names were compared with only a part of the pattern." if source.is_approximate else ""
     return ListPage(rows, found.next, found.scanned, note)
@@ -175,11 +175,14 @@ async def get_key(context: CallContext, asked: OfKey) -> KeyRow:
         key = await resolve(Keys(connection), asked.key)
         if not (rows := await describe_keys(connection, [key])):
             raise HttpError(404, "the key does not exist")
-        if (row := rows[0]).type == "string":
+        row = rows[0]
+        if row.type == "string":
             read = [("MULTI",), ("GETRANGE", key, 0, VALUE_BYTES_MAX - 1), ("STRLEN", key), ("EXEC",)]
-            data, row.length = replies = (await connection.run_all(read))[-1]
+            *_, replies = await connection.run_all(read)
             raise_first_error(replies)
-            row.value, row.version = Value(data, row.length), digest_of(data)
+            data, row.length = replies
+            row.value = Value(data, row.length)
+            row.version = digest_of(data)
         return row
 
 
@@ -190,7 +193,7 @@ def contains(part: bytes, kind: str, element: Element) -> bool:
 
 
 def _element_row(element: Element, values_max: int, bytes_max: int, *, has_version: bool) -> ElementRow:
-    values = [Value.of(each, bytes_max) for each in element.values[:values_max]]
+    values = [Value.of(value, bytes_max) for value in element.values[:values_max]]
     version = version_of(element) if has_version else ""
     return ElementRow(id_of(element.name), Value.of(element.name, bytes_max), values, len(element.values), version)
 
@@ -200,7 +203,9 @@ async def list_elements(context: CallContext, asked: ListElements) -> ListPage[E
     async with open_database(context, asked) as connection:
         source = Collection(connection, await resolve(Keys(connection), asked.key), asked.type)
         found = await search(source, asked.cursor, asked.limit, partial(contains, asked.contains, asked.type))
-    rows = [_element_row(each, ROW_VALUES_MAX, PREVIEW_BYTES, has_version=asked.type == "list") for each in found.rows]
+    rows = [
+        _element_row(element, ROW_VALUES_MAX, PREVIEW_BYTES, has_version=asked.type == "list") for element in found.rows
+    ]
     return ListPage(rows, found.next, found.scanned)
 
 

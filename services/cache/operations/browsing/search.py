@@ -60,7 +60,7 @@ async def search(
             count = max(1, count * room // len(found))
             continue
         if partial_batch.startswith(f"{following}/"):
-            found = [each for each in found if _sort_key(each) > partial_batch.partition("/")[2]]
+            found = [element for element in found if _sort_key(element) > partial_batch.partition("/")[2]]
         if len(found) > room:
             rows += sorted(found, key=_sort_key)[:room]
             position = f"{cursor}/{following}/{_sort_key(rows[-1])}"
@@ -86,7 +86,7 @@ def id_of(name: bytes) -> str:
 async def resolve(source: Keys | Collection, identifier: str) -> bytes:
     """Returns the name that `id_of` has encoded. A digest requires a search. Raises HttpError."""
     if identifier.startswith("d"):
-        found = await search(source, "", 1, lambda each: id_of(each.name) == identifier, RESOLVE_S_MAX)
+        found = await search(source, "", 1, lambda element: id_of(element.name) == identifier, RESOLVE_S_MAX)
         if found.rows:
             return found.rows[0].name
         if found.next:

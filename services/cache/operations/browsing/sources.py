@@ -20,6 +20,7 @@ LENGTH_COMMANDS = {
     "zset": "ZCARD",
     "stream": "XLEN",
 }
+_LOOKUP_COMMANDS = {"list": "LINDEX", "hash": "HGET", "zset": "ZSCORE"}
 
 
 class Element(NamedTuple):
@@ -50,8 +51,10 @@ class Keys:
         """Returns the next cursor, and the matches among about `count` keys."""
         options = ("TYPE", self.type) if self.type else ()
         superset = linear_superset(self.pattern)
-        following, names = await self.connection.run("SCAN", cursor, "MATCH", superset, "COUNT", count, *options)
-        return following.decode(), list(map(Element, names if superset == self.pattern else self._filter(names)))
+        next_cursor, names = await self.connection.run("SCAN", cursor, "MATCH", superset, "COUNT", count, *options)
+        if superset != self.pattern:
+            names = self._filter(names)
+        return next_cursor.decode(), [Element(name) for name in names]
 
     def _filter(self, names: list[bytes]) -> Iterator[bytes]:
         matches = matcher(self.pattern)
@@ -81,36 +84,57 @@ class Collection:
 
     async def read(self, cursor: str, count: int) -> tuple[str, list[Element]]:
         """Returns the next cursor and about `count` elements, or at most that many if they are ordered."""
-        run = self.connection.run
-        key = self.key
-        if not self.is_ordered:
-            following, words = await run("HSCAN" if self.type == "hash" else "SSCAN", key, cursor, "COUNT", count)
-            return following.decode(), _pairs(words) if self.type == "hash" else list(map(Element, words))
+        if self.type == "hash":
+            next_cursor, words = await self.connection.run("HSCAN", self.key, cursor, "COUNT", count)
+            return next_cursor.decode(), _pairs(words)
+        if self.type == "set":
+            next_cursor, members = await self.connection.run("SSCAN", self.key, cursor, "COUNT", count)
+            return next_cursor.decode(), [Element(member) for member in members]
         if self.type == "stream":
-            entries = await run("XREVRANGE", key, "+" if cursor == START else cursor, "-", "COUNT", count + 1)
-            return entries[count][0].decode() if entries[count:] else START, [Element(*e) for e in entries[:count]]
+            return await self._read_stream(cursor, count)
+        return await self._read_by_index(cursor, count)
+
+    async def _read_stream(self, cursor: str, count: int) -> tuple[str, list[Element]]:
+        """Reads a batch of a stream. The cursor is the ID of the batch's first entry."""
+        newest_id = "+" if cursor == START else cursor
+        entries = await self.connection.run("XREVRANGE", self.key, newest_id, "-", "COUNT", count + 1)
+        elements = [Element(entry_id, fields) for entry_id, fields in entries]
+        if len(elements) <= count:
+            return START, elements
+        return elements[count].name.decode(), elements[:count]
+
+    async def _read_by_index(self, cursor: str, count: int) -> tuple[str, list[Element]]:
+        """Reads a batch of a list or a sorted set. The cursor is the index of the batch's first element."""
         if not cursor.isdecimal():
             raise HttpError(400, "the cursor is invalid")
         start = int(cursor)
-        end = int(cursor) + count
-        read = ("LRANGE", key, start, end - 1) if self.type == "list" else ("ZRANGE", key, start, end - 1, "WITHSCORES")
-        words, length = await self.connection.run_all([read, (LENGTH_COMMANDS[self.type], key)])
+        end = start + count
+        read_length = (LENGTH_COMMANDS[self.type], self.key)
         if self.type == "list":
-            found = [Element(b"%d" % index, (word,)) for index, word in enumerate(words, start)]
+            words, length = await self.connection.run_all([("LRANGE", self.key, start, end - 1), read_length])
+            elements = [Element(b"%d" % index, (word,)) for index, word in enumerate(words, start)]
         else:
-            found = _pairs(words)
-        return str(end) if end < length else START, found
+            read_members = ("ZRANGE", self.key, start, end - 1, "WITHSCORES")
+            words, length = await self.connection.run_all([read_members, read_length])
+            elements = _pairs(words)
+        next_cursor = str(end) if end < length else START
+        return next_cursor, elements
 
     async def find(self, name: bytes) -> Element | None:
         """Returns the element with this name, or None."""
-        run = self.connection.run
-        key = self.key
         if self.type == "set":
-            return Element(name) if await run("SISMEMBER", key, name) else None
+            is_member = await self.connection.run("SISMEMBER", self.key, name)
+            return Element(name) if is_member else None
         if self.type == "stream":
-            return next((Element(*entry) for entry in await run("XRANGE", key, name, name, "COUNT", 1)), None)
-        value = await run({"list": "LINDEX", "hash": "HGET", "zset": "ZSCORE"}[self.type], key, name)
-        return None if value is None else Element(name, (value,))
+            entries = await self.connection.run("XRANGE", self.key, name, name, "COUNT", 1)
+            if not entries:
+                return None
+            entry_id, fields = entries[0]
+            return Element(entry_id, fields)
+        value = await self.connection.run(_LOOKUP_COMMANDS[self.type], self.key, name)
+        if value is None:
+            return None
+        return Element(name, (value,))
 
 
 def _pairs(words: list[Any]) -> list[Element]:
