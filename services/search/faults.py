@@ -66,7 +66,7 @@ class RefreshPoints:
         self.pipeline = pipeline
         self._feeder = feeder
         self._points: dict[bytes, RefreshPoint] = {}
-        """By shard key, oldest first. The points of deleted shards remain until newer ones displace them."""
+        """The point of each shard, oldest first. Those of deleted shards remain until newer ones displace them."""
 
     def is_due(self, index: Index, key: bytes) -> bool:
         """Returns whether a write without a refresh must be preceded by `record`."""
