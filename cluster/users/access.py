@@ -94,11 +94,13 @@ class Principal:
 
         It checks the further names of a resource, such as an alias, for which a client needs no allowance.
         """
-        return (policy := self.policy) is None or policy.denies(action, resource, kind)
+        policy = self.policy
+        return policy is None or policy.denies(action, resource, kind)
 
     def audit_denial(self, detail: str, peer: str = "") -> None:
         """Records a denied request of this client in the audit log, and in the request log if it is on."""
-        if (handler := CURRENT_DENIAL_HANDLER.get()) is None or not handler(self, detail):
+        handler = CURRENT_DENIAL_HANDLER.get()
+        if handler is None or not handler(self, detail):
             self._access.audit.record(DENIED, self.name, peer, detail)
 
 
@@ -155,8 +157,12 @@ class AccessControl:
 
     def find_user(self, name: str) -> User | None:
         """Returns the stored user with this name, if it is valid in this service."""
-        user = self.directory.users.get(name) if self.directory is not None else None
-        return user if user is not None and user.scope in ("", self.service) else None
+        if self.directory is None:
+            return None
+        user = self.directory.users.get(name)
+        if user is None or user.scope not in ("", self.service):
+            return None
+        return user
 
     def principal(self, user: User, expires_s: int = 0) -> Principal:
         """Returns the principal of a user whose credentials the caller has verified."""
@@ -166,7 +172,9 @@ class AccessControl:
         """Returns the current policy of a principal, or None if it is revoked. Use `Principal.policy`, which caches."""
         if principal.role:
             granted = self.granted_policy(principal)
-            return granted if granted is None or self.is_required else _EVERYTHING
+            if granted is None:
+                return None
+            return granted if self.is_required else _EVERYTHING
         if principal.holds_cluster_key or (not principal.user_id and not self.is_required):
             return _EVERYTHING
         if self.directory is None:
@@ -212,7 +220,8 @@ class AccessControl:
         if self._cached_grants >= CACHED_GRANTS_MAX:
             self._clear_policies()
         self._cached_grants += POLICY_WEIGHT + len(grants)
-        policy = self._policies[key] = Policy(grants)
+        policy = Policy(grants)
+        self._policies[key] = policy
         return policy
 
     def _clear_policies(self) -> None:
@@ -225,7 +234,9 @@ class AccessControl:
         assumed.role = role
         if principal.holds_cluster_key:
             assumed.generation = self._operator_in_role(assumed).generation
-        return assumed if role and not principal.role and assumed.policy is not None else None
+        if not role or principal.role or assumed.policy is None:
+            return None
+        return assumed
 
     def failure(self, name: str, peer: str, mechanism: str) -> LoginFailed:
         """Records a failed login and returns the exception. An unknown name is omitted, as it may be a password."""
@@ -260,8 +271,10 @@ class AccessControl:
             principal.role = claims.role
             return principal
         digest = _digest(token)
-        found = self.directory.tokens.get(digest) if self.directory is not None else None
-        return self.principal(found[0], found[1].expires_s) if found else self._cluster_tokens.get(digest)
+        if self.directory is not None and digest in self.directory.tokens:
+            user, stored_token = self.directory.tokens[digest]
+            return self.principal(user, stored_token.expires_s)
+        return self._cluster_tokens.get(digest)
 
     def allows_in_service(
         self, service: str, principal: Principal, action: str, name: str, kind: str, *, audits: bool = True
@@ -269,33 +282,39 @@ class AccessControl:
         """Returns whether a client may perform an action on a resource of another service. It can audit a denial."""
         if principal.holds_cluster_key or (self.directory and not self.directory.requirements.get(service, True)):
             return True
-        user = self.find_user(principal.name) if principal.user_id else _ANONYMOUS_USER
-        if self.directory is not None and user is not None and not user.scope and principal.policy is not None:
-            is_anonymous = not (principal.user_id or principal.role)
-            policy = (
-                self._stored_policy(self.directory, user, service)
-                if is_anonymous
-                else self.granted_policy(principal, service)
-            )
-            if policy is not None and policy.allows(action, name, kind):
-                return True
+        policy = self._policy_in_service(service, principal)
+        if policy is not None and policy.allows(action, name, kind):
+            return True
         if audits:
             self.audit.record(DENIED, principal.name, "", f"{action} {kind} {name!r} of {service}")
         return False
+
+    def _policy_in_service(self, service: str, principal: Principal) -> Policy | None:
+        """Returns a client's grants in another service, or None if it is revoked or valid only in this service."""
+        user = self.find_user(principal.name) if principal.user_id else _ANONYMOUS_USER
+        if self.directory is None or user is None or user.scope or principal.policy is None:
+            return None
+        is_anonymous = not principal.user_id and not principal.role
+        if is_anonymous:
+            return self._stored_policy(self.directory, user, service)
+        return self.granted_policy(principal, service)
 
     def find_certificate(self, common_name: str) -> Principal | None:
         """Returns the owner of a client certificate that TLS has verified, or None."""
         if common_name == ROOT_CERTIFICATE:
             return self.root
-        if is_gateway_certificate(common_name):
+        if is_gateway_certificate(common_name) or self.directory is None:
             return None
-        user = self.directory.certificates.get(common_name) if self.directory is not None else None
-        return self.principal(user) if user is not None and self.find_user(user.name) else None
+        user = self.directory.certificates.get(common_name)
+        if user is None or not self.find_user(user.name):
+            return None
+        return self.principal(user)
 
     def sign_token(self, principal: Principal, ttl_s: int, *, for_all_services: bool = False) -> str:
         """Returns a token that any process can verify. It ends with the principal's credentials, or after `ttl_s`."""
         expires_s = int(self.clock.wall_s()) + ttl_s
-        expires_s = min(expires_s, principal.expires_s or expires_s)
+        if principal.expires_s:
+            expires_s = min(expires_s, principal.expires_s)
         audience = "" if for_all_services else self.service
         claims = tokens.Claims(
             principal.name, principal.user_id, principal.generation, expires_s, audience, principal.role
@@ -316,8 +335,12 @@ class AccessControl:
             key, secret = session
             principal = self.find_token(tokens.sign_payload(key, session_token))
             return None if principal is None else (secret, principal)
-        found = self.directory.access_keys.get(key_id) if self.directory is not None else None
-        return (found[1].secret, self.principal(found[0])) if found and self.find_user(found[0].name) else None
+        if self.directory is None or key_id not in self.directory.access_keys:
+            return None
+        user, access_key = self.directory.access_keys[key_id]
+        if not self.find_user(user.name):
+            return None
+        return access_key.secret, self.principal(user)
 
 
 def is_gateway_certificate(common_name: str) -> bool:

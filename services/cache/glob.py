@@ -41,7 +41,8 @@ def linear_superset(pattern: bytes) -> bytes:
     It replaces each `?` and `[...]` between two stars with a star. `pattern` must be shorter than `_PARTS_MAX`.
     """
     parts = _split_at_stars(pattern)
-    parts[1:-1] = [[each if _is_literal(each) else b"*" for each in part] for part in parts[1:-1]]
+    for part in parts[1:-1]:
+        part[:] = [element if _is_literal(element) else b"*" for element in part]
     return b"*".join(map(b"".join, parts))
 
 
@@ -66,10 +67,14 @@ def _compile_parts(pattern: bytes) -> Callable[[bytes], object]:
     if len(parts) == 1 or len(parts) > _PARTS_MAX:
         return _compile(pattern, False)
     first, *inner, last = parts
-    match_first, match_last = (_compile_part(each).match for each in (first, last))
-    searched = [
-        b"".join(each[-1:] for each in part) if all(map(_is_literal, part)) else _compile_part(part) for part in inner
-    ]
+    match_first = _compile_part(first).match
+    match_last = _compile_part(last).match
+    searched: list[bytes | re.Pattern[bytes]] = []
+    for elements in inner:
+        if all(map(_is_literal, elements)):
+            searched.append(b"".join(element[-1:] for element in elements))  # This drops the escaping backslashes.
+        else:
+            searched.append(_compile_part(elements))
 
     def matches(text: bytes) -> bool:
         start = len(first)
@@ -78,9 +83,10 @@ def _compile_parts(pattern: bytes) -> Callable[[bytes], object]:
             return False
         for part in searched:
             if isinstance(part, bytes):
-                if (found := text.find(part, start, end)) < 0:
+                position = text.find(part, start, end)
+                if position < 0:
                     return False
-                start = found + len(part)
+                start = position + len(part)
             elif match := part.search(text, start, end):
                 start = match.end()
             else:
@@ -121,11 +127,15 @@ def _compile(pattern: bytes, ignores_case: bool) -> Callable[[bytes], object]:
     parts = _translate(pattern)
     if len(parts) > _PARTS_MAX:
         return lambda _: False
-    first, *others = parts
-    if others:
+    expression = parts[0]
+    if len(parts) > 1:
         # Atomic groups match each part between stars at its first occurrence, without backtracking.
-        first += b"".join(b"(?>.*?%b)" % part for part in others[:-1]) + b".*" + others[-1]
-    return compile_user_pattern(first, re.DOTALL | (re.IGNORECASE if ignores_case else 0)).fullmatch
+        expression += b"".join(b"(?>.*?%b)" % part for part in parts[1:-1])
+        expression += b".*" + parts[-1]
+    flags = re.DOTALL
+    if ignores_case:
+        flags |= re.IGNORECASE
+    return compile_user_pattern(expression, flags).fullmatch
 
 
 def _translate_bracket_expression(text: bytes) -> bytes:

@@ -84,7 +84,9 @@ class Dispatcher:
         self._repeat_delivery = repeat_delivery
         self._slots = WorkerSlots()
         self._results: list[_AttemptResult] = []
-        self._start_wakeup, self._deliver_wakeup, self._has_results = (asyncio.Event() for _ in range(3))
+        self._start_wakeup = asyncio.Event()
+        self._deliver_wakeup = asyncio.Event()
+        self._has_results = asyncio.Event()
 
     async def run(self) -> None:
         """Runs until it is cancelled, which also cancels the attempts in progress."""
@@ -114,7 +116,8 @@ class Dispatcher:
         while True:
             await self._wait_for_deadline(state.due, self._start_wakeup)
             now_ms = self._now_ms()
-            if not (names := state.due.pop_due(now_ms, BATCH_RUNS_MAX)):
+            names = state.due.pop_due(now_ms, BATCH_RUNS_MAX)
+            if not names:
                 continue
             next_batch_s = loop.time() + START_PAUSE_S
             try:
@@ -144,24 +147,32 @@ class Dispatcher:
         while True:
             await self._wait_for_deadline(state.attempts, self._deliver_wakeup)
             for run_id in state.attempts.pop_due(self._now_ms(), BATCH_RUNS_MAX):
-                if found := self._load(run_id):
-                    run, schedule = found
-                    self._slots.add(repr(schedule.dead_letter if run.exhausted else schedule.target), run_id)
+                if loaded := self._load(run_id):
+                    run, schedule = loaded
+                    destination = schedule.dead_letter if run.exhausted else schedule.target
+                    self._slots.add(repr(destination), run_id)
             for target, run_id in self._slots.acquire():
                 scope.spawn(self._run_worker(target, run_id), name="attempt")
             self._metrics.workers.set(self._slots.busy)
 
     def _load(self, run_id: str) -> tuple[Run, Schedule] | None:
+        """Returns a pending run and its schedule, or None if either no longer exists."""
         run = self._state.pending_run(run_id)
-        schedule = self._state.schedule(run.schedule) if run else None
-        return (run, schedule) if run and schedule else None
+        if run is None:
+            return None
+        schedule = self._state.schedule(run.schedule)
+        if schedule is None:
+            return None
+        return run, schedule
 
     async def _run_worker(self, target: str, run_id: str) -> None:
         # The schedule may have been changed or deleted while the run waited for a worker or a connection.
-        while found := self._load(run_id):
-            if result := await self._attempt(*found):
+        while loaded := self._load(run_id):
+            run, schedule = loaded
+            result = await self._attempt(run, schedule)
+            if result is not None:
                 self._metrics.attempts[result.state].inc()
-                self._results.append(_AttemptResult(found[0], result))
+                self._results.append(_AttemptResult(run, result))
                 self._has_results.set()
                 break
         self._slots.release(target)
@@ -197,9 +208,16 @@ class Dispatcher:
             try:
                 body = schedule.render_body(run)
                 sqs_rules = bool(schedule.eventbridge)
-                send = partial(self._sender.send, target, run.id, body, schedule.timeout_s, headers)
+                admit = partial(self._require_unchanged, pending, cursor.revision)
                 send = partial(
-                    send, sqs_rules=sqs_rules, admit=partial(self._require_unchanged, pending, cursor.revision)
+                    self._sender.send,
+                    target,
+                    run.id,
+                    body,
+                    schedule.timeout_s,
+                    headers,
+                    sqs_rules=sqs_rules,
+                    admit=admit,
                 )
                 await send(deduplication_id)
                 failure = None
@@ -227,7 +245,7 @@ class Dispatcher:
             await self._has_results.wait()
             if len(self._results) < BATCH_RUNS_MAX:
                 await asyncio.sleep(RECORD_PAUSE_S)
-            batch = first_batch(self._results, items_max=BATCH_RUNS_MAX, size=lambda each: encoded_size(each.after))
+            batch = first_batch(self._results, items_max=BATCH_RUNS_MAX, size=lambda result: encoded_size(result.after))
             # A schedule that was deleted and created again can have a run that equals one of the deleted schedule.
             runs = [after for before, after in batch if self._state.pending_run(before.id) is before]
             with suppress(ReplicaError):
@@ -246,7 +264,8 @@ def after_failure(run: Run, schedule: Schedule, failure: DeliveryFailed, now_ms:
         attempts = run.dead_letter_attempts
         retries = run.dead_letter_attempts < attempts_max
     else:
-        is_too_old = 0 < schedule.age_s_max * 1000 < now_ms - run.due_ms
+        age_ms = now_ms - run.due_ms
+        is_too_old = schedule.age_s_max > 0 and age_ms > schedule.age_s_max * 1000
         attempts = run.attempts
         retries = run.attempts < schedule.attempts_max and not is_too_old
         run = replace(run, error=str(failure))

@@ -52,7 +52,7 @@ class MemoryLimiter:
 
             def record_lru_access(key: bytes) -> None:
                 age_ms = keyspace.now_ms - start_ms  # Negative on a replica, which applies writes at time 0.
-                cells[hash(key) % LRU_CELLS] = age_ms // _LRU_TICK_MS & 0xFFFFFFFF if age_ms > 0 else 0
+                cells[hash(key) % LRU_CELLS] = (age_ms // _LRU_TICK_MS) & 0xFFFFFFFF if age_ms > 0 else 0
 
             self.on_access = record_lru_access
             self._score = lambda key: cells[hash(key) % LRU_CELLS]
@@ -76,13 +76,14 @@ class MemoryLimiter:
         return self.used + KEY_BYTES > self.maximum
 
     def recompute_memory_usage(self) -> None:
-        self.used = sum(
-            KEY_BYTES + len(key) + estimated_size(value)
-            for database in self._keyspace.databases
-            if database.count
-            for _, bucket in distinct_buckets(database.slots)
-            for key, value in bucket.items()
-        )
+        used = 0
+        for database in self._keyspace.databases:
+            if not database.count:
+                continue
+            for _, bucket in distinct_buckets(database.slots):
+                for key, value in bucket.items():
+                    used += KEY_BYTES + len(key) + estimated_size(value)
+        self.used = used
 
     def size_of_keys(self, keys: Sequence[bytes]) -> int:
         """Returns the estimated bytes of the named keys in all databases. A repeated name counts once."""
@@ -113,53 +114,78 @@ class MemoryLimiter:
             if victim is None:
                 self.is_exhausted = True
                 return False
-            self._keyspace.evict(self._keyspace.databases[victim[0]], victim[1])
+            number, key = victim
+            self._keyspace.evict(self._keyspace.databases[number], key)
         return True
 
     def _choose_victim(self) -> DbKey | None:
         """Returns the next key to evict, or None if the policy allows none."""
         if self.policy == b"noeviction":
             return None
-        sizes = {one: len(one.deadlines) if self._is_volatile else one.count for one in self._keyspace.databases}
-        sizes = {database: size for database, size in sizes.items() if size}
-        total = sum(sizes.values())
+        sizes: dict[Database, int] = {}  # The number of evictable keys in each database that has any.
+        for database in self._keyspace.databases:
+            size = len(database.deadlines) if self._is_volatile else database.count
+            if size:
+                sizes[database] = size
         if self.policy == b"volatile-ttl":
-            earliest = [(one.deadlines.get(key), one.number, key) for one in sizes for key in self._ttl_candidates(one)]
-            return min(earliest)[1:] if earliest else None
+            return self._choose_earliest_victim(sizes)
         if self.on_access is None:
-            return self._choose_random_victim(sizes, total)
+            return self._choose_random_victim(sizes)
+        return self._choose_least_used_victim(sizes)
+
+    def _choose_earliest_victim(self, databases: Collection[Database]) -> DbKey | None:
+        """Returns the candidate that expires first, or None."""
+        candidates = []
+        for database in databases:
+            for key in self._ttl_candidates(database):
+                deadline_ms = database.deadlines.get(key)
+                candidates.append((deadline_ms, database.number, key))
+        if not candidates:
+            return None
+        _, number, key = min(candidates)
+        return number, key
+
+    def _choose_least_used_victim(self, sizes: dict[Database, int]) -> DbKey | None:
+        """Adds a sample to the pool, and returns its evictable key with the lowest score, or None."""
         pool = self._pool
-        for db_key, score in list(pool.items()):
-            if self._score(db_key[1]) > score:  # Accessed since it was sampled.
-                del pool[db_key]
+        for (number, key), score in list(pool.items()):
+            if self._score(key) > score:  # Accessed since it was sampled.
+                del pool[number, key]
+        total = sum(sizes.values())
         for database, size in sizes.items():
-            for key in self._sample_evictable_keys(database, -(-self.samples * size // total)):
+            sample_size = (self.samples * size + total - 1) // total
+            for key in self._sample_evictable_keys(database, sample_size):
                 pool[database.number, key] = self._score(key)
         ranked = sorted(pool, key=pool.__getitem__)
-        for position, db_key in enumerate(ranked):
-            if self._is_evictable(self._keyspace.databases[db_key[0]], db_key[1]):
-                self._pool = {other: pool[other] for other in ranked[position + 1 : position + 1 + POOL_SIZE]}
-                return db_key
+        for position, (number, key) in enumerate(ranked):
+            if self._is_evictable(self._keyspace.databases[number], key):
+                next_best = ranked[position + 1 : position + 1 + POOL_SIZE]
+                self._pool = {other: pool[other] for other in next_best}
+                return number, key
         pool.clear()
         return None
 
-    def _choose_random_victim(self, sizes: dict[Database, int], total: int) -> DbKey | None:
+    def _choose_random_victim(self, sizes: dict[Database, int]) -> DbKey | None:
         """Returns a random key to evict, or None. Prefers a database chosen in proportion to its size."""
+        total = sum(sizes.values())
         position = self._random.integer(0, total or 1)
-        chosen = list[Database]()
+        databases = list(sizes)
         for database, size in sizes.items():
-            if 0 <= position < size:
-                chosen.append(database)
+            if position < size:
+                databases.insert(0, database)
+                break
             position -= size
-        return next(
-            ((one.number, key) for one in (*chosen, *sizes) for key in self._sample_evictable_keys(one, 1)), None
-        )
+        for database in databases:
+            if sample := self._sample_evictable_keys(database, 1):
+                return database.number, sample[0]
+        return None
 
     def _ttl_candidates(self, database: Database) -> list[bytes]:
         """Returns the key that expires first or, if another node serves that key, a random sample of keys."""
         first = database.deadlines.earliest_key()
-        is_served = first is not None and self._keyspace.is_key_writable(database, first)
-        return [first] if first is not None and is_served else self._sample_evictable_keys(database, self.samples)
+        if first is not None and self._keyspace.is_key_writable(database, first):
+            return [first]
+        return self._sample_evictable_keys(database, self.samples)
 
     def _is_evictable(self, database: Database, key: bytes) -> bool:
         exists = key in database.deadlines if self._is_volatile else key in database.bucket_of(key)
@@ -192,7 +218,7 @@ class MemoryLimiter:
             if keys and id(bucket) not in seen:
                 seen.add(id(bucket))
                 yield keys
-            last_shared = slot | SHARED_SLOTS_MAX - 1
+            last_shared = slot | (SHARED_SLOTS_MAX - 1)
             slot = last_shared + 1 if directory[last_shared % SLOTS] is bucket else slot + 1
 
 

@@ -74,22 +74,27 @@ def _write(reply: Reply, protocol: int, add: Callable[[bytes], None]) -> None:
         case EncodedReply():
             add(bytes(reply))
         case VerbatimString():
-            add(
-                b"$%d\r\n%b\r\n" % (len(reply), reply)
-                if protocol == 2
-                else b"=%d\r\ntxt:%b\r\n" % (len(reply) + 4, reply)
-            )
+            if protocol == 2:
+                add(b"$%d\r\n%b\r\n" % (len(reply), reply))
+            else:
+                add(b"=%d\r\ntxt:%b\r\n" % (len(b"txt:") + len(reply), reply))
         case bytes() | bytearray():
             add(b"$%d\r\n" % len(reply))
             add(bytes(reply))  # A later command may modify a bytearray.
             add(b"\r\n")
         case bool():
-            add(b":%d\r\n" % reply if protocol == 2 else b"#%c\r\n" % b"ft"[reply])
+            if protocol == 2:
+                add(b":%d\r\n" % reply)
+            else:
+                add(b"#t\r\n" if reply else b"#f\r\n")
         case int():
             add(b":%d\r\n" % reply)
         case float():
             text = format_float(reply)
-            add(b"$%d\r\n%b\r\n" % (len(text), text) if protocol == 2 else b",%b\r\n" % text)
+            if protocol == 2:
+                add(b"$%d\r\n%b\r\n" % (len(text), text))
+            else:
+                add(b",%b\r\n" % text)
         case None:
             add(NULL[protocol])
         case NullArray():
@@ -97,20 +102,24 @@ def _write(reply: Reply, protocol: int, add: Callable[[bytes], None]) -> None:
         case CommandError():
             add(encode_error(reply))
         case Mapping():
-            add(b"*%d\r\n" % (2 * len(reply)) if protocol == 2 else b"%%%d\r\n" % len(reply))
+            if protocol == 2:
+                add(b"*%d\r\n" % (2 * len(reply)))
+            else:
+                add(b"%%%d\r\n" % len(reply))
             for key, value in reply.items():
                 _write(key, protocol, add)
                 _write(value, protocol, add)
         case PairsReply():
-            add(b"*%d\r\n" % (len(reply) * (2 if protocol == 2 else 1)))
+            length = 2 * len(reply) if protocol == 2 else len(reply)  # RESP2 has one flat array.
+            add(b"*%d\r\n" % length)
             for pair in reply:
                 if protocol == 3:
                     add(b"*2\r\n")
-                for each in pair:
-                    if type(each) is bytes and len(each) < LARGE_BYTES:
-                        add(b"$%d\r\n%b\r\n" % (len(each), each))
+                for part in pair:
+                    if type(part) is bytes and len(part) < LARGE_BYTES:
+                        add(b"$%d\r\n%b\r\n" % (len(part), part))
                     else:
-                        _write(each, protocol, add)
+                        _write(part, protocol, add)
         case MultiReply():
             for message in reply:
                 _write(message, protocol, add)
@@ -125,11 +134,13 @@ def _write(reply: Reply, protocol: int, add: Callable[[bytes], None]) -> None:
                 sign = b"*"
             add(b"%b%d\r\n" % (sign, len(reply)))
             for element in reply:
-                if type(element) is bytes and (size := len(element)) < len(_BULK_FORMATS):
+                if type(element) is not bytes:
+                    _write(element, protocol, add)
+                    continue
+                size = len(element)
+                if size < len(_BULK_FORMATS):
                     add(_BULK_FORMATS[size] % element)
-                elif type(element) is bytes:
-                    add(b"$%d\r\n" % len(element))
+                else:
+                    add(b"$%d\r\n" % size)
                     add(element)
                     add(b"\r\n")
-                else:
-                    _write(element, protocol, add)

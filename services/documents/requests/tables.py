@@ -51,7 +51,10 @@ class ListTables(Struct, frozen=True):
     def response(self, names: list[str]) -> dict[str, Any]:
         remaining = sorted(name for name in names if name > self.after)
         page = remaining[: self.limit]
-        return {"TableNames": page} | ({"LastEvaluatedTableName": page[-1]} if len(remaining) > len(page) else {})
+        response: dict[str, Any] = {"TableNames": page}
+        if len(remaining) > len(page):
+            response["LastEvaluatedTableName"] = page[-1]
+        return response
 
 
 class ServiceRequest(Struct, frozen=True):
@@ -70,14 +73,18 @@ def _throughput(fields: Fields) -> tuple[int, int] | None:
     units = fields.child("ProvisionedThroughput")
     if units is None:
         return None
-    return units.get("ReadCapacityUnits", int, 1, required=True), units.get("WriteCapacityUnits", int, 1, required=True)
+    read_units = units.get("ReadCapacityUnits", int, 1, required=True)
+    write_units = units.get("WriteCapacityUnits", int, 1, required=True)
+    return read_units, write_units
 
 
 def _pairs(elements: list[Fields], member: str, choices: tuple[str, ...]) -> _Schema:
-    return [
-        (each.get("AttributeName", str, 1, 255, required=True), each.choice(member, choices, required=True))
-        for each in elements
-    ]
+    """Returns the attribute name of each element, with the value of its `member`."""
+    pairs = []
+    for element in elements:
+        name = element.get("AttributeName", str, 1, 255, required=True)
+        pairs.append((name, element.choice(member, choices, required=True)))
+    return pairs
 
 
 def _schema(fields: Fields, length_max: int) -> _Schema:
@@ -101,7 +108,7 @@ def _keys(schema: _Schema, types: dict[str, str], count_max: int) -> tuple[_Keys
         raise invalid(
             f"Invalid KeySchema: Up to {count_max} HASH attributes must precede up to {count_max} RANGE attributes"
         )
-    if len(names) > len(types) > 0:
+    if types and len(names) > len(types):
         raise invalid("Invalid KeySchema: Some index key attribute have no definition")
     if any(name not in types for name in names):
         raise invalid_parameter(
@@ -111,7 +118,8 @@ def _keys(schema: _Schema, types: dict[str, str], count_max: int) -> tuple[_Keys
     if len(set(names)) != len(names):
         raise invalid("Both the Hash Key and the Range Key element in the KeySchema have the same name")
     keys = tuple(KeyAttribute(name, types[name]) for name in names)
-    return keys[: kinds.count("HASH")], keys[kinds.count("HASH") :]
+    partition_length = kinds.count("HASH")
+    return keys[:partition_length], keys[partition_length:]
 
 
 def _parse_index(fields: Fields, *, is_local: bool) -> tuple[Index, _Schema]:
@@ -176,14 +184,13 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
     schema = _schema(fields, 2)
     billing = fields.choice("BillingMode", _BILLING_MODES)
     throughput = _throughput(fields)
-    parsed = [
-        _parse_index(each, is_local=kind == "Local")
-        for kind in ("Local", "Global")
-        for each in fields.children(f"{kind}SecondaryIndexes", 1, ELEMENTS_MAX)
-    ]
+    local_fields = fields.children("LocalSecondaryIndexes", 1, ELEMENTS_MAX)
+    parsed = [_parse_index(index_fields, is_local=True) for index_fields in local_fields]
+    global_fields = fields.children("GlobalSecondaryIndexes", 1, ELEMENTS_MAX)
+    parsed += [_parse_index(index_fields, is_local=False) for index_fields in global_fields]
     tags = _tags(fields, required=False)
     table_class = fields.choice("TableClass", _TABLE_CLASSES)
-    view = _stream(fields)[1]
+    _is_enabled, view = _stream(fields)
     settings = table_settings(fields)
     fields.check()
     if billing == "PAY_PER_REQUEST" and throughput is not None:
@@ -221,8 +228,8 @@ def create_table(fields: Fields, _: Tables) -> CreateTable:
     )
     check_table(table)
     if len(types) != len(definitions):
-        names = [each for each, _ in definitions]
-        duplicate = next(each for each in names if names.count(each) > 1)
+        attributes = [attribute for attribute, _ in definitions]
+        duplicate = next(attribute for attribute in attributes if attributes.count(attribute) > 1)
         raise invalid_parameter(f"Cannot have two attributes with the same name. Duplicate: {duplicate}")
     # DynamoDB Local ignores unused definitions if the table has indexes, and PynamoDB's tests rely on that.
     if not indexes and len(defined_attributes(table)) != len(definitions):
@@ -297,9 +304,11 @@ def update_table(fields: Fields, tables: Tables) -> ChangeTable:
             "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates "
             "or SSESpecification or ReplicaUpdates is required"
         )
-    global_indexes = [each.name for each in _existing(tables, name).indexes if not each.is_local]
-    if missing := [each for each in settings_by_index if each not in global_indexes]:
-        raise not_found(f"Index: {missing[0]} not found")
+    table = _existing(tables, name)
+    global_names = [existing.name for existing in table.indexes if not existing.is_local]
+    for index_name in settings_by_index:
+        if index_name not in global_names:
+            raise not_found(f"Index: {index_name} not found")
     return change
 
 
@@ -308,9 +317,8 @@ def update_continuous_backups(fields: Fields, tables: Tables) -> ChangeTable:
     name = fields.table_name(3)
     settings = recovery_settings(fields)
     fields.check()
-    return ChangeTable(
-        "UpdateContinuousBackups", _existing(tables, name, is_backup_request=True).name, settings=settings
-    )
+    table = _existing(tables, name, is_backup_request=True)
+    return ChangeTable("UpdateContinuousBackups", table.name, settings=settings)
 
 
 def update_time_to_live(fields: Fields, tables: Tables) -> ChangeTable:
@@ -341,7 +349,8 @@ def list_tables(fields: Fields, _: Tables) -> ListTables:
 
 
 def _name_in_arn(arn: str) -> str:
-    if (name := table_name_of(arn)) == arn:
+    name = table_name_of(arn)
+    if name == arn:
         raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
     return name
 
@@ -352,10 +361,13 @@ def policy_request(action: str, fields: Fields, tables: Tables) -> ChangePolicy 
     revision = fields.get("ExpectedRevisionId", str, 1, 255)
     policy = resource_policy(fields, "Policy", required=True) if action == "PutResourcePolicy" else ""
     fields.check()
-    if "/" in (name := _name_in_arn(arn)):
+    name = _name_in_arn(arn)
+    if "/" in name:
         raise invalid("Only tables can have a resource policy")
     table = _existing(tables, name)
-    return TableRequest(action, table) if action == "GetResourcePolicy" else ChangePolicy(table, policy, revision)
+    if action == "GetResourcePolicy":
+        return TableRequest(action, table)
+    return ChangePolicy(table, policy, revision)
 
 
 def tag_request(action: str, fields: Fields, tables: Tables) -> ChangeTable | TableRequest:
@@ -365,7 +377,8 @@ def tag_request(action: str, fields: Fields, tables: Tables) -> ChangeTable | Ta
     if action == "UntagResource":
         tags = dict.fromkeys(fields.strings("TagKeys", None, ELEMENTS_MAX, required=True))
     fields.check()
-    if "/index/" in (name := _name_in_arn(arn)):
+    name = _name_in_arn(arn)
+    if "/index/" in name:
         raise invalid(f"Invalid ResourceArn: An index has no tags of its own: {arn}")
     if action != "ListTagsOfResource":
         return ChangeTable(action, _existing(tables, name).name, tags=tags)

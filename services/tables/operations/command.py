@@ -57,12 +57,10 @@ def run(action: str, data_dir: str, *, json: bool, **options: Any) -> int:
         return _run_mirror(data_dir, as_json=json, **options)
     if action == "list":
         tables = _list_tables(data_dir, options["namespace"])
-        rows = [
-            {"table": f"{each['namespace']}.{each['name']}", "kind": each["kind"], "location": each["location"]}
-            for each in tables
-        ]
-        if json or rows:
-            print_rows(tables if json else rows, as_json=json)
+        if json:
+            print_rows(tables, as_json=True)
+        elif tables:
+            print_rows([_table_row(table) for table in tables], as_json=False)
         else:
             print("there are no tables")
         return 0
@@ -86,31 +84,53 @@ def _list_tables(data_dir: str, namespace: str) -> list[dict[str, Any]]:
     while True:
         page = _request(data_dir, f"/v1/tables/tables?{urlencode({'namespace': namespace, 'page_token': token})}")
         tables += page["tables"]
-        if not (token := page["next_page_token"]):
+        token = page["next_page_token"]
+        if not token:
             return tables
 
 
+def _table_row(table: dict[str, Any]) -> dict[str, object]:
+    return {"table": f"{table['namespace']}.{table['name']}", "kind": table["kind"], "location": table["location"]}
+
+
 def _run_mirror(data_dir: str, verb: str, name: str, *, as_json: bool, **definition: Any) -> int:
-    if verb not in _MIRROR_VERBS and not name:
-        verb, name = "start", verb
+    if verb not in _MIRROR_VERBS and not name:  # `mirror TOPIC` is short for `mirror start TOPIC`.
+        name = verb
+        verb = "start"
     if verb not in _MIRROR_VERBS or (verb in ("start", "stop") and not name):
         raise OperatorError("usage: orrery tables mirror TOPIC | list | status [NAME] | stop NAME")
-    if verb != "start" and any(value is not None for value in definition.values()):
+    if verb == "start":
+        mirror = _start_mirror(data_dir, name, **definition)
+        if as_json:
+            print(dumps(mirror))
+        else:
+            print_rows([status_row(mirror)], as_json=False)
+        return 1 if mirror["state"] == "failed" else 0
+    if any(value is not None for value in definition.values()):
         raise OperatorError(f"--table, --schema and --interval do not apply to `mirror {verb}`")
-    mirrors = [_start_mirror(data_dir, name, **definition)] if verb == "start" else _find_mirrors(data_dir, name)
     if verb == "stop":
-        if len(mirrors) > 1:
-            raise OperatorError(f"{name} has several mirrors; name one of {', '.join(m['table'] for m in mirrors)}")
-        _request(data_dir, f"{MIRRORS_PATH}/{quote(mirrors[0]['table'], safe='')}", method="DELETE")
-        print(dumps({"stopped": mirrors[0]["table"]}) if as_json else f"stopped the mirror to {mirrors[0]['table']}")
+        table = _stop_mirror(data_dir, name)
+        print(dumps({"stopped": table}) if as_json else f"stopped the mirror to {table}")
         return 0
+    mirrors = _find_mirrors(data_dir, name)
     if as_json:
-        print(dumps(mirrors[0] if verb == "start" else mirrors))
+        print(dumps(mirrors))
     elif mirrors:
-        print_rows([_definition_row(each) if verb == "list" else status_row(each) for each in mirrors], as_json=False)
+        to_row = _definition_row if verb == "list" else status_row
+        print_rows([to_row(mirror) for mirror in mirrors], as_json=False)
     else:
         print("there are no mirrors")
-    return int(verb == "start" and mirrors[0]["state"] == "failed")
+    return 0
+
+
+def _stop_mirror(data_dir: str, name: str) -> str:
+    """Deletes the only mirror of a table or topic, and returns the name of its table."""
+    tables: list[str] = [mirror["table"] for mirror in _find_mirrors(data_dir, name)]
+    if len(tables) > 1:
+        raise OperatorError(f"{name} has several mirrors; name one of {', '.join(tables)}")
+    [table] = tables
+    _request(data_dir, f"{MIRRORS_PATH}/{quote(table, safe='')}", method="DELETE")
+    return table
 
 
 def _start_mirror(data_dir: str, topic: str, table: str | None, schema: str | None, interval: int | None) -> Any:
@@ -126,21 +146,23 @@ def _start_mirror(data_dir: str, topic: str, table: str | None, schema: str | No
     body = {"topic": topic, "table": table or "", "columns": columns, "interval_s": interval or 0}
     table = _request(data_dir, MIRRORS_PATH, body)["table"]
     deadline_s = monotonic() + START_WAIT_S
-    while (mirror := _find_mirrors(data_dir, table)[0])["state"] == "starting" and monotonic() < deadline_s:
+    while True:
+        mirror = _find_mirrors(data_dir, table)[0]
+        if mirror["state"] != "starting" or monotonic() >= deadline_s:
+            return mirror
         sleep(0.25)
-    return mirror
 
 
 def _find_mirrors(data_dir: str, name: str) -> list[dict[str, Any]]:
     """Returns the mirror to the table `name`, else the mirrors of the topic `name`. An empty name selects all."""
-    mirrors = [parse_mirror(each) for each in _request(data_dir, MIRRORS_PATH)["mirrors"]]
-    if name:
-        for field in ("table", "topic"):
-            if found := [each for each in mirrors if each[field] == name]:
-                return found
-    if name:
-        raise OperatorError(f"{name} has no mirror; `orrery tables mirror list` shows all")
-    return mirrors
+    mirrors = [parse_mirror(mirror) for mirror in _request(data_dir, MIRRORS_PATH)["mirrors"]]
+    if not name:
+        return mirrors
+    for field in ("table", "topic"):
+        matches = [mirror for mirror in mirrors if mirror[field] == name]
+        if matches:
+            return matches
+    raise OperatorError(f"{name} has no mirror; `orrery tables mirror list` shows all")
 
 
 def parse_mirror(mirror: dict[str, Any]) -> dict[str, Any]:
@@ -156,6 +178,8 @@ def _definition_row(mirror: dict[str, Any]) -> dict[str, object]:
 def status_row(mirror: dict[str, Any]) -> dict[str, object]:
     """Returns the cells that describe a mirror's progress."""
     time = datetime.fromtimestamp(mirror["commit_time_ms"] // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    error = mirror["error"] or (mirror["maintenance_error"] and f"maintenance: {mirror['maintenance_error']}")
+    error = mirror["error"]
+    if not error and mirror["maintenance_error"]:
+        error = f"maintenance: {mirror['maintenance_error']}"
     cells = {key: mirror[key] for key in ("table", "topic", "state", "lag", "rows")}
     return cells | {"committed": time if mirror["commit_time_ms"] else "-", "error": error or "-"}

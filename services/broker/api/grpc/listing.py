@@ -26,17 +26,20 @@ def select_names(
     """Returns the names that a request selects, in order."""
     prefix = request.prefix
     contains = request.contains
-    after = request.after if request.HasField("after") else None
-    found = (name for name in names if name.startswith(prefix) and contains in name and (after is None or name > after))
-    return list(islice(filter(is_visible, sorted(found)), request.limit or None))
+    matches = [name for name in names if name.startswith(prefix) and contains in name]
+    if request.HasField("after"):
+        after = request.after
+        matches = [name for name in matches if name > after]
+    visible = filter(is_visible, sorted(matches))
+    return list(islice(visible, request.limit or None))
 
 
 def response_limits(request: pb.SearchRecordsRequest | pb.ListMessagesRequest) -> tuple[int, int]:
     """Returns the maximum number of results, and the maximum bytes of an excerpt."""
     excerpt_bytes = min(request.excerpt_bytes or DEFAULT_EXCERPT_BYTES, EXCERPT_BYTES_MAX)
-    return min(
-        request.limit or DEFAULT_LIMIT, LIMIT_MAX, max(1, EXCERPT_BYTES_MAX // 2 // excerpt_bytes)
-    ), excerpt_bytes
+    fitting_results = max(1, EXCERPT_BYTES_MAX // 2 // excerpt_bytes)
+    limit = min(request.limit or DEFAULT_LIMIT, LIMIT_MAX, fitting_results)
+    return limit, excerpt_bytes
 
 
 def excerpt(data: bytes | memoryview | None, bytes_max: int) -> pb.Excerpt | None:
@@ -48,20 +51,20 @@ def header_excerpts(
     headers: Headers, bytes_max: int, data_types: Mapping[str, str] | None = None
 ) -> list[pb.HeaderExcerpt]:
     """Returns the first headers, with about `bytes_max` bytes in total."""
-    found = []
+    excerpts = []
+    left_bytes = bytes_max
     for name, value in headers[:HEADERS_MAX]:
-        if bytes_max <= 0:
+        if left_bytes <= 0:
             break
-        encoded = name.encode()
-        found.append(
-            pb.HeaderExcerpt(
-                name=excerpt(encoded, bytes_max),
-                value=excerpt(value, max(0, bytes_max - len(encoded))),
-                data_type=data_types.get(name, "") if data_types else "",
-            )
+        encoded_name = name.encode()
+        header = pb.HeaderExcerpt(
+            name=excerpt(encoded_name, left_bytes),
+            value=excerpt(value, max(0, left_bytes - len(encoded_name))),
+            data_type=data_types.get(name, "") if data_types else "",
         )
-        bytes_max -= HEADER_OVERHEAD_BYTES + len(encoded) + len(value or b"")
-    return found
+        excerpts.append(header)
+        left_bytes -= HEADER_OVERHEAD_BYTES + len(encoded_name) + len(value or b"")
+    return excerpts
 
 
 def any_header_contains(headers: Headers, part: bytes) -> bool:

@@ -58,10 +58,12 @@ def parse_registration(fields: JsonFields, node: str, peer_host: str) -> Registr
     if fault := _weights_error(weights):
         raise HttpError(400, f"Invalid Weights: {fault}")
     instance = _parse_instance(fields, node, name, fields.get_string("Address") or peer_host, weights)
-    read = [_parse_agent_check(check, "CheckID") for check in _check_fields(fields)]
-    named = (_with_default_id_and_name(check, instance, number, len(read)) for number, check in enumerate(read, 1))
-    # If two checks have the same id, the last one wins.
-    return Registration(instance, tuple({fold_case(check.id): check for check in named}.values()))
+    checks = [_parse_agent_check(check, "CheckID") for check in _check_fields(fields)]
+    checks_by_id = {}
+    for number, check in enumerate(checks, 1):
+        named = _with_default_id_and_name(check, instance, number, len(checks))
+        checks_by_id[fold_case(named.id)] = named  # If two checks have the same id, the last one wins.
+    return Registration(instance, tuple(checks_by_id.values()))
 
 
 def parse_catalogue_service(fields: JsonFields, node: str) -> Instance:
@@ -90,15 +92,16 @@ def _parse_instance(fields: JsonFields, node: str, name: str, address: str, weig
     if is_proxy or (connect is not None and not connect.are_all_values_empty):
         raise HttpError(400, "Validation failed: Connect and Proxy are not supported")
     ports = tuple(
-        NamedPort(each.get_string("Name"), each.get_int("Port"), each.get_bool("Default"))
-        for each in fields.get_objects("Ports")
+        NamedPort(port.get_string("Name"), port.get_int("Port"), port.get_bool("Default"))
+        for port in fields.get_objects("Ports")
     )
+    default_port = next((port.port for port in ports if port.is_default), 0)
     return Instance(
         node=node,
         id=fields.get_string("ID") or name,
         service=name,
         address=address,
-        port=fields.get_int("Port") or next((each.port for each in ports if each.is_default), 0),
+        port=fields.get_int("Port") or default_port,
         tags=fields.get_strings("Tags"),
         metadata=fields.get_string_map("Meta"),
         weights=weights,
@@ -116,7 +119,9 @@ def _weights_error(weights: Weights) -> str:
         return "Passing must be greater than 0"
     if weights.warning < 0:
         return "Warning must be greater or equal than 0"
-    return "DNS Weight must be between 0 and 65535" if max(weights.passing, weights.warning) > WEIGHT_MAX else ""
+    if max(weights.passing, weights.warning) > WEIGHT_MAX:
+        return "DNS Weight must be between 0 and 65535"
+    return ""
 
 
 def _check_fields(fields: JsonFields) -> list[JsonFields]:
@@ -127,9 +132,12 @@ def _check_fields(fields: JsonFields) -> list[JsonFields]:
 
 def _with_default_id_and_name(check: CheckDefinition, instance: Instance, number: int, count: int) -> CheckDefinition:
     """Fills in Consul's default check id and name, which clients use in check updates."""
+    default_id = f"service:{instance.id}"
+    if count > 1:
+        default_id += f":{number}"
     return msgspec.structs.replace(
         check,
-        id=check.id or f"service:{instance.id}" + (f":{number}" if count > 1 else ""),
+        id=check.id or default_id,
         name=check.name or f"Service '{instance.service}' check",
         instance_id=instance.id,
     )
