@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
-from services.search.engine.deadline import check_deadline, until_deadline
-from services.search.errors import MAPPER_PARSING
+from services.search.engine.deadline import until_deadline
+from services.search.errors import MAPPER_PARSING, unsupported
 from services.search.mapping.dates import check_format, parse_date
 from services.search.mapping.fields import parse_number
-from services.search.mapping.patterns import Pattern
+from services.search.mapping.patterns import COMPILED_PATTERNS_MAX, Pattern
 from services.search.options import Options, as_list, decode_json, glob_matches
 from services.search.result_size import ResultSize, decoded_size
 
@@ -59,23 +59,27 @@ class _Template:
         return definition
 
 
-def _parse_template(entry: Any) -> _Template:
-    check_deadline()
-    name, body = Options("dynamic_templates", entry, MAPPER_PARSING).only_entry()
-    options = Options(name, body, MAPPER_PARSING)
-    is_regex = options.choice("match_pattern", ("simple", "regex"), "simple") == "regex"
-    conditions: dict[str, list[Callable[[str], bool]]] = {}
-    for condition in _CONDITIONS:
-        if condition not in options.unread:
-            continue
-        patterns = options.texts(condition)
-        if is_regex and condition != "match_mapping_type":
-            conditions[condition] = [Pattern(pattern).matches for pattern in until_deadline(patterns)]
-        else:
-            conditions[condition] = [partial(glob_matches, pattern) for pattern in patterns]
-    template = _Template(conditions, options.object("mapping"))
-    options.finish()
-    return template
+def _parse_templates(entries: list[Any]) -> list[_Template]:
+    templates = []
+    regex_count = 0
+    for entry in until_deadline(entries):
+        name, body = Options("dynamic_templates", entry, MAPPER_PARSING).only_entry()
+        options = Options(name, body, MAPPER_PARSING)
+        is_regex = options.choice("match_pattern", ("simple", "regex"), "simple") == "regex"
+        given = {condition: options.texts(condition) for condition in _CONDITIONS if condition in options.unread}
+        conditions: dict[str, list[Callable[[str], bool]]] = {}
+        for condition, patterns in given.items():
+            if not is_regex or condition == "match_mapping_type":
+                conditions[condition] = [partial(glob_matches, pattern) for pattern in patterns]
+                continue
+            regex_count += len(patterns)
+            if regex_count > COMPILED_PATTERNS_MAX:  # Each new field would compile all of them again.
+                subject = f"a mapping with more than {COMPILED_PATTERNS_MAX} regular expressions"
+                raise unsupported(subject, MAPPER_PARSING)
+            conditions[condition] = [Pattern(pattern).matches for pattern in patterns]
+        templates.append(_Template(conditions, options.object("mapping")))
+        options.finish()
+    return templates
 
 
 def _fill_placeholders(definition: dict[str, Any], path: str, field_type: str, size: ResultSize) -> Any:
@@ -107,7 +111,7 @@ class DynamicRules:
         self._is_first_format = is_first_format
         self._detects_dates = options.flag("date_detection", True)
         self._detects_numbers = options.flag("numeric_detection")
-        self._templates = [_parse_template(entry) for entry in as_list(options.get("dynamic_templates"))]
+        self._templates = _parse_templates(as_list(options.get("dynamic_templates")))
         self._date_formats: list[str] | None = None
         """The formats that replace OpenSearch's default ones, if the mapping lists any."""
         if "dynamic_date_formats" in options.unread:

@@ -71,6 +71,12 @@ def test_analyzers_share_the_memory_of_a_defined_filter():
     assert analysis.analyzer("a").filters[0] is analysis.analyzer("b").filters[0]
 
 
+def test_the_regular_expressions_of_dynamic_templates_are_limited():
+    template = {"all": {"match_pattern": "regex", "match": ["a"] * 300, "mapping": {}}}
+    with pytest.raises(SearchError, match="more than 512 regular expressions"):
+        Mapping({}, {"dynamic_templates": [template, template]})
+
+
 def test_the_paths_of_all_fields_are_limited():
     children = {f"f{number}": {"type": "long"} for number in range(900)}
     with pytest.raises(SearchError, match="paths of all fields"):
