@@ -7,6 +7,7 @@ from typing import Any
 from services.search.engine.deadline import until_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.mapping.analysis import POSITION_GAP, Analyzer
+from services.search.mapping.analyzer_output import AnalyzerOutput
 from services.search.mapping.gram_filters import SCRIPT_TYPES
 from services.search.mapping.limits import new_expanded_size
 from services.search.mapping.mapping import Mapping
@@ -30,11 +31,12 @@ def analyze(mapping: Mapping, body: Any) -> dict[str, Any]:
     count_max = setting_limit(mapping.settings, "analyze.max_token_count")
     size = new_expanded_size("tokens")
     tokens: list[dict[str, Any]] = []
-    for token in _describe_tokens(analyzer, texts):
-        if len(tokens) == count_max:
-            raise SearchError(ILLEGAL_ARGUMENT, f"_analyze produces more than {count_max} tokens")
-        size.add(_TOKEN_BYTES + len(token["token"]))
-        tokens.append(token)
+    with AnalyzerOutput():
+        for token in _describe_tokens(analyzer, texts):
+            if len(tokens) == count_max:
+                raise SearchError(ILLEGAL_ARGUMENT, f"_analyze produces more than {count_max} tokens")
+            size.add(_TOKEN_BYTES + len(token["token"]))
+            tokens.append(token)
     return {"tokens": tokens}
 
 

@@ -40,6 +40,6 @@ def count_output(size: int) -> None:
     if output.size > EXPANDED_BYTES_MAX:
         raise SearchError(
             ILLEGAL_ARGUMENT,
-            f"the tokenizers and filters together produce more than {EXPANDED_BYTES_MAX} characters; "
-            "shorten the texts, or simplify the analyzers",
+            f"the tokenizers and filters together process more than {EXPANDED_BYTES_MAX} characters; "
+            "shorten the texts, or simplify the analyzers and their patterns",
         )

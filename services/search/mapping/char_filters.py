@@ -44,9 +44,9 @@ class EditedText(msgspec.Struct, frozen=True, gc=False):
     segment_starts: list[int]
     """The offset in `text` of each segment after the first."""
     shifts: list[int]
-    """For each segment, the original offset of a character minus its offset in `text`."""
+    """The original offset of a character minus its offset in `text`, for each segment."""
     original_ends: list[int]
-    """For each segment, the highest original offset."""
+    """The highest original offset of each segment."""
 
     def original_offset(self, offset: int) -> int:
         """Converts an offset in `text` to an offset in the filter's input."""

@@ -13,8 +13,8 @@ from typing import Any
 
 import tantivy
 
-from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
+from services.search.mapping.analyzer_output import count_output
 from services.search.work_budget import INLINE_BYTES_MAX, require_thread
 from structures.regexp_cost import check_compile_time
 
@@ -35,6 +35,14 @@ WIDE_MATCHES_MAX = 1024
 _WINDOW_GROWTH = 4
 _SHORT_PROGRAM_SIZE = 32
 """The instructions of a pattern that may match `INLINE_BYTES_MAX` on the event loop. A larger one may match less."""
+_MATCH_BYTES = 128
+"""The size of the spans of one match, which count toward the analyzers' output even if they change nothing."""
+_REPETITIONS_PER_COPY = 16
+"""A text counts toward the analyzers' output once for this many counted repetitions in the pattern.
+
+RE2 can be within all 1,000 repetitions of `[ab]{1000}` at once, and one call then takes minutes on a long text. The
+number of instructions does not show this, because a Unicode class has as many and is fast.
+"""
 
 Span = tuple[int, int]
 """The start and end of a match or a group."""
@@ -50,6 +58,8 @@ _SYNTAX = re.compile(
     r"|\(\?[a-z-]{0,9}U",  # Flags that include `U`.
     re.DOTALL,
 )
+_REPETITION = re.compile(r"\\x\{|\\.|\{(?:\d{1,4},)?(\d{1,4}),?\}", re.DOTALL)
+"""An escape, or a counted repetition with its highest count."""
 _REPLACEMENT = re.compile(r"\\(.)|\$(\d\d?)|\$\{(\w+)\}|([^\\$]+)|.", re.DOTALL)
 """One part of a replacement: an escaped character, a group's number, a group's name, text, or an invalid character."""
 _SURROGATES = range(0xD800, 0xE000)
@@ -161,6 +171,7 @@ class Pattern:
         if compiled.groups > GROUPS_MAX or compiled.programsize > PROGRAM_SIZE_MAX or matches_single_bytes:
             raise SearchError(ILLEGAL_ARGUMENT, f"the pattern [{pattern}] is too complex")
         self.groups: int = compiled.groups
+        self._repetitions = sum(int(count) for count in _REPETITION.findall(pattern) if count)
         self._inline_bytes_max: int = INLINE_BYTES_MAX * _SHORT_PROGRAM_SIZE // compiled.programsize
 
     @property
@@ -168,7 +179,8 @@ class Pattern:
         return _compile(self._source)
 
     def _encode(self, text: str) -> bytes:
-        """Returns the input for RE2. Raises ThreadRequired if matching it could block the event loop."""
+        """Returns the input for RE2. Raises SearchError or ThreadRequired if matching it could take too long."""
+        count_output(len(text) * self._repetitions // _REPETITIONS_PER_COPY)
         data = text.encode()
         if len(data) > self._inline_bytes_max:
             require_thread()
@@ -176,12 +188,10 @@ class Pattern:
 
     def matches(self, text: str) -> bool:
         """Returns whether the whole text matches."""
-        check_deadline()
         return self._compiled.fullmatch(self._encode(text)) is not None
 
     def _search(self, data: bytes, start: int, window: int) -> Any:
         """Returns the next match or None. The window grows until a match ends in its first half."""
-        check_deadline()
         while start + window < len(data):
             match = self._compiled.search(data, start, start + window)
             if match and match.end() <= start + window // 2:
@@ -208,6 +218,7 @@ class Pattern:
             match = self._search(data, next_byte, window)
             if match is None:
                 return
+            count_output(_MATCH_BYTES)
             match_count += 1
             start, end = match.span()
             if not _is_inside_character(data, start):  # `\B` also matches between the bytes of a character.

@@ -147,6 +147,16 @@ def test_the_output_of_a_character_filter_counts(monkeypatch):
         validate_document(Mapping({"analysis": analysis}, {}), json.dumps({"a": ["a"] * 100}).encode())
 
 
+def test_a_pattern_with_many_repetitions_does_not_receive_a_long_text():
+    char_filter = {"type": "pattern_replace", "pattern": "[ab]*a[ab]{1000}[ab]{1000}c"}
+    analyzer = {"tokenizer": "keyword", "char_filter": [char_filter]}
+    mapping = Mapping({"analysis": {"analyzer": {"default": analyzer}}}, {"properties": {"a": {"type": "text"}}})
+    source = json.dumps({"a": "ab" * 2_000_000}).encode()
+    with pytest.raises(SearchError, match="their patterns"):
+        validate_document(mapping, source)
+    assert "t:a" not in index_entries(mapping, Document("1", source, 1))[0].fields
+
+
 def test_a_large_pattern_matches_a_long_text_only_in_a_thread():
     pattern = Pattern("[ab]*a[ab]{1000}c")
     with patch("services.search.mapping.patterns.require_thread") as require_thread:
