@@ -124,7 +124,10 @@ class Pipelines:
         """Adds the values of an aggregation such as `derivative` to the buckets of a histogram."""
         options = aggregation.options
         name = self._name(aggregation)
-        inputs = [self._input(bucket, path, options["gaps"]) for bucket in buckets]
+        gap_policy = options["gaps"]
+        if aggregation.kind == "cumulative_sum":  # It accepts any policy, but an empty bucket always adds nothing.
+            gap_policy = "skip"
+        inputs = [self._input(bucket, path, gap_policy) for bucket in buckets]
         if aggregation.kind == "cumulative_sum":
             results = _cumulative_sums(inputs)
         elif aggregation.kind in ("moving_avg", "moving_fn"):

@@ -153,6 +153,13 @@ def test_pipelines_in_a_histogram(aggregate, pipeline, expected):
     assert [each.get("p") for each in aggregate(quarters(**pipeline))["buckets"]] == expected
 
 
+@pytest.mark.parametrize("gap_policy", ["skip", "insert_zeros", "keep_values"])
+def test_a_cumulative_sum_adds_nothing_for_an_empty_bucket(aggregate, gap_policy):
+    body = quarters(cumulative_sum={"buckets_path": "total", "gap_policy": gap_policy})
+    body["aggs"]["total"] = {"cumulative_sum": {"buckets_path": "_count"}}
+    assert [bucket["p"]["value"] for bucket in aggregate(body)["buckets"]] == [3, 8, 8]
+
+
 def test_pipelines_beside_an_aggregation(aggregate):
     assert aggregate(sibling("max_bucket"))["p"] == {"value": 23, "keys": ["a"]}
     assert aggregate(sibling("stats_bucket"))["p"] == {"count": 3, "min": 4, "max": 23, "avg": 12, "sum": 36}
