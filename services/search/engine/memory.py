@@ -11,11 +11,6 @@ ITEMS_PER_STORED_ITEM = 4
 """Ordinary requests must work on a shard of any size, so this many items are allowed for each stored row or value."""
 
 
-def bytes_max() -> int:
-    """Returns the limit in bytes."""
-    return QUERY_BYTES_MAX
-
-
 def items_max(item_bytes: int, stored_items: int = 0) -> int:
     """Returns the number of items of one size that a search can hold."""
     return max(QUERY_BYTES_MAX // item_bytes, ITEMS_PER_STORED_ITEM * stored_items)

@@ -131,7 +131,7 @@ class _Translator:
 
     def _count_bytes(self, size: int) -> None:
         self._term_bytes += size
-        if self._term_bytes > memory.bytes_max():
+        if self._term_bytes > memory.QUERY_BYTES_MAX:
             raise QueryFailed("the clauses of the query select too many terms; use fewer or narrower clauses")
 
     def _computed(self, query: q.Query, *, scores: bool) -> Native:
@@ -242,7 +242,7 @@ class _Translator:
         size = TERM_BYTES * len(terms)
         if type(terms[0]) is str:
             size += 2 * sum(map(len, terms))  # Both Python and tantivy have a copy of the text.
-        self._count_bytes(min(size, int(TERM_SET_SHARE * memory.bytes_max())))
+        self._count_bytes(min(size, int(TERM_SET_SHARE * memory.QUERY_BYTES_MAX)))
         return Native.term_set_query(self._snapshot.schema, slot, terms)
 
     def _fuzzy(self, query: q.Fuzzy, slot: str) -> Native:
@@ -275,7 +275,7 @@ class _Translator:
 
 
 def _position_bytes_max() -> int:
-    return int(POSITIONS_SHARE * memory.bytes_max())
+    return int(POSITIONS_SHARE * memory.QUERY_BYTES_MAX)
 
 
 def _as_regexp(query: q.Wildcard) -> q.Regexp:
