@@ -35,6 +35,8 @@ DOCUMENT = {
 }
 ALL_TAGS = {"terms": {"field": "tags", "size": 60_000}}
 EMPTY_BUCKETS = {"histogram": {"field": "k", "interval": 1, "missing": 0, "extended_bounds": {"min": 0, "max": 60_000}}}
+MANY_PERCENTS = [number / 10_000 for number in range(1_000_000)]
+WORD_OR_PAIR = {"any_of": {"intervals": [{"match": {"query": "a"}}, {"match": {"query": "a b"}}]}}
 PHRASE = {"match_phrase": {"repeated": {"query": "a b a b", "slop": 3}}}
 
 
@@ -65,6 +67,7 @@ SEARCHES = {
     "sloppy phrases": any_of(PHRASE, 250),
     "phrase prefixes": any_of({"match_phrase_prefix": {"repeated": {"query": "a a a b", "slop": 1}}}, 200),
     "intervals": any_of({"intervals": {"repeated": {"match": {"query": "a b a b a b"}}}}, 10),
+    "interval choices": {"query": {"intervals": {"repeated": {"all_of": {"intervals": [WORD_OR_PAIR] * 8}}}}},
     "spans": {"query": {"span_near": {"clauses": [{"span_term": {"repeated": "a"}}] * 10, "slop": 100}}},
     "field patterns": {"query": {"multi_match": {"query": "a", "fields": [f"*x{n}*" for n in range(1000)]}}},
     "long text on all fields": {"query": {"multi_match": {"query": "x" * 100_000, "fields": ["*"]}}},
@@ -85,6 +88,10 @@ SEARCHES = {
     "long aggregation name": under(EMPTY_BUCKETS, {"max": {"field": "n"}}, name="x" * 1_000_000),
     "long meta": under(EMPTY_BUCKETS, {"max": {"field": "n"}, "meta": {"note": "x" * 1_000_000}}),
     "percentiles": under(EMPTY_BUCKETS, {"percentiles": {"field": "n", "percents": [n / 10 for n in range(1000)]}}),
+    "many percents": under(EMPTY_BUCKETS, {"percentiles": {"field": "n", "percents": MANY_PERCENTS}}),
+    "moving window": under(
+        EMPTY_BUCKETS, {"moving_avg": {"buckets_path": "_count", "model": "ewma", "window": 60_000}}
+    ),
     "composite keys": {
         "size": 0,
         "aggs": {
