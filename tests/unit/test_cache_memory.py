@@ -169,7 +169,7 @@ def test_re2_does_not_cache_promql_patterns_a_second_time():
 
 def test_native_token_filters_share_one_cache():
     pytest.importorskip("tantivy")
-    filters = import_module("services.search.mapping.token_filters")
+    filters = import_module("services.search.mapping.term_filters")
     filters._apply_cached.cache_clear()
-    assert [filters._native("stemmer", each)("walked") for each in ("english", "german")] == ["walk", "walked"]
+    assert [filters.native_filter("stemmer", each)("walked") for each in ("english", "german")] == ["walk", "walked"]
     assert filters._apply_cached.cache_info().currsize == 2

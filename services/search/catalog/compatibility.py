@@ -11,9 +11,9 @@ from typing import Any
 from cluster.service.features import Features
 from services.search.catalog.model import Catalog, Index
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
+from services.search.mapping.language_filters import LANGUAGES
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.settings import flatten_settings, nest_settings
-from services.search.mapping.token_filters import LANGUAGES
 from services.search.options import as_list
 
 INDEX_FORMAT_2 = "index-format-2"

@@ -19,8 +19,7 @@ from services.search.mapping.analysis import Analyzer, fits_simple_analyzer
 from services.search.mapping.analyzer_output import AnalyzerOutput
 from services.search.mapping.document_parser import Parser, is_plain
 from services.search.mapping.entries import EntryBuilder, long_text_mark
-from services.search.mapping.fields import LONG_TEXT_MIN, MARKS, NODE, Field
-from services.search.mapping.fields import NODE_BITS as NODE_BITS
+from services.search.mapping.fields import LONG_TEXT_MIN, MARKS, NODE, NODE_BITS, Field
 from services.search.mapping.limits import DEPTH_MAX
 from services.search.mapping.mapping import Mapping
 from services.search.options import decode_json

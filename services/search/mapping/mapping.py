@@ -15,7 +15,6 @@ from services.search.mapping.dynamic import DynamicRules
 from services.search.mapping.field_definitions import build_field
 from services.search.mapping.fields import FLAT_TYPES, IGNORED, Field
 from services.search.mapping.limits import CHARACTER_BYTES_MAX, new_expanded_size
-from services.search.mapping.merging import PATH_BYTES_MAX as PATH_BYTES_MAX
 from services.search.mapping.merging import merge_definitions
 from services.search.mapping.settings import LIMITS, setting_limit
 from services.search.options import Options, as_list, check_patterns, glob_matches

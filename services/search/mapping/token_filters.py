@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from services.search.engine.interface import lowercase
 from services.search.mapping.char_filters import apply_edits, grown_length_max, parse_rules, pattern_edits
 from services.search.mapping.gram_filters import CjkBigrams, Shingles, grams
-from services.search.mapping.language_filters import LANGUAGES as LANGUAGES
 from services.search.mapping.language_filters import elision_filter, stemmer_filter, stop_filter
 from services.search.mapping.limits import FILTERS_MAX
 from services.search.mapping.patterns import Pattern, Span

@@ -12,7 +12,8 @@ from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, QUERY_SHARD, SearchError, unsupported
 from services.search.mapping.analysis import Analyzer
 from services.search.mapping.fields import INTEGER_BITS, MARKS, Field, encode_address, is_negative, parse_number
-from services.search.mapping.mapping import PATH_BYTES_MAX, Mapping
+from services.search.mapping.mapping import Mapping
+from services.search.mapping.merging import PATH_BYTES_MAX
 from services.search.mapping.settings import setting_limit
 from services.search.options import as_list, as_text
 from services.search.query import shingles

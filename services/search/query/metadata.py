@@ -8,8 +8,7 @@ from services.search.engine import field_kinds
 from services.search.engine import query as q
 from services.search.engine.deadline import until_deadline
 from services.search.errors import QUERY_SHARD, unsupported
-from services.search.mapping.documents import NODE_BITS
-from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, Field
+from services.search.mapping.fields import MARKS, NESTED_MARK, NODE, NODE_BITS, Field
 from services.search.options import check_patterns, glob_matches
 from services.search.query.combining import constant_score
 from services.search.query.limits import LONG_MAX
