@@ -27,12 +27,15 @@ def geoadd(session: Session, argv: Argv) -> Reply:
     while begin < len(argv) and argv[begin].upper() in (b"NX", b"XX", b"CH"):
         begin += 1
     options = {option.upper() for option in argv[2:begin]}
-    if (len(argv) - begin) % 3 or options.issuperset((b"NX", b"XX")):
+    triples = argv[begin:]
+    if not triples or len(triples) % 3 or options.issuperset((b"NX", b"XX")):
         raise CommandError(SYNTAX)
-    places = list[bytes]()
-    for at in range(begin, len(argv), 3):
-        places += b"%d" % geohash.encode(*_parse_coordinates(argv[at], argv[at + 1])), argv[at + 2]
-    return add_members(session, argv[1], places, options)
+    pairs = list[bytes]()
+    for start in range(0, len(triples), 3):
+        longitude, latitude = _parse_coordinates(triples[start], triples[start + 1])
+        member = triples[start + 2]
+        pairs += b"%d" % geohash.encode(longitude, latitude), member
+    return add_members(session, argv[1], pairs, options)
 
 
 def _parse_coordinates(longitude_word: bytes, latitude_word: bytes) -> tuple[float, float]:

@@ -79,6 +79,13 @@ async def test_blocked_sorted_set_pops_are_served_in_order(client: Client) -> No
     assert client("EXEC") == [NULL_ARRAY_REPLY]
 
 
+@pytest.mark.parametrize("options", ["NX CH CH", "XX CH CH", "CH CH CH"])
+def test_geoadd_without_locations_is_a_syntax_error(client: Client, options: str) -> None:
+    with pytest.raises(CommandError, match="ERR syntax error"):
+        client("GEOADD", "places", *options.split())
+    assert client("EXISTS", "places") == 0
+
+
 def test_object_encoding_matches_redis(client: Client) -> None:
     for add, name, small, large in (
         ("SADD", "intset", range(512), range(513)),
