@@ -147,12 +147,14 @@ class ListValue(CollectionValue, gc=False, eq=False):
 
     def pop_tail(self, count: int) -> list[bytes]:
         """Pops `count` elements from the tail, last first. `count` must not exceed the length."""
+        if count == 0:
+            return []
         block, block_length = self._head_or_tail_block(-1)
         if count >= block_length and isinstance(self._content, _Blocks):
             return self._replace(self._count - count, self._count, ())[::-1]
         # With the terminators moved in front of the elements, the first piece is as long as the remaining elements.
         shifted = b"\xff" + block[:-1]
-        end = len(shifted.rsplit(b"\xff", count)[0]) if count else len(block)
+        end = len(shifted.rsplit(b"\xff", count)[0])
         self._replace_head_or_tail_block(-1, block[:end], -count)
         return _unpack_elements(block[end:])[::-1]
 
@@ -241,7 +243,8 @@ class ListValue(CollectionValue, gc=False, eq=False):
     def remove(self, element: bytes, count: int) -> int:
         """Removes matching elements: the first `count`, the last `-count` if negative, or all for 0."""
         matches = self.indexes_of(element, from_end=count < 0)
-        removed = set(islice(matches, abs(count)) if count else matches)
+        limit = min(abs(count), self._count) if count else None  # `islice` rejects 2**63.
+        removed = set(islice(matches, limit))
         if removed:
             begin = min(removed)
             end = max(removed) + 1

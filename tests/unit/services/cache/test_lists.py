@@ -11,6 +11,12 @@ from tests.unit.services.cache.client import Client
 ELEMENTS = (b"", b"\xff", b"\xfd\x01", b"\xfe", b"x" * 100, b"x" * 2000, *(b"%d" % number for number in range(50)))
 
 
+def test_lrem_with_the_lowest_count_removes_all_matches(client: Client) -> None:
+    client("RPUSH", "list", "a", "b", "a")
+    assert client("LREM", "list", -(2**63), "a") == 2
+    assert client("LRANGE", "list", 0, -1) == [b"b"]
+
+
 @pytest.mark.slow
 def test_multi_block_list_matches_python_list() -> None:
     rng = random.Random(1)
