@@ -88,7 +88,6 @@ def _select_range(
     `argv` holds the key, both bounds and the options. Options may set the range type and direction only if `by` and
     `reverse` are None.
     """
-
     with_scores = False
     offset = 0
     limit = -1

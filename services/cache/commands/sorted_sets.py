@@ -46,7 +46,7 @@ def zincrby(session: Session, argv: Argv) -> Reply:
 
 
 def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) -> Reply:
-    """Implements ZADD for alternating scores and members."""
+    """Implements ZADD for alternating scores and members. `pairs` must not be empty."""
     database = session.database
     scores = list(map(parse_float, pairs[::2]))
     members = pairs[1::2]
@@ -68,8 +68,20 @@ def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) 
     updated = 0
     stored_score = None
     for member, given_score in zip(members, scores, strict=True):
-        score = _score_to_store(value.score(member), given_score, options) if options else given_score
-        if score is None:
+        score = given_score
+        old_score = value.score(member) if options else None  # Only the options need it before the write.
+        if old_score is not None:
+            if increments:
+                score += old_score
+                if math.isnan(score):
+                    raise CommandError("ERR resulting score is not a number (NaN)")
+            if b"NX" in options:
+                continue
+            if b"GT" in options and score <= old_score:
+                continue
+            if b"LT" in options and score >= old_score:
+                continue
+        elif b"XX" in options:
             continue
         old_score = value.put(member, score)
         stored_score = score
@@ -84,23 +96,6 @@ def add_members(session: Session, key: bytes, pairs: Argv, options: set[bytes]) 
     if b"CH" in options:
         return added + updated
     return added
-
-
-def _score_to_store(old_score: float | None, score: float, options: set[bytes]) -> float | None:
-    """Applies the options of ZADD to one member. Returns None if they forbid the write."""
-    if old_score is None:
-        return None if b"XX" in options else score
-    if b"INCR" in options:
-        score += old_score
-        if math.isnan(score):
-            raise CommandError("ERR resulting score is not a number (NaN)")
-    if b"NX" in options:
-        return None
-    if b"GT" in options and score <= old_score:
-        return None
-    if b"LT" in options and score >= old_score:
-        return None
-    return score
 
 
 @command("ZREM", -3, "write fast", "sorted_set", keys=(1, 1, 1))

@@ -81,7 +81,8 @@ def query_range(table: Table, index: Index | None, conditions: KeyConditions) ->
     for key in schema.partition:
         op, values = _operands(schema, key, conditions)
         if op != "=":
-            raise invalid(_UNSUPPORTED + _EQUAL_HASH_KEYS if is_compound else _UNSUPPORTED)
+            detail = _EQUAL_HASH_KEYS if is_compound else ""
+            raise invalid(_UNSUPPORTED + detail)
         partition[key.name] = values[0]
     prefix = entry_prefix(table, index, partition)
     count = len(conditions) - len(partition)

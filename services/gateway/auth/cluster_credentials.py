@@ -91,7 +91,7 @@ class CredentialStrippingHandler:
             if tokens := {value for header, value in exchange.cluster_credentials if header == _IN_QUERY}:
                 path, _, query = exchange.upstream_target.partition(b"?")
                 rest = b"&".join(part for part in query.split(b"&") if part not in tokens)
-                exchange.upstream_target = path + b"?" + rest if rest else path
+                exchange.upstream_target = (path + b"?" + rest) if rest else path
         self._handler.handle(exchange)
 
 
