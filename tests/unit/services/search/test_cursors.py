@@ -135,15 +135,15 @@ def test_the_steps_of_a_request_share_their_time_on_the_event_loop():
 
 
 async def test_a_cancelled_step_holds_the_lock_until_its_thread_ends():
-    lock = asyncio.Lock()
+    lock = asyncio.Semaphore(1)
     may_end = threading.Event()
-    request = asyncio.create_task(WorkBudget(lock).run_in_thread(partial(may_end.wait, 60)))
+    request = asyncio.create_task(WorkBudget(lock, count().__next__).run_in_thread(partial(may_end.wait, 60)))
     await asyncio.sleep(0)
     request.cancel()
     await asyncio.wait([request])
     was_locked = lock.locked()
     may_end.set()
-    assert (was_locked, await WorkBudget(lock).run_in_thread(may_end.is_set)) == (True, True)
+    assert (was_locked, await WorkBudget(lock, count().__next__).run_in_thread(may_end.is_set)) == (True, True)
 
 
 def test_the_values_at_a_path_need_no_copy_of_it():
