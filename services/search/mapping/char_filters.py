@@ -9,10 +9,10 @@ from typing import TypeAlias
 
 import msgspec
 
-from services.search.engine.deadline import check_deadline
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError, unsupported
 from services.search.mapping import patterns
 from services.search.mapping.analyzer_output import count_output
+from services.search.mapping.limits import ITEM_SIZE
 from services.search.mapping.tokenizers import Token, Tokenizer, find_matches
 from services.search.options import Options, trim
 
@@ -178,9 +178,10 @@ def _mapping(options: Options) -> CharFilter:
     def find_edits(text: str) -> Iterator[Edit]:
         offset = 0
         while match := first_characters.search(text, offset):
-            check_deadline()
             start, offset = match.span()
-            for length in key_lengths.get(match[0], ()):
+            lengths = key_lengths.get(match[0], ())
+            count_output(ITEM_SIZE * len(lengths))  # Each length produces a candidate, even if no rule has it.
+            for length in lengths:
                 key = text[start : start + length]
                 if key in rules:
                     offset = start + len(key)

@@ -147,6 +147,14 @@ def test_the_output_of_a_character_filter_counts(monkeypatch):
         validate_document(Mapping({"analysis": analysis}, {}), json.dumps({"a": ["a"] * 100}).encode())
 
 
+def test_the_candidates_of_a_character_mapping_count(monkeypatch):
+    monkeypatch.setattr(analyzer_output, "EXPANDED_BYTES_MAX", 50_000)
+    char_filter = {"type": "mapping", "mappings": ["a" * length + "b=>x" for length in range(1, 256)]}
+    analysis = {"analyzer": {"default": {"tokenizer": "keyword", "char_filter": [char_filter]}}}
+    with pytest.raises(SearchError, match="tokenizers and filters together"):
+        validate_document(Mapping({"analysis": analysis}, {}), json.dumps({"a": "a" * 500}).encode())
+
+
 def test_a_pattern_with_many_repetitions_does_not_receive_a_long_text():
     char_filter = {"type": "pattern_replace", "pattern": "[ab]*a[ab]{1000}[ab]{1000}c"}
     analyzer = {"tokenizer": "keyword", "char_filter": [char_filter]}
