@@ -13,7 +13,7 @@ from services.search.api.source_option import SOURCE_PARAMETERS, SourceSelector,
 from services.search.api.write_options import VERSION_TYPES, long_option
 from services.search.catalog.model import Catalog, Index, index_not_found
 from services.search.catalog.store import CatalogStore
-from services.search.engine.field_kinds import is_indexed
+from services.search.engine.field_kinds import UNINDEXED, kind_of
 from services.search.errors import ILLEGAL_ARGUMENT, SearchError
 from services.search.execution.hits import HITS_BYTES_MAX
 from services.search.execution.returned_fields import within_limits
@@ -253,7 +253,7 @@ def _stored_fields(mapping: Mapping, names: list[str], encoded: bytes) -> dict[s
         field = mapping.fields.get(name)
         if field is None or not field.is_stored or field.scope:
             continue
-        if not is_indexed(field.key):
+        if kind_of(field.key) == UNINDEXED:
             values = values_at(source, field.name)
         else:
             rendered = (source_value(field, value) for value in parsed.get(field.name, ()))
