@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from services.search.api.alias_actions import apply_alias_actions
+from services.search.api.alias_actions import apply_actions, authorize_actions
 from services.search.api.descriptions import encode_definitions, find_indexes
 from services.search.api.name_patterns import select_aliases, split_patterns
 from services.search.api.rest import ACKNOWLEDGED, Call, RestApi
@@ -81,7 +81,8 @@ class AliasApi:
         budget = self._catalog.budget()
 
         async def edit(catalog: Catalog) -> None:
-            apply = partial(apply_alias_actions, call, self._catalog, catalog, actions)
+            authorized = await authorize_actions(call.caller, catalog, actions)
+            apply = partial(apply_actions, self._catalog, catalog, authorized, call.size)
             catalog.indexes = await budget.run(apply, [actions])
 
         await self._catalog.change(edit)

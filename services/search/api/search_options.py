@@ -145,7 +145,7 @@ def index_boosts(value: Any, catalog: Catalog, caller: Caller, expansion: Expans
         entries += Options("indices_boost", element).unread.items()
     if len(entries) > PATTERNS_MAX:
         raise unsupported(f"[indices_boost] with more than {PATTERNS_MAX} entries")
-    # The limits on one list of indexes apply to all entries together.
+    # This call applies the time limit of one list of indexes to all entries together.
     catalog.resolve(",".join(name for name, _ in entries), caller, "read", expansion)
     boosts: dict[str, float] = {}
     for name, factor in entries:

@@ -4,7 +4,10 @@ import asyncio
 import json
 from unittest.mock import patch
 
+from cluster.pipeline.core import ClientRequest
+from services.search.api.response_filter import ResponseFilter
 from services.search.coordinator.searches import Searches
+from services.search.engine.deadline import timed_out
 from services.search.work_budget import WorkBudget
 from tests.sim.services.search.test_api import EVERYTHING, assert_rejected, count, succeed
 from tests.sim.services.search.test_requests import run_client
@@ -232,5 +235,56 @@ def test_sorts_and_aggregations_read_the_name_of_the_index():
             ("c", 1),
         ]
         assert [each["key"]["i"] for each in found["pages"]["buckets"]] == ["b", "c"]
+
+    run_client(steps)
+
+
+def test_a_get_returns_stored_ranges():
+    async def steps(call):
+        mappings = {"properties": {"pages": {"type": "integer_range", "store": True}}}
+        await succeed(call, "PUT", "/books", {"mappings": mappings})
+        await succeed(call, "PUT", "/books/_doc/1", {"pages": {"gte": 1, "lte": 5}})
+        document = await succeed(call, "GET", "/books/_doc/1?stored_fields=pages")
+        assert document["fields"] == {"pages": [{"gte": 1, "lte": 5}]}
+
+    run_client(steps)
+
+
+def test_only_a_repeatable_request_fails_if_filter_path_times_out():
+    async def steps(call):
+        with patch.object(ResponseFilter, "apply", side_effect=timed_out()):
+            written = await succeed(call, "PUT", "/books/_doc/1?refresh&filter_path=result", {"n": 1})
+            assert written["result"] == "created"
+            assert written["_id"] == "1"
+            page = await succeed(call, "POST", "/books/_search?scroll=1m&filter_path=took")
+            assert len(page["hits"]["hits"]) == 1
+            page = await succeed(call, "POST", "/_search/scroll?filter_path=took", {"scroll_id": page["_scroll_id"]})
+            assert page["hits"]["hits"] == []
+            status, _ = await call("GET", "/books/_doc/1?filter_path=found")
+            assert status == 504
+
+    run_client(steps)
+
+
+def test_the_grants_of_many_alias_actions_are_not_checked_in_a_thread():
+    checks_by_step = []
+    run_in_thread = WorkBudget.run_in_thread
+
+    async def steps(call):
+        async def count_checks(*arguments, **options):
+            earlier_checks = require.call_count
+            result = await run_in_thread(*arguments, **options)
+            checks_by_step.append(require.call_count - earlier_checks)
+            return result
+
+        await succeed(call, "PUT", "/books")
+        actions = [{"add": {"index": "books", "alias": f"tenant-{number}"}} for number in range(500)]
+        with (
+            patch.object(ClientRequest, "require", autospec=True, side_effect=ClientRequest.require) as require,
+            patch.object(WorkBudget, "run_in_thread", count_checks),
+        ):
+            await succeed(call, "POST", "/_aliases", {"actions": actions})
+        assert require.call_count >= len(actions)
+        assert checks_by_step == [0]
 
     run_client(steps)
