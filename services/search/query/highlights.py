@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import msgspec
-from msgspec import Struct
 from msgspec.structs import replace
 
 from services.search.engine import query as q
@@ -25,16 +24,6 @@ _IGNORED_OPTIONS = (
     "boundary_chars", "boundary_max_scan", "boundary_scanner", "boundary_scanner_locale", "force_source", "fragmenter",
     "phrase_limit",
 )  # fmt: skip
-
-
-class _FieldClauses(Struct, frozen=True):
-    """The distinct clauses that are highlighted in one field."""
-
-    query: q.Query
-    encoded_bytes: int
-
-
-_NO_CLAUSES = _FieldClauses(q.NOTHING, 0)
 
 
 def highlighted_leaves(query: q.Query) -> Iterator[Leaf]:
@@ -63,8 +52,7 @@ def compile_highlights(compiler: QueryCompiler, body: dict[str, Any], query: q.Q
         entries.extend(Options("fields", fields).unread.items())
 
     highlights = {}
-    clause_bytes = {}
-    main_clauses: dict[bool, dict[str, _FieldClauses]] = {}  # The key is `any_field`.
+    main_clauses: dict[bool, dict[str, q.Query]] = {}  # The key is `any_field`.
     for pattern, field_body in entries[:PATTERNS_MAX]:
         options = Options("highlight", body | Options("highlight", field_body).unread)
         any_field = not options.flag("require_field_match", True)
@@ -80,13 +68,12 @@ def compile_highlights(compiler: QueryCompiler, body: dict[str, Any], query: q.Q
         for field in mapping.matching(pattern):
             if field.type not in STRING_TYPES:
                 continue
-            field_clauses = clauses.get(ANY_FIELD if any_field else field.key, _NO_CLAUSES)
-            highlight = replace(template, field=field.name, query=field_clauses.query)
+            field_query = clauses.get(ANY_FIELD if any_field else field.key, q.NOTHING)
+            highlight = replace(template, field=field.name, query=field_query)
             if index_length_max < template.length_max and _is_analyzed_again(mapping, field, highlighter):
                 highlight = replace(highlight, length_max=index_length_max, rejects_longer=True)
             highlights[field.name] = highlight
-            clause_bytes[field.name] = field_clauses.encoded_bytes
-    compiler.count_field_bytes(FIELD_BYTES * len(highlights) + sum(clause_bytes.values()))
+    compiler.count_field_bytes(FIELD_BYTES * len(highlights))
     return list(highlights.values())
 
 
@@ -122,18 +109,14 @@ def _first_tag(options: Options, key: str, default: str) -> str:
     return tags[0][:TAG_LENGTH_MAX] if tags else default
 
 
-def _clauses_by_field(query: q.Query, *, any_field: bool) -> dict[str, _FieldClauses]:
-    """Returns the clauses of a query by the key of their field, or all of them under `ANY_FIELD`."""
+def _clauses_by_field(query: q.Query, *, any_field: bool) -> dict[str, q.Query]:
+    """Returns the distinct clauses of a query by the key of their field, or all of them under `ANY_FIELD`."""
     leaves_by_field: dict[str, dict[bytes, q.Query]] = {}
     for original in highlighted_leaves(query):
         leaf = replace(original, field=ANY_FIELD) if any_field else original
         leaves_by_encoding = leaves_by_field.setdefault(leaf.field, {})
-        leaves_by_encoding[msgspec.msgpack.encode(leaf)] = leaf
-    clauses = {}
-    for key, leaves_by_encoding in leaves_by_field.items():
-        encoded_bytes = sum(len(encoding) for encoding in leaves_by_encoding)
-        clauses[key] = _FieldClauses(q.Bool(should=tuple(leaves_by_encoding.values())), encoded_bytes)
-    return clauses
+        leaves_by_encoding[msgspec.msgpack.encode(leaf)] = leaf  # A leaf that contains a list is not hashable.
+    return {key: q.Bool(should=tuple(leaves.values())) for key, leaves in leaves_by_field.items()}
 
 
 def _is_analyzed_again(mapping: Mapping, field: Field, highlighter: str) -> bool:

@@ -25,7 +25,7 @@ from services.search.query.metadata import METADATA
 from services.search.query.ranges import DateOptions, or_zero, range_relation, value_range
 from services.search.query.regexp import FLAGS, compile_regexp
 from services.search.query.strict import check_negated_existence, check_negated_field
-from services.search.query.wildcards import PATTERN_LENGTH_MAX, Pattern, is_prefix_pattern, prefix_pattern
+from services.search.query.wildcards import WILDCARD_LENGTH_MAX, Pattern, is_prefix_pattern, prefix_pattern
 
 STRING_TYPES = ("text", "keyword")
 _REGEXP_OPERATORS = frozenset('.?+*|{[()"\\#@&<~')
@@ -142,7 +142,7 @@ class Leaves:
     def terms(self, field: Field, values: list[Any]) -> q.Query:
         """Returns the query for any of the exact values."""
         limit = setting_limit(self.mapping.settings, "max_terms_count")
-        if len(values) > max(limit, 1):
+        if len(values) > max(limit, 1):  # One value is accepted even if the setting is 0.
             subject = f"The number of terms [{len(values)}] used in the Terms Query request"
             raise _over_limit(subject, limit, "max_terms_count")
         check_searchable(field)
@@ -194,8 +194,8 @@ class Leaves:
         With `spans_words`, a prefix can match several words of a `search_as_you_type` field.
         """
         self.count_clauses()
-        if len(pattern) + sum(map(len, pattern)) > PATTERN_LENGTH_MAX:
-            raise unsupported(f"a pattern of more than {PATTERN_LENGTH_MAX} characters")
+        if len(pattern) + sum(map(len, pattern)) > WILDCARD_LENGTH_MAX:
+            raise unsupported(f"a pattern of more than {WILDCARD_LENGTH_MAX} characters")
         if is_prefix_pattern(pattern):
             advice = " For optimised prefix queries on text fields please enable [index_prefixes]."
             self.check_expensive("[prefix] queries", advice)

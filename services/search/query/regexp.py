@@ -52,7 +52,7 @@ def compile_regexp(field: str, text: str, flags: int = FLAGS["ALL"], *, ignore_c
         raise unsupported(f"a regular expression of more than {REGEXP_LENGTH_MAX} characters")
     require_thread()
     operands = _Parser(text, flags, ignore_case=ignore_case).parse()
-    patterns = [f"(?s){operand}" for operand in operands]
+    patterns = [f"(?s){operand}" for operand in operands]  # With this flag, a dot also matches a line feed.
     try:
         for pattern in until_deadline(patterns):
             regexp_matcher(pattern)

@@ -9,7 +9,7 @@ from services.search.engine.deadline import check_deadline
 Pattern: TypeAlias = list[list[str | None]]
 """The characters of the parts between the `*` of a pattern. None stands for `?`."""
 
-PATTERN_LENGTH_MAX = 1000
+WILDCARD_LENGTH_MAX = 1000
 _ESCAPE_OR_LITERAL = re.compile(r"\\.?|(?P<literal>[^\\*?]+)", re.DOTALL)
 
 
@@ -60,6 +60,6 @@ def normalize_wildcard(text: str, normalize: Callable[[str], str]) -> str:
         return normalize(piece["literal"])
 
     # Even if all its characters are escaped, such a pattern is too long. It is rejected without this work.
-    if len(text) > 2 * PATTERN_LENGTH_MAX:
+    if len(text) > 2 * WILDCARD_LENGTH_MAX:
         return text
     return _ESCAPE_OR_LITERAL.sub(convert, text)

@@ -149,11 +149,10 @@ def test_the_deadline_ends_the_analysis_of_a_text_without_terms_in_many_fields()
     ("kind", "hit_options"),
     [
         ("text", {"highlight": {"fields": {"*": {}}}}),
-        ("text", {"highlight": {"fields": {"f0": {}}, "highlight_query": {"term": {"f0": "a" * 15_000}}}}),
         ("text", {"fields": ["*"]}),
         ("long", {"docvalue_fields": [{"field": "f0", "format": "0" * width} for width in range(1, 100)]}),
     ],
-    ids=["highlighted fields", "highlighted terms", "fields", "formats"],
+    ids=["highlighted fields", "fields", "formats"],
 )
 def test_the_fields_of_all_hits_share_the_memory_of_a_request(monkeypatch, kind, hit_options):
     def compile_top_hits(names):
@@ -164,6 +163,16 @@ def test_the_fields_of_all_hits_share_the_memory_of_a_request(monkeypatch, kind,
     compile_top_hits(["first"])
     with pytest.raises(SearchError, match="highlighted and returned fields exceed"):
         compile_top_hits(["first", "second"])
+
+
+def test_highlighted_fields_share_the_terms_of_a_query(monkeypatch):
+    monkeypatch.setattr("services.search.query.dsl.REQUEST_BYTES_MAX", 20_000)
+    query = {"terms": {"f0": [f"term{number}" for number in range(1000)]}}
+    highlight = {"fields": {"*": {}}, "require_field_match": False}
+    plan = compile_search("a", fields_of_type("keyword"), {"query": query, "highlight": highlight}, 0)
+    first, *others = plan.page.highlights
+    assert len(others) == 99
+    assert all(other.query is first.query for other in others)
 
 
 def test_a_very_long_word_is_not_stemmed():
