@@ -23,6 +23,7 @@ PEER_MARGIN_S = 12.0
 ALL = "_all"
 """The ID that selects all scrolls, points in time or tasks of a user."""
 _MEMBER_ID_DIGITS = 16
+_BUFFER_GROWTH_FACTOR = 4
 
 
 class ShardRequest(Struct, frozen=True, tag=True):
@@ -172,13 +173,15 @@ def encode_small_message(message: Request | Plan) -> bytes | None:
 def encode_message(message: Request | Plan) -> bytes:
     """Encodes a message. Raises SearchError if it cannot be sent to another node."""
     bytes_max = DEFAULT_OPTIONS.message_bytes_max
-    encoded = encode_small_message(message)  # Allocating the large buffer takes milliseconds.
-    if encoded is None:
-        encoded = _encode_within(message, bytes_max)
-    if encoded is None:
-        reason = f"a search of a shard on another node must not exceed {bytes_max} bytes; shorten the query"
-        raise SearchError(ILLEGAL_ARGUMENT, reason)
-    return encoded
+    buffer_bytes = SMALL_RESPONSE_BYTES  # Allocating the largest buffer takes milliseconds.
+    while True:
+        encoded = _encode_within(message, buffer_bytes)
+        if encoded is not None:
+            return encoded
+        if buffer_bytes >= bytes_max:
+            reason = f"a search of a shard on another node must not exceed {bytes_max} bytes; shorten the query"
+            raise SearchError(ILLEGAL_ARGUMENT, reason)
+        buffer_bytes = min(bytes_max, _BUFFER_GROWTH_FACTOR * buffer_bytes)
 
 
 def member_prefix(member: int) -> str:

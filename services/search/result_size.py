@@ -112,8 +112,10 @@ class NodeMemory:
         self._budgets = budgets
         self._is_exhausted = is_exhausted
         self.scrolls = ResultSize("open scrolls of the node", REQUEST_BYTES_MAX).counted_in(self)
-        """The requests and ranked matches that scrolls keep between their pages."""
+        """The requests that scrolls keep between their pages."""
         self.counters = {self.scrolls}
+        self.ranking_bytes = 0
+        """The ranked matches that scrolls keep. They are a cache, so they never cause the rejection of a request."""
 
     def is_exhausted(self) -> bool:
         """Returns whether the process exceeds `search.memory_bytes_max`."""

@@ -46,8 +46,10 @@ class _Lease(Struct, Generic[ValueT]):
     user: str
     keep_alive_s: float
     expires_s: float
-    counted_bytes: int = 0
+    request_bytes: int = 0
     """The part of `NodeMemory.scrolls` that belongs to the value."""
+    ranking_bytes: int = 0
+    """The part of `NodeMemory.ranking_bytes` that belongs to the value."""
 
 
 class _Contexts(Generic[ValueT]):
@@ -84,7 +86,8 @@ class _Contexts(Generic[ValueT]):
 
     def _remove(self, context_id: str) -> None:
         lease = self._leases.pop(context_id)
-        self._memory.scrolls.remove(lease.counted_bytes)
+        self._memory.scrolls.remove(lease.request_bytes)
+        self._memory.ranking_bytes -= lease.ranking_bytes
         self._on_removed(lease.value)
 
     def _on_removed(self, value: ValueT) -> None:
@@ -118,34 +121,25 @@ class _Contexts(Generic[ValueT]):
 class _ScrollContexts(_Contexts[Scroll]):
     """Searches between their pages. Their ranked matches are a cache, which they drop if memory is short."""
 
-    def expire(self) -> None:
-        super().expire()
-        # Without this, the rankings could fill the budget and cause the rejection of every further page.
-        if not self._memory.has_room(NODE_CHECK_BYTES):
-            for context_id, lease in self._leases.items():
-                lease.value.release_rankings()
-                self.count_rankings(context_id)
-
     def _add_scroll(self, scroll: Scroll, user: str, keep_alive_s: float) -> str:
         context_id = self._add(scroll, user, keep_alive_s, scroll.request_bytes)
         self.count_rankings(context_id)
         return context_id
 
     def count_rankings(self, context_id: str) -> None:
-        """Counts the matches that a scroll keeps after a page, or drops them if the node has no memory for them."""
+        """Counts the matches that a scroll keeps after a page. It drops them if other scrolls fill the budget.
+
+        The size of the scroll's own matches does not matter, because a long scroll would then rank them for each page.
+        """
         lease = self._leases.get(context_id)
         if lease is None:  # The scroll was removed during the page.
             return
         scroll = lease.value
-        self._memory.scrolls.remove(lease.counted_bytes - scroll.request_bytes)
-        lease.counted_bytes = scroll.request_bytes
-        ranking_bytes = scroll.measure_rankings()
-        try:
-            self._memory.scrolls.add(ranking_bytes)
-        except SearchError:
+        other_bytes = self._memory.ranking_bytes - lease.ranking_bytes
+        if not self._memory.has_room(other_bytes):
             scroll.release_rankings()
-        else:
-            lease.counted_bytes += ranking_bytes
+        lease.ranking_bytes = scroll.measure_rankings()
+        self._memory.ranking_bytes = other_bytes + lease.ranking_bytes
 
 
 class KeptSnapshots(_ScrollContexts):

@@ -32,6 +32,9 @@ from services.search.peers import (
 )
 from services.search.plan import ShardResult
 
+RELEASE_BATCH_MIN = 100
+"""The released snapshots that a new search reports before the next renewal. Each uses the memory of its holder."""
+
 _decode_terms = msgspec.json.Decoder(list[list[str]]).decode
 
 
@@ -79,13 +82,15 @@ class RemoteShards:
         self._reading: list[Scroll] = []
         """The searches within `reading`."""
         self._released: list[str] = []
-        """The IDs of the snapshots whose release the next renewal reports."""
+        """The IDs of the snapshots whose release has not been reported."""
 
     async def search(self, cursor: Cursor, timeout_s: float, *, is_scroll: bool) -> None:
         """Sets the result of a cursor, and its `remote_id` if the search can continue."""
         collapse = cursor.plan.page.collapse
         has_second_round = collapse is not None and bool(collapse.inner_hits)
         keeps_snapshot = is_scroll or has_second_round
+        if keeps_snapshot and len(self._released) >= RELEASE_BATCH_MIN:
+            await self._send_leases(renewed=[])
         async with _outgoing_request(cursor, timeout_s) as search:
             request = partial(RoutedRequest, search, cursor.terminate_after, cursor.source_bytes_max, keeps_snapshot)
             response = await self._holders.call(cursor.key, request, timeout_s)
@@ -149,7 +154,7 @@ class RemoteShards:
             self.release(scroll.remote_ids())
 
     def release(self, snapshot_ids: list[str]) -> None:
-        """Ends the leases of snapshots with the next renewal."""
+        """Ends the leases of snapshots with the next request about leases."""
         self._released += snapshot_ids
 
     async def renew(self, snapshot_ids: Iterable[str]) -> None:
@@ -157,6 +162,9 @@ class RemoteShards:
         renewed = list(snapshot_ids)
         for scroll in self._reading:
             renewed += scroll.remote_ids()
+        await self._send_leases(renewed)
+
+    async def _send_leases(self, renewed: list[str]) -> None:
         requests = defaultdict[int, LeaseRequest](lambda: LeaseRequest(renewed=[], released=[]))
         for snapshot_id in renewed:
             requests[self._peers.owner(snapshot_id)].renewed.append(snapshot_id)

@@ -10,7 +10,7 @@ from lab.sim.scenario_config import liveness_deadline, poll_until
 from net.http import parse_url
 from net.http.fetch import FetchFailed, FetchLimits, fetch, prepare_request
 from runtime.sim import SwarmOptions, run
-from services.search.coordinator import contexts
+from services.search.coordinator import contexts, remote_shards
 from services.search.coordinator.nodes import PROBE_REUSE_S
 from services.search.indexing import throttle
 from services.search.indexing.feeder import Feeder
@@ -325,6 +325,19 @@ def test_a_scroll_outlives_a_move_and_its_lease_but_not_the_node_with_its_snapsh
 
     lease_s = 12
     with patch.object(contexts, "LEASE_MARGIN_S", lease_s - 30):  # The lease also includes `search.timeout_ms`.
+        run_nodes(steps)
+
+
+def test_the_snapshots_of_finished_searches_do_not_accumulate_between_renewals():
+    async def steps(client):
+        await client.create()
+        node = client.nodes(holding=False)[0]
+        await client.load(node)
+        for _ in range(10):
+            await client.succeed(node, "POST", "/books/_search", {"collapse": COLLAPSE})
+            assert sum(client.kept_snapshots().values()) <= 2 * len(client.keys)
+
+    with patch.object(remote_shards, "RELEASE_BATCH_MIN", 2):
         run_nodes(steps)
 
 

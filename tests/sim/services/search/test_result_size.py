@@ -8,6 +8,7 @@ from base64 import b64encode
 from contextlib import nullcontext
 from functools import partial
 from itertools import count
+from unittest.mock import patch
 
 import pytest
 
@@ -20,6 +21,7 @@ from services.search.aggregations import reduction
 from services.search.coordinator.searches import Searches
 from services.search.errors import SearchError
 from services.search.execution import hits, returned_fields
+from services.search.execution import search as shard_search
 from services.search.mapping.mapping import Mapping
 from services.search.store import documents
 from services.search.store.documents import DocumentStore
@@ -324,31 +326,45 @@ def test_a_query_counts_for_each_index_that_compiles_it_differently(set_node_lim
     run_client(steps)
 
 
-def test_a_scroll_without_memory_for_its_ranking_returns_every_match(monkeypatch):
+async def read_scroll(call):
+    """Opens a scroll of all books and reads it to its end. Returns their values of `n`."""
+    page = await succeed(call, "GET", "/books/_search?size=4&scroll=1m&sort=n")
+    numbers = []
+    while page["hits"]["hits"]:
+        numbers += [hit["_source"]["n"] for hit in page["hits"]["hits"]]
+        page = await succeed(call, "GET", f"/_search/scroll/{page['_scroll_id']}")
+    return numbers
+
+
+def test_a_scroll_keeps_its_ranking_unless_other_scrolls_fill_the_budget(monkeypatch):
+    async def count_rankings(call):
+        with patch.object(shard_search, "rank_page", wraps=hits.rank_page) as rank_page:
+            assert await read_scroll(call) == [*range(30)]
+        return rank_page.call_count
+
     async def steps(call):
         lines = index_lines({"n": number} for number in range(30))
         await succeed(call, "POST", "/books/_bulk?refresh", *lines)
-        page = await succeed(call, "GET", "/books/_search?size=4&scroll=1m&sort=n")
-        numbers = []
-        while page["hits"]["hits"]:
-            numbers += [hit["_source"]["n"] for hit in page["hits"]["hits"]]
-            page = await succeed(call, "GET", f"/_search/scroll/{page['_scroll_id']}")
-        assert numbers == [*range(30)]
+        rankings_alone = await count_rankings(call)
+        assert await count_rankings(call) > 2 * rankings_alone
+        await succeed(call, "DELETE", "/_search/scroll/_all")
+        assert await count_rankings(call) == rankings_alone
+        await asyncio.sleep(60 + services.search.main.EXPIRY_INTERVAL_S + 1)
+        assert await count_rankings(call) == rankings_alone
 
-    monkeypatch.setattr("services.search.execution.search.MATCH_BYTES", 1 << 30)
+    monkeypatch.setattr(shard_search, "MATCH_BYTES", 1 << 30)
     run_client(steps)
 
 
-def test_a_scroll_drops_its_ranking_if_the_node_has_no_memory_for_a_page(set_node_limit, monkeypatch):
+def test_the_ranking_of_a_scroll_does_not_cause_a_rejection(set_node_limit, monkeypatch):
     async def steps(call):
         await create_large_documents(call)
         scroll = "/_search/scroll/" + (await succeed(call, "GET", "/books/_search?size=1&scroll=1m"))["_scroll_id"]
         set_node_limit(10 << 20)
-        assert (await call("GET", scroll))[0] == 429
-        await asyncio.sleep(services.search.main.EXPIRY_INTERVAL_S + 1)
         await succeed(call, "GET", scroll)
+        await succeed(call, "GET", "/books/_search?size=1&scroll=1m")
 
-    monkeypatch.setattr("services.search.execution.search.MATCH_BYTES", 10 << 20)
+    monkeypatch.setattr(shard_search, "MATCH_BYTES", 10 << 20)
     run_client(steps)
 
 

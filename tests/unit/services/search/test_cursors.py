@@ -58,6 +58,17 @@ def test_small_and_large_plans_are_encoded_completely(times):
     assert encode_message(plan) == msgspec.msgpack.encode(plan)
 
 
+def test_encoding_a_plan_takes_memory_in_proportion_to_its_size():
+    plan = doubled("a", 10)
+    tracemalloc.start()
+    try:
+        encoded = encode_message(plan)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 10 * len(encoded)
+
+
 def test_encoding_a_shared_clause_takes_limited_memory():
     plan = doubled("a", 20)
     tracemalloc.start()
