@@ -17,8 +17,8 @@ from services.search.plan import Plan
 from services.search.query.request import check_scroll, compile_search
 from services.search.result_size import ResultSize, new_shard_results_size
 
-PLAN_BYTES_FACTOR = 8
-"""The memory of a plan, as a multiple of its encoded size."""
+PLAN_BYTES_FACTOR = 3
+"""The memory of a large plan, which mostly consists of terms, as a multiple of its encoded size."""
 
 
 def _encode_plan(plan: Plan) -> bytes | None:

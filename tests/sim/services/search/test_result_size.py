@@ -319,8 +319,8 @@ def test_a_query_counts_for_each_index_that_compiles_it_differently(set_node_lim
             for name, field in ((f"same{at}", f"f{at % 2}"), (f"mixed{at}", f"f{at}")):
                 properties = {"n": {"type": "long"}, field: {"type": "long"}}
                 await succeed(call, "PUT", f"/{name}", {"mappings": {"properties": properties}})
-        set_node_limit(700_000)
-        body = {"query": {"terms": {"n": [*range(3000)]}}, "fields": ["f*"]}
+        set_node_limit(1_200_000)
+        body = {"query": {"terms": {"n": [*range(9000)]}}, "fields": ["f*"]}
         assert [(await call("POST", f"/{each}*/_search", body))[0] for each in ("same", "mixed")] == [200, 429]
 
     run_client(steps)
