@@ -48,6 +48,23 @@ def test_many_subscriptions_resume_gradually_and_share_the_rate_of_retries(monke
     simulate(test)
 
 
+@pytest.mark.parametrize("size", [1000, 100_000, 250_000])
+def test_an_endpoint_that_hangs_does_not_delay_a_queue(size):
+    """The endpoint's backlog outgrows the budget at the largest size, and its requests time out and are retried."""
+
+    async def test(sns):
+        topic = await sns.create_topic("t")
+        await sns.subscribe(topic, "http", "http://hook/hang")
+        await sns.subscribe_queue(topic, "q")
+        for _ in range(300):
+            await sns.publish(topic, "x" * size)
+            await asyncio.sleep(0.2)
+            assert len(sns.queues.pop("q")) == 1
+        assert sns.state.pending_deliveries == 300
+
+    simulate(test)
+
+
 def test_large_requests_wait_for_the_memory_of_other_endpoints(monkeypatch):
     async def test(sns):
         large = await sns.create_topic("large")
