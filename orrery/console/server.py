@@ -100,9 +100,8 @@ class Console(RestDispatcher):
             if (http.method, http.path) == ("POST", party.logout_path):
                 self._access.end_session(http)
             status, text, headers = await party.handle(http.method, http.path, http.query, cookie_header(http))
-            return Response(
-                status, f"{text}\n".encode(), headers=[header for header in headers if header not in HEADERS]
-            )
+            extra_headers = [header for header in headers if header not in HEADERS]
+            return Response(status, f"{text}\n".encode(), headers=extra_headers)
         response = await super().serve(request)
         body = response.body
         if isinstance(body, bytes):

@@ -89,7 +89,9 @@ def make_histogram(
     if not SCHEMA_MIN <= schema <= 52:
         raise ValueError(f"a histogram has the scale or schema {schema}, which is not between {SCHEMA_MIN} and 52")
     counts = np.concatenate([negative[1], positive[1]])
-    if not (all(0 <= number < math.inf for number in (count, *zero)) and ((counts >= 0) & (counts < math.inf)).all()):
+    are_scalars_valid = all(0 <= number < math.inf for number in (count, *zero))
+    are_buckets_valid = ((counts >= 0) & (counts < math.inf)).all()
+    if not are_scalars_valid or not are_buckets_valid:
         raise ValueError("a count or the zero threshold of a histogram is negative or not finite")
     stored_schema = min(schema, SCHEMA_MAX)
     indexes = _merge_indexes(np.concatenate([negative[0], positive[0]]), schema - stored_schema)

@@ -14,9 +14,7 @@ VIEWS = (
             "/v1/notifications/topics/{name}",
             "subscriptions",
             {
-                "Pending": lambda subscription: (
-                    subscription["pending"] if subscription["confirmed"] else "not confirmed"
-                ),
+                "Pending": lambda row: row["pending"] if row["confirmed"] else "not confirmed",
                 "Discarded": "discarded",
                 "Endpoint": "endpoint",
                 "Error": "error",

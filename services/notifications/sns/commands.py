@@ -28,9 +28,8 @@ def _check_large_topic(topic: Topic, subscriptions: Collection[Subscription]) ->
     """Applies the limits of a topic for large messages, of which each delivery holds a copy in memory."""
     if topic.message_bytes_max <= DEFAULT_MESSAGE_BYTES_MAX:
         return
-    if len(subscriptions) > LARGE_TOPIC_QUEUES_MAX or any(
-        subscription.protocol != "sqs" for subscription in subscriptions
-    ):
+    has_only_queues = all(subscription.protocol == "sqs" for subscription in subscriptions)
+    if len(subscriptions) > LARGE_TOPIC_QUEUES_MAX or not has_only_queues:
         limit = f"at most {LARGE_TOPIC_QUEUES_MAX} subscriptions, all of them queues"
         reason = f"a topic with a MaximumMessageSize above {DEFAULT_MESSAGE_BYTES_MAX} has {limit}"
         raise CommandRefused("InvalidParameter", f"Invalid parameter: {reason}")

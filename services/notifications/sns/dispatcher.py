@@ -37,6 +37,13 @@ PREDECESSOR_POLL_MS = 1000
 _log = logging.getLogger(__name__)
 
 
+def _next_batch_messages(limit: int, selected: int, done: int) -> int:
+    """Returns the limit for the next batch, after `done` of the `selected` deliveries were sent under `limit`."""
+    if done < selected:  # After a batch was cut short, a full one would mostly be rendered in vain.
+        limit = 1
+    return min(BATCH_MESSAGES_MAX, max(2 * done, limit))
+
+
 class Dispatcher:
     """Delivers pending messages while this member leads."""
 
@@ -137,9 +144,7 @@ class Dispatcher:
                         await asyncio.sleep(started / policy.receives_per_s_max)
                 else:
                     done = await self._deliver(subscription, policy, due, bytes_max)
-                    if done < len(due):  # After a batch was cut short, a full one would mostly be rendered in vain.
-                        batch_messages = 1
-                    batch_messages = min(BATCH_MESSAGES_MAX, max(2 * done, batch_messages))
+                    batch_messages = _next_batch_messages(batch_messages, len(due), done)
             del self._active[subscription_id]
             if not self._active:
                 self._store.forget_signatures()
@@ -165,6 +170,7 @@ class Dispatcher:
             self._wakeups.wake_at(subscription.id, retries[0].due_ms)
         if subscription.state != "deleted":
             retries = list(takewhile(lambda retry: retry.due_ms <= now_ms, retries))
+        # Retries and first attempts alternate, so that neither kind starves the other.
         alternating = filter(None, chain.from_iterable(zip_longest(retries, fresh)))
         return list(islice(alternating, limit))
 

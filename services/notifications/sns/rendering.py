@@ -29,10 +29,8 @@ class Rendering(NamedTuple):
 
     @property
     def subscribe_url(self) -> str:
-        subscription = self.subscription
-        return (
-            f"{self.base_url}/?Action=ConfirmSubscription&TopicArn={subscription.topic_arn}&Token={subscription.token}"
-        )
+        parameters = f"TopicArn={self.subscription.topic_arn}&Token={self.subscription.token}"
+        return f"{self.base_url}/?Action=ConfirmSubscription&{parameters}"
 
     @property
     def unsubscribe_url(self) -> str:

@@ -136,8 +136,9 @@ class TopicStore:
         receipts = await self.shard.propose(Publish(name, topic.id, publications))
         if self.immediate_delivery:
             # An HTTP endpoint may be served by the publisher, which cannot respond while it waits.
+            matched = chain.from_iterable(publication.subscription_ids for publication in publications)
             awaited = {subscription.id for subscription in subscriptions if not subscription.is_http}
-            awaited &= {name for publication in publications for name in publication.subscription_ids}
+            awaited.intersection_update(matched)
             with suppress(ReplicaError):  # The messages are stored, so the request has succeeded.
                 await wait_for_deliveries(partial(self._oldest_pending_times_ms, awaited), self.now_ms())
         return receipts

@@ -10,6 +10,7 @@
 import struct
 from collections.abc import Sequence
 from functools import cached_property
+from itertools import chain
 from typing import NamedTuple, TypeAlias
 
 import msgspec
@@ -125,9 +126,8 @@ def encode_batch(chunks: Sequence[RecordChunk], received_s: float) -> tuple[byte
     operations: dict[Operation, int] = {}
     rows = np.frombuffer(bytearray().join(chunk.rows for chunk in chunks), ROW)
     counts = [len(chunk.rows) // ROW.itemsize for chunk in chunks]
-    numbers = np.array(
-        [operations.setdefault(operation, len(operations)) for chunk in chunks for operation in chunk.operations]
-    )
+    chunk_operations = chain.from_iterable(chunk.operations for chunk in chunks)
+    numbers = np.array([operations.setdefault(operation, len(operations)) for operation in chunk_operations])
 
     def batch_start_offsets(sizes: list[int]) -> NDArray[np.uint32]:
         return np.repeat(np.cumsum([0, *sizes[:-1]], dtype=np.uint32), counts)

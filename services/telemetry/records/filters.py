@@ -139,9 +139,8 @@ class Filter:
     def match_columns(self, batch: Batch) -> NDArray[np.intp]:
         """Returns the numbers of the rows that satisfy all conditions except `attributes` and `text`."""
         rows = batch.rows
-        mask = np.array([self._matches_operation(operation) for operation in batch.header.operations])[
-            rows["operation"]
-        ]
+        matches_by_operation = np.array([self._matches_operation(operation) for operation in batch.header.operations])
+        mask = matches_by_operation[rows["operation"]]
         for name, low, high in (
             ("time_ns", self.start_ns, self.end_ns),
             ("duration_ns", self.min_duration_ns, self.max_duration_ns),
@@ -243,7 +242,11 @@ def _scalar_values(text: str) -> list[AnyValue]:
 def _missing_attributes(wanted: Sequence[tuple[str, str]], attributes: Iterable[KeyValue]) -> list[tuple[str, str]]:
     keys = {key for key, _ in wanted}
     present = [attribute for attribute in attributes if attribute.key in keys]
-    return [(key, text) for key, text in wanted if not any(e.key == key and _equals(e.value, text) for e in present)]
+    missing = []
+    for key, text in wanted:
+        if not any(attribute.key == key and _equals(attribute.value, text) for attribute in present):
+            missing.append((key, text))
+    return missing
 
 
 def _equals(value: AnyValue, text: str) -> bool:

@@ -107,10 +107,12 @@ async def parse_rule_file(file: str, text: str, default_interval_ms: int) -> lis
 def is_basic_file(text: str, groups: Iterable[RuleGroup]) -> bool:
     """Returns whether members without the feature TEMPLATES can load a valid file, which has the given groups."""
     rules = [rule for group in groups for rule in group.rules if isinstance(rule, AlertingRule)]
-    templates = [template for rule in rules for template in (*rule.labels.values(), *rule.annotations.values())]
-    return all(template.is_basic for template in templates) and "kind" not in _require_mapping(
-        read_document(text), "the file"
-    )
+    for rule in rules:
+        templates = [*rule.labels.values(), *rule.annotations.values()]
+        if not all(template.is_basic for template in templates):
+            return False
+    fields = _require_mapping(read_document(text), "the file")
+    return "kind" not in fields
 
 
 def _find_groups(root: Node) -> Node | None:

@@ -142,8 +142,11 @@ def _replace_all(expression: Value, replacement: Value, text: Value) -> str:
         result = result + text[max(0, end) : found.start()]
         position = 0
         for reference in references:
-            group = groups.get(reference[2] or reference[3])
-            value = reference[1] or ("" if group is None else found.group(group) or "")
+            dollar_sign, name, braced_name = reference.groups("")
+            group = groups.get(name or braced_name)
+            value = dollar_sign  # It is empty unless the reference is `$$`.
+            if group is not None:
+                value = found.group(group) or ""
             result = check_length(result + template[position : reference.start()] + value)
             position = reference.end()
         result = check_length(result + template[position:])

@@ -216,7 +216,12 @@ def _to_struct(sample: Sample) -> Struct:
 
 
 def _assign(scope: ChainMap[str, Value], name: str, value: Value) -> None:
-    next((variables for variables in scope.maps if name in variables), scope.maps[0])[name] = value
+    """Sets a variable in the innermost scope that has it, or else in the current one."""
+    for variables in scope.maps:
+        if name in variables:
+            variables[name] = value
+            return
+    scope[name] = value
 
 
 def _elements(value: Value) -> Iterable[tuple[Value, Value]]:

@@ -249,9 +249,8 @@ class Scraper:
         for labels in [labels for labels in self._targets if labels not in found]:
             target = self._targets[labels]
             time_ms = self._sample_time_ms(round_ms)
-            await self._store.append(
-                (series, time_ms, STALE) for series in [*sorted(target.live), *target.report_series]
-            )
+            ended = [*sorted(target.live), *target.report_series]
+            await self._store.append((series, time_ms, STALE) for series in ended)
             del self._targets[labels]
         for labels, url in found.items():
             if labels not in self._targets:

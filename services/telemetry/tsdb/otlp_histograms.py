@@ -24,10 +24,9 @@ def convert_exponential_histogram(point: pb.ExponentialHistogramDataPoint) -> Hi
 def convert_exemplar(exemplar: pb.Exemplar, point_ms: int) -> Exemplar:
     """Converts an exemplar. Without a time of its own, it gets that of its data point."""
     labels = attribute_labels(read_attributes(exemplar.filtered_attributes[: EXEMPLAR_LABELS_MAX + 1]))
-    labels |= {
-        name: identifier.hex()
-        for name, identifier in (("trace_id", exemplar.trace_id), ("span_id", exemplar.span_id))
-        if identifier
-    }
+    if exemplar.trace_id:
+        labels["trace_id"] = exemplar.trace_id.hex()
+    if exemplar.span_id:
+        labels["span_id"] = exemplar.span_id.hex()
     value = exemplar.as_double or float(exemplar.as_int)
     return Exemplar(exemplar.time_unix_nano // 1_000_000 or point_ms, value, make_labels(labels.items()))

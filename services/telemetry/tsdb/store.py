@@ -166,10 +166,10 @@ class TimeSeriesStore:
         if renamed := [group for group in groups if group.has_renamed_labels]:
             now_ms = int(self._clock.wall_s() * 1000)
             markers = await continue_previous_series(self.state, self._reader, batch, renamed, now_ms)
-        exemplars = [
-            (series if position < 0 else batch.labels[position], exemplar)
-            for series, position, exemplar in converter.exemplars
-        ]
+        exemplars = []
+        for series, position, exemplar in converter.exemplars:
+            labels = series if position < 0 else batch.labels[position]
+            exemplars.append((labels, exemplar))
         result = await self.write(batch._replace(exemplars=exemplars))
         if markers:  # They are written last, because a retry carries over only the total of a live series.
             await self.append(markers)
