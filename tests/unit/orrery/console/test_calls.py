@@ -1,7 +1,7 @@
 """A call never has more permissions than its caller, and only a few reads run at a time."""
 
 import asyncio
-from types import SimpleNamespace
+from types import MethodType, SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -84,4 +84,5 @@ async def test_a_node_that_does_not_answer_is_not_preferred(monkeypatch):
         SimpleNamespace(name=each, host=each, certificates=None, ports={"admin": 1}) for each in ("silent", "ready")
     ]
     api = SimpleNamespace(live_nodes=lambda: nodes, rank=lambda _: 0, http=None)
+    api._is_ready = MethodType(service_api.ServiceApiClient._is_ready, api)
     assert await asyncio.wait_for(service_api.ServiceApiClient.ready_node_first(api), 10) == nodes[::-1]
