@@ -45,6 +45,11 @@ FORMAT = "2"
 The first format uses Snowball's stemmer for `english`, `porter` and `light_english`, puts all tokens of
 `path_hierarchy` at one position, ignores the stop word lists that tantivy lacks, and accepts fewer forms of dates.
 """
+PREFIXED_LENGTH_MAX = 16_384
+"""The length of a text whose prefixes are always within `TERM_CHARACTERS_MAX`.
+
+Folding can make it four times as long, and the prefixes of 255 characters have a size of 136 for each character.
+"""
 _COUNTING_INTERVAL = 1024
 """The output that a component reports at once, which saves a call for each token."""
 _SIMPLE_SIZE_PER_CHARACTER = 4 * ITEM_SIZE
@@ -54,11 +59,6 @@ _SIMPLE_SIZE_PER_CHARACTER = 4 * ITEM_SIZE
 def is_first_format(settings: dict[str, Any]) -> bool:
     """Returns whether the settings belong to an index without `FORMAT_SETTING`. Empty settings belong to no index."""
     return bool(settings) and FORMAT_SETTING not in settings
-
-
-def fits_simple_analyzer(length: int) -> bool:
-    """Returns whether texts of this total length are within all limits if their analyzers are simple."""
-    return length * _SIMPLE_SIZE_PER_CHARACTER <= TERM_CHARACTERS_MAX
 
 
 def _limited(tokens: Iterable[Token], streams: int = 1) -> Iterator[Token]:
@@ -111,10 +111,18 @@ class Analyzer:
     """Whether this is the standard analyzer. The index applies that one itself, which is much faster."""
     is_simple: bool = False
     """Whether all components are simple. See `Component.is_simple`."""
+    adds_only_prefixes: bool = False
+    """Whether one component produces the prefixes of words, as for autocompletion, and all others are simple."""
     normalizers: tuple[TokenFilter, ...] = ()
     char_normalizers: tuple[CharFilter, ...] = ()
     missing: str = ""
     """The component that is not implemented, if any. Every use of the analyzer then raises SearchError."""
+
+    def always_accepts(self, length: int) -> bool:
+        """Returns whether any texts of this total length are within all limits, so that they need no validation."""
+        if self.is_simple:
+            return length * _SIMPLE_SIZE_PER_CHARACTER <= TERM_CHARACTERS_MAX
+        return self.adds_only_prefixes and length <= PREFIXED_LENGTH_MAX
 
     def normalize(self, text: str) -> str:
         """Applies only the filters that change single characters, which is how patterns and bounds are analyzed."""
@@ -282,11 +290,13 @@ class Analysis:
 
         filter_kinds = [token_filter.kind for token_filter in filters]
         all_components: list[Component[Any]] = [*char_filters, tokenizer, *filters]
+        expanding = [component for component in all_components if not component.is_simple]
         return Analyzer(
             tokenize,
             filters,
             is_standard=tokenize is standard_words and filter_kinds == ["lowercase"],
-            is_simple=all(component.is_simple for component in all_components),
+            is_simple=not expanding,
+            adds_only_prefixes=len(expanding) == 1 and expanding[0].produces_prefixes,
             normalizers=tuple(component.apply for component in filters if component.kind in NORMALIZERS),
             char_normalizers=tuple(component.apply for component in char_filters if component.kind != "html_strip"),
         )

@@ -9,7 +9,13 @@ from services.search.errors import ILLEGAL_ARGUMENT
 from services.search.mapping.char_filters import CharFilter, build_char_filter
 from services.search.mapping.synonyms import SynonymBuilder
 from services.search.mapping.token_filters import build_filter
-from services.search.mapping.tokenizers import TokenFilter, Tokenizer, build_tokenizer
+from services.search.mapping.tokenizers import (
+    TOKEN_LENGTH_DEFAULT,
+    TokenFilter,
+    Tokenizer,
+    build_tokenizer,
+    gram_lengths,
+)
 from services.search.options import Options, trim
 from services.search.result_size import ResultSize
 
@@ -47,6 +53,8 @@ class Component(Generic[FunctionT]):
     apply: FunctionT
     is_simple: bool = False
     """Whether it takes linear time, runs no user's pattern, and produces at most one term for each that it reads."""
+    produces_prefixes: bool = False
+    """Whether it produces edge n-grams that are no longer than a word."""
 
 
 def _is_simple(section: str, kind: str, definition: dict[str, Any]) -> bool:
@@ -55,6 +63,13 @@ def _is_simple(section: str, kind: str, definition: dict[str, Any]) -> bool:
     if kind == "keyword_marker":
         return "keywords_pattern" not in definition
     return kind in _SIMPLE_KINDS[section]
+
+
+def _produces_prefixes(kind: str, definition: dict[str, Any]) -> bool:
+    if kind not in ("edge_ngram", "edgeNGram"):
+        return False
+    _, longest = gram_lengths(Options(kind, definition))
+    return longest <= TOKEN_LENGTH_DEFAULT
 
 
 class Components:
@@ -128,7 +143,7 @@ class Components:
             self._check_size_difference(kind, Options(section, definition, ILLEGAL_ARGUMENT))
         function = build(kind, options)
         options.finish()
-        return Component(kind, function, _is_simple(section, kind, definition))
+        return Component(kind, function, _is_simple(section, kind, definition), _produces_prefixes(kind, definition))
 
     def _check_size_difference(self, kind: str, options: Options) -> None:
         """Applies the settings `max_ngram_diff` and `max_shingle_diff`, if the index sets them."""

@@ -15,7 +15,7 @@ import msgspec
 from services.search.engine.deadline import check_deadline
 from services.search.engine.interface import Entry
 from services.search.errors import ILLEGAL_ARGUMENT, MAPPER_PARSING, SearchError
-from services.search.mapping.analysis import Analyzer, fits_simple_analyzer
+from services.search.mapping.analysis import Analyzer
 from services.search.mapping.analyzer_output import AnalyzerOutput
 from services.search.mapping.document_parser import Parser, is_plain
 from services.search.mapping.entries import EntryBuilder, long_text_mark
@@ -109,7 +109,7 @@ def validate_document(mapping: Mapping, source: bytes, *, may_extend: bool = Tru
 def _check_texts(texts: list[tuple[Analyzer, str]]) -> None:
     """Raises SearchError if the texts produce too many terms. It analyzes them only if that is possible."""
     total_length = sum(len(text) + 1 for _, text in texts)
-    if fits_simple_analyzer(total_length) and all(analyzer.is_simple for analyzer, _ in texts):
+    if all(analyzer.always_accepts(total_length) for analyzer, _ in texts):
         return
     size = 0
     for analyzer, text in texts:

@@ -269,7 +269,13 @@ def _subfield(field: Field, suffix: str, index_filters: list[TokenFilter], searc
 def _extended(analyzer: Analyzer | None, filters: list[TokenFilter]) -> Analyzer:
     assert analyzer is not None
     added = [Component("search_as_you_type", token_filter) for token_filter in filters]
-    return replace(analyzer, filters=analyzer.filters + added, is_standard=False, is_simple=False)
+    return replace(
+        analyzer,
+        filters=analyzer.filters + added,
+        is_standard=False,
+        is_simple=False,
+        adds_only_prefixes=analyzer.is_simple,  # The short prefixes of shingles are within the same bound.
+    )
 
 
 def _with_plain_limits(field: Field) -> Field:

@@ -8,6 +8,7 @@ import pytest
 from services.search.engine.deadline import run_with_deadline
 from services.search.errors import SearchError
 from services.search.mapping import analyzer_output, documents
+from services.search.mapping.analysis import PREFIXED_LENGTH_MAX, Analyzer
 from services.search.mapping.documents import Document, index_entries, validate_document
 from services.search.mapping.mapping import Mapping
 from services.search.mapping.patterns import Pattern
@@ -93,6 +94,50 @@ def test_a_long_text_is_checked_even_if_its_analyzer_is_simple(monkeypatch):
     mapping = Mapping({}, {"properties": {"a": {"type": "text", "analyzer": "whitespace"}}})
     with pytest.raises(SearchError, match="terms of the document"):
         validate_document(mapping, json.dumps({"a": ["a " * 1000] * 300}).encode())
+
+
+PREFIXES = {"type": "edge_ngram", "max_gram": 255}
+
+
+def _mapping_with(analyzer, field_type):
+    settings = {"analysis": {"analyzer": {"default": {"tokenizer": "whitespace"} | analyzer}}}
+    return Mapping(settings, {"properties": {"a": {"type": field_type}}})
+
+
+@pytest.mark.parametrize(
+    ("analyzer", "field_type", "word"),
+    [
+        ({"filter": ["asciifolding", PREFIXES]}, "text", "\N{PARENTHESIZED NUMBER TWENTY}" * 64),
+        ({"tokenizer": PREFIXES | {"token_chars": ["letter"]}}, "text", "a" * 255),
+        ({}, "search_as_you_type", "abcd"),
+    ],
+    ids=["filter", "tokenizer", "search_as_you_type"],
+)
+def test_a_short_text_for_autocompletion_is_analyzed_once_and_indexed_whole(analyzer, field_type, word):
+    mapping = _mapping_with(analyzer, field_type)
+    length = PREFIXED_LENGTH_MAX // len(mapping.fields) - 1
+    source = json.dumps({"a": f"{word} " * (length // (len(word) + 1))}).encode()
+    with patch.object(Analyzer, "terms_size") as terms_size:
+        validate_document(mapping, source)
+    terms_size.assert_not_called()
+    (entry,) = index_entries(mapping, Document("1", source, 1))
+    assert all(field.key in entry.fields for field in mapping.fields.values())
+
+
+@pytest.mark.parametrize(
+    ("filters", "field_type", "text"),
+    [
+        ([PREFIXES], "text", ("a" * 255 + " ") * 500),
+        ([PREFIXES, PREFIXES], "text", ("a" * 255 + " ") * 6),
+        ([PREFIXES | {"max_gram": 10_000}], "text", "a" * 10_000),
+        ([PREFIXES] + ["keyword_repeat"] * 8, "search_as_you_type", ("a" * 255 + " ") * 2),
+    ],
+    ids=["long text", "two filters", "long prefixes", "expanding analyzer"],
+)
+def test_too_many_prefixes_are_rejected(filters, field_type, text):
+    mapping = _mapping_with({"filter": filters}, field_type)
+    with pytest.raises(SearchError, match="too many tokens"):
+        validate_document(mapping, json.dumps({"a": text}).encode())
 
 
 def test_a_stored_document_gets_the_same_entries_each_time(monkeypatch):
