@@ -205,6 +205,11 @@ class Feeder(ShardRegistry):
         if shard.index is not None:
             return shard.index
         index = await self._indexes.open(shard.directory)
+        if index.snapshot.row_count and not index.snapshot.watermark:
+            # An interrupted build has flushed these documents. The tombstones of some may have been purged since.
+            await index.close()
+            await self._indexes.remove(shard.directory)
+            index = await self._indexes.open(shard.directory)
         shard.attach(index)
         return index
 
@@ -239,7 +244,7 @@ class Feeder(ShardRegistry):
         """Returns whether a shard's changes wait for a free writer, or for the end of the commit interval."""
         needs_several_batches = header.sequence - shard.position > BATCH_CHANGES_MAX
         if needs_several_batches:
-            return not shard.is_buffering and not self._writers.can_add_buffer()
+            return not shard.is_buffering and not self._writers.can_start_backlog(shard)
         if shard.is_dirty or shard.waiters:
             return False
         commit_s = shard.committed_s + COMMIT_INTERVAL_S

@@ -12,6 +12,7 @@ from runtime.failpoints import failpoint, register
 from services.search.engine.interface import SearchIndex
 from services.search.indexing.local_shard import IndexState, LocalShard
 from services.search.metrics import SearchMetrics
+from services.search.store.records import index_id_of
 from storage.garbage import is_worth_rewriting
 
 WRITERS_MAX = 4
@@ -21,8 +22,9 @@ IDLE_S = 2.5
 """The time after which an unused writer is closed, and a small unused index or an idle node releases its memory."""
 SUSPEND_S_PER_DOCUMENT = 1 / 20_000
 """A larger index stays open for longer, because its caches cost more to fill again."""
-UNUSED_S_MAX = 600.0
-"""The time after which an unused index releases its resources, even if it is large or seems to merge."""
+SUSPEND_S_MAX = 300.0
+MERGE_S_MAX = 600.0
+"""The longest time for which a merge keeps an unused writer open. A failed merge can look like a running one."""
 REBUILD_IDLE_S = 30.0
 """The time without a commit after which an index is rebuilt to free the space of deleted documents."""
 REBUILD_BYTES_MAX = 16 << 20
@@ -52,6 +54,16 @@ class Writers:
     def can_add_buffer(self) -> bool:
         """Returns whether another writer may keep changes in memory between two passes."""
         return sum(shard.is_buffering for shard in self._shards.values()) < WRITERS_MAX
+
+    def can_start_backlog(self, shard: LocalShard) -> bool:
+        """Returns whether a shard may start a backlog of several batches.
+
+        If another index has all buffers, the shard gets an extra one, so that it does not wait for a whole rebuild.
+        """
+        if self.can_add_buffer():
+            return True
+        index_ids = {index_id_of(other.key) for other in self._shards.values() if other.is_buffering}
+        return len(index_ids) == 1 and index_id_of(shard.key) not in index_ids
 
     def _count_open(self) -> int:
         return sum(shard.has_writer for shard in self._shards.values())
@@ -103,7 +115,7 @@ class Writers:
         # A merge that has failed on a full disk looks like a running one, and only closing deletes its files.
         may_stay_open = (
             self._count_open() <= MERGING_WRITERS_MAX
-            and self._now_s() - shard.committed_s < UNUSED_S_MAX
+            and self._now_s() - shard.committed_s < MERGE_S_MAX
             and not self.is_disk_low()
         )
         if may_stay_open and await index.is_merging():
@@ -138,7 +150,7 @@ class Writers:
             await self._rebuild_to_free_space(shard, index)
 
         unused_s = self._now_s() - max(shard.committed_s, shard.searched_s)
-        suspend_after_s = min(max(IDLE_S, document_count * SUSPEND_S_PER_DOCUMENT), UNUSED_S_MAX)
+        suspend_after_s = min(max(IDLE_S, document_count * SUSPEND_S_PER_DOCUMENT), SUSPEND_S_MAX)
         is_open = shard.state in (IndexState.READ_ONLY, IndexState.PAUSED)
         if is_open and unused_s > suspend_after_s and not shard.waiters:
             shard.suspend()

@@ -39,6 +39,7 @@ from services.search.store.records import group_of, shard_key
 
 FAULTS_S = 12.0
 RUN_S_MAX = 300.0
+CLEANUP_S_MAX = 60.0
 CATALOG_LAG_S = 2.5
 LIMITS = SimLimits(virtual_s_max=600.0)
 SHORT_LOGS: dict[str, object] = {"search.snapshot_log_bytes": 1 << 10, "search.snapshot_trailing_entries": 0}
@@ -315,7 +316,7 @@ async def run_moves(world: World, histories: HistoryCollection) -> None:
         healed.set()
 
     await asyncio.gather(inject_faults(), _run(cluster, write_and_search, replace_indexes))
-    async with liveness_deadline(world, RUN_S_MAX, "a node lacks an index, or keeps one that it does not need"):
+    async with liveness_deadline(world, CLEANUP_S_MAX, "a node lacks an index, or keeps one that it does not need"):
         await poll_until(cluster.has_only_needed_data)
 
 

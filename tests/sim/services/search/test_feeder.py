@@ -16,6 +16,7 @@ from runtime.sim import SwarmOptions, run
 from services.search.engine.simulated import SimulatedIndex, SimulatedIndexes, SimulatedSnapshot
 from services.search.indexing import batch, feeder, writers
 from services.search.indexing.local_shard import IndexState, InvalidTransition, LocalShard
+from services.search.store import collector
 from services.search.store.records import group_of
 
 
@@ -26,9 +27,9 @@ class Books:
         self.cluster = cluster
         self.runtime = runtime
 
-    async def call(self, method, path, *lines, node="search-1"):
+    async def call(self, method, path, *lines, node="search-1", index="books"):
         body = "".join(json.dumps(line) + "\n" for line in lines).encode()
-        request = prepare_request(parse_url(f"http://{self.cluster.address(node)}/books{path}"), method, body=body)
+        request = prepare_request(parse_url(f"http://{self.cluster.address(node)}/{index}{path}"), method, body=body)
         try:
             return json.loads((await fetch(self.runtime.net, request, within_s=120, limits=FetchLimits())).body)
         except FetchFailed:
@@ -150,7 +151,7 @@ def test_an_unused_index_is_suspended_until_it_is_needed(event):
     run_books(steps)
 
 
-@patch.object(writers, "UNUSED_S_MAX", 15)
+@patch.object(writers, "MERGE_S_MAX", 15)
 @pytest.mark.parametrize("end", ["merged", "timeout"])
 def test_an_unused_writer_stays_open_during_a_merge(end):
     async def steps(books):
@@ -330,6 +331,51 @@ def test_a_partial_index_is_kept_on_a_low_disk_and_deleted_on_an_exhausted_one(m
         monkeypatch.undo()
         await asyncio.sleep(30)
         assert await books.count() == (40 if has_snapshot else 20)
+
+    run_books(steps)
+
+
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
+@patch.object(feeder, "BUFFERED_BYTES_MAX", 1)
+@patch.object(collector, "TOMBSTONE_RETENTION_S", 1.0)
+def test_a_document_that_is_deleted_during_an_interrupted_build_does_not_return():
+    write = SimulatedIndex.write
+
+    async def write_only_to_empty_index(index, changes):
+        if index.snapshot.row_count:
+            raise OSError("failed")
+        await write(index, changes)
+
+    async def steps(books):
+        lines = [line for number in range(10) for line in ({"index": {"_id": str(number)}}, {})]
+        with patch.object(SimulatedIndex, "write", write_only_to_empty_index):
+            await books.call("POST", "/_bulk", *lines)
+            await asyncio.sleep(5)
+            assert (await books.call("DELETE", "/_doc/0"))["result"] == "deleted"
+            await books.add(1, "?refresh")  # The last change of a shard is never purged.
+            await asyncio.sleep(10)
+        await asyncio.sleep(5)
+        assert await books.count() == 10
+
+    run_books(steps)
+
+
+@patch.object(feeder, "BATCH_CHANGES_MAX", 4)
+def test_the_backlog_of_an_index_with_many_shards_does_not_delay_that_of_another_index():
+    write = SimulatedIndex.write
+
+    async def write_slowly(index, changes):
+        await asyncio.sleep(0.1)
+        await write(index, changes)
+
+    async def steps(books):
+        await books.call("PUT", "", {"settings": {"number_of_shards": 2 * writers.WRITERS_MAX}}, index="logs")
+        with patch.object(SimulatedIndex, "write", write_slowly):
+            await books.call("POST", "/_bulk", *[{"index": {}}, {}] * 2000, index="logs")
+            await asyncio.sleep(2)
+            await books.add(10, "?refresh")
+            response = await books.call("GET", "/_search?timeout=5s")
+            assert len(response["hits"]["hits"]) == 10
 
     run_books(steps)
 
