@@ -20,8 +20,6 @@ class ExpiringMap(Generic[KeyT, ValueT]):
         self._young: dict[KeyT, ValueT] = {}
         self._old: dict[KeyT, ValueT] = {}
         self._rotated_s = 0.0
-        self.forgotten = 0
-        """Number of keys evicted early because the map was full."""
 
     def get(self, key: KeyT) -> ValueT | None:
         value = self._young.get(key)
@@ -34,8 +32,6 @@ class ExpiringMap(Generic[KeyT, ValueT]):
     def put(self, key: KeyT, value: ValueT, now_s: float) -> None:
         is_late = now_s - self._rotated_s >= self._lifetime_s
         if is_late or len(self._young) >= self._keys_max:
-            if not is_late:
-                self.forgotten += len(self._old)
             self._old, self._young = self._young, {}
             self._rotated_s = now_s
         self._young[key] = value

@@ -20,7 +20,6 @@ def test_values_stay_for_one_to_two_lifetimes(writes: list[tuple[int, int]]) -> 
             assert found in (value, None)
             assert found == value or now_s - at_s >= 5
             assert found is None or now_s - at_s < 15
-    assert recent.forgotten == 0
 
 
 def test_overflow_evicts_oldest_entries() -> None:
@@ -28,4 +27,3 @@ def test_overflow_evicts_oldest_entries() -> None:
     for key in range(95):
         recent.put(key, "x", 1.0)
     assert [key for key in range(95) if recent.get(key)] == list(range(80, 95))
-    assert recent.forgotten == 80
