@@ -118,12 +118,13 @@ class OutlierDetector:
                 has_changed = self.end_ejection(record)
         if now_s >= self._interval_ends_s:
             self._interval_ends_s = now_s + self._options.interval_s
-            has_changed = self._eject_by_success_rate(now_s) or has_changed
+            has_changed |= self._eject_by_success_rate(now_s)
         return has_changed
 
     def next_sweep_s(self) -> float:
-        returns = [record.ejected_until_s for record in self._records.values() if record.ejected_until_s is not None]
-        return min([self._interval_ends_s, *returns])
+        records = self._records.values()
+        ejection_ends_s = [record.ejected_until_s for record in records if record.ejected_until_s is not None]
+        return min([self._interval_ends_s, *ejection_ends_s])
 
     def _eject_by_success_rate(self, now_s: float) -> bool:
         options = self._options
@@ -136,15 +137,17 @@ class OutlierDetector:
                     rates.append((record.successes / calls, record))
                 record.multiplier = max(0, record.multiplier - 1)
             record.successes = record.failures = 0
-        if 0 < options.success_rate_endpoints_min <= len(rates):
+        is_enabled = options.success_rate_endpoints_min > 0
+        if is_enabled and len(rates) >= options.success_rate_endpoints_min:
             mean = sum(rate for rate, _ in rates) / len(rates)
             deviation = sqrt(sum((rate - mean) ** 2 for rate, _ in rates) / len(rates))
+            # The margin ignores differences that are only rounding errors.
+            margin = max(options.success_rate_deviations * deviation, 1e-9)
             # Eject the worst first, because the number of ejections is limited.
             rates.sort(key=lambda pair: pair[0])
             for rate, record in rates:
-                # Ignore differences that are only rounding errors.
-                if rate < mean - max(options.success_rate_deviations * deviation, 1e-9):
-                    has_changed = self._eject(record, EjectionReason.SUCCESS_RATE, now_s) or has_changed
+                if rate < mean - margin:
+                    has_changed |= self._eject(record, EjectionReason.SUCCESS_RATE, now_s)
         return has_changed
 
     def _eject(self, record: OutlierRecord, reason: EjectionReason, now_s: float) -> bool:
@@ -156,9 +159,8 @@ class OutlierDetector:
             self.skipped_ejections += 1
             return False
         record.multiplier += 1
-        record.ejected_until_s = now_s + min(
-            self._options.base_ejection_s * record.multiplier, self._options.ejection_s_max
-        )
+        duration_s = min(self._options.base_ejection_s * record.multiplier, self._options.ejection_s_max)
+        record.ejected_until_s = now_s + duration_s
         self.ejected += 1
         self.ejections[reason] += 1
         return True

@@ -106,6 +106,7 @@ class FixedWindowLimiter(RateLimiter[KeyT]):
         self.quota = quota
         self.window_s = window_s
         self._counts: ExpiringMap[KeyT, tuple[float, int]] = ExpiringMap(window_s, keys_max)
+        """Each key's latest window number, and its calls in that window."""
 
     def count(self, key: KeyT, now_s: float) -> int:
         """Returns the key's calls in the current window."""
@@ -114,13 +115,13 @@ class FixedWindowLimiter(RateLimiter[KeyT]):
 
     def try_acquire(self, key: KeyT, now_s: float, taken: float = 0.0) -> RateLimitVerdict:
         """Admits or rejects a call. `taken` is the quota that other processes have used or reserved."""
-        rest_s = self.window_s - now_s % self.window_s
+        reset_s = self.window_s - now_s % self.window_s
         count = self.count(key, now_s)
         left = self.quota - taken - count - 1
         if left < 0:
-            return RateLimitVerdict(False, rest_s + ROUNDING_S, 0, rest_s)
+            return RateLimitVerdict(False, reset_s + ROUNDING_S, 0, reset_s)
         self._counts.put(key, (now_s // self.window_s, count + 1), now_s)
-        return RateLimitVerdict(True, 0.0, int(left), rest_s)
+        return RateLimitVerdict(True, 0.0, int(left), reset_s)
 
 
 class SlidingWindowLimiter(RateLimiter[KeyT]):
@@ -137,36 +138,43 @@ class SlidingWindowLimiter(RateLimiter[KeyT]):
         self.quota = quota
         self.window_s = window_s
         self._counts: ExpiringMap[KeyT, tuple[float, int, int]] = ExpiringMap(2 * window_s, keys_max)
+        """Each key's latest window number, its calls in that window, and its calls in the window before."""
 
     def count(self, key: KeyT, now_s: float) -> float:
         """Returns the estimated number of calls for the key in the last `window_s` seconds."""
-        count, before = self._window_counts(key, now_s // self.window_s)
-        return count + before * (1.0 - now_s % self.window_s / self.window_s)
+        count, previous_count = self._window_counts(key, now_s // self.window_s)
+        return count + previous_count * (1.0 - now_s % self.window_s / self.window_s)
 
     def try_acquire(self, key: KeyT, now_s: float, taken: float = 0.0) -> RateLimitVerdict:
         """Admits or rejects a call. `taken` is the quota that other processes have used or reserved."""
         window_s = self.window_s
         window, age_s = divmod(now_s, window_s)
-        count, before = self._window_counts(key, window)
+        count, previous_count = self._window_counts(key, window)
         available = self.quota - taken - 1 - count
-        left = available - before * (1.0 - age_s / window_s)
+        left = available - previous_count * (1.0 - age_s / window_s)
         if left >= 0:
-            self._counts.put(key, (window, count + 1, before), now_s)
+            self._counts.put(key, (window, count + 1, previous_count), now_s)
             return RateLimitVerdict(True, 0.0, int(left), 2 * window_s - age_s)
+        # Calls of the current window stay in the estimate until the next window ends.
         reset_s = (2 if count else 1) * window_s - age_s
-        slid = 1.0  # `taken` alone may exceed the quota.
-        if available >= 0:  # Wait until enough of the previous window, or else of this one, has slid out.
-            slid = 1.0 - available / before
-        elif count:
-            slid = 2.0 - max(0.0, available + count) / count
-        return RateLimitVerdict(False, window_s * slid - age_s + ROUNDING_S, 0, reset_s)
+        # The time at which a call fits, in windows since the start of the current one.
+        if available >= 0:  # Enough of the previous window must slide out.
+            retry_at_windows = 1.0 - available / previous_count
+        elif count:  # Part of the current window must slide out too.
+            calls_allowed = max(0.0, available + count)
+            retry_at_windows = 2.0 - calls_allowed / count
+        else:  # `taken` alone exhausts the quota.
+            retry_at_windows = 1.0
+        return RateLimitVerdict(False, window_s * retry_at_windows - age_s + ROUNDING_S, 0, reset_s)
 
     def _window_counts(self, key: KeyT, window: float) -> tuple[int, int]:
         """Returns the call counts of the current and the previous fixed window."""
-        counted_in, count, before = self._counts.get(key) or (window, 0, 0)
-        if counted_in == window:
-            return count, before
-        return 0, count if counted_in == window - 1 else 0
+        stored_window, count, previous_count = self._counts.get(key) or (window, 0, 0)
+        if stored_window == window:
+            return count, previous_count
+        if stored_window == window - 1:
+            return 0, count
+        return 0, 0
 
 
 def _validate_arguments(quota: int, window_s: float, burst: int, keys_max: int) -> None:

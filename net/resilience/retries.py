@@ -115,6 +115,10 @@ class RetryPolicy:
         if attempts >= self._attempts_max:
             return None
         delay_s = 0.0 if self._backoff is None else self._backoff.delay_s(attempts - 1, self._random, previous_delay_s)
-        if delay_s >= (inf if remaining_s is None else remaining_s) or not self.budget.try_withdraw():
+        if remaining_s is None:
+            remaining_s = inf
+        if delay_s >= remaining_s:
+            return None
+        if not self.budget.try_withdraw():
             return None
         return delay_s

@@ -56,7 +56,9 @@ class UsageReport(NamedTuple):
     """One process's report of a caller's rate-limit usage and demand."""
 
     filled: float
+    """The calls in the bucket that the process admitted."""
     wanted: float
+    """The process's demand in calls per second, including rejected calls."""
     window: int = 0
     """The number of the fixed rate-limit window in which the usage `filled` was measured, or 0 if none."""
 
@@ -72,6 +74,7 @@ class CallerUsage:
         self.wanted = 0.0
         self.calls_since_report = 1
         self.others = NO_USAGE
+        """The sum of the other processes' reports, or the object NO_USAGE if none of them reports this caller."""
         self.reported_demand = self.previous_reported_demand = 0.0
         """The caller's demand in this process's latest usage report, and in the report before it."""
 
@@ -80,12 +83,14 @@ class CallerUsage:
         """The fraction of the caller's quota that this process can safely use, whichever of its recent demand reports
         the other processes have seen. The fractions of all processes sum to at most 1.
         """
-        own = min(self.reported_demand, self.previous_reported_demand)
-        return own / (own + self.others.wanted) if own else 0.0
+        local_demand = min(self.reported_demand, self.previous_reported_demand)
+        return local_demand / (local_demand + self.others.wanted) if local_demand else 0.0
 
     def update_demand(self, since_s: float) -> None:
         change = self.calls_since_report / since_s - self.wanted
-        self.wanted += change * (SLOW_SMOOTHING if abs(change) < NOISE_SHARE * self.wanted else FAST_SMOOTHING)
+        is_noise = abs(change) < NOISE_SHARE * self.wanted
+        smoothing = SLOW_SMOOTHING if is_noise else FAST_SMOOTHING
+        self.wanted += change * smoothing
         self.calls_since_report = 0
 
 
@@ -109,6 +114,7 @@ class SharedLimiter(RateLimiter[KeyT], ABC, Generic[KeyT, UsageT]):
         """The call counts of callers without a quota share, which are reset after one full quota refill period."""
         self._counted_from_s = 0.0
         self._reported_s: float | None = None
+        """The time of the last call of `build_report`, or None before the first."""
         self._has_peer_reports = False
         """Whether reports from other processes have been received since the last own report."""
 
@@ -154,10 +160,11 @@ class SharedLimiter(RateLimiter[KeyT], ABC, Generic[KeyT, UsageT]):
         self._reported_s = now_s
         if since_s <= 0.0:
             return {}  # There are no rates yet.
-        if now_s - self._counted_from_s >= self._quota / self._rate or len(self._calls) > KEYS_MAX:
+        refill_period_s = self._quota / self._rate
+        if now_s - self._counted_from_s >= refill_period_s or len(self._calls) > KEYS_MAX:
             self._calls = {}
             self._counted_from_s = now_s
-        parts: dict[KeyT, UsageReport] = {}
+        reports: dict[KeyT, UsageReport] = {}
         window = self._window_number(now_s)
         has_peer_reports, self._has_peer_reports = self._has_peer_reports, False
         for key, share in tuple(self._shares.items()):
@@ -166,45 +173,49 @@ class SharedLimiter(RateLimiter[KeyT], ABC, Generic[KeyT, UsageT]):
             is_alone = share.others is NO_USAGE
             if not has_peer_reports and not is_alone:
                 self._fall_back_to_safe_share(share)
-            part = UsageReport(share.filled, share.wanted, window)
-            if self._utilization(part) >= (REPORT_THRESHOLD if is_alone else REPORT_THRESHOLD_MIN):
-                parts[key] = part
+            report = UsageReport(share.filled, share.wanted, window)
+            threshold = REPORT_THRESHOLD if is_alone else REPORT_THRESHOLD_MIN
+            if self._utilization(report) >= threshold:
+                reports[key] = report
             elif is_alone:
                 self._stop_shared_limiting(key, share, now_s)
                 del self._shares[key]
                 self._calls.pop(key, None)
-        if len(parts) > told_max:
-            return dict(nlargest(told_max, parts.items(), key=lambda item: self._utilization(item[1])))
-        return parts
+        if len(reports) > told_max:
+            return dict(nlargest(told_max, reports.items(), key=lambda item: self._utilization(item[1])))
+        return reports
 
     def apply_peer_reports(self, now_s: float, told: Iterable[Mapping[KeyT, UsageReport]]) -> None:
         """Applies `told`, the latest usage reports of each other process. A process without one counts as gone."""
         self._has_peer_reports = True
         others: dict[KeyT, UsageReport] = {}
         window = self._window_number(now_s)
-        for parts in told:
-            for key, part in parts.items():
-                before = others.get(key, NO_USAGE)
-                filled = part.filled if part.window == window else 0.0
-                others[key] = UsageReport(before.filled + filled, before.wanted + part.wanted, window)
+        for reports in told:
+            for key, report in reports.items():
+                total = others.get(key, NO_USAGE)
+                filled = report.filled if report.window == window else 0.0
+                others[key] = UsageReport(total.filled + filled, total.wanted + report.wanted, window)
         for key in others.keys() - self._shares.keys():
             self._shares[key] = self._start_shared_limiting(key, now_s)
         since_s = now_s - self._reported_s if self._reported_s is not None else 0.0
         for key, share in self._shares.items():
-            share.previous_reported_demand, share.reported_demand = share.reported_demand, share.wanted
-            had, share.others = share.others, others.get(key, NO_USAGE)
-            if had is not NO_USAGE or share.others is not NO_USAGE:
+            share.previous_reported_demand = share.reported_demand
+            share.reported_demand = share.wanted
+            was_shared = share.others is not NO_USAGE
+            share.others = others.get(key, NO_USAGE)
+            if was_shared or share.others is not NO_USAGE:
                 self._compute_quota_share(key, share, now_s, since_s)
 
-    def _utilization(self, part: UsageReport) -> float:
-        return max(part.filled / self._quota, part.wanted / self._rate)
+    def _utilization(self, report: UsageReport) -> float:
+        return max(report.filled / self._quota, report.wanted / self._rate)
 
     def _share_of_free_capacity(self, share: UsageT, free: float) -> float:
         """Returns this process's share of the free capacity: proportional to demand, or 1 if there is enough for all. A
         process without demand also gets 1, or a caller that moves to it would be rejected.
         """
-        wanted = share.wanted + share.others.wanted
-        return share.wanted / wanted if share.wanted and wanted * PROPAGATION_S > free else 1.0
+        total_demand = share.wanted + share.others.wanted
+        is_scarce = total_demand * PROPAGATION_S > free
+        return share.wanted / total_demand if share.wanted and is_scarce else 1.0
 
 
 class _BucketLease(CallerUsage):
@@ -259,20 +270,30 @@ class SharedTokenBucketLimiter(SharedLimiter[KeyT, _BucketLease]):
             share.filled = share.used
         else:
             # The bucket leaks proportionally: each process keeps the same fraction of its calls.
-            own = share.filled + share.admitted
-            everything = own + share.others.filled + (self._rate - share.rate) * since_s
-            share.filled = own * max(0.0, 1.0 - self._rate * since_s / everything) if everything else 0.0
+            local_calls = share.filled + share.admitted
+            # Assume that the other processes have used their part of the leak rate since their reports.
+            unreported_calls = (self._rate - share.rate) * since_s
+            total_calls = local_calls + share.others.filled + unreported_calls
+            if total_calls:
+                leaked_fraction = self._rate * since_s / total_calls
+                share.filled = local_calls * max(0.0, 1.0 - leaked_fraction)
+            else:
+                share.filled = 0.0
         share.admitted = 0
 
     def _compute_quota_share(self, key: KeyT, share: _BucketLease, now_s: float, since_s: float) -> None:
         share.leak(now_s)
-        wanted = share.wanted + share.others.wanted
-        leaks = self._rate * share.wanted / wanted if wanted > self._rate else self._rate - share.others.wanted
-        share.rate = max(leaks, RATE_SHARE_MIN * self._rate)
+        total_demand = share.wanted + share.others.wanted
+        if total_demand > self._rate:
+            leased_rate = self._rate * share.wanted / total_demand
+        else:
+            leased_rate = self._rate - share.others.wanted
+        share.rate = max(leased_rate, RATE_SHARE_MIN * self._rate)
         free = self._quota - share.filled - share.others.filled
+        leased_capacity = free * self._share_of_free_capacity(share, free)
         # Calls admitted since the report are not in `filled` yet.
-        since = share.admitted - share.rate * since_s
-        share.used = max(0.0, self._quota - free * self._share_of_free_capacity(share, free) + since)
+        growth_since_report = share.admitted - share.rate * since_s
+        share.used = max(0.0, self._quota - leased_capacity + growth_since_report)
 
     def _fall_back_to_safe_share(self, share: _BucketLease) -> None:
         share.rate = self._rate * max(share.safe_quota_fraction, RATE_SHARE_MIN)
