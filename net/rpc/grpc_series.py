@@ -100,10 +100,9 @@ class GrpcSeries(Collector):
                 handled.add_metric([*series.labels, _CODE_NAMES[code]], count)
             if not (series.succeeded or series.failed):
                 continue
-            buckets = [
-                *zip(map(str, BUCKETS_S), accumulate(series.buckets), strict=False),
-                ("+Inf", sum(series.buckets)),
-            ]
+            cumulative_counts = accumulate(series.buckets)
+            buckets = list(zip(map(str, BUCKETS_S), cumulative_counts, strict=False))
+            buckets.append(("+Inf", sum(series.buckets)))
             seconds.add_metric(series.labels, buckets, series.seconds)
         return iter(families)
 

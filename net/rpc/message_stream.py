@@ -60,15 +60,20 @@ class MessageBuffer:
         self._filled = self._awaited = 0
         view = memoryview(buffer)
         at = 0
-        while (size := self._measure(buffer, at, filled - at)) <= filled - at:
+        while True:
+            size = self._measure(buffer, at, filled - at)
+            if size > filled - at:
+                break
             yield view[at : at + size]
             at += size
         left = self._filled = filled - at
         self._awaited = size
-        is_too_small = size > len(buffer) or (filled == len(buffer) and len(buffer) < READ_BYTES)
-        if is_too_small or len(buffer) > max(RETAINED_BYTES_MAX, size):
+        has_outgrown_initial_size = filled == len(buffer) and len(buffer) < READ_BYTES
+        is_too_small = size > len(buffer) or has_outgrown_initial_size
+        is_too_large = len(buffer) > max(RETAINED_BYTES_MAX, size)
+        if is_too_small or is_too_large:
             self._buffer = bytearray(max(READ_BYTES, size))
-        if at or self._buffer is not buffer:
+        if at or self._buffer is not buffer:  # Move the incomplete message to the start.
             self._buffer[:left] = view[at:filled]
 
 
@@ -79,12 +84,14 @@ class MessageStreamClient(asyncio.BaseProtocol):
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.has_received_data = False
         self.full = False
+        """Whether the write buffer is above its high-water mark."""
         self._greeting = greeting
         self._ping_message = ping
         self._traffic = traffic
         self._transport: asyncio.Transport | None = None
         self._ping_timer: asyncio.TimerHandle | None = None
         self._unanswered = 1
+        """The number of pings sent since data last arrived. The greeting counts as the first."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)

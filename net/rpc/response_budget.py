@@ -18,7 +18,7 @@ import logging
 from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +46,13 @@ class ResponseConsumer(Protocol):
         """Closes the connection and discards its unsent responses."""
 
 
+class _Progress(NamedTuple):
+    """A reader's total bytes read, and the time, at its last progress."""
+
+    flushed_bytes: int
+    at_s: float
+
+
 class ResponseBudget:
     """A memory budget in bytes for responses, which all servers of a process share."""
 
@@ -59,8 +66,8 @@ class ResponseBudget:
         self._senders: Counter[int] = Counter()
         """The number of connections that are sending each body, by the body's identity."""
         self._readers: dict[ResponseConsumer, None] = {}
-        self._progress: dict[ResponseConsumer, tuple[int, float]] = {}
-        """Each reader's byte count and time at its last progress. Tracked only while the budget is exhausted."""
+        self._progress: dict[ResponseConsumer, _Progress] = {}
+        """Each reader's last progress. Tracked only while the budget is exhausted."""
         self._is_stall_check_scheduled = False
 
     @property
@@ -148,7 +155,8 @@ class ResponseBudget:
         """Admits the next waiting response in the next loop iteration, after the previous one is charged."""
         if not self._is_admitting:
             self._is_admitting = True
-            next(iter(self._waiting)).get_loop().call_soon(self._admit_next)
+            first_waiter = next(iter(self._waiting))
+            first_waiter.get_loop().call_soon(self._admit_next)
 
     def _admit_next(self) -> None:
         self._is_admitting = False
@@ -176,22 +184,23 @@ class ResponseBudget:
     def _disconnect_stalled_clients(self) -> None:
         """Disconnects the longest-stalled clients until the next waiting response fits."""
         self._is_stall_check_scheduled = False
-        wanted = next(iter(self._waiting.values()), 0)
-        if self._fits_in_budget(wanted):
+        needed_bytes = next(iter(self._waiting.values()), 0)
+        if self._fits_in_budget(needed_bytes):
             self._progress.clear()
             return
         self._schedule_stall_check()
         now_s = asyncio.get_running_loop().time()
-        progress: dict[ResponseConsumer, tuple[int, float]] = {}
+        progress: dict[ResponseConsumer, _Progress] = {}
         for reader in self._readers:
-            taken = reader.flushed_bytes()
-            before = self._progress.get(reader)
-            if before is None or taken - before[0] >= PROGRESS_BYTES_MIN:
-                before = (taken, now_s)
-            progress[reader] = before
+            flushed_bytes = reader.flushed_bytes()
+            last = self._progress.get(reader)
+            if last is None or flushed_bytes - last.flushed_bytes >= PROGRESS_BYTES_MIN:
+                last = _Progress(flushed_bytes, now_s)
+            progress[reader] = last
         self._progress = progress
-        for reader, (_, since_s) in sorted(progress.items(), key=lambda item: item[1][1]):
-            if now_s - since_s < STALL_TIMEOUT_S or self._fits_in_budget(wanted):
+        for reader in sorted(progress, key=lambda client: progress[client].at_s):
+            is_stalled = now_s - progress[reader].at_s >= STALL_TIMEOUT_S
+            if not is_stalled or self._fits_in_budget(needed_bytes):
                 return
             self._disconnect(reader)
 
@@ -200,7 +209,7 @@ class ResponseBudget:
 
     def _disconnect_slow_clients(self) -> None:
         if self._is_overdrawn():
-            for reader in sorted(self._readers, key=lambda each: each.flushed_bytes()):
+            for reader in sorted(self._readers, key=lambda client: client.flushed_bytes()):
                 if self._is_overdrawn():
                     self._disconnect(reader)
 

@@ -32,7 +32,9 @@ class BulkChannel:
         self._connecting: asyncio.Task[None] | None = None
         self._failures = 0
         self._next_attempt_s = 0.0
+        """The earliest time of the next connection attempt, or infinity once the channel is closed."""
         self._reason = ""
+        """The error message for calls that get no connection."""
 
     @property
     def is_connected(self) -> bool:
@@ -100,7 +102,8 @@ class BulkChannel:
                 self._start_backoff("the connection was lost")
 
     def _start_backoff(self, reason: str) -> None:
-        if self._next_attempt_s == math.inf:
+        is_closed = self._next_attempt_s == math.inf
+        if is_closed:
             return
         self._reason = reason
         self._next_attempt_s = asyncio.get_running_loop().time() + BACKOFF.delay_s(self._failures, self._random)
@@ -109,11 +112,12 @@ class BulkChannel:
 
 class _Connection(MessageStreamClient, asyncio.BufferedProtocol):
     def __init__(self, on_lost: Callable[["_Connection"], None], traffic: Http2Traffic) -> None:
-        super().__init__(wire.CONNECTION_PREFACE, b"".join(map(bytes, wire.encode(BulkMessageKind.PING, 0))), traffic)
+        ping = b"".join(map(bytes, wire.encode(BulkMessageKind.PING, 0)))
+        super().__init__(wire.CONNECTION_PREFACE, ping, traffic)
         self._on_lost = on_lost
         self._buffer = MessageBuffer(wire.message_size)
         self._calls: dict[int, asyncio.Future[BulkResponse]] = {}
-        self._number = 0
+        self._last_call_id = 0
         self._writable: asyncio.Future[None] | None = None
         """A future that completes when the write buffer has drained, or None while the buffer is not full."""
 
@@ -124,19 +128,19 @@ class _Connection(MessageStreamClient, asyncio.BufferedProtocol):
             await asyncio.shield(self._writable)
         if self.lost.done():
             raise BulkError("the connection was lost", is_definite=True)
-        number = self._number = (self._number + 1) & 0xFFFFFFFF
+        call_id = self._last_call_id = (self._last_call_id + 1) & 0xFFFFFFFF
         response: asyncio.Future[BulkResponse] = asyncio.get_running_loop().create_future()
-        self._calls[number] = response
+        self._calls[call_id] = response
         try:
             self.write(
-                wire.encode(BulkMessageKind.REQUEST, number, head, payload, method=method, timeout_ms=timeout_ms)
+                wire.encode(BulkMessageKind.REQUEST, call_id, head, payload, method=method, timeout_ms=timeout_ms)
             )
             return await response
         except asyncio.CancelledError:
-            self.write(wire.encode(BulkMessageKind.CANCEL, number))
+            self.write(wire.encode(BulkMessageKind.CANCEL, call_id))
             raise
         finally:
-            del self._calls[number]
+            del self._calls[call_id]
 
     def pause_writing(self) -> None:
         super().pause_writing()

@@ -51,12 +51,12 @@ class _Connection(asyncio.BufferedProtocol):
     def __init__(self, server: BulkServer) -> None:
         self._server = server
         self._buffer = MessageBuffer(self._message_size)
-        self._greeted = False
+        self._has_received_preface = False
         self._transport: asyncio.Transport | None = None
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._held_bytes = 0
         self._is_write_buffer_full = False
-        self._paused = False
+        self._is_reading_paused = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -85,10 +85,10 @@ class _Connection(asyncio.BufferedProtocol):
         self._server.traffic.received_bytes += nbytes
         try:
             for data in self._buffer.extract_messages(nbytes):
-                if self._greeted:
+                if self._has_received_preface:
                     self._dispatch_message(wire.decode(data))
                 else:
-                    self._greeted = True
+                    self._has_received_preface = True
                     self._send(BulkMessageKind.PONG, 0, BulkResponse())
         except ValueError as error:
             log.warning("malformed request; closing the connection", extra={"reason": str(error)})
@@ -100,7 +100,7 @@ class _Connection(asyncio.BufferedProtocol):
             self._transport.abort()
 
     def _message_size(self, buffer: bytearray, at: int, count: int) -> int:
-        return wire.message_size(buffer, at, count) if self._greeted else len(wire.CONNECTION_PREFACE)
+        return wire.message_size(buffer, at, count) if self._has_received_preface else len(wire.CONNECTION_PREFACE)
 
     def _dispatch_message(self, message: BulkMessage) -> None:
         if message.kind is BulkMessageKind.PING:
@@ -110,9 +110,12 @@ class _Connection(asyncio.BufferedProtocol):
                 task.cancel()
         elif message.kind is not BulkMessageKind.REQUEST or message.call in self._tasks:
             raise ValueError(f"{message.kind.name} of call {message.call}")
-        elif (handler := self._server.handlers.get(message.method)) is None:
-            self._send(BulkMessageKind.REFUSED, message.call, BulkResponse(b"there is no method %d" % message.method))
         else:
+            handler = self._server.handlers.get(message.method)
+            if handler is None:
+                reason = b"there is no method %d" % message.method
+                self._send(BulkMessageKind.REFUSED, message.call, BulkResponse(reason))
+                return
             self._held_bytes += len(message.payload)
             task = self._tasks[message.call] = asyncio.create_task(self._run_handler(handler, message))
             task.add_done_callback(lambda _: self._on_request_done(message))
@@ -136,21 +139,23 @@ class _Connection(asyncio.BufferedProtocol):
         self._held_bytes -= len(message.payload)
         self._update_flow_control()
 
-    def _send(self, kind: BulkMessageKind, call: int, answer: BulkResponse) -> None:
+    def _send(self, kind: BulkMessageKind, call: int, response: BulkResponse) -> None:
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        buffers = wire.encode(kind, call, *answer)
+        buffers = wire.encode(kind, call, *response)
         self._server.traffic.sent_bytes += sum(map(len, buffers))
         transport.writelines(buffers)
 
     def _update_flow_control(self) -> None:
         transport = self._transport
-        paused = self._is_write_buffer_full or len(self._tasks) >= REQUESTS_MAX or self._held_bytes >= REQUEST_BYTES_MAX
-        if paused == self._paused or transport is None or transport.is_closing():
+        must_pause = (
+            self._is_write_buffer_full or len(self._tasks) >= REQUESTS_MAX or self._held_bytes >= REQUEST_BYTES_MAX
+        )
+        if must_pause == self._is_reading_paused or transport is None or transport.is_closing():
             return
-        self._paused = paused
-        if paused:
+        self._is_reading_paused = must_pause
+        if must_pause:
             transport.pause_reading()
         else:
             transport.resume_reading()

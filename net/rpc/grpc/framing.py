@@ -66,14 +66,17 @@ def decompress_in_steps(payload: bytes, encoding: bytes, message_bytes_max: int)
         if not data:
             data = payload[position : position + DECOMPRESSION_STEP_BYTES]
             position += len(data)
+        # One byte beyond the limit is enough to detect an oversized message.
+        output_bytes_max = min(DECOMPRESSION_STEP_BYTES, message_bytes_max + 1 - size)
         try:
-            piece = decompressor.decompress(data, min(DECOMPRESSION_STEP_BYTES, message_bytes_max + 1 - size))
+            piece = decompressor.decompress(data, output_bytes_max)
         except zlib.error as error:
             raise CallDataError(grpc.StatusCode.INTERNAL, f"a message that does not decompress: {error}") from None
         size += len(piece)
         if size > message_bytes_max:
             raise _message_too_large_error(size, message_bytes_max)
-        if not (data or piece or decompressor.eof):
+        has_progressed = data or piece
+        if not has_progressed and not decompressor.eof:
             raise CallDataError(grpc.StatusCode.INTERNAL, "a compressed message that is cut short")
         yield piece
 
@@ -87,7 +90,7 @@ def _message_too_large_error(length: int, message_bytes_max: int) -> CallDataErr
 class MessageAssembler:
     """Splits a call's byte stream into messages."""
 
-    __slots__ = ("_buffer", "_decompresses", "_encoding", "_need", "message_bytes_max")
+    __slots__ = ("_buffer", "_decompresses", "_encoding", "_needed_bytes", "message_bytes_max")
 
     def __init__(self, encoding: bytes, message_bytes_max: int, *, decompresses: bool = True) -> None:
         """Creates an assembler. Unless `decompresses`, `feed` returns compressed payloads as `CompressedMessage`."""
@@ -96,7 +99,8 @@ class MessageAssembler:
         self.message_bytes_max = message_bytes_max
         # A bytearray, because a list of chunks would use far more memory if a peer sends tiny frames.
         self._buffer = bytearray()
-        self._need = PREFIX_BYTES
+        self._needed_bytes = PREFIX_BYTES
+        """The buffer size at which the pending prefix or message is complete."""
 
     @property
     def is_empty(self) -> bool:
@@ -111,7 +115,7 @@ class MessageAssembler:
         """Returns the messages that `data` completes. Raises CallDataError."""
         if self._buffer:
             self._buffer += data
-            if len(self._buffer) < self._need:
+            if len(self._buffer) < self._needed_bytes:
                 return []
             # Copy only once a prefix or message is complete, so that large messages are copied once.
             data = bytes(self._buffer)
@@ -119,7 +123,7 @@ class MessageAssembler:
         messages: list[bytes] = []
         at = 0
         end = len(data)
-        self._need = PREFIX_BYTES
+        self._needed_bytes = PREFIX_BYTES
         while end - at >= PREFIX_BYTES:
             flag = data[at]
             (length,) = _length(data, at + 1)
@@ -127,12 +131,13 @@ class MessageAssembler:
                 raise _message_too_large_error(length, self.message_bytes_max)
             stop = at + PREFIX_BYTES + length
             if stop > end:
-                self._need = PREFIX_BYTES + length
+                self._needed_bytes = PREFIX_BYTES + length
                 break
             payload = data[at + PREFIX_BYTES : stop]
-            if flag == 1 and not self._decompresses:
+            is_compressed = flag == 1
+            if is_compressed and not self._decompresses:
                 payload = CompressedMessage(payload)
-            elif flag == 1:
+            elif is_compressed:
                 payload = decompress(payload, self._encoding, self.message_bytes_max)
             elif flag:
                 raise CallDataError(grpc.StatusCode.INTERNAL, f"message flag {flag} is not known")

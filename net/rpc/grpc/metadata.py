@@ -24,6 +24,7 @@ _VALUE = re.compile(r"[ -~]*").fullmatch
 _NOT_METADATA = frozenset({b"content-type", b"te", b"grpc-encoding", b"grpc-accept-encoding", b"grpc-timeout",
                            b"grpc-status", b"grpc-message", b"content-length"})  # fmt: skip
 _RESERVED_KEYS = frozenset(name.decode() for name in _NOT_METADATA)
+_PSEUDO_HEADER_MARK = ord(":")
 
 _UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])").fullmatch
@@ -41,7 +42,7 @@ def decode_metadata(fields: Iterable[Field]) -> Pairs:
     """Extracts the metadata from header fields. Raises ValueError for a `-bin` value that is not base64."""
     pairs: list[Datum] = []
     for name, value in fields:
-        if name[0] == 0x3A or name in _NOT_METADATA:
+        if name[0] == _PSEUDO_HEADER_MARK or name in _NOT_METADATA:
             continue
         key = name.decode("ascii")
         if name.endswith(b"-bin"):
@@ -99,8 +100,10 @@ def format_timeout(timeout_s: float) -> bytes:
     for unit, per_s in ((b"u", 1_000_000), (b"m", 1_000), (b"S", 1)):
         amount = timeout_s * per_s
         if amount < 10 ** (TIMEOUT_DIGITS_MAX - 1):
-            return b"%d%s" % (-int(-amount // 1), unit)
-    return b"%dH" % min(-int(-timeout_s // 3600), 10**TIMEOUT_DIGITS_MAX - 1)
+            rounded_up = -int(-amount // 1)
+            return b"%d%s" % (rounded_up, unit)
+    hours_rounded_up = -int(-timeout_s // 3600)
+    return b"%dH" % min(hours_rounded_up, 10**TIMEOUT_DIGITS_MAX - 1)
 
 
 def as_pairs(metadata: MetadataLike | None) -> Pairs:

@@ -68,6 +68,7 @@ class Http2Protocol(asyncio.Protocol):
         self.unflushed_bytes = 0
         """The approximate bytes that gRPC calls have buffered since the last write to the transport."""
         self.outboxes: list[MessageCoalescer] = []
+        """The coalescers that have buffered messages since the last flush."""
         self.held_bytes = 0
         """The number of unsent bytes that this connection last reported for memory accounting."""
         self.draining = False
@@ -222,7 +223,8 @@ class Http2Protocol(asyncio.Protocol):
         self.close_if_drained()
 
     def close_if_drained(self) -> None:
-        if self.http2.refuse_above != STREAM_ID_MAX and not self.http2.streams:
+        has_sent_final_goaway = self.http2.refuse_above != STREAM_ID_MAX
+        if has_sent_final_goaway and not self.http2.streams:
             self.flush()
             self.close()
 

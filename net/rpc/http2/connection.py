@@ -26,14 +26,15 @@ from net.rpc.http2.events import (
     Http2Event,
     StreamEnded,
 )
-from net.rpc.http2.frames import STREAM_ID_MAX
+from net.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, STREAM_ID_MAX
 from net.rpc.http2.limits import Http2Limits
 from net.rpc.http2.messages import MessageLayer
-from net.rpc.http2.outbound import SMALL_BLOCK_BYTES
+from net.rpc.http2.outbound import DEFAULT_WINDOW_BYTES, SMALL_BLOCK_BYTES
 from net.rpc.http2.stream import Stream
 
 _pack_header = frames.HEADER.pack
 _unpack_header = frames.HEADER.unpack_from
+_HEADER_BYTES = frames.HEADER.size
 
 
 class Connection(MessageLayer):
@@ -42,7 +43,9 @@ class Connection(MessageLayer):
     def __init__(self, limits: Http2Limits, *, client: bool) -> None:
         super().__init__(limits, client=client)
         self._leftover = b""
+        """The received bytes of an incomplete frame."""
         self._preface_left = b"" if client else frames.PREFACE
+        """The part of the client's preface that a server has not received yet."""
 
     # ---- public interface
 
@@ -62,7 +65,7 @@ class Connection(MessageLayer):
             if limits.takes_extended_connect:
                 values[settings.ENABLE_CONNECT_PROTOCOL] = 1
         self.out.append(frames.settings_frame(values))
-        extra = limits.connection_window_bytes - 65_535
+        extra = limits.connection_window_bytes - DEFAULT_WINDOW_BYTES
         if extra:
             self.out.append(frames.window_update_frame(0, extra))
             self.receive_window += extra
@@ -97,20 +100,13 @@ class Connection(MessageLayer):
         """
         size = len(data)
         peer = self.peer
-        if (
-            self.blocked
-            or self._block_prefix
-            or size > self.send_window
-            or size > peer.initial_window_bytes
-            or size > peer.frame_bytes_max
-            or len(block) > SMALL_BLOCK_BYTES
-            or not self.client
-            # `can_open_stream`, inlined because the call would cost as much as this entire check.
-            or self.going_away
-            or self.failed
-            or len(self.streams) >= peer.streams_max
-            or self._next_stream_id > STREAM_ID_MAX
-        ):
+        # `can_open_stream`, inlined because the call would cost as much as this entire check.
+        is_usable = self.client and not self.going_away and not self.failed
+        has_free_stream = len(self.streams) < peer.streams_max and self._next_stream_id <= STREAM_ID_MAX
+        fits_windows = size <= self.send_window and size <= peer.initial_window_bytes
+        fits_frames = size <= peer.frame_bytes_max and len(block) <= SMALL_BLOCK_BYTES
+        can_send_now = is_usable and has_free_stream and fits_windows and fits_frames
+        if not can_send_now or self.blocked or self._block_prefix:
             stream = self.open_stream(block)
             self.send_data(stream, data, ends=True)
             return stream
@@ -122,9 +118,9 @@ class Connection(MessageLayer):
         self.send_window -= size
         self.data_frames += 1
         self.out += (
-            _pack_header(len(block) >> 8, len(block) & 0xFF, 0x1, 0x4, stream_id),
+            _pack_header(len(block) >> 8, len(block) & 0xFF, HEADERS, END_HEADERS, stream_id),
             block,
-            _pack_header(size >> 8, size & 0xFF, 0x0, 0x1, stream_id),
+            _pack_header(size >> 8, size & 0xFF, DATA, END_STREAM, stream_id),
             data,
         )
         return stream
@@ -151,12 +147,12 @@ class Connection(MessageLayer):
         at = self._skip_preface(buffer) if self._preface_left else 0
         end = len(buffer)
         frame_bytes_max = self.limits.frame_bytes_max
-        while end - at >= 9:
+        while end - at >= _HEADER_BYTES:
             high, low, kind, flags, stream_id = _unpack_header(buffer, at)
             length = high << 8 | low
             if length > frame_bytes_max:
                 raise RemoteProtocolError(Http2ErrorCode.FRAME_SIZE_ERROR, f"a frame of {length} bytes")
-            start = at + 9
+            start = at + _HEADER_BYTES
             stop = start + length
             if stop > end:
                 break
@@ -167,12 +163,13 @@ class Connection(MessageLayer):
             if self._open_block is not None and kind != frames.CONTINUATION:
                 raise RemoteProtocolError(Http2ErrorCode.PROTOCOL_ERROR, "a header block is interrupted")
             try:
-                if kind == 0x0:
+                if kind == DATA:
                     self._on_data(buffer, start, stop, flags, stream_id)
-                elif kind == 0x1:
+                elif kind == HEADERS:
                     try_fast_path = self._try_complete_response if self.client else self._try_complete_request
-                    if flags == 0x4 and (after := try_fast_path(buffer, start, stop, stream_id)):
-                        at = after
+                    message_end = try_fast_path(buffer, start, stop, stream_id) if flags == END_HEADERS else 0
+                    if message_end:
+                        at = message_end
                     else:
                         self._on_headers(buffer, start, stop, flags, stream_id)
                 else:
@@ -200,7 +197,7 @@ class Connection(MessageLayer):
 
         Returns the position after the DATA frame, or 0 if the fast path does not apply.
         """
-        data_at = stop + 9
+        data_at = stop + _HEADER_BYTES
         if data_at > len(buffer):
             return 0
         high, low, kind, flags, second_id = _unpack_header(buffer, stop)
@@ -208,21 +205,16 @@ class Connection(MessageLayer):
         end: int = data_at + size
         limits = self.limits
         block = self._decoder.cache.get(buffer[start:stop])
-        if (
-            kind
-            or flags != 0x1
-            or second_id != stream_id
-            or end > len(buffer)
-            or size > limits.frame_bytes_max
-            or size > limits.stream_window_bytes
-            or size > self.receive_window
-            or block is None
-            or not block.valid_as & validation.REQUEST
-            or block.content_length is not None
-            or not stream_id & 1
-            or not self.last_remote_id < stream_id <= self.refuse_above
-            or len(self.streams) >= limits.streams_max
-        ):
+        is_last_data_frame = kind == DATA and flags == END_STREAM and second_id == stream_id
+        if block is None or not is_last_data_frame or end > len(buffer):
+            return 0
+        fits_windows = size <= limits.stream_window_bytes and size <= self.receive_window
+        if not fits_windows or size > limits.frame_bytes_max:
+            return 0
+        if not block.valid_as & validation.REQUEST or block.content_length is not None:
+            return 0
+        is_new_client_stream = stream_id & 1 and self.last_remote_id < stream_id <= self.refuse_above
+        if not is_new_client_stream or len(self.streams) >= limits.streams_max:
             return 0
         self.receive_window -= size
         self._connection_owed += size
@@ -245,41 +237,34 @@ class Connection(MessageLayer):
         Returns the end position, or 0 without side effects if the frames must be processed one by one. Both header
         blocks must be in the decoder's cache, so they do not modify the dynamic table.
         """
-        data_at = stop + 9
-        if data_at + 9 > len(buffer):
+        data_at = stop + _HEADER_BYTES
+        if data_at + _HEADER_BYTES > len(buffer):
             return 0
         high, low, kind, flags, second_id = _unpack_header(buffer, stop)
         size = high << 8 | low
-        tail_at = data_at + size + 9
-        if kind or flags or not size or second_id != stream_id or tail_at > len(buffer):
+        data_end = data_at + size
+        trailers_at = data_end + _HEADER_BYTES
+        is_plain_data_frame = kind == DATA and not flags and second_id == stream_id
+        if not is_plain_data_frame or not size or trailers_at > len(buffer):
             return 0
-        high, low, kind, flags, third_id = _unpack_header(buffer, tail_at - 9)
-        end: int = tail_at + (high << 8 | low)
-        if (
-            kind != 0x1
-            or flags != 0x5
-            or third_id != stream_id
-            or end > len(buffer)
-            or end - start > self.limits.frame_bytes_max
-        ):
+        high, low, kind, flags, third_id = _unpack_header(buffer, data_end)
+        end: int = trailers_at + (high << 8 | low)
+        is_trailers_frame = kind == HEADERS and flags == END_HEADERS | END_STREAM and third_id == stream_id
+        if not is_trailers_frame or end > len(buffer) or end - start > self.limits.frame_bytes_max:
             return 0
         stream = self.streams.get(stream_id)
-        known = self._decoder.cache
-        head = known.get(buffer[start:stop])
-        trailers = known.get(buffer[tail_at:end])
-        if (
-            stream is None
-            or head is None
-            or trailers is None
-            or not head.valid_as & validation.RESPONSE
-            or not trailers.valid_as & validation.TRAILERS
-            or head.content_length is not None
-            or head.fields[0][1] != b"200"
-            or stream.remote_headers
-            or not stream.end_sent
-            or size > stream.receive_window
-            or size > self.receive_window
-        ):
+        cache = self._decoder.cache
+        head = cache.get(buffer[start:stop])
+        trailers = cache.get(buffer[trailers_at:end])
+        if stream is None or head is None or trailers is None:
+            return 0
+        are_validated = head.valid_as & validation.RESPONSE and trailers.valid_as & validation.TRAILERS
+        if not are_validated or head.content_length is not None:
+            return 0
+        _, status = head.fields[0]  # A valid response starts with `:status`.
+        awaits_response = stream.end_sent and not stream.remote_headers
+        fits_windows = size <= stream.receive_window and size <= self.receive_window
+        if status != b"200" or not awaits_response or not fits_windows:
             return 0
         self.receive_window -= size
         self._connection_owed += size
@@ -287,7 +272,7 @@ class Connection(MessageLayer):
             self._replenish_connection_window()
         stream.remote_headers = stream.remote_ended = stream.closed = True
         del self.streams[stream_id]
-        self._events.append(CompleteResponseReceived(stream, head, buffer[data_at : tail_at - 9], trailers))
+        self._events.append(CompleteResponseReceived(stream, head, buffer[data_at:data_end], trailers))
         return end
 
     def _fail_connection(self, fault: RemoteProtocolError) -> None:

@@ -35,10 +35,13 @@ class ControlLayer(SendLayer):
         """The rate limiter, shared per peer address, for stream resets that outnumber a connection's responses."""
         self._resets_seen = 0
         self._window_granted = self.send_window
+        """The total connection window that the peer has granted. Minus `send_window`, it is the total data sent."""
         self._settings_seen = False
         self._control_replies = 0
+        """The number of replies to control frames that were queued while the transport was full."""
         self._next_stream_id = 1
         self.last_remote_id = 0
+        """The highest ID of a stream that the peer has opened, or 0 if there is none."""
         self.going_away = False
         """Whether the peer has sent GOAWAY, after which no streams may be opened."""
 
@@ -47,7 +50,8 @@ class ControlLayer(SendLayer):
             raise RemoteProtocolError(Http2ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
         if stop - start != 5:
             raise StreamProtocolError(stream_id, Http2ErrorCode.FRAME_SIZE_ERROR, "PRIORITY length is not 5")
-        if _uint32(buffer, start)[0] & STREAM_ID_MAX == stream_id:
+        dependency_id = _uint32(buffer, start)[0] & STREAM_ID_MAX
+        if dependency_id == stream_id:
             raise StreamProtocolError(stream_id, Http2ErrorCode.PROTOCOL_ERROR, "a stream that depends on itself")
         self._rate_limit_unproductive_frame()
 
@@ -61,11 +65,8 @@ class ControlLayer(SendLayer):
             return
         code = _uint32(buffer, start)[0]
         self._remove_stream(stream)
-        self._events.append(
-            StreamEnded(
-                stream, code, "reset by the peer", remote=True, unprocessed=code == Http2ErrorCode.REFUSED_STREAM
-            )
-        )
+        is_refused = code == Http2ErrorCode.REFUSED_STREAM
+        self._events.append(StreamEnded(stream, code, "reset by the peer", remote=True, unprocessed=is_refused))
         if self.client:
             return
         if stream.end_sent:
@@ -88,11 +89,11 @@ class ControlLayer(SendLayer):
         if length % 6:
             raise RemoteProtocolError(Http2ErrorCode.FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")
         self._rate_limit_unproductive_frame()
-        before = self.peer.initial_window_bytes
+        previous_window_bytes = self.peer.initial_window_bytes
         self.peer.apply(buffer[start:stop], from_server=self.client)
         self._settings_seen = True
         self._queue_control_reply(frames.SETTINGS_ACK)
-        change = self.peer.initial_window_bytes - before
+        change = self.peer.initial_window_bytes - previous_window_bytes
         if change:
             for stream in self.streams.values():
                 stream.send_window += change
@@ -116,12 +117,12 @@ class ControlLayer(SendLayer):
         if flags & frames.ACK:
             self._events.append(PingAcknowledged(opaque))
             return
-        answer = frames.ping_frame(opaque, acknowledge=True)
+        acknowledgement = frames.ping_frame(opaque, acknowledge=True)
         if opaque == frames.BANDWIDTH_PING and not self._delayed_ping_ack:
-            self._delayed_ping_ack = answer
+            self._delayed_ping_ack = acknowledgement
             self._ping_ack_due_s = self._now_s + PING_ACK_DELAY_S
         else:
-            self._queue_control_reply(answer)
+            self._queue_control_reply(acknowledgement)
         self._events.append(PingReceived())
 
     def _on_goaway(self, buffer: bytes, start: int, stop: int, _flags: int, stream_id: int) -> None:
@@ -130,15 +131,16 @@ class ControlLayer(SendLayer):
         if stop - start < 8:
             raise RemoteProtocolError(Http2ErrorCode.FRAME_SIZE_ERROR, "GOAWAY of less than 8 bytes")
         self._rate_limit_unproductive_frame()
-        last, code = frames.GOAWAY_HEAD.unpack_from(buffer, start)
-        last &= STREAM_ID_MAX
+        last_stream_id, code = frames.GOAWAY_HEAD.unpack_from(buffer, start)
+        last_stream_id &= STREAM_ID_MAX
         self.going_away = True
         if self.client:
-            for stream in [stream for stream in self.streams.values() if stream.id > last]:
+            refused = [stream for stream in self.streams.values() if stream.id > last_stream_id]
+            for stream in refused:
                 self._remove_stream(stream)
                 self._remember_reset(stream.id)
                 self._events.append(StreamEnded(stream, code, "refused by GOAWAY", remote=True, unprocessed=True))
-        self._events.append(GoAwayReceived(last, code, buffer[start + 8 : stop]))
+        self._events.append(GoAwayReceived(last_stream_id, code, buffer[start + 8 : stop]))
 
     def _on_window_update(self, buffer: bytes, start: int, stop: int, _flags: int, stream_id: int) -> None:
         if stop - start != 4:
@@ -179,8 +181,10 @@ class ControlLayer(SendLayer):
     def _check_stream_not_idle(self, stream_id: int, what: str) -> None:
         if stream_id == 0:
             raise RemoteProtocolError(Http2ErrorCode.PROTOCOL_ERROR, f"{what} on stream 0")
-        opened_by_us = bool(stream_id & 1) == self.client
-        if stream_id >= self._next_stream_id if opened_by_us else stream_id > self.last_remote_id:
+        is_client_stream = bool(stream_id & 1)
+        is_local_stream = is_client_stream == self.client
+        is_idle = stream_id >= self._next_stream_id if is_local_stream else stream_id > self.last_remote_id
+        if is_idle:
             raise RemoteProtocolError(Http2ErrorCode.PROTOCOL_ERROR, f"{what} on idle stream {stream_id}")
 
     def _on_frame_for_closed_stream(self, stream_id: int, what: str) -> None:

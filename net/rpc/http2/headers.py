@@ -103,9 +103,9 @@ class HeaderDecoder:
 
     def decode(self, block: bytes) -> HeaderBlock:
         """Decodes a header block. Raises RemoteProtocolError (COMPRESSION_ERROR) for invalid HPACK."""
-        known = self.cache.get(block)
-        if known is not None:
-            return known
+        cached = self.cache.get(block)
+        if cached is not None:
+            return cached
         generation = self._table.generation
         try:
             decoded, size = self._decode_fields(block)
@@ -159,20 +159,22 @@ class HeaderDecoder:
                 table.resize(limit)
                 continue
             else:  # Literal field, indexed or not (sections 6.2.1 to 6.2.3).
-                mask = 0x3F if first & 0x40 else 0x0F
+                adds_to_table = first & 0x40
+                mask = 0x3F if adds_to_table else 0x0F
                 index = first & mask
                 at += 1
                 if index == mask:
                     index, at = _decode_long_integer(block, at, mask)
                 if index:
-                    name = table.get_by_index(index)[0]
+                    name, _ = table.get_by_index(index)
                 else:
                     name, at = _decode_string(block, at)
                 value, at = _decode_string(block, at)
                 field = (name, value)
-                if mask == 0x3F:
+                if adds_to_table:
                     table.add(name, value)
-            size += len(field[0]) + len(field[1]) + ENTRY_OVERHEAD_BYTES
+            name, value = field
+            size += len(name) + len(value) + ENTRY_OVERHEAD_BYTES
             # Beyond the limit, fields are dropped, but the table must stay in sync with the peer's.
             if size <= self._list_bytes_max:
                 fields.append(field)
@@ -206,7 +208,8 @@ def _decode_string(block: bytes, at: int) -> tuple[bytes, int]:
     if stop > len(block):
         raise InvalidTableIndex("a string longer than its block")
     raw = block[at:stop]
-    if first & 0x80:
+    is_huffman_coded = first & 0x80
+    if is_huffman_coded:
         raw = _decode_huffman_cached(raw) if length <= SHORT_HUFFMAN_BYTES else _decode_huffman_bytes(raw)
     return raw, stop
 
@@ -219,20 +222,29 @@ that lowers its table size may require it (RFC 7541 section 4.2).
 NEVER_INDEXED_FIELDS = frozenset({b"authorization", b"cookie", b"proxy-authorization", b"set-cookie", b"token"})
 """Fields that are encoded as never-indexed (RFC 7541 section 7.1.3)."""
 
-_STATIC_FULL = {field: index for index, field in reversed(list(enumerate(HeaderTable.STATIC_TABLE, 1)))}
-_STATIC_NAME = {field[0]: index for index, field in reversed(list(enumerate(HeaderTable.STATIC_TABLE, 1)))}
+# In reverse order, so that a name with several entries maps to its lowest index.
+_STATIC_ENTRIES = list(enumerate(HeaderTable.STATIC_TABLE, 1))[::-1]
+_STATIC_FULL = {field: index for index, field in _STATIC_ENTRIES}
+_STATIC_NAME = {name: index for index, (name, _) in _STATIC_ENTRIES}
+_CACHED_VALUE_BYTES_MAX = 128
 
 
 def encode_headers(fields: tuple[Field, ...] | list[Field]) -> bytes:
     """Encodes a header block without the dynamic table, so the result is deterministic and can be cached."""
-    return b"".join([_encode_cached(field) if len(field[1]) <= 128 else _encode_field(field) for field in fields])
+    parts = []
+    for field in fields:
+        _, value = field
+        encode = _encode_cached if len(value) <= _CACHED_VALUE_BYTES_MAX else _encode_field
+        parts.append(encode(field))
+    return b"".join(parts)
 
 
 def _encode_field(field: Field) -> bytes:
     name, value = field
     index = _STATIC_FULL.get(field)
     if index is not None:
-        return bytes((0x80 | index,))
+        return bytes((0x80 | index,))  # Indexed field (section 6.1).
+    # A literal field that is never indexed (section 6.2.3) or not indexed (section 6.2.2).
     pattern = 0x10 if name in NEVER_INDEXED_FIELDS else 0x00
     index = _STATIC_NAME.get(name)
     head = _encode_integer(index, 0x0F, pattern) if index is not None else bytes((pattern,)) + _encode_string(name)

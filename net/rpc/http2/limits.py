@@ -96,15 +96,14 @@ class FloodLimiter:
         self._last_s: float | None = None
         self._last_useful = 0
         self._earned = 0
+        """The tokens that useful frames have earned. They are spent before those that time refills."""
 
     def charge(self, now_s: float, useful: int = 0) -> None:
         """Takes one token for a received frame. `useful` is the running count of useful frames, which earn extra
         tokens. Raises RemoteProtocolError if no token is left.
         """
-        self._earned = min(
-            self._earned + (useful - self._last_useful) * TOKENS_PER_USEFUL_FRAME,
-            self._allowance.burst * EARNED_BURSTS_MAX,
-        )
+        newly_earned = (useful - self._last_useful) * TOKENS_PER_USEFUL_FRAME
+        self._earned = min(self._earned + newly_earned, self._allowance.burst * EARNED_BURSTS_MAX)
         self._last_useful = useful
         if self._earned > 0:
             self._earned -= 1

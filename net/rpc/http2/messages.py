@@ -17,6 +17,9 @@ from net.rpc.http2.limits import Http2Limits
 from net.rpc.http2.stream import Stream
 
 _uint32 = frames.UINT32.unpack_from
+_PRIORITY_BYTES = 5
+"""The size of the stream dependency and weight in a HEADERS frame."""
+_INFORMATIONAL_DIGIT = ord("1")
 
 
 class MessageLayer(ControlLayer):
@@ -26,6 +29,7 @@ class MessageLayer(ControlLayer):
         super().__init__(limits, client=client)
         self._decoder = HeaderDecoder(limits.header_list_bytes_max, limits.header_cache_bytes_max)
         self._open_block: PartialHeaderBlock | None = None
+        """The header block that waits for CONTINUATION frames, or None."""
         self.refuse_above = STREAM_ID_MAX
         """The last stream ID in this endpoint's final GOAWAY. Streams with higher IDs are ignored."""
 
@@ -50,15 +54,17 @@ class MessageLayer(ControlLayer):
             raise StreamProtocolError(
                 stream_id, Http2ErrorCode.FLOW_CONTROL_ERROR, "more data than the stream's window"
             )
-        if flags & 0x8:
+        if flags & frames.PADDED:  # The first byte is the length of the padding.
             if start == stop or buffer[start] >= length:
                 raise RemoteProtocolError(Http2ErrorCode.PROTOCOL_ERROR, "padding longer than its frame")
             data = buffer[start + 1 : stop - buffer[start]]
         else:
             data = buffer[start:stop]
-        if stream.expected_bytes >= 0:
-            self._check_content_length(stream, len(data), ended=bool(flags & 0x1))
-        if flags & 0x1:
+        ends = flags & frames.END_STREAM != 0
+        has_content_length = stream.expected_bytes >= 0
+        if has_content_length:
+            self._check_content_length(stream, len(data), ended=ends)
+        if ends:
             self._events.append(DataReceived(stream, data, 0, True))
             self._on_remote_end_stream(stream)
             return
@@ -79,7 +85,7 @@ class MessageLayer(ControlLayer):
 
     def _on_headers(self, buffer: bytes, start: int, stop: int, flags: int, stream_id: int) -> None:
         self_dependent = False
-        if flags & 0x28:
+        if flags & (frames.PADDED | frames.PRIORITY_FLAG):
             end = stop
             if flags & frames.PADDED:
                 if start == stop or buffer[start] >= stop - start:
@@ -87,12 +93,13 @@ class MessageLayer(ControlLayer):
                 stop -= buffer[start]
                 start += 1
             if flags & frames.PRIORITY_FLAG:
-                if stop - start < 5:
+                if stop - start < _PRIORITY_BYTES:
                     raise RemoteProtocolError(
                         Http2ErrorCode.FRAME_SIZE_ERROR, f"HEADERS of {end - start} bytes with priority"
                     )
-                self_dependent = _uint32(buffer, start)[0] & STREAM_ID_MAX == stream_id
-                start += 5
+                dependency_id = _uint32(buffer, start)[0] & STREAM_ID_MAX
+                self_dependent = dependency_id == stream_id
+                start += _PRIORITY_BYTES
         block = buffer[start:stop]
         if flags & frames.END_HEADERS:
             self._on_header_block(stream_id, block, bool(flags & frames.END_STREAM), self_dependent)
@@ -121,7 +128,8 @@ class MessageLayer(ControlLayer):
         block = self._decoder.decode(encoded)
         stream = self.streams.get(stream_id)
         if self_dependent:
-            self.last_remote_id = max(self.last_remote_id, stream_id if not self.client else 0)
+            if not self.client:
+                self.last_remote_id = max(self.last_remote_id, stream_id)
             raise StreamProtocolError(stream_id, Http2ErrorCode.PROTOCOL_ERROR, "a stream that depends on itself")
         if stream is None:
             if self.client or stream_id <= self.last_remote_id:
@@ -164,8 +172,8 @@ class MessageLayer(ControlLayer):
     def _on_response(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
         if not block.valid_as & validation.RESPONSE or block.oversize:
             self._validate_block(stream.id, block, validation.RESPONSE)
-        status = block.fields[0][1]
-        if status[0] == 0x31:  # Informational (RFC 9110 section 15.2): more will follow.
+        _, status = block.fields[0]  # A valid response starts with `:status`.
+        if status[0] == _INFORMATIONAL_DIGIT:  # More header blocks follow (RFC 9110 section 15.2).
             if ends:
                 raise StreamProtocolError(
                     stream.id, Http2ErrorCode.PROTOCOL_ERROR, "an informational response that ends"
@@ -175,7 +183,8 @@ class MessageLayer(ControlLayer):
                 self._events.append(HeadersReceived(stream, block, False, False))
             return
         stream.remote_headers = True
-        if block.content_length is not None and status not in (b"204", b"304") and not stream.answers_head:
+        has_body = status not in (b"204", b"304") and not stream.answers_head
+        if has_body and block.content_length is not None:
             stream.expected_bytes = block.content_length
             if ends:
                 self._check_content_length(stream, 0, ended=True)
@@ -188,7 +197,8 @@ class MessageLayer(ControlLayer):
             raise StreamProtocolError(stream.id, Http2ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
         if not block.valid_as & validation.TRAILERS or block.oversize:
             self._validate_block(stream.id, block, validation.TRAILERS)
-        if stream.expected_bytes >= 0:
+        has_content_length = stream.expected_bytes >= 0
+        if has_content_length:
             self._check_content_length(stream, 0, ended=True)
         self._events.append(HeadersReceived(stream, block, True, True))
         self._on_remote_end_stream(stream)

@@ -15,12 +15,15 @@ from collections import deque
 from net.rpc.http2 import frames
 from net.rpc.http2.errors import Http2ErrorCode, LocalProtocolError
 from net.rpc.http2.events import Http2Event, StreamDrained
+from net.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS
 from net.rpc.http2.headers import TABLE_SIZE_ZERO
 from net.rpc.http2.limits import Http2Limits
 from net.rpc.http2.settings import PeerSettings
 from net.rpc.http2.stream import QueuedPayload, Stream
 from net.rpc.http2.traffic import Http2Traffic
 
+DEFAULT_WINDOW_BYTES = 65_535
+"""The flow-control window with which a connection starts (RFC 9113 section 6.9.2)."""
 QUEUE_LOW_BYTES = 32 * 1024
 """Low-water mark of a stream's queue, at which its writer is resumed."""
 OUTPUT_BYTES_MAX = 256 * 1024
@@ -47,8 +50,9 @@ class SendLayer:
         self.client = client
         self.peer = PeerSettings()
         self.streams: dict[int, Stream] = {}
-        self.send_window = 65_535
+        self.send_window = DEFAULT_WINDOW_BYTES
         self.blocked = False
+        """Whether the transport's buffer is full."""
         self.failed = False
         """Whether GOAWAY has been sent for a peer's error, after which the connection can only be closed."""
         self.out: list[bytes] = []
@@ -70,13 +74,19 @@ class SendLayer:
         self.has_more_output = False
         """Whether more data can be sent once the transport has taken the output: see `produce_more_output`."""
         self._pumped_bytes = 0
-        self.receive_window = 65_535
+        """The bytes of queued data that were moved to `out` since it was last taken."""
+        self.receive_window = DEFAULT_WINDOW_BYTES
         self.unconsumed = 0
+        """The received bytes of all streams that the layer above has not passed to `consume` yet."""
         self._events: list[Http2Event] = []
         self._waiting: dict[Stream, None] = {}
+        """The streams with queued output, in round-robin order. A stream leaves while its own window is exhausted."""
         self._block_prefix = TABLE_SIZE_ZERO
+        """The bytes that must precede the next header block. It is empty after the first block."""
         self._reset_by_us: dict[int, None] = {}
         self._connection_owed = 0
+        """The received bytes that have not been returned to the connection's window yet."""
+        # A WINDOW_UPDATE is sent only when this many bytes are owed.
         self._stream_grant = limits.stream_window_bytes // 2
         self._connection_grant = limits.connection_window_bytes // 2
 
@@ -132,17 +142,14 @@ class SendLayer:
         size = len(data)
         if ends:
             stream.local_ended = True
-        if (
-            not self.blocked
-            and not stream.queue
-            and size <= stream.send_window
-            and size <= self.send_window
-            and size <= self.peer.frame_bytes_max
-        ):
+        must_queue = self.blocked or stream.queue
+        fits_windows = size <= stream.send_window and size <= self.send_window
+        if not must_queue and fits_windows and size <= self.peer.frame_bytes_max:
             stream.send_window -= size
             self.send_window -= size
             self.data_frames += 1
-            self.out += (_pack(size >> 8, size & 0xFF, frames.DATA, frames.END_STREAM if ends else 0, stream.id), data)
+            flags = END_STREAM if ends else 0
+            self.out += (_pack(size >> 8, size & 0xFF, DATA, flags, stream.id), data)
             if ends:
                 self._on_end_stream_sent(stream)
             return
@@ -157,17 +164,12 @@ class SendLayer:
         Raises LocalProtocolError if the stream is closed or this side has already ended it.
         """
         size = len(prefix) + len(body)
-        if (
-            self.blocked
-            or stream.queue
-            or self._block_prefix
-            or stream.local_ended
-            or stream.closed
-            or size > stream.send_window
-            or size > self.send_window
-            or size > self.peer.frame_bytes_max
-            or len(head) + len(tail) > SMALL_BLOCK_BYTES
-        ):
+        must_queue = self.blocked or stream.queue
+        is_open = not stream.local_ended and not stream.closed
+        fits_windows = size <= stream.send_window and size <= self.send_window
+        fits_frames = size <= self.peer.frame_bytes_max and len(head) + len(tail) <= SMALL_BLOCK_BYTES
+        can_send_now = is_open and fits_windows and fits_frames
+        if not can_send_now or must_queue or self._block_prefix:
             self.send_headers(stream, head)
             if size > self.peer.frame_bytes_max:
                 # Concatenating would copy the large body.
@@ -181,12 +183,12 @@ class SendLayer:
         self.send_window -= size
         self.data_frames += 1
         self.out += (
-            _pack(len(head) >> 8, len(head) & 0xFF, 0x1, 0x4, stream_id),
+            _pack(len(head) >> 8, len(head) & 0xFF, HEADERS, END_HEADERS, stream_id),
             head,
-            _pack(size >> 8, size & 0xFF, 0x0, 0x0, stream_id),
+            _pack(size >> 8, size & 0xFF, DATA, 0, stream_id),
             prefix,
             body,
-            _pack(len(tail) >> 8, len(tail) & 0xFF, 0x1, 0x5, stream_id),
+            _pack(len(tail) >> 8, len(tail) & 0xFF, HEADERS, END_HEADERS | END_STREAM, stream_id),
             tail,
         )
         stream.local_ended = True
@@ -200,8 +202,9 @@ class SendLayer:
         """Resets an HTTP/2 stream and discards its queued data. Does nothing if the stream is closed."""
         if stream.closed:
             return
-        if not (self.client and stream.queue and stream.queue[0].is_headers):
-            # If the request was never sent, the stream is still idle for the peer and must not be reset.
+        # If the request was never sent, the stream is still idle for the peer and must not be reset.
+        is_request_unsent = self.client and stream.queue and stream.queue[0].is_headers
+        if not is_request_unsent:
             self.out.append(frames.reset_frame(stream.id, code))
         self._remove_stream(stream)
         self._remember_reset(stream.id)
@@ -249,7 +252,7 @@ class SendLayer:
         if self._block_prefix:
             block = self._block_prefix + block
             self._block_prefix = b""
-        flags = frames.END_STREAM if ends else 0
+        flags = END_STREAM if ends else 0
         self.out.append(frames.headers_frames(stream.id, block, flags, self.peer.frame_bytes_max))
         if ends:
             self._on_end_stream_sent(stream)
@@ -318,11 +321,12 @@ class SendLayer:
         self.data_frames += 1
         self.dequeued_bytes += size
         self._pumped_bytes += size
-        last = item.ends and item.at == len(item.payload)
-        self.out += (frames.frame_header(size, frames.DATA, frames.END_STREAM if last else 0, stream.id), payload)
-        before = stream.queued_bytes
+        is_last = item.ends and item.at == len(item.payload)
+        flags = END_STREAM if is_last else 0
+        self.out += (frames.frame_header(size, DATA, flags, stream.id), payload)
+        was_above_low_mark = stream.queued_bytes > QUEUE_LOW_BYTES
         stream.queued_bytes -= size
-        if before > QUEUE_LOW_BYTES >= stream.queued_bytes:
+        if was_above_low_mark and stream.queued_bytes <= QUEUE_LOW_BYTES:
             self._events.append(StreamDrained(stream))
 
     def _remove_stream(self, stream: Stream) -> None:

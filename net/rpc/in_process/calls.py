@@ -98,7 +98,9 @@ class InProcessServer(MethodTable):
                 _fail_with_unknown_status(context, error)
         except asyncio.CancelledError:
             # The servicer runs on the caller's task, which must outlive a terminated call.
-            if not context.is_terminated or (task := asyncio.current_task()) is None or task.uncancel():
+            task = asyncio.current_task()
+            is_only_terminated = context.is_terminated and task is not None and task.uncancel() == 0
+            if not is_only_terminated:
                 context.finish(cancelled=True)
                 raise
         except grpc.aio.AbortError:
@@ -140,9 +142,10 @@ class InProcessServer(MethodTable):
         return await response if hasattr(response, "__await__") else response
 
     async def _resolve_method(self, path: str, metadata: Pairs, context: InProcessContext) -> Method:
-        return self._find(path, metadata) or await context.abort(
-            grpc.StatusCode.UNIMPLEMENTED, f"Method not found: {path}"
-        )
+        method = self._find(path, metadata)
+        if method is None:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"Method not found: {path}")
+        return method
 
 
 class ResponseStream:

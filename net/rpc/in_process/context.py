@@ -80,7 +80,8 @@ class InProcessContext(CallContext):
         self._finished = True
         self._cancelled = cancelled
         if self._metrics is not None:
-            self._metrics.on_call_ended(self, grpc.StatusCode.CANCELLED if cancelled else self._code or OK)
+            code = self._code or OK
+            self._metrics.on_call_ended(self, grpc.StatusCode.CANCELLED if cancelled else code)
         if self._callbacks:
             self._run_done_callbacks()
 
@@ -120,7 +121,9 @@ class InProcessContext(CallContext):
 
     async def read(self) -> object:
         """Returns the next request, or `grpc.aio.EOF`."""
-        return await anext(self.request, grpc.aio.EOF) if isinstance(self.request, AsyncIterator) else grpc.aio.EOF
+        if not isinstance(self.request, AsyncIterator):
+            return grpc.aio.EOF
+        return await anext(self.request, grpc.aio.EOF)
 
     async def write(self, message: object) -> None:
         """Sends one response, waiting under backpressure."""

@@ -41,17 +41,20 @@ def build_openapi_document(
 
     Responses of services whose tag is in `sparse` omit fields that have their default value.
     """
-    bindings = [
-        (tag, each) for tag, services in tags.items() for one in services for each in service_http_bindings(one)
-    ]
-    sent = [each.method.input_type for _, each in bindings]
-    sent += [each.method.output_type for tag, each in bindings if tag in sparse]
-    schemas = OpenApiSchemas(files, reachable_message_names(sent))
+    bindings: list[tuple[str, Binding]] = []
+    for tag, services in tags.items():
+        for service in services:
+            bindings += [(tag, binding) for binding in service_http_bindings(service)]
+    sparse_messages = [binding.method.input_type for _, binding in bindings]
+    sparse_messages += [binding.method.output_type for tag, binding in bindings if tag in sparse]
+    schemas = OpenApiSchemas(files, reachable_message_names(sparse_messages))
     schemas.components["Error"] = _ERROR
     paths: dict[str, dict[str, object]] = {}
     names: set[str] = set()
     for tag, binding in bindings:
-        name = "_".join(binding.path.split("/")[1:]).rpartition(".")[2]
+        _, full_service_name, method_name = binding.path.split("/")
+        _package, _, service_name = full_service_name.rpartition(".")
+        name = f"{service_name}_{method_name}"
         while name in names:
             name += "_"  # Another path of the same method.
         names.add(name)
@@ -74,7 +77,8 @@ def _openapi_path(binding: Binding) -> str:
     segments = list[str]()
     at = 0
     for variable in template.variables:
-        segments += (*template.segments[at : variable.start], f"{{{'.'.join(variable.field_path)}}}")
+        segments += template.segments[at : variable.start]
+        segments.append("{" + ".".join(variable.field_path) + "}")
         at = len(template.segments) if variable.end is None else variable.end
     segments += template.segments[at:]
     return "/" + "/".join(segments) + (f":{template.verb}" if template.verb else "")
@@ -84,38 +88,39 @@ def _operation_object(files: "ProtoFiles", schemas: OpenApiSchemas, binding: Bin
     method = binding.method
     operation = Schema()
     if comment := files.leading_comment(method.full_name):
-        operation["summary"] = comment.replace("\n", " ").partition(". ")[0].removesuffix(".")
+        first_sentence, _, _ = comment.replace("\n", " ").partition(". ")
+        operation["summary"] = first_sentence.removesuffix(".")
         operation["description"] = comment
     in_path = {variable.field_path for variable in binding.template.variables}
     parameters = [_parameter_object(schemas, method.input_type, path, "path") for path in sorted(in_path)]
     if binding.body != ENTIRE_MESSAGE:
-        elsewhere = in_path | {(binding.body,)}
-        parameters += [
-            _parameter_object(schemas, method.input_type, path, "query")
-            for path in _query_field_paths(method.input_type)
-            if path not in elsewhere and path[:1] not in elsewhere
-        ]
+        bound_paths = in_path | {(binding.body,)}
+        for path in _query_field_paths(method.input_type):
+            is_bound = path in bound_paths or path[:1] in bound_paths
+            if not is_bound:
+                parameters.append(_parameter_object(schemas, method.input_type, path, "query"))
     if parameters:
         operation["parameters"] = parameters
     if binding.body:
         if binding.body == ENTIRE_MESSAGE:
-            body = schemas.message_schema(method.input_type, {path[0] for path in in_path if len(path) == 1})
+            top_level_path_fields = {path[0] for path in in_path if len(path) == 1}
+            body = schemas.message_schema(method.input_type, without=top_level_path_fields)
         else:
             body = schemas.field_schema(method.input_type.fields_by_name[binding.body])
-        kinds = (JSON, LINES) if method.client_streaming else (JSON,)
-        operation["requestBody"] = {"content": {kind: {"schema": body} for kind in kinds}}
+        media_types = (JSON, LINES) if method.client_streaming else (JSON,)
+        operation["requestBody"] = {"content": {media_type: {"schema": body} for media_type in media_types}}
     if binding.response_body:
         response = schemas.field_schema(method.output_type.fields_by_name[binding.response_body])
     else:
         response = schemas.message_schema(method.output_type)
-    kind = JSON
+    media_type = JSON
     response_description = "The response."
     if method.server_streaming:
-        kind = LINES
+        media_type = LINES
         response_description = "One line per message, streamed. A failed stream ends with a line that has `error`."
         response = {"type": "object", "properties": {"result": response, "error": _REF_OF_ERROR}}
     operation["responses"] = {
-        "200": {"description": response_description, "content": {kind: {"schema": response}}},
+        "200": {"description": response_description, "content": {media_type: {"schema": response}}},
         "default": {"$ref": "#/components/responses/Failure"},
     }
     return operation

@@ -3,7 +3,13 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, TypeAlias
 
-from google.protobuf.descriptor_pb2 import DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet
+from google.protobuf.descriptor_pb2 import (
+    DescriptorProto,
+    EnumDescriptorProto,
+    FileDescriptorProto,
+    FileDescriptorSet,
+    ServiceDescriptorProto,
+)
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
 
@@ -41,34 +47,46 @@ class ProtoFiles:
 
 def _leading_comments(file: FileDescriptorProto) -> dict[str, str]:
     names = dict(_iter_file_definitions(file))
-    return {
-        names[source_path]: "\n".join(line.strip() for line in location.leading_comments.strip().splitlines())
-        for location in file.source_code_info.location
-        if location.leading_comments and (source_path := tuple(location.path)) in names
-    }
+    comments = {}
+    for location in file.source_code_info.location:
+        source_path = tuple(location.path)
+        if location.leading_comments and source_path in names:
+            lines = location.leading_comments.strip().splitlines()
+            comments[names[source_path]] = "\n".join(line.strip() for line in lines)
+    return comments
 
 
 def _iter_file_definitions(file: FileDescriptorProto) -> Iterator[tuple[_SourcePath, str]]:
     package = f"{file.package}." if file.package else ""
-    for number, message in enumerate(file.message_type):
-        yield from _message_definitions((4, number), package + message.name, message)
-    for number, enum in enumerate(file.enum_type):
-        yield from _enum_definitions((5, number), package + enum.name, enum)
-    for number, service in enumerate(file.service):
-        name = package + service.name
-        yield (6, number), name
-        yield from (((6, number, 2, at), f"{name}.{method.name}") for at, method in enumerate(service.method))
+    for index, message in enumerate(file.message_type):
+        yield from _message_definitions((file.MESSAGE_TYPE_FIELD_NUMBER, index), package + message.name, message)
+    for index, enum in enumerate(file.enum_type):
+        yield from _enum_definitions((file.ENUM_TYPE_FIELD_NUMBER, index), package + enum.name, enum)
+    for index, service in enumerate(file.service):
+        yield from _service_definitions((file.SERVICE_FIELD_NUMBER, index), package + service.name, service)
 
 
-def _message_definitions(place: _SourcePath, name: str, message: DescriptorProto) -> Iterator[tuple[_SourcePath, str]]:
-    yield place, name
-    yield from (((*place, 2, at), f"{name}.{field.name}") for at, field in enumerate(message.field))
-    for at, nested in enumerate(message.nested_type):
-        yield from _message_definitions((*place, 3, at), f"{name}.{nested.name}", nested)
-    for at, enum in enumerate(message.enum_type):
-        yield from _enum_definitions((*place, 4, at), f"{name}.{enum.name}", enum)
+def _service_definitions(
+    path: _SourcePath, name: str, service: ServiceDescriptorProto
+) -> Iterator[tuple[_SourcePath, str]]:
+    yield path, name
+    for index, method in enumerate(service.method):
+        yield (*path, service.METHOD_FIELD_NUMBER, index), f"{name}.{method.name}"
 
 
-def _enum_definitions(place: _SourcePath, name: str, enum: EnumDescriptorProto) -> Iterator[tuple[_SourcePath, str]]:
-    yield place, name
-    yield from (((*place, 2, at), f"{name}.{value.name}") for at, value in enumerate(enum.value))
+def _message_definitions(path: _SourcePath, name: str, message: DescriptorProto) -> Iterator[tuple[_SourcePath, str]]:
+    yield path, name
+    for index, field in enumerate(message.field):
+        yield (*path, message.FIELD_FIELD_NUMBER, index), f"{name}.{field.name}"
+    for index, nested in enumerate(message.nested_type):
+        nested_path = (*path, message.NESTED_TYPE_FIELD_NUMBER, index)
+        yield from _message_definitions(nested_path, f"{name}.{nested.name}", nested)
+    for index, enum in enumerate(message.enum_type):
+        enum_path = (*path, message.ENUM_TYPE_FIELD_NUMBER, index)
+        yield from _enum_definitions(enum_path, f"{name}.{enum.name}", enum)
+
+
+def _enum_definitions(path: _SourcePath, name: str, enum: EnumDescriptorProto) -> Iterator[tuple[_SourcePath, str]]:
+    yield path, name
+    for index, value in enumerate(enum.value):
+        yield (*path, enum.VALUE_FIELD_NUMBER, index), f"{name}.{value.name}"

@@ -85,14 +85,16 @@ class OpenApiSchemas:
         if comment := self._files.leading_comment(message.full_name):
             schema["description"] = comment
         if fields:
-            schema["properties"] = {
-                # Absent differs from empty, which JSON Schema cannot express.
-                field.name: {**self.field_schema(field), **({"x-optional": True} if field.has_presence else {})}
-                for field in fields
-            }
-        always = [field.name for field in fields if not field.has_presence]
-        if always and message.full_name not in self._sent:
-            schema["required"] = always
+            properties = {}
+            for field in fields:
+                field_schema = dict(self.field_schema(field))
+                if field.has_presence:  # Absent differs from empty, which JSON Schema cannot express.
+                    field_schema["x-optional"] = True
+                properties[field.name] = field_schema
+            schema["properties"] = properties
+        required = [field.name for field in fields if not field.has_presence]
+        if required and message.full_name not in self._sent:
+            schema["required"] = required
         return schema
 
     def _element_schema(self, field: FieldDescriptor) -> Schema:
@@ -110,11 +112,16 @@ class OpenApiSchemas:
         name = short_type_name(enum.full_name)
         if name not in self.components:
             names = [value.name for value in enum.values]
-            comments = {name: self._files.leading_comment(f"{enum.full_name}.{name}") for name in names}
-            lines = [f"- `{name}`: {comment}" for name, comment in comments.items() if comment]
+            lines = []
+            if comment := self._files.leading_comment(enum.full_name):
+                lines.append(comment)
+            for value_name in names:
+                comment = self._files.leading_comment(f"{enum.full_name}.{value_name}")
+                if comment:
+                    lines.append(f"- `{value_name}`: {comment}")
             schema: Schema = {"type": "string", "enum": names}
-            if text := "\n".join(filter(None, (self._files.leading_comment(enum.full_name), *lines))):
-                schema["description"] = text
+            if lines:
+                schema["description"] = "\n".join(lines)
             self.components[name] = schema
         return {"$ref": f"#/components/schemas/{name}"}
 
@@ -126,15 +133,15 @@ def short_type_name(full_name: str) -> str:
 
 def reachable_message_names(messages: Iterable[Descriptor]) -> set[str]:
     """Returns the full names of the messages and of all message types that they transitively contain."""
-    found: set[str] = set()
+    names: set[str] = set()
 
     def visit(message: Descriptor) -> None:
-        if message.full_name not in found:
-            found.add(message.full_name)
+        if message.full_name not in names:
+            names.add(message.full_name)
             for field in message.fields:
                 if field.message_type is not None:
                     visit(field.message_type)
 
     for message in messages:
         visit(message)
-    return found
+    return names

@@ -76,18 +76,16 @@ class Binding:
 
 
 def _has_unbounded_fields(kind: Descriptor, within: tuple[Descriptor, ...] = ()) -> bool:
-    return any(
-        field.is_repeated
-        or (
-            field.message_type is not None
-            and field.message_type not in within
-            and (
-                field.message_type.full_name in SPECIAL_TYPES
-                or _has_unbounded_fields(field.message_type, (*within, kind))
-            )
-        )
-        for field in kind.fields
-    )
+    """Returns whether a message contains a repeated or well-known field. `within` lists the enclosing types."""
+    for field in kind.fields:
+        if field.is_repeated:
+            return True
+        nested = field.message_type
+        if nested is None or nested in within:
+            continue
+        if nested.full_name in SPECIAL_TYPES or _has_unbounded_fields(nested, (*within, kind)):
+            return True
+    return False
 
 
 class RouteMatch(NamedTuple):
@@ -111,7 +109,7 @@ class RouteTable:
             for binding in service_http_bindings(service, by_name=by_name):
                 self._add_binding(binding)
         self._templates.sort(key=lambda entry: entry[0].specificity_key)
-        self._known: dict[tuple[str, int], list[tuple[Template, Binding]]] = {}
+        self._candidates: dict[tuple[str, int], list[tuple[Template, Binding]]] = {}
         """A cache of candidate templates, by HTTP method and number of path segments."""
         self.find = lru_cache(maxsize=256)(self._find_uncached)
         """Returns the binding for an HTTP method and a percent-encoded path, or None. GET bindings also serve HEAD.
@@ -134,23 +132,25 @@ class RouteTable:
         return None
 
     def _candidate_templates(self, http_method: str, length: int) -> list[tuple[Template, Binding]]:
-        found = self._known.get((http_method, length))
-        if found is None:
-            found = [
+        candidates = self._candidates.get((http_method, length))
+        if candidates is None:
+            candidates = [
                 (template, by_method[http_method])
                 for template, by_method in self._templates
                 if http_method in by_method and template.accepts_segment_count(length)
             ]
-            if found:  # Caching misses would let clients exhaust memory.
-                self._known[http_method, length] = found
-        return found
+            if candidates:  # Caching misses would let clients exhaust memory.
+                self._candidates[http_method, length] = candidates
+        return candidates
 
     def allowed_methods(self, path: str) -> list[str]:
         methods = set(self._literal.get(path, ()))
         for template, by_method in self._templates:
             if template.match(path) is not None:
                 methods.update(by_method)
-        return sorted(methods | {"HEAD"} if "GET" in methods else methods)
+        if "GET" in methods:
+            methods.add("HEAD")
+        return sorted(methods)
 
     def _add_binding(self, binding: Binding) -> None:
         template = binding.template
@@ -177,9 +177,8 @@ def service_http_bindings(service: ServiceDescriptor, *, by_name: bool = False) 
         options = method.GetOptions()
         if not options.HasExtension(annotations_pb2.http):
             if by_name:
-                bindings.append(
-                    Binding(method, "POST", parse_template(f"/{service.full_name}/{method.name}"), ENTIRE_MESSAGE, "")
-                )
+                template = parse_template(f"/{service.full_name}/{method.name}")
+                bindings.append(Binding(method, "POST", template, body=ENTIRE_MESSAGE, response_body=""))
             continue
         rule = options.Extensions[annotations_pb2.http]
         bindings.append(_binding_from_rule(method, rule))

@@ -96,10 +96,10 @@ class JsonDecoder:
             raise ValueError(f"an object is expected for {descriptor.full_name}, not {describe_value(value)}")
         table = self._get_field_setters(descriptor)
         for name, part in value.items():
-            put = table.get(name)
-            if put is not None:
+            setter = table.get(name)
+            if setter is not None:
                 try:
-                    put(message, part, depth)
+                    setter(message, part, depth)
                 except (ValueError, TypeError, OverflowError) as error:
                     raise ValueError(_prefix_field_path(name, error)) from error
             elif self._is_strict:
@@ -116,17 +116,17 @@ class JsonDecoder:
     def _field_setter(self, field: FieldDescriptor) -> FieldSetter:
         entry = field.message_type
         if entry is not None and entry.GetOptions().map_entry:
-            put = self._map_setter(field.name, entry)
+            setter = self._map_setter(field.name, entry)
         elif field.is_repeated:
-            put = self._repeated_setter(field)
+            setter = self._repeated_setter(field)
         else:
-            put = self._singular_setter(field)
+            setter = self._singular_setter(field)
         if _accepts_null(field):
-            return put
+            return setter
 
         def set_unless_null(message: Message, value: object, depth: int) -> None:
             if value is not None:
-                put(message, value, depth)
+                setter(message, value, depth)
 
         return set_unless_null
 
@@ -152,9 +152,9 @@ class JsonDecoder:
         def set_oneof_member(message: Message, value: object, depth: int) -> None:
             if value is None and not takes_null:
                 return
-            taken = message.WhichOneof(oneof.name)
-            if taken is not None and taken != name:
-                raise ValueError(f"only one of {taken} and {name} may be set")
+            current_member = message.WhichOneof(oneof.name)
+            if current_member is not None and current_member != name:
+                raise ValueError(f"only one of {current_member} and {name} may be set")
             set_value(message, value, depth)
 
         takes_null = _accepts_null(field)
@@ -201,9 +201,9 @@ class JsonDecoder:
 def _accepts_null(field: FieldDescriptor) -> bool:
     if field.is_repeated:
         return False
-    return (field.message_type is not None and field.message_type.full_name == "google.protobuf.Value") or (
-        field.enum_type is not None and field.enum_type.full_name == "google.protobuf.NullValue"
-    )
+    is_value = field.message_type is not None and field.message_type.full_name == "google.protobuf.Value"
+    is_null_value = field.enum_type is not None and field.enum_type.full_name == "google.protobuf.NullValue"
+    return is_value or is_null_value
 
 
 def _require_array(value: object) -> list[object]:
@@ -221,8 +221,8 @@ def _require_object(value: object) -> dict[str, object]:
 def _prefix_field_path(name: str, error: Exception) -> str:
     """Prefixes an error with its field path: `kv.lease: an integer is expected, not "x"`."""
     text = str(error)
-    cause = error.__cause__
-    return f"{name}.{text}" if isinstance(cause, ValueError | TypeError | OverflowError) else f"{name}: {text}"
+    has_path = isinstance(error.__cause__, ValueError | TypeError | OverflowError)  # A nested field has added its name.
+    return f"{name}.{text}" if has_path else f"{name}: {text}"
 
 
 def _set_well_known_type(message: Message, value: object, depth_max: int) -> None:
@@ -232,11 +232,15 @@ def _set_well_known_type(message: Message, value: object, depth_max: int) -> Non
     # Before version 7.35, protobuf does not apply its depth limit to the arrays and objects of a Value.
     level = [value]
     for _ in range(depth_max + 1):
-        containers = (
-            each.values() if isinstance(each, dict) else each for each in level if isinstance(each, dict | list)
-        )
-        if not (level := [child for container in containers for child in container]):
+        children: list[object] = []
+        for element in level:
+            if isinstance(element, dict):
+                children += element.values()
+            elif isinstance(element, list):
+                children += element
+        if not children:
             break
+        level = children
     else:
         raise ValueError("it is nested too deeply")
     try:

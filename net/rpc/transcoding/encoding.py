@@ -58,7 +58,7 @@ class JsonEncoder:
         etcd omits them, so its clients must treat a missing `count` as 0.
         """
         self._defaults = defaults
-        self._converts: dict[str, Converter] = {}
+        self._converters: dict[str, Converter] = {}
 
     def encode(self, message: Message) -> bytes:
         return encode_json_line(self.to_document(message))
@@ -71,14 +71,14 @@ class JsonEncoder:
 
     def message_converter(self, descriptor: Descriptor, within: tuple[Descriptor, ...] = ()) -> Converter:
         """Returns the converter for a message type. `within` lists the types that are currently being compiled."""
-        convert = self._converts.get(descriptor.full_name)
+        convert = self._converters.get(descriptor.full_name)
         if convert is None:
             if descriptor in within:  # A recursive type: its converter exists by the time it is called.
                 return self.to_document
             convert = _encode_well_known_type
             if descriptor.full_name not in SPECIAL_TYPES:
                 convert = self._compile_converter(descriptor, (*within, descriptor))
-            self._converts[descriptor.full_name] = convert
+            self._converters[descriptor.full_name] = convert
         return convert
 
     def _compile_converter(self, descriptor: Descriptor, within: tuple[Descriptor, ...]) -> Converter:
@@ -114,15 +114,18 @@ class JsonEncoder:
         return cast(Converter, names["convert"])
 
     def _build_field_converter(self, field: FieldDescriptor, within: tuple[Descriptor, ...] = ()) -> Converter | None:
+        """Returns the converter for a field's value, or None if the JSON encoder accepts the value as it is."""
         entry = field.message_type
         if entry is not None and entry.GetOptions().map_entry:
-            key = _map_key_converter(entry.fields_by_name["key"])
-            value = self._element_converter(entry.fields_by_name["value"], within) or _identity
-            return lambda pairs: {key(name): value(pairs[name]) for name in sorted(pairs)}
-        single = self._element_converter(field, within)
-        if field.is_repeated:
-            return list if single is None else lambda values: [single(value) for value in values]
-        return single
+            convert_key = _map_key_converter(entry.fields_by_name["key"])
+            convert_value = self._element_converter(entry.fields_by_name["value"], within) or _identity
+            return lambda pairs: {convert_key(key): convert_value(pairs[key]) for key in sorted(pairs)}
+        convert_element = self._element_converter(field, within)
+        if not field.is_repeated:
+            return convert_element
+        if convert_element is None:
+            return list
+        return lambda values: [convert_element(value) for value in values]
 
     def _element_converter(self, field: FieldDescriptor, within: tuple[Descriptor, ...]) -> Converter | None:
         if field.message_type is not None:

@@ -35,8 +35,11 @@ def find_field(descriptor: Descriptor, path: tuple[str, ...]) -> FieldDescriptor
         if field is None:
             return None
         if position == len(path) - 1:
-            kind = field.message_type
-            return field if kind is None or kind.full_name in _WRAPPERS or kind.full_name in _TEXTS else None
+            message_type = field.message_type
+            has_text_form = (
+                message_type is None or message_type.full_name in _WRAPPERS or message_type.full_name in _TEXTS
+            )
+            return field if has_text_form else None
         if field.message_type is None or field.is_repeated:
             return None
         descriptor = field.message_type
@@ -48,11 +51,11 @@ def set_field(message: Message, path: tuple[str, ...], texts: Sequence[str]) -> 
 
     Returns False if there is no such field. Raises DecodeError, naming the field, for an invalid value.
     """
-    put = _setter_for_path(descriptor_of(message), path)
-    if put is None:
+    setter = _setter_for_path(descriptor_of(message), path)
+    if setter is None:
         return False
     try:
-        put(message, texts)
+        setter(message, texts)
     except (ValueError, TypeError, OverflowError) as error:
         raise DecodeError(f"{'.'.join(path)}: {error}") from error
     return True
@@ -68,13 +71,13 @@ def _setter_for_path(descriptor: Descriptor, path: tuple[str, ...]) -> TextSette
     parent = descriptor.fields_by_name.get(path[0]) or descriptor.fields_by_camelcase_name[path[0]]
     assert parent.message_type is not None
     name = parent.name
-    put = _setter_for_path(parent.message_type, path[1:])
-    assert put is not None
+    setter = _setter_for_path(parent.message_type, path[1:])
+    assert setter is not None
 
     def set_nested(message: Message, texts: Sequence[str]) -> None:
         part = cast(Message, getattr(message, name))
         part.SetInParent()
-        put(part, texts)
+        setter(part, texts)
 
     return set_nested
 
@@ -82,13 +85,15 @@ def _setter_for_path(descriptor: Descriptor, path: tuple[str, ...]) -> TextSette
 def _setter_for_field(field: FieldDescriptor) -> TextSetter:
     name = field.name
     is_repeated = field.is_repeated
-    kind = field.message_type
-    if kind is None:
+    message_type = field.message_type
+    if message_type is None:
         parse = scalar_parser(field, from_text=True)
         if is_repeated:
             return lambda message, texts: getattr(message, name).extend([parse(text) for text in texts])
         return lambda message, texts: setattr(message, name, parse(texts[-1]))
-    parse_wrapped = scalar_parser(kind.fields_by_name["value"], from_text=True) if kind.full_name in _WRAPPERS else None
+    parse_wrapped = None
+    if message_type.full_name in _WRAPPERS:
+        parse_wrapped = scalar_parser(message_type.fields_by_name["value"], from_text=True)
 
     def set_message_field(message: Message, texts: Sequence[str]) -> None:
         if not is_repeated:

@@ -35,7 +35,9 @@ class RequestDecoder:
             return iter((self.decode_one(found, query, body),))
         self._reject_unused_part(found.binding, query, body)
         messages = self._decode_request_stream(found, body)
-        return chain(tuple(islice(messages, None if self._checks_streams else 1)), messages)
+        eager_count = None if self._checks_streams else 1
+        decoded = tuple(islice(messages, eager_count))
+        return chain(decoded, messages)
 
     def decode_one(self, found: RouteMatch, query: str, body: bytes) -> Message:
         """Decodes the request of a call that takes one message. Raises DecodeError."""
@@ -62,8 +64,10 @@ class RequestDecoder:
         if self._is_strict:
             if query and binding.body == ENTIRE_MESSAGE:
                 raise DecodeError("this route has no query parameters; send the fields in the JSON body")
-            if not binding.body and body.translate(None, b" \t\r\n") not in (b"", b"{}", b"null"):
-                raise DecodeError("this route has no body; send the fields as query parameters")
+            if not binding.body:
+                without_whitespace = body.translate(None, b" \t\r\n")
+                if without_whitespace not in (b"", b"{}", b"null"):
+                    raise DecodeError("this route has no body; send the fields as query parameters")
 
     def _apply_query_parameters(self, binding: Binding, message: Message, query: str) -> None:
         try:
@@ -73,9 +77,10 @@ class RequestDecoder:
         texts: dict[tuple[str, ...], list[str]] = {}
         for name, text in pairs:
             texts.setdefault(tuple(name.split(".")), []).append(text)
-        taken = {variable.field_path for variable in binding.template.variables}
+        variable_paths = {variable.field_path for variable in binding.template.variables}
         for path, values in texts.items():
-            is_used = path not in taken and path[0] != binding.body and set_field(message, path, values)
+            is_bound_elsewhere = path in variable_paths or path[0] == binding.body
+            is_used = not is_bound_elsewhere and set_field(message, path, values)
             if not is_used and self._is_strict:
                 raise DecodeError(f"unknown query parameter {'.'.join(path)[:100]!r}")
 

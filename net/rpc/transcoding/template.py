@@ -54,11 +54,15 @@ class Template:
     @property
     def specificity_key(self) -> tuple[tuple[int, ...], bool]:
         """A sort key that orders specific templates before general ones that match the same paths."""
-        kinds = {ANY_ONE: 1, ANY_MANY: 2}
-        return (*(kinds.get(segment, 0) for segment in self.segments), 3), not self.verb
+        wildcard_ranks = {ANY_ONE: 1, ANY_MANY: 2}  # A literal has rank 0.
+        ranks = [wildcard_ranks.get(segment, 0) for segment in self.segments]
+        end_rank = 3  # A template sorts after the longer ones that start with its segments.
+        return (*ranks, end_rank), not self.verb
 
     def accepts_segment_count(self, length: int) -> bool:
-        return len(self.segments) - 1 <= length if self.segments[-1] == ANY_MANY else length == len(self.segments)
+        if self.segments[-1] == ANY_MANY:  # It also matches no segment.
+            return length >= len(self.segments) - 1
+        return length == len(self.segments)
 
     def match(self, path: str) -> list[tuple[tuple[str, ...], str]] | None:
         """Returns the field values for a percent-encoded path, or None if the template does not match."""
@@ -76,7 +80,10 @@ class Template:
         for segment, part in zip(self.segments, parts, strict=False):
             if segment == ANY_MANY:
                 break
-            if part != segment and ((not part) if segment == ANY_ONE else (unquote(part) != segment)):
+            if segment == ANY_ONE:
+                if not part:
+                    return None
+            elif part != segment and unquote(part) != segment:
                 return None
         return [(variable.field_path, _variable_value(variable, parts)) for variable in self.variables]
 
@@ -85,7 +92,8 @@ def _variable_value(variable: Variable, parts: Sequence[str]) -> str:
     text = "/".join(parts[variable.start : variable.end])
     if not variable.is_multi:
         return unquote(text)
-    return "".join(piece if _SLASH.fullmatch(piece) else unquote(piece) for piece in _SLASH.split(text))
+    pieces = _SLASH.split(text)  # The escaped slashes are pieces too.
+    return "".join(piece if _SLASH.fullmatch(piece) else unquote(piece) for piece in pieces)
 
 
 @lru_cache(maxsize=1024)
@@ -152,11 +160,11 @@ class _Parser:
         return False
 
     def _expect(self, pattern: re.Pattern[str], what: str) -> str:
-        found = pattern.match(self._text, self._at)
-        if found is None:
+        match = pattern.match(self._text, self._at)
+        if match is None:
             raise self._syntax_error(f"{what} is missing")
-        self._at = found.end()
-        return found[0]
+        self._at = match.end()
+        return match[0]
 
     def _syntax_error(self, why: str) -> TemplateError:
         return TemplateError(f"path template {self._text!r}, at {self._at}: {why}")

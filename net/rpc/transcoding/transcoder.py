@@ -64,20 +64,22 @@ class Transcoder:
     async def __call__(self, request: Request) -> Response:
         """Handles a request. Raises HttpError if it matches no method."""
         path, _, query = request.target.partition("?")
-        found = self._routes.find(request.method, path)
-        if found is None:
+        route = self._routes.find(request.method, path)
+        if route is None:
             raise self._no_route_error(path)
-        binding = found.binding
+        binding = route.binding
         if current_trace() is not None:
             set_operation_name(binding.path.removeprefix("/"))
         client, peer = parse_peer(request.peer)
         try:
             metadata, timeout_s = parse_call_parameters(request.headers, client)
-            message, warning = await self._decode_with_warning(found, query, request.body)
+            message, warning = await self._decode_with_warning(route, query, request.body)
         except (DecodeError, HeaderError) as error:
             # grpc-gateway returns UNKNOWN for an invalid first stream message, and etcd's users check the code.
-            is_stream = binding.streams_requests and isinstance(error, DecodeError) and not self._is_plain
-            code = grpc.StatusCode.UNKNOWN if is_stream else grpc.StatusCode.INVALID_ARGUMENT
+            is_invalid_stream_message = binding.streams_requests and isinstance(error, DecodeError)
+            code = grpc.StatusCode.INVALID_ARGUMENT
+            if is_invalid_stream_message and not self._is_plain:
+                code = grpc.StatusCode.UNKNOWN
             self._calls.report_rejection(binding.path, code, str(error), peer=peer)
             return self._error_response(code, str(error))
         if binding.streams_responses:
@@ -100,36 +102,42 @@ class Transcoder:
         except grpc.aio.AioRpcError as error:
             return self._error_response(error.code(), error.details() or "")
         encode = partial(self._encode, binding)
-        body = await _encode_without_blocking(encode, response) if binding.has_unbounded_response else encode(response)
-        return Response(
-            200, body, JSON, metadata_to_headers(context.initial_metadata) if context.initial_metadata else ()
-        )
+        if binding.has_unbounded_response:
+            body = await _encode_without_blocking(encode, response)
+        else:
+            body = encode(response)
+        headers = metadata_to_headers(context.initial_metadata) if context.initial_metadata else ()
+        return Response(200, body, JSON, headers)
 
     def report_rejection(self, request: Request, error: HttpError) -> bool:
         """Records a request that the HTTP server has rejected as a failed call. Returns False if it has no method."""
-        found = self._routes.find(request.method, request.target.partition("?")[0])
-        if found is not None:
-            code = grpc.StatusCode.PERMISSION_DENIED if error.status == 403 else grpc.StatusCode.INVALID_ARGUMENT
-            self._calls.report_rejection(found.binding.path, code, error.message, peer=parse_peer(request.peer)[1])
-        return found is not None
+        path, _, _ = request.target.partition("?")
+        route = self._routes.find(request.method, path)
+        if route is None:
+            return False
+        code = grpc.StatusCode.PERMISSION_DENIED if error.status == 403 else grpc.StatusCode.INVALID_ARGUMENT
+        self._calls.report_rejection(route.binding.path, code, error.message, peer=parse_peer(request.peer).name)
+        return True
 
-    async def _decode_with_warning(self, found: RouteMatch, query: str, body: bytes) -> tuple[object, str]:
+    async def _decode_with_warning(self, route: RouteMatch, query: str, body: bytes) -> tuple[object, str]:
         """Returns the decoded request, and a warning that names the first ignored part, if any. Raises DecodeError."""
         try:
-            return await self._decode_request(self._reader, found, query, body), ""
+            return await self._decode_request(self._reader, route, query, body), ""
         except DecodeError as error:
-            if not self._is_plain or self._is_strict(found.binding.path):
+            if not self._is_plain or self._is_strict(route.binding.path):
                 raise
             warning = f"input was ignored: {error}"
-        return await self._decode_request(self._lenient_reader, found, query, body), warning
+        return await self._decode_request(self._lenient_reader, route, query, body), warning
 
-    async def _decode_request(self, reader: RequestDecoder, found: RouteMatch, query: str, body: bytes) -> object:
+    async def _decode_request(self, reader: RequestDecoder, route: RouteMatch, query: str, body: bytes) -> object:
         """Decodes the call's request message or request stream. Raises DecodeError."""
         are_large = len(body) > SMALL_RESPONSE_BYTES
-        is_stream = found.binding.streams_requests
-        read = partial(reader.decode_all if is_stream else reader.decode_one, found, query, body)
-        # Use a thread for large bodies: decoding four megabytes of small fields takes a second.
-        message = await asyncio.get_running_loop().run_in_executor(None, read) if are_large else read()
+        is_stream = route.binding.streams_requests
+        read = partial(reader.decode_all if is_stream else reader.decode_one, route, query, body)
+        if are_large:  # Decoding four megabytes of small fields takes a second.
+            message = await asyncio.get_running_loop().run_in_executor(None, read)
+        else:
+            message = read()
         return RequestIterator(message, are_large=are_large) if isinstance(message, Iterator) else message
 
     def _no_route_error(self, path: str) -> HttpError:
@@ -152,12 +160,9 @@ class Transcoder:
             await stream.aclose()
             raise
         headers = metadata_to_headers(stream.context.initial_metadata or ())
-        return Response(
-            200,
-            _JsonLinesBody(partial(self._encode_result_json_line, binding), self._encode_error_line, first, stream),
-            LINES if self._is_plain else JSON,
-            headers,
-        )
+        encode_result = partial(self._encode_result_json_line, binding)
+        body = _JsonLinesBody(encode_result, self._encode_error_line, first, stream)
+        return Response(200, body, LINES if self._is_plain else JSON, headers)
 
     def _error_response(self, code: grpc.StatusCode, message: str) -> Response:
         body = encode_json_line(plain_error_object(code, message)) if self._is_plain else error_body(code, message)
@@ -200,6 +205,7 @@ class _JsonLinesBody:
         self._encode = encode
         self._encode_error = encode_error
         self._next: object = first
+        """The first response, which was read to choose the HTTP status. It is None once it has been sent."""
         self._stream = stream
         self._ended = first is None
 

@@ -41,24 +41,31 @@ class ClientCall:
     """A call of any kind. Attributes that most calls never set have class-level defaults."""
 
     _stream: Stream | None = None
+    """The call's stream. It is None, like `_connection`, while the call waits for a connection."""
     _connection: GrpcClientConnection | None = None
     _ended = False
     _code: grpc.StatusCode | None = None
+    """The final status, or None until `_ended` is set."""
     _details = ""
     _initial: Pairs = ()
     _trailing: Pairs = ()
     _definite = False
+    """Whether the call is known to have had no effect on the server."""
     _cancelled = False
+    """Whether the call was cancelled locally, so that its caller gets CancelledError instead of a status."""
     _timer: asyncio.TimerHandle | None = None
     _deadline_s: float | None = None
     _head: ResponseHead | None = None
+    """The response headers, or None until they arrive."""
     _head_waiter: "asyncio.Future[None] | None" = None
     _end_waiter: "asyncio.Future[None] | None" = None
     _attach_waiter: "asyncio.Future[None] | None" = None
     _drain: "asyncio.Future[None] | None" = None
+    """The future on which a writer waits under backpressure."""
     _callbacks: "list[Callable[[ClientCall], None]] | None" = None
     _assembler: MessageAssembler | None = None
     _credit = 0
+    """Received bytes that have not been returned to the flow-control window yet."""
     _retries = 0
     _has_waiters = False
     """Whether a caller has ever created a future to wait for this call."""
@@ -92,11 +99,11 @@ class ClientCall:
             block = self.header_block(connection.authority, connection.scheme)
         else:
             # Common for internal calls: the block is the same for every call of a method on a connection.
-            plain = connection.cached_header_blocks.get(self._method)
-            if plain is None:
-                plain = self.header_block(connection.authority, connection.scheme)
-                connection.cached_header_blocks[self._method] = plain
-            block = plain
+            cached_block = connection.cached_header_blocks.get(self._method)
+            if cached_block is None:
+                cached_block = self.header_block(connection.authority, connection.scheme)
+                connection.cached_header_blocks[self._method] = cached_block
+            block = cached_block
         self._stream = stream = self._open_stream(connection, block)
         stream.owner = self
         self._connection = connection
@@ -135,14 +142,13 @@ class ClientCall:
         assembler = self._assembler
         if assembler is None:
             head = self._head
-            assembler = self._assembler = MessageAssembler(
-                head.encoding if head is not None else framing.IDENTITY, self._channel.options.receive_bytes_max
-            )
+            encoding = head.encoding if head is not None else framing.IDENTITY
+            assembler = self._assembler = MessageAssembler(encoding, self._channel.options.receive_bytes_max)
         try:
             messages = assembler.feed(data)
             self._on_messages(messages)
-        except CallDataError as fault:
-            self._reset_and_finish(fault.code, fault.details, Http2ErrorCode.CANCEL)
+        except CallDataError as error:
+            self._reset_and_finish(error.code, error.details, Http2ErrorCode.CANCEL)
             return
         if ended:
             self._finish(grpc.StatusCode.UNKNOWN, "the response ends without a status", ())
@@ -159,7 +165,8 @@ class ClientCall:
                 self._connection.schedule_flush(0)
 
     def on_trailers(self, trailers: ResponseTrailers) -> None:
-        if self._assembler is not None and not self._assembler.is_empty and trailers.code is OK:
+        has_partial_message = self._assembler is not None and not self._assembler.is_empty
+        if has_partial_message and trailers.code is OK:
             self._finish(grpc.StatusCode.INTERNAL, "the response ends within a message", trailers.metadata)
             return
         self._finish(trailers.code, trailers.details, trailers.metadata)
@@ -344,7 +351,10 @@ def _encode_timeout_header(timeout_s: float) -> bytes:
 
 
 def _round_up_to_ms(timeout_s: float) -> float:
-    return -(-timeout_s * 1000.0 // 1.0) / 1000.0 if timeout_s < 1000.0 else timeout_s
+    if timeout_s < 1000.0:
+        timeout_ms = -(-timeout_s * 1000.0 // 1.0)  # Ceiling division.
+        return timeout_ms / 1000.0
+    return timeout_s
 
 
 def _error_name(code: int) -> str:

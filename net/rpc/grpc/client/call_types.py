@@ -42,11 +42,11 @@ class UnaryRequestCall(ClientCall):
         """Serializes and frames the request. Fails the call if that is not possible."""
         try:
             body = self._method.serialize(request)
-            flag = 0
+            compressed_flag = 0
             if not self.is_uncompressed:
                 body = framing.compress(body, self._encoding)
-                flag = 1
-            self.request = _pack_prefix(flag, len(body)) + body
+                compressed_flag = 1
+            self.request = _pack_prefix(compressed_flag, len(body)) + body
         except Exception as error:
             log.exception("%s: cannot serialize the request", self._method.path)
             self.fail_unsent(grpc.StatusCode.INTERNAL, f"Failed to serialize request: {error}")
@@ -64,9 +64,11 @@ class StreamRequestCall(ClientCall):
     """A call that sends a stream of messages, from an iterator or through `write`."""
 
     _writes = 0
+    """The number of messages written since the writer last yielded to the event loop."""
     _outbox: MessageCoalescer | None = None
     _done_writing = False
     _feeder: "asyncio.Task[None] | None" = None
+    """The task that sends the requests of an iterator, or None if the caller uses `write`."""
 
     def start_sending(self, requests: AsyncIterable[object] | Iterable[object] | None) -> None:
         if requests is not None:
@@ -164,7 +166,8 @@ class StreamRequestCall(ClientCall):
                 connection.writers.pop(self, None)
 
     def _is_writable(self, connection: GrpcClientConnection, stream: Stream) -> bool:
-        return self._ended or not (connection.http2.blocked or stream.queued_bytes > QUEUE_HIGH_BYTES)
+        is_congested = connection.http2.blocked or stream.queued_bytes > QUEUE_HIGH_BYTES
+        return self._ended or not is_congested
 
     async def _wait_for_stream(self) -> tuple[GrpcClientConnection | None, Stream | None]:
         if self._stream is None and not self._ended:
@@ -192,7 +195,8 @@ class UnaryResponseCall(ClientCall):
     """A call that receives one response message."""
 
     _body: bytes | None = None
-    _bodies = 0
+    """The serialized response, or None until it arrives."""
+    _message_count = 0
 
     def __init__(self, channel: CallSender, method: MethodStub, timeout: float | None, metadata: Pairs) -> None:
         super().__init__(channel, method, timeout, metadata)
@@ -200,54 +204,48 @@ class UnaryResponseCall(ClientCall):
 
     def on_data(self, data: bytes, credit: int, ended: bool) -> None:
         """Handles response data, with a fast path for one message in one frame."""
-        if (
-            self._assembler is None
-            and not self._ended
-            and not ended
-            and data[:1] == b"\0"
-            and int.from_bytes(data[1:5], "big") == len(data) - 5
-            and self._bodies == 0
-            and len(data) - 5 <= self._channel.options.receive_bytes_max
-        ):
-            self._body = data[5:]
-            self._bodies = 1
-            # The stream is about to end: it needs no credit, and its end returns the connection's.
-            return
+        expects_first_message = self._assembler is None and self._message_count == 0 and not self._ended
+        if expects_first_message and not ended:
+            # An uncompressed message consists of a zero flag, the length and the body.
+            body_bytes = len(data) - PREFIX_BYTES
+            is_one_message = data[:1] == b"\0" and int.from_bytes(data[1:PREFIX_BYTES], "big") == body_bytes
+            if is_one_message and body_bytes <= self._channel.options.receive_bytes_max:
+                self._body = data[PREFIX_BYTES:]
+                self._message_count = 1
+                # The stream is about to end: it needs no credit, and its end returns the connection's.
+                return
         super().on_data(data, credit, ended)
 
     def on_complete_response(self, head: ResponseHead, data: bytes, trailers: ResponseTrailers) -> None:
         """Handles a complete response, with a fast path for one uncompressed message and status OK."""
-        if (
-            head.code is OK
-            and trailers.code is OK
-            and not self._ended
-            and data[0] == 0
-            and int.from_bytes(data[1:5], "big") == len(data) - PREFIX_BYTES
-            and len(data) - PREFIX_BYTES <= self._channel.options.receive_bytes_max
-        ):
-            self._head = head
-            self._initial = head.metadata
-            self._body = data[PREFIX_BYTES:]
-            self._bodies = 1
-            if self._has_waiters or self._callbacks is not None or self._timer is not None:
-                self._finish(OK, trailers.details, trailers.metadata)
-                return
-            # `_end`, without the waiters, callbacks and timer that this call does not have.
-            self._ended = True
-            self._code = OK
-            self._details = trailers.details
-            self._trailing = trailers.metadata
-            if self._stream is not None:
-                self._stream.owner = None
-            self._on_ended()
-        else:
+        is_success = head.code is OK and trailers.code is OK and not self._ended
+        body_bytes = len(data) - PREFIX_BYTES
+        is_one_uncompressed_message = data[:1] == b"\0" and int.from_bytes(data[1:PREFIX_BYTES], "big") == body_bytes
+        fits = body_bytes <= self._channel.options.receive_bytes_max
+        if not (is_success and is_one_uncompressed_message and fits):
             super().on_complete_response(head, data, trailers)
+            return
+        self._head = head
+        self._initial = head.metadata
+        self._body = data[PREFIX_BYTES:]
+        self._message_count = 1
+        if self._has_waiters or self._callbacks is not None or self._timer is not None:
+            self._finish(OK, trailers.details, trailers.metadata)
+            return
+        # `_finish`, inlined without the waiters, callbacks and timer that this call does not have.
+        self._ended = True
+        self._code = OK
+        self._details = trailers.details
+        self._trailing = trailers.metadata
+        if self._stream is not None:
+            self._stream.owner = None
+        self._on_ended()
 
     def _on_messages(self, messages: list[bytes]) -> None:
         if messages:
             self._body = messages[-1]
-            self._bodies += len(messages)
-            if self._bodies > 1:
+            self._message_count += len(messages)
+            if self._message_count > 1:
                 raise CallDataError(grpc.StatusCode.INTERNAL, "more than one message in the response of a unary call")
         self._return_flow_credit()
 

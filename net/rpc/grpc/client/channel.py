@@ -69,8 +69,11 @@ class Channel(grpc.aio.Channel):
         self._state = Connectivity.IDLE
         self._state_waiters: list[asyncio.Future[None]] = []
         self._connection: GrpcClientConnection | None = None
+        """The connection that accepts new calls, or None if there is none."""
         self._draining: dict[GrpcClientConnection, None] = {}
+        """Connections that accept no new calls, but had running calls when they stopped accepting them."""
         self._waiting: deque[tuple[ClientCall, bool]] = deque()
+        """The calls that wait for a connection or a free stream, each with its `wait_for_ready` option."""
         self._connecting: asyncio.Task[None] | None = None
         self._last_failure = "the channel has not connected yet"
         self._traffic = Http2Traffic()
@@ -111,7 +114,7 @@ class Channel(grpc.aio.Channel):
             call.fail_unsent(grpc.StatusCode.INTERNAL, str(error))
 
     def _drop_finished_calls(self) -> None:
-        self._waiting = deque(item for item in self._waiting if not item[0].done())
+        self._waiting = deque((call, wait_for_ready) for call, wait_for_ready in self._waiting if not call.done())
 
     def _on_stream_available(self, connection: GrpcClientConnection) -> None:
         if connection is not self._connection:
@@ -143,7 +146,7 @@ class Channel(grpc.aio.Channel):
                     connection.lost or connection.http2.failed or connection.http2.going_away
                 ):
                     # It closed just as it became ready, so `_on_connection_draining` ran before it was current and will
-                    # not run again. Found by `orrery sim run --seed 855`.
+                    # not run again.
                     self._last_failure = "the connection ended as soon as it was made"
                     connection.abort()
                     connection = None
@@ -253,7 +256,10 @@ class Channel(grpc.aio.Channel):
 
     async def channel_ready(self) -> None:
         """Connects, and returns once the channel is READY. Raises UsageError when it is closed."""
-        while (state := self.get_state(try_to_connect=True)) is not Connectivity.READY:
+        while True:
+            state = self.get_state(try_to_connect=True)
+            if state is Connectivity.READY:
+                return
             if state is Connectivity.SHUTDOWN:
                 raise grpc.aio.UsageError("Channel is closed.")
             await self.wait_for_state_change(state)

@@ -12,7 +12,7 @@ from net.rpc.grpc.framing import IDENTITY
 from net.rpc.grpc.metadata import Pairs, decode_metadata
 from net.rpc.grpc.status import OK, decode_status_message, parse_status_code, status_from_http
 from net.rpc.grpc.transport import Http2Protocol
-from net.rpc.http2 import HeaderBlock, Http2Limits
+from net.rpc.http2 import HeaderBlock, Http2ErrorCode, Http2Limits
 from net.rpc.http2.events import (
     CompleteResponseReceived,
     ConnectionFailed,
@@ -90,7 +90,7 @@ class ResponseHead:
         self.details = ""
         self.metadata: Pairs = ()
         self.encoding = IDENTITY
-        http_status = block.fields[0][1]
+        _, http_status = block.fields[0]  # A valid response starts with `:status`.
         content_type = b""
         for name, value in block.fields:
             if name == b"content-type":
@@ -150,12 +150,16 @@ class GrpcClientConnection(Http2Protocol):
         self.cached_header_blocks: dict[object, bytes] = {}
         """Cached header blocks for calls without metadata or a deadline, by method."""
         self.writers: dict[StreamOwner, None] = {}
+        """The calls that wait for the connection to become writable."""
         self.has_waiting_calls = False
+        """Whether the channel has queued calls, so that `on_free` must be called when a stream ends."""
         self._on_free = on_free
         self._on_leaving = on_leaving
         self._is_draining = False
+        """Whether the connection accepts no more calls, and closes after its last stream."""
         self._closing = False
         self._reason = "Socket closed"
+        """The status details for the calls that fail when the connection closes."""
 
     def on_writable(self) -> None:
         for call in list(self.writers):
@@ -194,11 +198,11 @@ class GrpcClientConnection(Http2Protocol):
             self._on_leaving(self, reason)
 
     def _dispatch(self, events: list[Http2Event]) -> None:
-        closed = False
+        has_freed_stream = False
         for event in events:
             kind = type(event)
             if kind is CompleteResponseReceived:
-                closed = True
+                has_freed_stream = True
                 call = event.stream.owner  # type: ignore[attr-defined]  # `type() is` is the fast test
                 if call is not None:
                     head = event.head.memo  # type: ignore[attr-defined]
@@ -210,7 +214,7 @@ class GrpcClientConnection(Http2Protocol):
                     call.on_complete_response(head, event.data, trailers)  # type: ignore[attr-defined]
             elif kind is HeadersReceived:
                 self._on_headers(event)  # type: ignore[arg-type]  # `type() is` is the fast test
-                closed = closed or event.ended  # type: ignore[attr-defined]
+                has_freed_stream = has_freed_stream or event.ended  # type: ignore[attr-defined]
             elif kind is DataReceived:
                 call = event.stream.owner  # type: ignore[attr-defined]
                 if call is not None:
@@ -218,7 +222,7 @@ class GrpcClientConnection(Http2Protocol):
                 elif event.credit:  # type: ignore[attr-defined]
                     self.http2.consume(event.stream, event.credit)  # type: ignore[attr-defined]
             elif kind is StreamEnded:
-                closed = True
+                has_freed_stream = True
                 call = event.stream.owner  # type: ignore[attr-defined]
                 if call is not None:
                     call.on_stream_ended(event)
@@ -229,16 +233,16 @@ class GrpcClientConnection(Http2Protocol):
             elif kind is SettingsReceived:
                 if not self.ready.done():
                     self.ready.set_result(None)
-                closed = True  # More streams may be allowed now.
+                has_freed_stream = True  # More streams may be allowed now.
             elif kind is GoAwayReceived:
                 debug = event.debug.decode("utf-8", "replace")  # type: ignore[attr-defined]
                 self._reason = f"GOAWAY received; Debug Text: {debug}" if debug else "GOAWAY received"
                 self._stop_accepting_calls(self._reason)
-                closed = True
+                has_freed_stream = True
             elif kind is ConnectionFailed:
                 self._reason = f"the server violated HTTP/2: {event.reason}"  # type: ignore[attr-defined]
                 self._stop_accepting_calls(self._reason)
-        if closed:
+        if has_freed_stream:
             self.on_stream_closed()
 
     def _on_headers(self, event: HeadersReceived) -> None:
@@ -246,15 +250,16 @@ class GrpcClientConnection(Http2Protocol):
         if call is None:
             return
         block = event.block
-        known = block.memo
+        parsed = block.memo
         if event.ended:
-            if type(known) is not ResponseTrailers:
-                known = block.memo = ResponseTrailers(block)
-            call.on_trailers(known)
+            if type(parsed) is not ResponseTrailers:
+                parsed = block.memo = ResponseTrailers(block)
+            call.on_trailers(parsed)
             # The server has finished, so reset a request stream that is still open.
             if not event.stream.closed:
-                self.http2.reset_stream(event.stream, 0x8 if not event.stream.local_ended else 0x0)
+                code = Http2ErrorCode.NO_ERROR if event.stream.local_ended else Http2ErrorCode.CANCEL
+                self.http2.reset_stream(event.stream, code)
             return
-        if type(known) is not ResponseHead:
-            known = block.memo = ResponseHead(block)
-        call.on_headers(known)
+        if type(parsed) is not ResponseHead:
+            parsed = block.memo = ResponseHead(block)
+        call.on_headers(parsed)

@@ -110,7 +110,9 @@ class DeferredCall:
 
     def cancelled(self) -> bool:
         inner = self._result_if_ready()
-        return self._task.cancelled() or bool(inner is not None and hasattr(inner, "cancelled") and inner.cancelled())
+        if self._task.cancelled():
+            return True
+        return hasattr(inner, "cancelled") and bool(inner.cancelled())
 
     def done(self) -> bool:
         if not self._task.done():

@@ -15,7 +15,14 @@ import grpc
 import grpc.aio
 
 from net.rpc.grpc import framing
-from net.rpc.grpc.framing import MESSAGE_OVERHEAD_BYTES, PREFIX, CallDataError, CompressedMessage, MessageAssembler
+from net.rpc.grpc.framing import (
+    MESSAGE_OVERHEAD_BYTES,
+    PREFIX,
+    PREFIX_BYTES,
+    CallDataError,
+    CompressedMessage,
+    MessageAssembler,
+)
 from net.rpc.grpc.metadata import MetadataLike, Pairs, as_pairs, encode_metadata
 from net.rpc.grpc.server.connected_client import ConnectedClient
 from net.rpc.grpc.server.context import NetworkCall
@@ -53,20 +60,28 @@ class ServerCall(NetworkCall):
 
     head: RequestHead
     _initial_sent = False
+    """Whether the response headers have been sent."""
     _task: "asyncio.Task[None] | None" = None
+    """The task that runs the servicer. For a unary call it is a worker, and is set only while the servicer runs."""
     _timer: asyncio.TimerHandle | None = None
     _assembler: MessageAssembler | None = None
     _messages: "deque[bytes] | None" = None
+    """The received messages that the servicer has not read. It is never None once a request stream has started."""
     _message_bytes = 0
     _credit = 0
+    """Received bytes that have not been returned to the flow-control window yet."""
     _requests_ended = False
     _reader: "asyncio.Future[None] | None" = None
+    """The future on which `read` waits for a message."""
     _drain: "asyncio.Future[None] | None" = None
+    """The future on which a writer waits under backpressure."""
     _encoding = framing.IDENTITY
-    _plain_next = False
+    _skips_next_compression = False
     _writes = 0
+    """The number of messages written since the writer last yielded to the event loop."""
     _outbox: MessageCoalescer | None = None
     _message = b""
+    """The serialized request of a method that takes one message."""
 
     def __init__(self, connection: ConnectedClient, stream: Stream, head: RequestHead, method: Method) -> None:
         self._connection = connection
@@ -95,20 +110,16 @@ class ServerCall(NetworkCall):
             if credit:
                 self._connection.http2.consume(self._stream, credit)
             return
-        if (
-            ended
-            and self._assembler is None
-            and self._messages is None
-            and not self.method.streams_responses
-            and data[:1] == b"\0"
-            and int.from_bytes(data[1:5], "big") == len(data) - 5
-            and len(data) - 5 <= self._connection.options.receive_bytes_max
-        ):
-            # The usual unary call: one message in one frame.
-            self._requests_ended = True
-            self._message = data[5:]
-            self._connection.workers.submit(self)
-            return
+        is_only_frame = ended and self._assembler is None and self._messages is None
+        if is_only_frame and not self.method.streams_responses:
+            # The usual unary call has one uncompressed message: a zero flag, the length and the body.
+            body_bytes = len(data) - PREFIX_BYTES
+            is_one_message = data[:1] == b"\0" and int.from_bytes(data[1:PREFIX_BYTES], "big") == body_bytes
+            if is_one_message and body_bytes <= self._connection.options.receive_bytes_max:
+                self._requests_ended = True
+                self._message = data[PREFIX_BYTES:]
+                self._connection.workers.submit(self)
+                return
         assembler = self._assembler
         if assembler is None:
             assembler = self._assembler = MessageAssembler(
@@ -116,16 +127,17 @@ class ServerCall(NetworkCall):
             )
         try:
             messages = assembler.feed(data)
-        except CallDataError as fault:
-            self._reject_message(fault.code, fault.details)
+        except CallDataError as error:
+            self._reject_message(error.code, error.details)
             return
-        if messages or (assembler.is_empty and (ended or self.method.streams_requests)):
+        # A unary call also holds a complete message until the client ends the request.
+        awaits_request_end = not ended and not self.method.streams_requests
+        is_partial = not assembler.is_empty or awaits_request_end
+        if messages or not is_partial:
             self._connection.untrack_partial_request(self)
         if ended and not assembler.is_empty:
             self._reject_message(grpc.StatusCode.INTERNAL, "the request ends within a message")
             return
-        # A unary call also holds a complete message until the client ends the request.
-        is_partial = not assembler.is_empty or not (ended or self.method.streams_requests)
         if is_partial and not self._connection.try_track_partial_request(self):
             self.terminate(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many partial requests on one connection")
             return
@@ -135,7 +147,8 @@ class ServerCall(NetworkCall):
                 self._messages = deque()
             self._messages.extend(messages)
             self._message_bytes += sum(map(len, messages)) + MESSAGE_OVERHEAD_BYTES * len(messages)
-        if not self.method.streams_requests and self._messages is not None and len(self._messages) > 1:
+        has_several_messages = self._messages is not None and len(self._messages) > 1
+        if has_several_messages and not self.method.streams_requests:
             # Fail now, or a client that never ends its request could send forever.
             self._start_unary_request()
             return
@@ -225,7 +238,8 @@ class ServerCall(NetworkCall):
         if self.head.trace is not None:
             # This changes the task's context, so the worker is not reused. Only traced calls pay that cost.
             trace = self.head.trace
-            if trace.flags & SAMPLED and (tracer := self._connection.serving.tracer) and tracer.is_enabled:
+            tracer = self._connection.serving.tracer
+            if trace.flags & SAMPLED and tracer and tracer.is_enabled:
                 CURRENT_TRACE.set(self._start_span(tracer, trace) or trace)
             else:
                 CURRENT_TRACE.set(trace)
@@ -262,13 +276,15 @@ class ServerCall(NetworkCall):
             # `abort` has sent the status already.
             if not self._finished:
                 self._finish(grpc.StatusCode.UNKNOWN, "aborted without a status", ())
-        except CallDataError as fault:
-            self._reject_message(fault.code, fault.details)
+        except CallDataError as error:
+            self._reject_message(error.code, error.details)
         except Exception as error:
             if not self._finished:
                 log.exception("%s failed", method.path)
-                code = self._code if self._code is not None and self._code is not OK else grpc.StatusCode.UNKNOWN
-                self._finish(code, self._details or f"Unexpected {type(error)}: {error}", self._trailing)
+                has_error_code = self._code is not None and self._code is not OK
+                code = self._code if has_error_code else None
+                details = self._details or f"Unexpected {type(error)}: {error}"
+                self._finish(code or grpc.StatusCode.UNKNOWN, details, self._trailing)
         finally:
             if task is not None:
                 # The worker runs other calls next, which a late cancellation of this one must not affect.
@@ -320,7 +336,7 @@ class ServerCall(NetworkCall):
                     body = serialize(response)
                     size = len(body)
                     if size > SMALL_RESPONSE_BYTES and not self._can_send_now(size):
-                        body = b""
+                        body = b""  # Free the encoded bytes while waiting.
                         await self._send_when_budget_allows(response, size)
                     else:
                         self._send_message(body)
@@ -419,7 +435,7 @@ class ServerCall(NetworkCall):
         body = self.method.serialize(message)
         size = len(body)
         if size > SMALL_RESPONSE_BYTES and not self._can_send_now(size):
-            body = b""
+            body = b""  # Free the encoded bytes while waiting.
             await self._send_when_budget_allows(message, size)
         else:
             self._send_message(body)
@@ -474,7 +490,8 @@ class ServerCall(NetworkCall):
             self._connection.writers.pop(self, None)
 
     def _is_writable(self) -> bool:
-        return self._finished or not (self._connection.http2.blocked or self._stream.queued_bytes > QUEUE_HIGH_BYTES)
+        is_congested = self._connection.http2.blocked or self._stream.queued_bytes > QUEUE_HIGH_BYTES
+        return self._finished or not is_congested
 
     def _send_message(self, body: bytes) -> None:
         if not self._initial_sent:
@@ -482,8 +499,8 @@ class ServerCall(NetworkCall):
         outbox = self._outbox
         if outbox is None:
             outbox = self._outbox = MessageCoalescer(self._connection, self._stream)
-        if self._encoding is framing.IDENTITY or self._plain_next:
-            self._plain_next = False
+        if self._encoding is framing.IDENTITY or self._skips_next_compression:
+            self._skips_next_compression = False
             outbox.put(0, body)
         else:
             outbox.put(1, framing.compress(body, self._encoding))
@@ -577,7 +594,7 @@ class ServerCall(NetworkCall):
             self._encoding = encoding
 
     def disable_next_message_compression(self) -> None:
-        self._plain_next = True
+        self._skips_next_compression = True
 
     def peer(self) -> str:
         return self._connection.peer

@@ -97,6 +97,7 @@ class ConnectedClient(Http2Protocol):
         self.workers = serving.workers
         self._metrics = serving.metrics
         self.writers: dict[NetworkCall, None] = {}
+        """The calls that wait for the connection to become writable."""
         self.is_backlogged = False
         """Whether unsent responses exceed UNSENT_BYTES_MAX. Large streamed messages then wait."""
         self.full = False
@@ -133,19 +134,20 @@ class ConnectedClient(Http2Protocol):
         if self.lost or self.transport is None or self.transport.is_closing():
             return
         http2 = self.http2
-        # The transport's buffer is negligible unless it is full.
-        held = http2.queued_bytes + (self.transport.get_write_buffer_size() if http2.blocked else 0)
+        held = http2.queued_bytes
+        if http2.blocked:  # The transport's buffer is negligible unless it is full.
+            held += self.transport.get_write_buffer_size()
         self.budget.set_held_bytes(self, held)
         if held > UNSENT_BYTES_MAX:
             self.is_backlogged = True
-            finished = sum(stream.queued_bytes for stream in http2.streams.values() if stream.local_ended)
-            self.full = finished > UNSENT_BYTES_MAX
+            completed_bytes = sum(stream.queued_bytes for stream in http2.streams.values() if stream.local_ended)
+            self.full = completed_bytes > UNSENT_BYTES_MAX
         elif self.is_backlogged:
             self.is_backlogged = self.full = False
             self.on_writable()
         if self._deferred_calls and not self.full:
-            held_back, self._deferred_calls = self._deferred_calls, {}
-            for call in held_back:
+            deferred_calls, self._deferred_calls = self._deferred_calls, {}
+            for call in deferred_calls:
                 self.workers.submit(call)
 
     def try_track_partial_request(self, call: NetworkCall) -> bool:
@@ -169,6 +171,7 @@ class ConnectedClient(Http2Protocol):
         the steps. Connections take turns, and small messages do not wait.
         """
         bytes_max = self.options.receive_bytes_max
+        # Take at most two pieces. A small message has only one.
         pieces = [*islice(decompress_in_steps(payload, encoding, bytes_max), 2)]
         if len(pieces) == 1:
             return pieces[0]
@@ -204,8 +207,10 @@ class ConnectedClient(Http2Protocol):
 
     def drain_calls(self, reason: str) -> None:
         """Sends GOAWAY. Repeated calls also end the calls of a connection that stays idle, with UNAVAILABLE."""
-        if not self.http2.last_remote_id or self.transport is None or self.transport.is_closing():
+        if not self.http2.last_remote_id:
             return  # A client that keeps an unused connection to every node would reconnect in a loop.
+        if self.transport is None or self.transport.is_closing():
+            return
         now_s = self.loop.time()
         self._drain_timer = self._drain_timer or IdleTimer(now_s)
         idle_s = self._drain_timer.idle_s(now_s, self.http2.dequeued_bytes, has_unsent=self.http2.queued_bytes > 0)
@@ -240,18 +245,17 @@ class ConnectedClient(Http2Protocol):
         certificate = transport.get_extra_info("peercert")
         if not certificate:
             return
-        names = [value.encode() for _, value in certificate.get("subjectAltName", ())]
-        common = [
-            value.encode() for part in certificate.get("subject", ()) for key, value in part if key == "commonName"
-        ]
-        if names:
-            self.auth_context["x509_subject_alternative_name"] = names
-        if common:
-            self.auth_context["x509_common_name"] = common
-        self.identities = names or common
-        if names:
+        alternative_names = [value.encode() for _, value in certificate.get("subjectAltName", ())]
+        subject = [attribute for relative_name in certificate.get("subject", ()) for attribute in relative_name]
+        common_names = [value.encode() for key, value in subject if key == "commonName"]
+        if alternative_names:
+            self.auth_context["x509_subject_alternative_name"] = alternative_names
+        if common_names:
+            self.auth_context["x509_common_name"] = common_names
+        self.identities = alternative_names or common_names
+        if alternative_names:
             self.identity_key = "x509_subject_alternative_name"
-        elif common:
+        elif common_names:
             self.identity_key = "x509_common_name"
         else:
             self.identity_key = None

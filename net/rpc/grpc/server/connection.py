@@ -53,10 +53,9 @@ class ServerConnection(ConnectedClient):
         serving = self.serving
         connections = serving.connections
         connections.pop(self, None)
-        if (
-            serving.connections_peak >= MEMORY_RELEASE_CONNECTIONS_MIN
-            and len(connections) <= serving.connections_peak // 4
-        ):
+        had_many = serving.connections_peak >= MEMORY_RELEASE_CONNECTIONS_MIN
+        have_most_closed = len(connections) <= serving.connections_peak // 4
+        if had_many and have_most_closed:
             serving.connections_peak = len(connections)
             self.loop.call_later(MEMORY_RELEASE_DELAY_S, release_free_memory)
         gone = self.serving.when_gone
@@ -104,7 +103,9 @@ class ServerConnection(ConnectedClient):
         """
         sent = self.http2.data_frames
         now_s = self.loop.time()
-        if sent != self._sent_at_ping or now_s - self._pinged_s >= self.options.ping_interval_s_min:
+        has_sent_data = sent != self._sent_at_ping
+        is_too_soon = now_s - self._pinged_s < self.options.ping_interval_s_min
+        if has_sent_data or not is_too_soon:
             self._ping_strikes = 0
         else:
             self._ping_strikes += 1
@@ -138,9 +139,9 @@ class ServerConnection(ConnectedClient):
             self._start_http_request(event, self.serving.http1)
             return
         if head.http_status is not None:
-            answer = stream.owner = NonGrpcResponder(self.http2, stream, head.http_status)
+            responder = stream.owner = NonGrpcResponder(self.http2, stream, head.http_status)
             if event.ended:
-                answer.on_request_end()
+                responder.on_request_end()
             return
         method = head.method
         if method is None or head.code is not OK:
@@ -155,7 +156,12 @@ class ServerConnection(ConnectedClient):
             call.on_request_end()
 
     def _start_http_request(self, event: HeadersReceived, new_protocol: Callable[[], asyncio.Protocol]) -> None:
-        self._http_streams = tuple(each for each in self._http_streams if (held := each()) and not held.is_closing())
+        open_streams = []
+        for reference in self._http_streams:
+            http_stream = reference()
+            if http_stream is not None and not http_stream.is_closing():
+                open_streams.append(reference)
+        self._http_streams = tuple(open_streams)
         streams_max = connection_limit(HttpLimits().connections_max) // HTTP_SLOTS_DIVISOR
         # Short unread responses no longer hold a slot, so `full` limits them.
         if self.full or len(self._http_streams) >= streams_max:

@@ -44,12 +44,17 @@ class HttpStream(asyncio.Transport):
         pseudo = {name: value for name, value in block.fields if name.startswith(b":")}
         fields = [(name, value) for name, value in block.fields if name not in pseudo and name != b"te"]
         if b":authority" in pseudo:
-            fields = [(b"host", pseudo[b":authority"]), *(field for field in fields if field[0] != b"host")]
+            fields = [(name, value) for name, value in fields if name != b"host"]
+            fields.insert(0, (b"host", pseudo[b":authority"]))
         self._is_chunked = has_body and block.content_length is None
-        fields += [(b"transfer-encoding", b"chunked")] if self._is_chunked else []
-        lines = [b"%b: %b\r\n" % field for field in (*fields, (b"connection", b"close"))]
-        self._reader.expect_response(pseudo[b":method"])
-        self._receive(b"%b %b HTTP/1.1\r\n%b\r\n" % (pseudo[b":method"], pseudo.get(b":path", b""), b"".join(lines)))
+        if self._is_chunked:
+            fields.append((b"transfer-encoding", b"chunked"))
+        fields.append((b"connection", b"close"))
+        header_lines = b"".join([b"%b: %b\r\n" % field for field in fields])
+        method = pseudo[b":method"]
+        path = pseudo.get(b":path", b"")
+        self._reader.expect_response(method)
+        self._receive(b"%b %b HTTP/1.1\r\n%b\r\n" % (method, path, header_lines))
 
     def _receive(self, data: bytes) -> None:
         if not self._is_closing:
@@ -95,12 +100,12 @@ class HttpStream(asyncio.Transport):
                     break
                 if isinstance(event, IncomingResponse):
                     fields = [(":status", str(event.status)), *event.fields.view]
-                    kept = [
+                    http2_fields = [
                         (name.encode(), text.encode("latin-1"))
                         for name, text in fields
                         if name not in _CONNECTION_FIELDS
                     ]
-                    http2.send_headers(stream, encode_headers(kept))
+                    http2.send_headers(stream, encode_headers(http2_fields))
                 elif isinstance(event, bytes):
                     http2.send_data(stream, event)
                 elif isinstance(event, HttpError):

@@ -87,10 +87,12 @@ class RequestHead:
             elif name == b"traceparent":
                 traceparent = value
             elif name == b"tracestate":
-                tracestate += b"," + value if tracestate else value
-        if not (
-            content_type == b"application/grpc" or content_type.startswith((b"application/grpc+", b"application/grpc;"))
-        ):
+                if tracestate:
+                    tracestate += b","
+                tracestate += value
+        is_plain_grpc = content_type == b"application/grpc"
+        is_grpc = is_plain_grpc or content_type.startswith((b"application/grpc+", b"application/grpc;"))
+        if not is_grpc:
             self.http_status = self.http_status or b"415"
             return
         try:
@@ -155,9 +157,12 @@ class MethodTable(grpc.aio.Server):
         handler = self._registered.get(path)
         if handler is None:
             details = CallDetails(path, metadata)
-            handler = next((found for each in self._generic if (found := each.service(details)) is not None), None)
-            if handler is None:
-                return None
+            for generic_handler in self._generic:
+                handler = generic_handler.service(details)
+                if handler is not None:
+                    break
+        if handler is None:
+            return None
         method = Method(path, handler)
         if self._intercept is not None:
             self._intercept(method)

@@ -32,9 +32,12 @@ class ProtocolSniffer(asyncio.Protocol):
         self._http2 = http2
         self._http1 = http1
         self._others = others
+        """The factories of custom protocols, by the first SNIFF_BYTES bytes of their connections."""
         self._full = full
+        """Whether the server rejects this connection."""
         self._handshake_s_max = handshake_s_max
         self._undecided = undecided
+        """The server's connections whose protocol is not known yet, oldest first."""
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._seen = b""
@@ -45,7 +48,8 @@ class ProtocolSniffer(asyncio.Protocol):
             transport.close()
             return
         tls = transport.get_extra_info("ssl_object")
-        if tls is not None and tls.selected_alpn_protocol() == "h2" and not self._others:
+        has_negotiated_http2 = tls is not None and tls.selected_alpn_protocol() == "h2"
+        if has_negotiated_http2 and not self._others:
             # Such a client may wait for the server's settings before it sends anything. Cluster processes do not, and
             # negotiate h2 for every protocol.
             self._switch_protocol(self._http2())

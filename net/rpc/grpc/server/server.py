@@ -55,6 +55,7 @@ class Server(MethodTable):
         )
         self._extra_protocols: dict[bytes, Callable[[], asyncio.BufferedProtocol]] = {}
         self._undecided: dict[ProtocolSniffer, None] = {}
+        """The connections whose protocol is not known yet, oldest first."""
         self._stopping: asyncio.Task[None] | None = None
         self._rejects_connections = False
 
@@ -69,7 +70,10 @@ class Server(MethodTable):
         listener = await self._net.listen(self._accept, host, port, tls=tls)
         self._listeners.append(listener)
         # A simulated listener has no sockets, and is never given port 0.
-        return int(listener.sockets[0].getsockname()[1]) if listener.sockets else port
+        if not listener.sockets:
+            return port
+        _host, bound_port, *_ = listener.sockets[0].getsockname()
+        return int(bound_port)
 
     def _accept(self) -> asyncio.Protocol:
         is_full = len(self._serving.connections) + len(self._undecided) >= self._connections_max
@@ -80,7 +84,7 @@ class Server(MethodTable):
             is_full = False
         elif is_full:
             oldest_connections = islice(self._serving.connections, EVICTION_SCAN_MAX)
-            idle = next((each for each in oldest_connections if each.is_idle), None)
+            idle = next((connection for connection in oldest_connections if connection.is_idle), None)
             if idle is not None:
                 idle.shut_down("")  # With GOAWAY, so that a call in transit is safely retried.
                 is_full = False
@@ -144,11 +148,11 @@ class Server(MethodTable):
             deadline_s = asyncio.get_running_loop().time() + grace
             await self._wait_for_connections_closed(deadline_s)
         self._shut_down_connections()
-        linger_s = asyncio.get_running_loop().time() + self._options.linger_s_max
-        await self._wait_for_connections_closed(linger_s)
+        linger_deadline_s = asyncio.get_running_loop().time() + self._options.linger_s_max
+        await self._wait_for_connections_closed(linger_deadline_s)
         for connection in list(connections):
             connection.abort()
-        await self._wait_for_connections_closed(linger_s + 1.0)
+        await self._wait_for_connections_closed(linger_deadline_s + 1.0)
         for listener in self._listeners:
             await listener.wait_closed()
         self._serving.workers.close()

@@ -85,7 +85,7 @@ class WorkerPool:
         loop = asyncio.get_running_loop()
         task = asyncio.current_task()
         assert task is not None
-        clean = copy_context()
+        initial_context = copy_context()
         queue = self._queue
         call: Call | None
         while True:
@@ -98,7 +98,7 @@ class WorkerPool:
                 if queue and not self._waking:
                     self._wake_worker()
                 await call.run(task)
-                if task.cancelling() or copy_context() != clean:
+                if task.cancelling() or copy_context() != initial_context:
                     return
                 calls += 1
                 if queue and (calls >= CALLS_PER_ITERATION_MAX or loop.time() >= self._slice_ends_s):
