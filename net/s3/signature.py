@@ -110,7 +110,9 @@ def canonical_request(
     lines = []
     for name in signed_names.split(";"):
         value = headers.get(name, "").strip()
-        lines.append(f"{name}:{' '.join(value.split()) if '  ' in value else value}\n")
+        if "  " in value:
+            value = " ".join(value.split())
+        lines.append(f"{name}:{value}\n")
     return f"{method}\n{path}\n{query}\n{''.join(lines)}\n{signed_names}\n{payload}"
 
 

@@ -52,7 +52,8 @@ def is_redirect_allowed(endpoint: Url, target: Url) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:
-        domain = host.partition(".")[2] if host.count(".") >= 2 else host
+        _, _, parent_domain = host.partition(".")
+        domain = parent_domain if host.count(".") >= 2 else host  # A top-level domain is too broad.
         if target.host.lower().endswith(f".{domain}"):
             return True
     return target.host.lower() == host
@@ -81,29 +82,39 @@ def _stop_if_cancelled(request: Any, **_: object) -> None:
 
 def _skip_region_lookup(response: Any, request_dict: dict[str, Any], **_: object) -> None:
     """Stops botocore from sending HeadBucket after a redirect that names no region, which could recurse."""
-    if response is None or not 300 <= response[0].status_code < 400:
+    if response is None:
         return
-    if "x-amz-bucket-region" not in response[0].headers and "Region" not in response[1].get("Error", {}):
+    http_response, parsed = response
+    if not 300 <= http_response.status_code < 400:
+        return
+    names_region = "x-amz-bucket-region" in http_response.headers or "Region" in parsed.get("Error", {})
+    if not names_region:
         request_dict["context"]["s3_redirect"]["redirected"] = True
 
 
 def _retry_too_many_requests(attempts_max: int, response: Any, attempts: int, **_: object) -> float | None:
     """Returns the seconds until a retry after the status 429, which older versions of botocore do not retry."""
-    is_throttled = response is not None and response[0].status_code == 429
-    return 2.0 ** (attempts - 2) if is_throttled and attempts < attempts_max else None
+    if response is None or attempts >= attempts_max:
+        return None
+    http_response, _parsed = response
+    return 2.0 ** (attempts - 2) if http_response.status_code == 429 else None
 
 
-def _follow_redirect(store: Url, response: Any, request_dict: dict[str, Any], **_: object) -> int | None:
+def _follow_redirect(store: Url, response: Any, request_dict: dict[str, Any], **_kwargs: object) -> int | None:
     """Returns 0 to retry immediately at the response's Location, which botocore ignores for a custom endpoint."""
-    if response is None or response[0].status_code not in _TEMPORARY_REDIRECTS or "location" not in response[0].headers:
+    if response is None:
+        return None
+    http_response, _ = response
+    if http_response.status_code not in _TEMPORARY_REDIRECTS or "location" not in http_response.headers:
         return None
     call = request_dict["context"][CONTEXT_PARAMETER]
     call.redirects += 1
     if call.redirects > REDIRECTS_MAX:
         raise StoreError(f"the store redirected the request more than {REDIRECTS_MAX} times")
-    location = response[0].headers["location"]
+    location = http_response.headers["location"]
     if location.startswith("/"):  # Not urljoin, which would remove `..` from keys.
-        location = "/".join(request_dict["url"].split("/")[:3]) + location
+        origin = "/".join(request_dict["url"].split("/")[:3])  # `scheme://authority`
+        location = origin + location
     try:
         target = parse_url(location)
     except ValueError as error:
@@ -113,7 +124,8 @@ def _follow_redirect(store: Url, response: Any, request_dict: dict[str, Any], **
             f"the store redirected the request to {target.scheme}://{target.authority}; if you trust that host,"
             " use it as the endpoint"
         )
-    query = request_dict["url"].partition("?")[2]
-    path = target.target.partition("?")[0]
-    request_dict["url"] = f"{target.scheme}://{target.authority}{path}{'?' if query else ''}{query}"
+    _, _, query = request_dict["url"].partition("?")
+    path, _, _ = target.target.partition("?")
+    url = f"{target.scheme}://{target.authority}{path}"
+    request_dict["url"] = f"{url}?{query}" if query else url
     return 0

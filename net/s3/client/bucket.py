@@ -71,8 +71,8 @@ class BucketClient:
         async for page in self._paginate("list_objects_v2", "ContinuationToken", Prefix=prefix):
             with _as_store_errors():
                 entries = [
-                    ListedObject(each["Key"], each["Size"], _etag(each), each["LastModified"].timestamp())
-                    for each in page.get("Contents", ())
+                    ListedObject(item["Key"], item["Size"], _etag(item), item["LastModified"].timestamp())
+                    for item in page.get("Contents", ())
                 ]
             for entry in entries:
                 if not entry.key.startswith(prefix):
@@ -110,19 +110,19 @@ class BucketClient:
 
         Sends one request per key if XML cannot represent the key, or if the store does not implement DeleteObjects.
         """
-        single = [key for key in keys if _NOT_XML.search(key)]
+        unbatched_keys = [key for key in keys if _NOT_XML.search(key)]
         errors = []
-        if batch := [{"Key": key} for key in keys if not _NOT_XML.search(key)]:
+        batch = [{"Key": key} for key in keys if not _NOT_XML.search(key)]
+        if batch:
             try:
-                errors = (await self._call("delete_objects", Delete={"Objects": batch, "Quiet": True})).get(
-                    "Errors", []
-                )
+                response = await self._call("delete_objects", Delete={"Objects": batch, "Quiet": True})
+                errors = response.get("Errors", [])
             except StoreError as error:
                 if error.status != _NOT_IMPLEMENTED and error.code != "NotImplemented":
                     raise
-                single = list(keys)
-        reasons = {each.get("Key", ""): each.get("Message") or each.get("Code", "") for each in errors}
-        for key in single:
+                unbatched_keys = list(keys)
+        reasons = {item.get("Key", ""): item.get("Message") or item.get("Code", "") for item in errors}
+        for key in unbatched_keys:
             try:
                 await self.delete(key)
             except StoreError as error:
@@ -130,18 +130,21 @@ class BucketClient:
         return reasons
 
     async def create_upload(self, key: str, headers: Mapping[str, str]) -> str:
-        return _required_field(await self._call("create_multipart_upload", headers, Key=key), "UploadId")
+        response = await self._call("create_multipart_upload", headers, Key=key)
+        return _required_field(response, "UploadId")
 
     async def list_uploads(self, key: str) -> list[str]:
         """Returns the IDs of up to 1,000 incomplete uploads of an object."""
         response = await self._call("list_multipart_uploads", Prefix=key)
-        return [_required_field(each, "UploadId") for each in response.get("Uploads", ()) if each.get("Key") == key]
+        return [_required_field(item, "UploadId") for item in response.get("Uploads", ()) if item.get("Key") == key]
 
     async def list_parts(self, key: str, upload: str) -> dict[int, UploadedPart]:
         parts: dict[int, UploadedPart] = {}
         async for page in self._paginate("list_parts", "PartNumberMarker", Key=key, UploadId=upload):
             with _as_store_errors():
-                parts |= {each["PartNumber"]: UploadedPart(each["Size"], _etag(each)) for each in page.get("Parts", ())}
+                for part in page.get("Parts", ()):
+                    number = part["PartNumber"]
+                    parts[number] = UploadedPart(part["Size"], _etag(part))
         return parts
 
     async def upload_part(self, key: str, upload: str, number: int, data: bytes) -> UploadedPart:
@@ -151,10 +154,11 @@ class BucketClient:
 
     async def complete_upload(self, key: str, upload: str, parts: Mapping[int, UploadedPart]) -> None:
         """Completes a multipart upload. S3 can return 200 on failure, so a response without an ETag is an error."""
-        named = {"Parts": [{"PartNumber": number, "ETag": f'"{parts[number].etag}"'} for number in sorted(parts)]}
-        _required_field(
-            await self._call("complete_multipart_upload", Key=key, UploadId=upload, MultipartUpload=named), "ETag"
+        part_list = [{"PartNumber": number, "ETag": f'"{parts[number].etag}"'} for number in sorted(parts)]
+        response = await self._call(
+            "complete_multipart_upload", Key=key, UploadId=upload, MultipartUpload={"Parts": part_list}
         )
+        _required_field(response, "ETag")
 
     async def abort_upload(self, key: str, upload: str) -> None:
         await self._call("abort_multipart_upload", Key=key, UploadId=upload)
@@ -171,14 +175,14 @@ class BucketClient:
             page = await self._call(operation, **parameters)
             if "IsTruncated" not in page:
                 raise StoreError("the response is not a listing: IsTruncated is missing")
-            following = page.get(field)
-            if page["IsTruncated"] and (not following or following in seen):
+            next_marker = page.get(field)
+            if page["IsTruncated"] and (not next_marker or next_marker in seen):
                 raise StoreError(f"the listing is truncated, and the store returned no new {field}")
             yield page
             if not page["IsTruncated"]:
                 return
-            seen.add(following)
-            parameters[marker] = following
+            seen.add(next_marker)
+            parameters[marker] = next_marker
 
     async def _upload(self, operation: str, data: bytes, headers: Mapping[str, str], **parameters: object) -> Fields:
         """Uploads `data` with a Content-MD5 header, which buckets with Object Lock require."""

@@ -66,10 +66,13 @@ def config_from_shell() -> StoreConfig:
     with _as_config_errors():
         session = _create_session(uses_profile=True)
         profile = session.get_scoped_config()
-        service = session.full_config.get("services", {}).get(profile.get("services"), {}).get("s3")
-    candidates = [(name, os.environ.get(name)) for name in ENDPOINT_VARIABLES] + [
+        all_services = session.full_config.get("services", {})
+        profile_services = all_services.get(profile.get("services"), {})
+        s3_section = profile_services.get("s3")
+    candidates = [(name, os.environ.get(name)) for name in ENDPOINT_VARIABLES]
+    candidates += [
         ("endpoint_url in the AWS config file", section.get("endpoint_url"))
-        for section in (service, profile)
+        for section in (s3_section, profile)
         if isinstance(section, dict)
     ]
     for origin, endpoint in candidates:
@@ -95,7 +98,8 @@ def _build_config(
     if bool(key_id) != bool(secret):
         raise StoreConfigError("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY must be set together")
     key = Credentials(key_id, secret, variables.get("AWS_SESSION_TOKEN", "")) if key_id and secret else None
-    if key is None and (unsupported := [name for name in _UNSUPPORTED_PROFILE_KEYS if name in profile]):
+    unsupported = [name for name in _UNSUPPORTED_PROFILE_KEYS if name in profile]
+    if key is None and unsupported:
         raise StoreConfigError(
             f"the AWS profile uses {unsupported[0]}, which is not supported:"
             ' run `eval "$(aws configure export-credentials --format env)"`, or use credential_process',
@@ -136,8 +140,11 @@ def botocore_client(config: StoreConfig, connections: int) -> Iterator[Any]:
 def _create_session(*, uses_profile: bool) -> Any:
     """Returns a botocore session that never contacts an instance metadata service for credentials."""
     # A store with its own key does not depend on the user's profile, which may be missing or invalid.
-    isolated = dict.fromkeys(("config_file", "credentials_file"), (None, None, os.devnull, None))
-    session = botocore.session.Session(None if uses_profile else {**isolated, "profile": (None, None, None, None)})
+    # botocore defines a variable as (config file key, environment variable, default, conversion function).
+    empty_file = (None, None, os.devnull, None)
+    unset = (None, None, None, None)
+    isolated = {"config_file": empty_file, "credentials_file": empty_file, "profile": unset}
+    session = botocore.session.Session(None if uses_profile else isolated)
     session.register_component("data_loader", _LOADER)
     session.set_config_variable("defaults_mode", "legacy")
     session.set_config_variable("csm_enabled", False)
