@@ -79,7 +79,10 @@ def parse_xray_context(header: str) -> TraceContext | None:
 
     Returns None if it is invalid or has no parent.
     """
-    fields = dict(part.strip().partition("=")[::2] for part in header[:STATE_BYTES_MAX].split(";"))
+    fields = {}
+    for part in header[:STATE_BYTES_MAX].split(";"):
+        name, _, value = part.strip().partition("=")
+        fields[name] = value
     version, _, trace_id = fields.get("Root", "").partition("-")
     flags = SAMPLED if fields.get("Sampled") == "1" else 0
     parent = f"{_VERSION}-{trace_id.replace('-', '', 1)}-{fields.get('Parent')}-{flags:02x}"

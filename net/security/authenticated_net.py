@@ -102,9 +102,8 @@ class AuthenticatedNet:
             transport.abort()
             raise
         if gate.protocol is None:
-            error = PeerNotAuthenticated(
-                f"{host}:{port}: {gate.rejection_reason or 'the connection closed before the peer authenticated'}"
-            )
+            reason = gate.rejection_reason or "the connection closed before the peer authenticated"
+            error = PeerNotAuthenticated(f"{host}:{port}: {reason}")
             if gate.rejection_reason:
                 self._log_rejection(str(error))
             raise error
@@ -139,7 +138,9 @@ class _HandshakeProtocol(asyncio.Protocol):
     ) -> None:
         """Creates the protocol. It calls `on_end` once, when `protocol` takes over or the connection is lost."""
         self.protocol: asyncio.Protocol | None = None
+        """The application protocol, or None unless the handshake has succeeded."""
         self.rejection_reason = ""
+        """The reason why this end rejected the peer, or empty if it has not."""
         self.peer = ""
         self._handshake = handshake
         self._generation = generation

@@ -48,7 +48,8 @@ def _spawn(
 def _domains(host: str) -> tuple[str, str]:
     """Returns two guesses at a name's zone: its parent domain, unless that is top-level, and its last two labels."""
     labels = host.rstrip(".").split(".")
-    return ".".join(labels if len(labels) == 2 else labels[1:]), ".".join(labels[-2:])
+    parent_labels = labels if len(labels) == 2 else labels[1:]
+    return ".".join(parent_labels), ".".join(labels[-2:])
 
 
 class BoundedResolver:
@@ -65,7 +66,7 @@ class BoundedResolver:
         self._refreshes: dict[str, asyncio.Task[Sequence[str]]] = {}
         self._refresh_deadlines_s = WeakKeyDictionary[asyncio.Task[Sequence[str]], float]()
         """The time until which callers wait for each refresh. Later callers get the last addresses at once."""
-        self._under_way: dict[str, asyncio.Task[Sequence[str]]] = {}
+        self._running_lookups: dict[str, asyncio.Task[Sequence[str]]] = {}
         self._histories: dict[str, _History] = {}
 
     async def prepare(self, host: str) -> None:
@@ -99,15 +100,18 @@ class BoundedResolver:
         return history.addresses if asyncio.get_running_loop().time() < history.expires_s else ()
 
     def _slots_of(self, host: str) -> RequestSlots:
-        return self._slots[bool(self._last_addresses(host)), self._history(host).is_slow]
+        is_known = bool(self._last_addresses(host))
+        return self._slots[is_known, self._history(host).is_slow]
 
     async def _look_up(self, host: str) -> Sequence[str]:
-        while host not in self._under_way:
+        while host not in self._running_lookups:
             async with AsyncExitStack() as slot:
-                await slot.enter_async_context((slots := self._slots_of(host)).hold(*_domains(host)))
-                if host not in self._under_way and slots is self._slots_of(host):
-                    _spawn(self._under_way, host, self._run(host, slot.pop_all()))
-        return await asyncio.shield(self._under_way[host])
+                slots = self._slots_of(host)
+                await slot.enter_async_context(slots.hold(*_domains(host)))
+                # During the wait, another caller may have started the lookup, or the name may need other slots.
+                if host not in self._running_lookups and slots is self._slots_of(host):
+                    _spawn(self._running_lookups, host, self._run(host, slot.pop_all()))
+        return await asyncio.shield(self._running_lookups[host])
 
     async def _run(self, host: str, slot: AsyncExitStack) -> Sequence[str]:
         loop = asyncio.get_running_loop()
@@ -115,16 +119,19 @@ class BoundedResolver:
         started_s = loop.time()
         is_definite = True
         try:
-            return (addresses := tuple(await self._lookup(host))[:ADDRESSES_MAX])
+            resolved = await self._lookup(host)
+            addresses = tuple(resolved)[:ADDRESSES_MAX]
+            return addresses
         except TemporaryLookupFailure:
             is_definite = False
             raise
         finally:
             is_slow = loop.time() - started_s >= SLOW_S
-            last = self._histories.pop(host, _History())
-            if addresses or (is_definite and not is_slow):
-                last = _History(addresses, loop.time() + STALE_S_MAX)
-            self._histories[host] = last._replace(is_slow=is_slow)
+            history = self._histories.pop(host, _History())
+            is_conclusive = is_definite and not is_slow  # Any other failure keeps the last addresses.
+            if addresses or is_conclusive:
+                history = _History(addresses, loop.time() + STALE_S_MAX)
+            self._histories[host] = history._replace(is_slow=is_slow)
             if len(self._histories) > NAMES_MAX:
                 del self._histories[next(iter(self._histories))]
             await slot.aclose()

@@ -85,7 +85,7 @@ class TlsFiles:
         while True:
             await asyncio.sleep(RELOAD_S)
             try:
-                TlsFiles(self._section)
+                TlsFiles(self._section)  # Validates the files before the contexts in use are changed.
                 self._load()
             except (OSError, ValueError) as error:
                 _log.error("renewed certificates cannot be used; keeping the old ones", extra={"reason": str(error)})
@@ -107,8 +107,13 @@ class TlsFiles:
 
 def peer_common_name(transport: asyncio.BaseTransport) -> str:
     """Returns the common name of the peer's verified certificate, or an empty string."""
-    subject = (transport.get_extra_info("peercert") or {}).get("subject", ())
-    return next((value for part in subject for key, value in part if key == "commonName"), "")
+    certificate = transport.get_extra_info("peercert") or {}
+    for relative_name in certificate.get("subject", ()):
+        for key, value in relative_name:
+            if key == "commonName":
+                common_name: str = value
+                return common_name
+    return ""
 
 
 def _empty_password_callback() -> str:
