@@ -37,8 +37,9 @@ class Route(NamedTuple):
         """Parses `PORT[/udp]=HOST:PORT,...`. Raises OperatorError."""
         port, _, targets = text.partition("=")
         try:
-            number = split_address(f"localhost:{port.removesuffix('/udp')}")[1]
-            return Route(number, port.endswith("/udp"), [split_address(each) for each in targets.split(",")])
+            _, number = split_address(f"localhost:{port.removesuffix('/udp')}")
+            addresses = [split_address(target) for target in targets.split(",")]
+            return Route(number, is_udp=port.endswith("/udp"), targets=addresses)
         except ValueError as error:
             raise OperatorError(f"invalid route {text!r}: expected {ROUTE_FORMAT}", code=2) from error
 
@@ -51,6 +52,7 @@ class Forwarder:
         self._routes = routes
         self._admin_port = admin_port
         self.ready = dict.fromkeys((host for route in routes for host, _ in route.targets), False)
+        """Whether each target host is ready."""
         self._addresses: dict[str, Sequence[str]] = dict.fromkeys(self.ready, ())
         self._datagrams: set[asyncio.Task[None]] = set()
 
@@ -62,7 +64,8 @@ class Forwarder:
                 if route.is_udp:
                     transport, listener = await loop.create_datagram_endpoint(_DatagramReceiver, (host, route.port))
                     stack.callback(transport.close)
-                    stack.callback(asyncio.create_task(self._forward_datagrams(route, transport, listener)).cancel)
+                    forwarding = asyncio.create_task(self._forward_datagrams(route, transport, listener))
+                    stack.callback(forwarding.cancel)
                 else:
                     server = await asyncio.start_server(partial(self._forward_connection, route), host, route.port)
                     stack.callback(server.close)
@@ -76,8 +79,8 @@ class Forwarder:
         """
         while True:
             with suppress(OSError, UnicodeError):
-                found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-                self._addresses[host] = [str(address[0]) for *_, address in found]
+                address_infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+                self._addresses[host] = [str(address[0]) for *_, address in address_infos]
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def _connect(self, host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -89,7 +92,9 @@ class Forwarder:
 
     def _ready_targets_first(self, route: Route) -> list[Address]:
         """Returns the route's targets, ready ones first. An unready target can still send a protocol error."""
-        return sorted(route.targets, key=lambda target: not self.ready[target[0]])
+        ready = [(host, port) for host, port in route.targets if self.ready[host]]
+        unready = [(host, port) for host, port in route.targets if not self.ready[host]]
+        return ready + unready
 
     async def _readiness_loop(self, host: str) -> None:
         request = f"GET /readyz HTTP/1.0\r\nHost: {join_address(host, self._admin_port)}\r\n\r\n".encode()
@@ -101,19 +106,20 @@ class Forwarder:
                     with closing(writer):
                         writer.write(request)
                         response = await reader.read(CHUNK_BYTES)
-            self.ready[host] = response[9:12] == b"200"
+            status_and_rest = response[len(b"HTTP/1.1 ") :]
+            self.ready[host] = status_and_rest.startswith(b"200")
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def _forward_connection(
         self, route: Route, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         with closing(writer):
-            for target in self._ready_targets_first(route):
+            for host, port in self._ready_targets_first(route):
                 try:
                     async with asyncio.timeout(CONNECT_S_MAX):
-                        node_reader, node_writer = await self._connect(*target)
+                        node_reader, node_writer = await self._connect(host, port)
                 except OSError:
-                    self.ready[target[0]] = False
+                    self.ready[host] = False
                     continue
                 # A client can half-close and still wait for responses, so the node's side ends the connection.
                 with closing(node_writer):
@@ -129,15 +135,17 @@ class Forwarder:
     ) -> None:
         async def exchange(request: bytes, client: Address) -> None:
             loop = asyncio.get_running_loop()
-            for target in [
-                (each, port) for host, port in self._ready_targets_first(route) for each in self._addresses[host]
-            ]:
+            targets: list[Address] = []
+            for host, port in self._ready_targets_first(route):
+                targets += [(address, port) for address in self._addresses[host]]
+            for target in targets:
                 with suppress(OSError):
                     async with asyncio.timeout(CONNECT_S_MAX):
                         transport, node = await loop.create_datagram_endpoint(_DatagramReceiver, remote_addr=target)
                         with closing(transport):
                             transport.sendto(request)
-                            public.sendto((await node.received.get())[0], client)
+                            response, _ = await node.received.get()
+                            public.sendto(response, client)
                             return
 
         while True:
@@ -160,7 +168,10 @@ class _DatagramReceiver(asyncio.DatagramProtocol):
 async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Copies data from `reader` to `writer` with backpressure, and then forwards the EOF."""
     try:
-        while (chunk := await reader.read(CHUNK_BYTES)) and not writer.is_closing():
+        while True:
+            chunk = await reader.read(CHUNK_BYTES)
+            if not chunk or writer.is_closing():
+                break
             writer.write(chunk)
             await writer.drain()
         if not writer.is_closing():

@@ -26,21 +26,24 @@ def reserve_ports(host: str, span: int, avoid: Collection[int] = ()) -> Iterator
     No other process can reserve them until the block ends or this process dies, even while a node is down.
     """
     allowed = _auto_port_range()
-    size = -(-span // BLOCK) * BLOCK
-    bases = range(-(-allowed.start // BLOCK) * BLOCK, allowed.stop - size + 1, size)
+    size = _round_up_to_block(span)
+    bases = range(_round_up_to_block(allowed.start), allowed.stop - size + 1, size)
     # A random order makes it unlikely that a stopped cluster finds its ports in use when it starts again.
     for base in random.sample(bases, len(bases)):
-        if RANGE_VARIABLE not in os.environ and PORT_BASE - size < base < PORT_BASE + PORT_SPAN:
+        overlaps_default_ports = PORT_BASE - size < base < PORT_BASE + PORT_SPAN
+        if overlaps_default_ports and RANGE_VARIABLE not in os.environ:
             continue
         if any(base <= port < base + size for port in avoid):
             continue
         with ExitStack() as guards:
             try:
                 for port in range(base + BLOCK - 1, base + size, BLOCK):
-                    guards.enter_context(socket.socket(address_family(host), socket.SOCK_DGRAM)).bind((host, port))
+                    guard = guards.enter_context(socket.socket(address_family(host), socket.SOCK_DGRAM))
+                    guard.bind((host, port))
                 for port in range(base, base + span):
                     probe_port(host, port, socket.SOCK_STREAM)
-                    if port % BLOCK != BLOCK - 1:
+                    is_guard_port = port % BLOCK == BLOCK - 1
+                    if not is_guard_port:
                         probe_port(host, port, socket.SOCK_DGRAM)
             except OSError as error:
                 if error.errno not in (errno.EADDRINUSE, errno.EACCES):
@@ -54,9 +57,14 @@ def reserve_ports(host: str, span: int, avoid: Collection[int] = ()) -> Iterator
     )
 
 
+def _round_up_to_block(number: int) -> int:
+    return (number + BLOCK - 1) // BLOCK * BLOCK
+
+
 def _auto_port_range() -> range:
     text = os.environ.get(RANGE_VARIABLE, AUTO_RANGE)
     first, _, last = text.partition("-")
-    if not (first.isdecimal() and last.isdecimal() and len(text) < 12 and 0 < int(first) <= int(last) <= PORT_MAX):
+    is_well_formed = first.isdecimal() and last.isdecimal() and len(text) <= len(f"{PORT_MAX}-{PORT_MAX}")
+    if not is_well_formed or not 0 < int(first) <= int(last) <= PORT_MAX:
         raise OperatorError(f"{RANGE_VARIABLE}={text} is not a range of ports such as {AUTO_RANGE}", code=2)
     return range(int(first), int(last) + 1)

@@ -116,9 +116,10 @@ def reject_duplicate_ports(state: ClusterState) -> None:
     for port in _all_standard_ports(state):
         other = owners.setdefault(port.number, port.name)
         if other != port.name:
-            unnamed = other if port.name in (state.ports or {}) else port.name
-            problem = f"{other} and {port.name} cannot both use port {port.number}, the default of {unnamed}"
-            raise OperatorError(f"{problem}; {_remedy(unnamed)}", code=2)
+            is_configured = port.name in (state.ports or {})
+            default_owner = other if is_configured else port.name
+            problem = f"{other} and {port.name} cannot both use port {port.number}, the default of {default_owner}"
+            raise OperatorError(f"{problem}; {_remedy(default_owner)}", code=2)
 
 
 def _all_standard_ports(state: ClusterState) -> Iterator[StandardPort]:
@@ -167,7 +168,8 @@ def find_standard_port_conflicts(
             yield f"the {port.name} port {port.number} is one of the ports of {owner}; {_remedy(port.name)}"
     # A running node can hold a port without offering it yet, while it starts or stops.
     running = {node.service for node in state.nodes.values() if is_alive(node.pid, node.start)}
-    for service in dict.fromkeys(node.service.name for node in nodes if node.service.name not in running):
+    stopped = [node.service.name for node in nodes if node.service.name not in running]
+    for service in dict.fromkeys(stopped):
         spec = SERVICES[service]
         for port in standard_ports(state, service):
             # When a service is added, another one may still hold the AWS port.
