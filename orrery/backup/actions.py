@@ -17,10 +17,9 @@ from runtime.terminal import format_size, print_error, print_rows
 
 async def run_action(action: str, location: str, name: str, passphrase_file: str | None, *, as_json: bool) -> int:
     """Lists, verifies or removes backups, and returns the exit code. Raises OperatorError."""
+    handlers = {"list": _list_backups, "verify": _verify_backups, "remove": _remove_backup}
     async with open_repository(location, passphrase_file) as repository:
-        return await {"list": _list_backups, "verify": _verify_backups, "remove": _remove_backup}[action](
-            repository, name, as_json
-        )
+        return await handlers[action](repository, name, as_json)
 
 
 async def run_restore_secrets(
@@ -44,7 +43,7 @@ async def run_restore_secrets(
 async def _list_backups(repository: Repository, name: str, as_json: bool) -> int:
     catalog = await repository.read_catalog()
     names = await repository.resolve_names(name) if name else catalog.names
-    rows = [_backup_row(each, catalog.manifests.get(each), catalog.damaged.get(each)) for each in names]
+    rows = [_backup_row(backup, catalog.manifests.get(backup), catalog.damaged.get(backup)) for backup in names]
     if as_json:
         print_rows(rows, as_json=True)
         return 0
@@ -72,7 +71,8 @@ async def _list_backups(repository: Repository, name: str, as_json: bool) -> int
 
 def _backup_row(name: str, manifest: Manifest | None, error: str | None) -> dict[str, object]:
     try:
-        time = datetime.strptime(name.partition("-")[0], TIME_FORMAT).replace(tzinfo=UTC).isoformat()
+        timestamp, _, _sequence = name.partition("-")
+        time = datetime.strptime(timestamp, TIME_FORMAT).replace(tzinfo=UTC).isoformat()
     except ValueError:
         time = None
     return {
@@ -99,11 +99,17 @@ async def _verify_backups(repository: Repository, name: str, as_json: bool) -> i
                 print(f"  and {more} more")
     if as_json:
         rows = [
-            {"copy": each.name, "ok": not each.errors, "errors": each.errors, "error_count": each.error_count}
-            for each in verdicts
+            {
+                "copy": verdict.name,
+                "ok": not verdict.errors,
+                "errors": verdict.errors,
+                "error_count": verdict.error_count,
+            }
+            for verdict in verdicts
         ]
         print_rows(rows, as_json=True)
-    return int(any(verdict.errors for verdict in verdicts))
+    is_damaged = any(verdict.errors for verdict in verdicts)
+    return 1 if is_damaged else 0
 
 
 async def _remove_backup(repository: Repository, name: str, as_json: bool) -> int:

@@ -30,13 +30,12 @@ class S3Storage:
 
     async def get(self, name: str) -> AsyncIterator[bytes]:
         position = 0
-        size = 1
+        size = 1  # Forces the first request, whose response has the real size.
         condition = dict[str, str]()
         while position < size:
+            byte_range = f"bytes={position}-{position + RANGE_BYTES - 1}"
             try:
-                part = await self._download(
-                    name, {"range": f"bytes={position}-{position + RANGE_BYTES - 1}", **condition}
-                )
+                part = await self._download(name, {"range": byte_range, **condition})
             except StoreError as error:
                 if error.status == _RANGE_NOT_SATISFIABLE and not position:
                     return  # An empty file has no first byte.
@@ -47,8 +46,8 @@ class S3Storage:
             yield part.body
 
     async def list(self, folder: str) -> AsyncIterator[StoredFile]:
-        async for each in self._client.list_objects(f"{self.prefix}{folder}/"):
-            yield StoredFile(each.key.removeprefix(self.prefix), each.size)
+        async for listed in self._client.list_objects(f"{self.prefix}{folder}/"):
+            yield StoredFile(listed.key.removeprefix(self.prefix), listed.size)
 
     async def remove(self, name: str) -> None:
         await self._client.delete(self.prefix + name)
@@ -95,6 +94,8 @@ def _parse_total_file_size(name: str, part: Download, position: int) -> int:
         return len(part.body)
     span, _, total = (content_range or "").partition("/")
     is_size = total.isdecimal() and len(total) < 20
-    if not is_size or (int(total) and (not part.body or span != f"bytes {position}-{position + len(part.body) - 1}")):
-        raise StoreError(f"the store returned the range {content_range!r} of {name} instead of one from {position}")
-    return int(total)
+    is_empty_file = is_size and int(total) == 0
+    is_expected_range = bool(part.body) and span == f"bytes {position}-{position + len(part.body) - 1}"
+    if is_empty_file or (is_size and is_expected_range):
+        return int(total)
+    raise StoreError(f"the store returned the range {content_range!r} of {name} instead of one from {position}")

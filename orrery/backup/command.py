@@ -28,7 +28,8 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     command.usage = _USAGE
     command.add_argument("to", metavar="TO", help=f"{REPOSITORY_HELP}; or an action")
     # With nargs="?", argparse would not accept options between the action and the repository.
-    command.add_argument("location", metavar="REPOSITORY", help="the repository, after an action").required = False
+    location = command.add_argument("location", metavar="REPOSITORY", help="the repository, after an action")
+    location.required = False
     command.add_argument("--services", metavar="A,B", default="", help=SERVICES_HELP)
     command.add_argument(
         "--every", metavar="30m|1h|1d", type=_parse_interval, help="keep running and back up periodically"
@@ -68,10 +69,10 @@ def add_passphrase_file_option(command: argparse.ArgumentParser) -> None:
 
 
 def _parse_interval(text: str) -> int:
-    found = re.fullmatch(r"(\d{1,4})([mhd])", text)
-    if found is None or not int(found[1]):
+    match = re.fullmatch(r"(?P<count>\d{1,4})(?P<unit>[mhd])", text)
+    if match is None or int(match["count"]) == 0:
         raise argparse.ArgumentTypeError("must be an interval such as 30m, 1h or 1d")
-    return int(found[1]) * _SECONDS[found[2]]
+    return int(match["count"]) * _SECONDS[match["unit"]]
 
 
 def _parse_count(text: str) -> int:
@@ -115,7 +116,7 @@ def run(
         raise OperatorError("a new backup is named automatically; --copy is for list, verify and remove", code=2)
     if secrets_dir is not None and not Path(secrets_dir).is_dir():
         raise OperatorError(f"--secrets-dir: {secrets_dir} is not a directory", code=2)
-    read_passphrase(passphrase_file)
+    read_passphrase(passphrase_file)  # Fails now, so that `--every` does not retry with an unusable file.
     if registry is None and _switch_to_owner(data_dir, to, passphrase_file):
         passphrase_file = None
 
@@ -157,7 +158,7 @@ def run(
 
 
 def _switch_to_owner(data_dir: str, to: str, passphrase_file: str | None) -> bool:
-    """Makes root the cluster's owner if the repository is that user's folder, in which the user also makes backups.
+    """Switches from root to the cluster's owner if the repository is a folder of that user, who also makes backups.
 
     Returns whether it did. The passphrase is then in the environment, because its file may be readable only by root.
     """

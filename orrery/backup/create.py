@@ -55,17 +55,18 @@ async def create_backup(
     if wanted and cluster.record.has_users and USER_STORE in available:
         wanted = [*wanted, USER_STORE]
     services = _stateful_services(available, wanted)
+    # A service is covered if the backup has all the data that it and its dependencies store.
     covered = [service for service in available if set(_stateful_services(available, [service])) <= set(services)]
     record = replace(cluster.record, services=covered)
-    reported = {service: each for service, each in cluster.reported.items() if service in covered}
-    for service, each in reported.items():
-        if each.error and service in services:
+    reported = {service: report for service, report in cluster.reported.items() if service in covered}
+    for service, report in reported.items():
+        if report.error and service in services:
             raise OperatorError(
-                f"no process of {service} responds on its admin port, which serves its settings: {each.error}"
+                f"no process of {service} responds on its admin port, which serves its settings: {report.error}"
             )
-        if each.error:
-            print_error(f"warning: the settings of {service} are not recorded: {each.error}")
-    required = [name for each in reported.values() for name in each.secret_files]
+        if report.error:
+            print_error(f"warning: the settings of {service} are not recorded: {report.error}")
+    required = [name for report in reported.values() for name in report.secret_files]
     secrets = read_secrets(record, cluster.secrets, secrets_dir, required)
     async with AsyncExitStack() as stack:
         stack.callback(show_status, "")
@@ -88,8 +89,9 @@ async def create_backup(
                 raise OperatorError(f"no process that stores the data of {service} responds; nothing was backed up")
             await transaction.finish_service(service, [member.node for member in source.members], groups)
         manifest = await transaction.commit(secrets, keep)
-        for service, taken in manifest.services.items():
-            await report_backup_time(sources[service], min(group.taken_ms[0] for group in taken.groups.values()))
+        for service, service_record in manifest.services.items():
+            earliest_ms = min(group.taken_ms[0] for group in service_record.groups.values())
+            await report_backup_time(sources[service], earliest_ms)
         return BackupResult(manifest, writer.new_bytes, writer.repaired)
 
 
@@ -129,12 +131,12 @@ def _scratch_directory(parent: Path | None) -> Iterator[Path]:
     for leftover in parent.iterdir():
         if leftover.name.isdecimal() and process_start_time(int(leftover.name)) is None:
             shutil.rmtree(leftover, ignore_errors=True)
-    own = parent / str(os.getpid())
-    own.mkdir(mode=0o700, exist_ok=True)
+    directory = parent / str(os.getpid())
+    directory.mkdir(mode=0o700, exist_ok=True)
     try:
-        yield own
+        yield directory
     finally:
-        shutil.rmtree(own)
+        shutil.rmtree(directory)
 
 
 def _stateful_services(available: Sequence[str], wanted: Sequence[str]) -> list[str]:
@@ -143,10 +145,10 @@ def _stateful_services(available: Sequence[str], wanted: Sequence[str]) -> list[
         if service not in available:
             raise OperatorError(f"the cluster has no service {service}; it has: {', '.join(available)}", code=2)
     needed = services_with_dependencies(wanted or available)
-    found = [service for service in needed if service in available and SERVICES[service].stores_data]
+    stateful = [service for service in needed if service in available and SERVICES[service].stores_data]
     # A reference is written after its target, and a delivery is recorded after the target has accepted it. Reading the
     # target later therefore leaves no reference dangling and loses no delivery. Any service's data can name a user.
-    return sorted(found, key=lambda service: (service == USER_STORE, -_reference_depth(service)))
+    return sorted(stateful, key=lambda service: (service == USER_STORE, -_reference_depth(service)))
 
 
 def _reference_depth(service: str) -> int:

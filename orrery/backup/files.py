@@ -127,7 +127,8 @@ class ChunkedWriter(ChunkedReader, BackupWriter):
 
     async def add_file(self, name: str, pieces: AsyncIterator[bytes]) -> None:
         await self._find_entry(name)  # The previous index must not be loaded over this entry later.
-        line = msgspec.json.encode(IndexEntry(name, await self._store_chunks(name, pieces)))
+        chunks = await self._store_chunks(name, pieces)
+        line = msgspec.json.encode(IndexEntry(name, chunks))
         self._entries.put(name, line)
         self._files.put(name, line)
 
@@ -175,7 +176,8 @@ class ChunkedWriter(ChunkedReader, BackupWriter):
         state = self._stored.get(path)
         if state == _INTACT:
             return True
-        if state != b"%d" % (chunk.size + self._chunks.cipher.overhead_bytes):
+        stored_bytes = chunk.size + self._chunks.cipher.overhead_bytes
+        if state != b"%d" % stored_bytes:
             return False
         if self._verifies:
             try:

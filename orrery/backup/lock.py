@@ -67,8 +67,10 @@ class RepositoryLock:
         self._now_s = now_s
         self._owner = secrets.token_hex(16)
         self._version: str | None = None
+        """The lock file's version when it was last read or written, or None if the file did not exist."""
         self._renewed_s = 0.0
         self._is_lost = False
+        """Whether the lock was released or taken over. It is never acquired again."""
         self._writing = asyncio.Lock()
         self.versions: set[str] = set()
         """The storage version IDs of the lock file that this holder is known to have written."""
@@ -91,20 +93,23 @@ class RepositoryLock:
         async with self._writing:
             now_s = self._now_s()
             pid = os.getpid()
-            await self._write_lease(
-                Lease(socket.gethostname(), pid, process_start_time(pid) or "", now_s, self._owner, _pid_namespace())
-            )
+            start = process_start_time(pid) or ""
+            lease = Lease(socket.gethostname(), pid, start, now_s, self._owner, _pid_namespace())
+            await self._write_lease(lease)
             self._renewed_s = now_s
 
     async def ensure_held(self) -> None:
         """Renews the lease unless it was renewed a moment ago. Raises LockLost."""
-        if self._is_lost or not 0 <= self._now_s() - self._renewed_s < RENEWAL_AGE_S_MAX:
-            await self.renew()
+        if not self._is_lost:
+            age_s = self._now_s() - self._renewed_s
+            if 0 <= age_s < RENEWAL_AGE_S_MAX:
+                return
+        await self.renew()
 
     async def release(self) -> None:
         """Marks the lease as expired. Deleting the file could delete a successor's lease. Raises LockLost."""
         async with self._writing:
-            await self._write_lease(Lease("", 0, "", 0.0, self._owner))
+            await self._write_lease(Lease(host="", pid=0, start="", renewed_s=0.0, owner=self._owner))
             self._is_lost = True
 
     async def keep_renewing(self) -> None:

@@ -95,7 +95,8 @@ def encode_manifest(manifest: Manifest, cipher: Cipher) -> bytes:
     """Returns the content of a manifest file."""
     line = msgspec.json.encode(manifest)
     if cipher.key is not None:
-        line = msgspec.json.encode(_ManifestEnvelope(manifest.format, cipher.key, cipher.encrypt(line, _CONTEXT)))
+        envelope = _ManifestEnvelope(manifest.format, cipher.key, cipher.encrypt(line, _CONTEXT))
+        line = msgspec.json.encode(envelope)
     return line + f"\n{hashlib.sha256(line).hexdigest()}\n".encode()
 
 
@@ -105,8 +106,11 @@ def decode_manifest(data: bytes, path: str, unlock: Callable[[WrappedKey], Ciphe
     if checksum.strip().decode("latin-1") != hashlib.sha256(line).hexdigest():
         raise DamagedBackup(f"{path} is damaged")
     try:
-        if (found := msgspec.json.decode(line, type=_FormatHeader).format) not in (LEGACY_FORMAT, FORMAT):
-            raise DamagedBackup(f"{path} has format {found}, but this release reads only formats up to {FORMAT}")
+        header = msgspec.json.decode(line, type=_FormatHeader)
+        if header.format not in (LEGACY_FORMAT, FORMAT):
+            raise DamagedBackup(
+                f"{path} has format {header.format}, but this release reads only formats up to {FORMAT}"
+            )
         envelope = msgspec.json.decode(line, type=_ManifestEnvelope)
         if envelope.key is not None:
             if unlock is None:
@@ -131,8 +135,8 @@ def legacy_files(manifest: Manifest, service: str) -> dict[str, LegacyFile]:
 
 
 def _with_service_sizes(manifest: Manifest) -> Manifest:
-    services = {
-        name: replace(record, size=sum(file.size for file in legacy_files(manifest, name).values()))
-        for name, record in manifest.services.items()
-    }
+    services = {}
+    for name, record in manifest.services.items():
+        size = sum(file.size for file in legacy_files(manifest, name).values())
+        services[name] = replace(record, size=size)
     return replace(manifest, services=services)

@@ -57,10 +57,10 @@ async def restore_member(
     """Restores backup `name` into a member's data directory that has no log. Raises OperatorError, OSError."""
     root = Path(config.data_dir)
     handler = service_backup(service, is_exact=exact)
-    if found := conflicting_file_names(root):
-        # Such as the drives of a node that has only lost its log: the others still count on them.
+    if conflicts := conflicting_file_names(root):
+        # For example, a node has lost only its log, and the other nodes still depend on its drives.
         missing = "database" if SERVICES[service].runs_external_server else "log"
-        raise OperatorError(f"{root} has {', '.join(found)} but no {missing}; nothing was restored")
+        raise OperatorError(f"{root} has {', '.join(conflicts)} but no {missing}; nothing was restored")
     if isinstance(config, ReplicatedConfig) and config.added_member_id:
         raise OperatorError(
             f"{config.node} is configured as an added member, but restored members found a new cluster: remove"
@@ -77,19 +77,18 @@ async def restore_member(
             if isinstance(config, ReplicatedConfig):
                 identity = config.identity()
                 generation, is_late = await _choose_generation(manifest, config, handler)
-                members = [
-                    RestoredMember(
-                        each.name, each.id, identity.cluster_id, runtime if each == identity.member else None, is_late
-                    )
-                    for each in identity.members
-                ]
+                members = []
+                for member in identity.members:
+                    member_runtime = runtime if member == identity.member else None
+                    members.append(RestoredMember(member.name, member.id, identity.cluster_id, member_runtime, is_late))
             with closing(repository.open_reader(manifest, scratch)) as backup:
                 async with repository.detect_concurrent_removal(manifest.name):
                     await handler.restore(backup, manifest.services[service].groups, members, RealDisk(str(scratch)))
             if generation is not None:
                 await write_restore_generation(runtime.disk, generation, manifest.name)
             required = handler.required_settings(manifest.services[service].groups)
-            if fixed := {key: required[key] for key in SERVICES[service].fixed_settings if key in required}:
+            fixed = {key: required[key] for key in SERVICES[service].fixed_settings if key in required}
+            if fixed:
                 await record_fixed_settings(runtime.disk, fixed)
     except (DamagedBackup, ReplicaCorrupted) as damage:
         raise OperatorError(f"{damage}; nothing was restored") from damage
@@ -126,7 +125,8 @@ def compute_restore_generation(manifest: Manifest, config: ReplicatedConfig, *, 
     voters = sorted(member.name for member in identity.members)
     origin = manifest.name, manifest.cluster.token, manifest.cluster.identity, identity.cluster_id, voters, exact
     encoded = msgspec.json.encode((*origin, skipped) if skipped else origin)
-    return int.from_bytes(blake2b(encoded, digest_size=GENERATION_BYTES).digest(), "big") or 1
+    digest = blake2b(encoded, digest_size=GENERATION_BYTES).digest()
+    return int.from_bytes(digest, "big") or 1  # 0 is the generation of a cluster that was never restored.
 
 
 async def _probe_members(service: str, config: ReplicatedConfig, generation: int) -> tuple[bool, list[str]]:
@@ -136,27 +136,28 @@ async def _probe_members(service: str, config: ReplicatedConfig, generation: int
     if not config.membership.keys or not config.membership.seal_outgoing:
         return False, []
     rejecting: list[str] = []
-    own = RestoreGeneration()
+    local_generation = RestoreGeneration()
     random = SystemRandomness()
-    own.bind(generation)
+    local_generation.bind(generation)
     net: Net = EventLoopNet()
     if config.tls.certificate_file:
         net = TlsNet(net, TlsFiles(config.tls), certificates_required=False)
     addresses = {member.name: member.peer_address for member in config.identity().others}
-    source = PeerClient(
-        service, addresses, wrap_with_cluster_auth(config.membership, net, random, own), SystemClock(), random
-    )
+    authenticated_net = wrap_with_cluster_auth(config.membership, net, random, local_generation)
+    source = PeerClient(service, addresses, authenticated_net, SystemClock(), random)
 
     async def is_leader(member: PeerReplicaHost) -> bool:
         try:
-            return bool((await SnapshotsStub(member.channel).Groups(GroupsRequest(), timeout=RPC_TIMEOUT_S)).leads)
+            response = await SnapshotsStub(member.channel).Groups(GroupsRequest(), timeout=RPC_TIMEOUT_S)
+            return bool(response.leads)
         except grpc.aio.AioRpcError as error:
             if OTHER_GENERATION in (error.details() or ""):
                 rejecting.append(member.node)
             return False
 
     try:
-        return any(await asyncio.gather(*map(is_leader, source.members))), sorted(rejecting)
+        leader_flags = await asyncio.gather(*map(is_leader, source.members))
+        return any(leader_flags), sorted(rejecting)
     finally:
         await source.close()
 
@@ -179,8 +180,10 @@ def reason_to_skip(service: str, config: ServiceConfig) -> str:
     if service_backup(service).has_data(Path(config.data_dir)):
         return f"{config.node} already has data; it was not changed."
     members = _settings(config)[f"{service}.members"] if SERVICES[service].runs_external_server else ()
-    if members and (first := members[0].partition("=")[0]) != config.node:
-        return f"{config.node} copies its data from {first} when it starts; restore only {first}."
+    if members:
+        first, _, _ = members[0].partition("=")
+        if first != config.node:
+            return f"{config.node} copies its data from {first} when it starts; restore only {first}."
     return ""
 
 

@@ -77,7 +77,8 @@ class Repository:
 
     async def find_manifest(self, name: str) -> Manifest:
         """Returns the manifest of the named backup, or of the newest one. Raises OperatorError, DamagedBackup."""
-        manifest = await self.load_manifest((await self.resolve_names(name))[-1])
+        names = await self.resolve_names(name)
+        manifest = await self.load_manifest(names[-1])
         if self._passphrase is not None and manifest.key is None:
             print_error(f"warning: backup {manifest.name} is not encrypted, so the passphrase does not authenticate it")
         return manifest
@@ -137,6 +138,7 @@ class Repository:
         try:
             await self.storage.put_if_version(path, data, None)
         except PreconditionFailed:
+            # A retry of a write that has succeeded also fails the condition.
             if await read_all(self.storage, path) != data:
                 raise LockLost from None
         await self.storage.sync()
@@ -199,7 +201,8 @@ def next_backup_name(names: Iterable[str], now_s: float) -> str:
 
 
 def _sequence_number(name: str) -> int:
-    return int(name.partition("-")[2] or 0)
+    _, _, sequence = name.partition("-")
+    return int(sequence or 0)
 
 
 def _sort_by_sequence(names: Iterable[str]) -> list[str]:
@@ -207,8 +210,10 @@ def _sort_by_sequence(names: Iterable[str]) -> list[str]:
     keys = []
     latest = ""
     for name in sorted(names, key=lambda name: (_sequence_number(name), name)):
-        time = name.partition("-")[0]
-        if _sequence_number(name):
-            time = latest = max(latest, time)
-        keys.append((time, _sequence_number(name), name))
+        time, _, _ = name.partition("-")
+        sequence = _sequence_number(name)
+        if sequence:  # Keep the order of the sequence numbers even if the clock has gone back.
+            latest = max(latest, time)
+            time = latest
+        keys.append((time, sequence, name))
     return [name for _, _, name in sorted(keys)]

@@ -86,7 +86,8 @@ def run(
         data_dir = DATA_DIR
     directory = ClusterDirectory(data_dir)
     hint = f"is in {directory.root}. `orrery up --data-dir {shlex.quote(data_dir)}` starts it."
-    if (path := Path(source)).is_file():
+    path = Path(source)
+    if path.is_file():
         try:
             service = asyncio.run(restore_foreign_snapshot(path, directory, port_base, exact=exact))
         except OSError as error:

@@ -41,24 +41,24 @@ async def restore(
     """Creates a cluster from a backup. Raises OperatorError, OSError."""
     async with _staging_directories(directory) as (unfinished, scratch):
         manifest = await repository.find_manifest(name)
-        old = manifest.cluster
-        wanted = services or old.services
-        if missing := [service for service in wanted if service not in old.services]:
+        original = manifest.cluster
+        wanted = services or original.services
+        missing = [service for service in wanted if service not in original.services]
+        if missing:
             raise OperatorError(
-                f"{manifest.name} has no {', '.join(missing)}; it has {', '.join(old.services)}", code=2
+                f"{manifest.name} has no {', '.join(missing)}; it has {', '.join(original.services)}", code=2
             )
-        if old.has_users and USER_STORE in manifest.services:
+        if original.has_users and USER_STORE in manifest.services:
             wanted = [USER_STORE, *wanted]
-        elif old.has_users:
+        elif original.has_users:
             print_error(f"warning: {manifest.name} has no {USER_STORE}, so the users and their grants are not restored")
-        settings = {
-            service: values
-            for service in services_with_dependencies(wanted, old.profile)
-            if (values := _restored_settings(manifest, service))
-        }
-        settings[AWS] = old.settings.get(AWS, {})
+        settings = {}
+        for service in services_with_dependencies(wanted, original.profile):
+            if values := _restored_settings(manifest, service):
+                settings[service] = values
+        settings[AWS] = original.settings.get(AWS, {})
         state = Supervisor(directory).prepare_state(
-            wanted, HOST, port_base, old.profile, old.is_secure, settings, users=old.has_users
+            wanted, HOST, port_base, original.profile, original.is_secure, settings, users=original.has_users
         )
         unfinished.save(state)
         restore_secrets(manifest, state.services, unfinished.secrets)
@@ -120,9 +120,12 @@ def _restored_settings(manifest: Manifest, service: str) -> dict[str, Any]:
     for key in secret_file_settings(SERVICES[service]):
         settings.pop(key, None)
     if service in manifest.services:
-        defaults = {key: value for key, _, value in iter_values(config_class(SERVICES[service])())}  # type: ignore[call-arg]  # every service has defaults
+        default_config = config_class(SERVICES[service])()  # type: ignore[call-arg]  # every service has defaults
+        defaults = {key: value for key, _, value in iter_values(default_config)}
         required = service_backup(service).required_settings(manifest.services[service].groups)
-        settings |= {key: value for key, value in required.items() if value != settings.get(key, defaults[key])}
+        for key, value in required.items():
+            if value != settings.get(key, defaults[key]):
+                settings[key] = value
     return settings
 
 

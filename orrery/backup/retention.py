@@ -29,39 +29,41 @@ _COLLECTABLE = re.compile(rf"{CHUNKS_FOLDER}/[0-9a-f]{{2}}/[0-9a-f]{{64}}|{LEGAC
 
 def find_earlier_backups_of_cluster(earlier: Sequence[Manifest], new: Manifest) -> list[Manifest]:
     """Returns the backups in `earlier` that belong to the same cluster as `new`, oldest first."""
-    own = []
+    predecessors = []
     adopted = set[str]()
+    # The (token, service) pairs for which a later backup has already decided whether to adopt the earlier ones.
     decided = set[tuple[str, str]]()
     for old in reversed(earlier):
         services = {(old.cluster.token, service) for service in old.services}
         if old.cluster.identity:
-            is_own = old.cluster.identity == new.cluster.identity
+            is_same_cluster = old.cluster.identity == new.cluster.identity
+        elif old.name in adopted:
+            is_same_cluster = True
         else:
-            is_own = old.name in adopted or (decided.isdisjoint(services) and _has_same_log_history(new, old))
-        if is_own:
-            own.append(old)
+            is_same_cluster = decided.isdisjoint(services) and _has_same_log_history(new, old)
+        if is_same_cluster:
+            predecessors.append(old)
             adopted.update(old.adopted)
         if old.format != LEGACY_FORMAT:
             decided |= services
-    return own[::-1]
+    return predecessors[::-1]
 
 
 def _has_same_log_history(new: Manifest, old: Manifest) -> bool:
-    pairs = [
-        (before, new.services[service].groups.get(group))
-        for service in old.services.keys() & new.services
-        for group, before in old.services[service].groups.items()
-    ]
-    return (
-        new.cluster.token == old.cluster.token
-        and bool(pairs)
-        and all(
-            after is not None
-            and after.index >= before.index
-            and 0 <= after.term - before.term < RESTORE_TERM_INCREMENT // 2
-            for before, after in pairs
-        )
-    )
+    """Returns whether the backups share a Raft group, and every log of their common services continues in `new`."""
+    if new.cluster.token != old.cluster.token:
+        return False
+    has_common_group = False
+    for service in old.services.keys() & new.services:
+        for group, before in old.services[service].groups.items():
+            after = new.services[service].groups.get(group)
+            if after is None or after.index < before.index or after.term < before.term:
+                return False
+            was_restored = after.term - before.term >= RESTORE_TERM_INCREMENT // 2
+            if was_restored:
+                return False
+            has_common_group = True
+    return has_common_group
 
 
 async def find_expired(
@@ -79,7 +81,8 @@ async def find_expired(
         for manifest in (new, *reversed(predecessors)):
             services = {*manifest.cluster.services, *manifest.services}
             counts.update(services)
-            newest = dict.fromkeys(manifest.services, manifest) | newest
+            for service in manifest.services:
+                newest.setdefault(service, manifest)
             if any(counts[service] <= keep for service in services):
                 continue
             for service in manifest.services:
@@ -115,7 +118,8 @@ async def collect_garbage(repository: Repository, lock: RepositoryLock, scratch:
         indexes: set[tuple[str, ...]] = set()
         for name in await repository.list_names():
             try:
-                await _mark_needed_files(repository, await repository.load_manifest(name), needed, indexes)
+                manifest = await repository.load_manifest(name)
+                await _mark_needed_files(repository, manifest, needed, indexes)
             except DamagedBackup as damage:
                 print_error(
                     f"warning: backup {name} cannot be read: {damage}. No space is freed until it expires or you remove"

@@ -24,11 +24,17 @@ def read_secrets(
     secrets = {}
     for service, name in _secret_file_names(cluster.services):
         settings = cluster.settings.get(service, {})
-        paths = (
-            [chosen_dir / name] if chosen_dir else [settings.get(f"{name}_file"), default_dir and default_dir / name]
-        )
+        if chosen_dir:
+            candidates = [chosen_dir / name]
+        else:
+            candidates = []
+            if configured := settings.get(f"{name}_file"):
+                candidates.append(Path(configured))
+            if default_dir:
+                candidates.append(default_dir / name)
         try:
-            if path := next((Path(path) for path in paths if path and Path(path).exists()), None):
+            path = next((candidate for candidate in candidates if candidate.exists()), None)
+            if path is not None:
                 secrets[name] = path.read_bytes()
                 continue
         except OSError as error:

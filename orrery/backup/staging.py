@@ -28,8 +28,13 @@ def conflicting_file_names(root: Path) -> list[str]:
     if not root.exists() or (root / STAGING_DIRECTORY).exists():
         return []
     drives = _drive_directories(root)
-    found = [entry for directory in (root, *drives) for entry in _list_data_entries(directory) if entry not in drives]
-    return sorted({entry.relative_to(root).parts[0] for entry in found})
+    names = set()
+    for directory in (root, *drives):
+        for entry in _list_data_entries(directory):
+            if entry not in drives:
+                top_level_name = entry.relative_to(root).parts[0]
+                names.add(top_level_name)
+    return sorted(names)
 
 
 @contextmanager
@@ -55,9 +60,10 @@ def staged_directory(root: Path, last: str) -> Iterator[tuple[Path, Path]]:
                 (_staging_path(drive.parent) / drive.name).symlink_to(_staging_path(drive).absolute())
             yield data, scratch
         except BaseException:
-            for directory in [drive / STAGING_DIRECTORY for drive in drives] + (
-                [data, scratch] if was_interrupted else [unfinished]
-            ):
+            leftovers = [drive / STAGING_DIRECTORY for drive in drives]
+            # An interrupted restore may have moved entries to `root`, which must then stay marked as unfinished.
+            leftovers += [data, scratch] if was_interrupted else [unfinished]
+            for directory in leftovers:
                 shutil.rmtree(directory, ignore_errors=True)
             if created:
                 with suppress(OSError):
@@ -66,7 +72,8 @@ def staged_directory(root: Path, last: str) -> Iterator[tuple[Path, Path]]:
         for parent, _, files in os.walk(data, followlinks=True):
             for name in (*files, "."):
                 _sync_path(Path(parent, name))
-        for directory in (root, *(each.absolute().parent for each in created)):
+        changed_parents = [directory.absolute().parent for directory in created]
+        for directory in (root, *changed_parents):
             _sync_path(directory)
         _move_staged_entries(root, drives, last)
 
@@ -74,7 +81,8 @@ def staged_directory(root: Path, last: str) -> Iterator[tuple[Path, Path]]:
 def _move_staged_entries(root: Path, drives: list[Path], last: str) -> None:
     """Moves staged files and directories into place, replacing those of an interrupted restore."""
     for drive in reversed(drives):
-        for entry in [each for each in _list_data_entries(drive) if each not in drives]:
+        stale_entries = [entry for entry in _list_data_entries(drive) if entry not in drives]
+        for entry in stale_entries:
             if entry.is_dir():
                 shutil.rmtree(entry)
             else:
@@ -84,7 +92,8 @@ def _move_staged_entries(root: Path, drives: list[Path], last: str) -> None:
         shutil.rmtree(drive / STAGING_DIRECTORY)
         (_staging_path(drive.parent) / drive.name).unlink()
         _sync_path(drive)
-    for entry in [each for each in _staging_path(root).iterdir() if each.name != last]:
+    staged_entries = [entry for entry in _staging_path(root).iterdir() if entry.name != last]
+    for entry in staged_entries:
         shutil.rmtree(root / entry.name, ignore_errors=True)
         entry.replace(root / entry.name)
     _sync_path(root)

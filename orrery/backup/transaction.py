@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cluster.version import VERSION
 from orrery.backup.files import ChunkedWriter
 from orrery.backup.lock import LockLost, RepositoryLock, hold_lock
-from orrery.backup.manifest import FORMAT, BackedUpCluster, Manifest, ServiceBackupRecord
+from orrery.backup.manifest import FORMAT, BackedUpCluster, Chunk, Manifest, ServiceBackupRecord
 from orrery.backup.repository import BackupCatalog, Repository, next_backup_name
 from orrery.backup.retention import collect_garbage, find_earlier_backups_of_cluster, find_expired, remove_backups
 from orrery.backup.storage import NO_SPACE
@@ -39,12 +39,11 @@ class BackupTransaction:
         self._services: dict[str, ServiceBackupRecord] = {}
         chunks = repository.chunk_store_for_new_backup(catalog)
         self._key = chunks.cipher.key
-        previous = {
-            service: record.index
-            for each in catalog.manifests.values()
-            if each.format == FORMAT and each.key == self._key and _may_be_same_cluster(each.cluster, cluster)
-            for service, record in each.services.items()
-        }
+        previous: dict[str, list[Chunk]] = {}
+        for manifest in catalog.manifests.values():  # Oldest first, so each service ends with its newest index.
+            has_reusable_chunks = manifest.format == FORMAT and manifest.key == self._key
+            if has_reusable_chunks and _may_be_same_cluster(manifest.cluster, cluster):
+                previous |= {service: record.index for service, record in manifest.services.items()}
         self.writer = ChunkedWriter(chunks, previous, scratch, verifies=verifies)
 
     async def finish_service(self, service: str, nodes: Sequence[str], groups: Mapping[int, GroupRecord]) -> None:
@@ -62,8 +61,12 @@ class BackupTransaction:
         manifest = Manifest(FORMAT, name, VERSION, self._cluster, self._services, secrets=dict(secrets), key=self._key)
         predecessors = find_earlier_backups_of_cluster(list(self._catalog.manifests.values()), manifest)
         # Adoption is transitive, so it needs to be repeated only if the adopting backups may expire.
-        inherited = set() if keep else {name for each in predecessors for name in each.adopted}
-        adopted = [each.name for each in predecessors if not each.cluster.identity and each.name not in inherited]
+        already_adopted = set[str]()
+        if not keep:
+            for predecessor in predecessors:
+                already_adopted.update(predecessor.adopted)
+        without_identity = [predecessor.name for predecessor in predecessors if not predecessor.cluster.identity]
+        adopted = [backup for backup in without_identity if backup not in already_adopted]
         manifest = replace(manifest, adopted=adopted)
         await self._repository.commit(manifest, self.lock)
         try:
@@ -87,9 +90,8 @@ async def begin_backup(
 ) -> AsyncIterator[BackupTransaction]:
     """Locks the repository for a new backup. Raises OperatorError, OSError."""
     async with hold_lock(repository.storage, now_s) as lock:
-        transaction = BackupTransaction(
-            repository, lock, await repository.read_catalog(), cluster, scratch, verifies=verifies
-        )
+        catalog = await repository.read_catalog()
+        transaction = BackupTransaction(repository, lock, catalog, cluster, scratch, verifies=verifies)
         try:
             with closing(transaction.writer):
                 await transaction.writer.scan_existing_chunks()
@@ -104,4 +106,6 @@ async def begin_backup(
 
 def _may_be_same_cluster(first: BackedUpCluster, second: BackedUpCluster) -> bool:
     """Returns whether two records may describe one cluster: by identity if both have one, else by cluster token."""
-    return first.identity == second.identity if first.identity and second.identity else first.token == second.token
+    if first.identity and second.identity:
+        return first.identity == second.identity
+    return first.token == second.token

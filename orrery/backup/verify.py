@@ -59,7 +59,8 @@ class BackupVerifier:
         async def check_entry(entry: IndexEntry) -> None:
             show_status(f"{manifest.name}: {entry.name}")
             for chunk in entry.chunks:
-                if error := await self._check_file_cached(chunk.id, partial(chunks.read, chunk)):
+                error = await self._check_file_cached(chunk.id, partial(chunks.read, chunk))
+                if error:
                     report(f"{error} (part of {entry.name})")
 
         async def read_file(path: str, file: LegacyFile) -> None:
@@ -67,10 +68,11 @@ class BackupVerifier:
                 show_status(f"{manifest.name}: {path}")
 
         async def check_file(path: str, file: LegacyFile) -> None:
-            if error := await self._check_file_cached(f"{path} {file.sha256}", partial(read_file, path, file)):
+            error = await self._check_file_cached(f"{path} {file.sha256}", partial(read_file, path, file))
+            if error:
                 report(error)
 
-        await run_concurrently(check_file(*each) for each in legacy_files(manifest, service).items())
+        await run_concurrently(check_file(path, file) for path, file in legacy_files(manifest, service).items())
         try:
             await for_each_concurrently(chunks.read_index(manifest.services[service].index), check_entry)
         except DamagedBackup as damage:
@@ -95,11 +97,13 @@ class BackupVerifier:
 async def verify(repository: Repository, name: str = "") -> AsyncIterator[VerificationResult]:
     """Yields the verdict on one backup, or on all. Needs no lock and no write access. Raises OperatorError, OSError."""
     with closing(BackupVerifier(repository)) as verifier:
-        for each in await repository.resolve_names(name):
-            verdict = await verifier.check_backup(each)
+        for backup in await repository.resolve_names(name):
+            verdict = await verifier.check_backup(backup)
             show_status("")
-            # A backup that was pruned in the meantime is not damaged.
-            if name and verdict.errors:
-                await repository.require_backup_exists(name)
-            if name or not verdict.errors or each in await repository.list_names():
-                yield verdict
+            if verdict.errors:
+                # A backup that was pruned in the meantime is not damaged.
+                if name:
+                    await repository.require_backup_exists(name)
+                elif backup not in await repository.list_names():
+                    continue
+            yield verdict
