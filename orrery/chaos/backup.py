@@ -56,6 +56,7 @@ class BackupCheck:
         self._services = ",".join(dict.fromkeys([*self._checks, *targets]))
         self._is_complete = False
         self.may_begin: Callable[[], bool] = lambda: True
+        """A callback that delays the backup while it returns False and faults are still being injected."""
 
     async def back_up_during(self, inject_faults: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Starts the checks' clients, and takes a backup while `inject_faults` runs. Raises RecoveryFailed."""
@@ -74,7 +75,8 @@ class BackupCheck:
                 slow = ", ".join(name for name, check in self._checks.items() if check.acknowledged < STEADY_WRITES)
                 raise RecoveryFailed(f"{slow} did not acknowledge the writes before the backup in time") from None
             faults = asyncio.create_task(inject_faults())
-            tasks += [faults, backup := asyncio.create_task(self._back_up(faults))]
+            backup = asyncio.create_task(self._back_up(faults))
+            tasks += [faults, backup]
             await faults
             await backup
             _, late = await asyncio.wait(tasks, timeout=STEADY_S_MAX)
@@ -94,9 +96,10 @@ class BackupCheck:
         await asyncio.sleep(FAULT_INTERVAL_S)  # The backup begins with the first fault.
         while not self.may_begin() and not faults.done():  # noqa: ASYNC110
             await asyncio.sleep(POLL_INTERVAL_S)
-        remaining = ATTEMPTS_WITHOUT_FAULTS
+        attempts_left = ATTEMPTS_WITHOUT_FAULTS
         while True:
-            remaining -= faults.done()
+            if faults.done():
+                attempts_left -= 1
             self._log("backup started")
             for check in self._checks.values():
                 check.on_backup_started()
@@ -104,7 +107,7 @@ class BackupCheck:
                 await _run_orrery(self._directory, "backup", self._repository, "--services", self._services)
                 break
             except OperatorError as error:
-                if not remaining:
+                if not attempts_left:
                     raise RecoveryFailed(str(error)) from error
                 self._log(str(error))
         self._log("backup completed")
@@ -121,12 +124,12 @@ class BackupCheck:
             options = "--services", self._services, "--port-base", str(port_base)
             await _run_orrery(self._restored, "restore", self._repository, *options)
             state = self._restored.require_state()
-            kinds = [
+            check_classes = [
                 import_service_module(name, PART).RESTORE_CHECK
                 for name in services_with_module(PART)
                 if name in state.services
             ]
-            settings = [f"--set={setting}" for kind in kinds for setting in kind.isolation]
+            settings = [f"--set={setting}" for check_class in check_classes for setting in check_class.isolation]
             try:
                 await _run_orrery(self._restored, "up", "--detach", "--timeout", f"{START_S_MAX:g}", *settings)
                 self._log("checking the restored cluster")
@@ -161,5 +164,5 @@ async def _run_orrery(directory: ClusterDirectory, *argv: str) -> None:
             process.terminate()
             await process.wait()
     if process.returncode:
-        reason = errors.decode(errors="replace").strip().rpartition("\n")[2]
+        _, _, reason = errors.decode(errors="replace").strip().rpartition("\n")  # The last line.
         raise OperatorError(f"`orrery {argv[0]}` failed: {reason}")

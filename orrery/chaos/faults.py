@@ -6,7 +6,7 @@ The supervisor implements `kill` and `start`. `orrery up` heals all faults.
 import signal
 import time
 from collections.abc import Collection, Iterable, Sequence
-from itertools import permutations
+from itertools import chain, permutations, product
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -47,7 +47,8 @@ def _signal_nodes(state: ClusterState, names: Sequence[str], number: signal.Sign
         resolve_node(state, name)
         if not processes.signal_tree(state.nodes[name].pid, state.nodes[name].start, number):
             raise OperatorError(f"{name} is not running; `orrery start {name}` starts it")
-    return [pid for name in names if (pid := state.nodes[name].pid) is not None]
+    pids = [state.nodes[name].pid for name in names]
+    return [pid for pid in pids if pid is not None]
 
 
 def partition(directory: ClusterDirectory, sides: Sequence[Collection[str]], *, one_way: bool = False) -> None:
@@ -57,15 +58,21 @@ def partition(directory: ClusterDirectory, sides: Sequence[Collection[str]], *, 
     Clients still reach every node. The partition persists across node restarts.
     """
     with directory.locked_state() as state:
-        for name in (name for side in sides for name in side):
+        for name in chain.from_iterable(sides):
             resolve_node(state, name)
         if len(sides) == 1:
-            sides = [sides[0], [name for name in state.nodes if name not in sides[0]]]
-        if sum(map(len, sides)) != len({name for side in sides for name in side}) or not all(sides):
+            others = [name for name in state.nodes if name not in sides[0]]
+            sides = [sides[0], others]
+        names = list(chain.from_iterable(sides))
+        has_duplicates = len(set(names)) != len(names)
+        has_empty_side = not all(sides)
+        if has_duplicates or has_empty_side:
             raise OperatorError("each side needs at least one node, and a node can be on only one side", code=2)
-        pairs = [(sides[0], side) for side in sides[1:]] if one_way else permutations(sides, 2)
-        cuts = [(source, target) for one, other in pairs for source in one for target in other]
-        state.cuts = list(dict.fromkeys([*state.cuts, *cuts]))
+        side_pairs = [(sides[0], side) for side in sides[1:]] if one_way else permutations(sides, 2)
+        cuts = list(state.cuts)
+        for sources, targets in side_pairs:
+            cuts += product(sources, targets)
+        state.cuts = list(dict.fromkeys(cuts))
         _publish_cut_links(directory, state)
 
 
@@ -108,10 +115,9 @@ def _publish_cut_links(directory: ClusterDirectory, state: ClusterState) -> None
     """Writes each node's file of cut links, and waits long enough for the processes to read it."""
     ports = {node.name: frozenset(node.ports.values()) for node in cluster_nodes(state)}
     for name in state.nodes:
-        links = BlockedPorts(
-            frozenset().union(*(ports[target] for source, target in state.cuts if source == name)),
-            frozenset().union(*(ports[source] for source, target in state.cuts if target == name)),
-        )
+        target_ports = [ports[target] for source, target in state.cuts if source == name]
+        source_ports = [ports[source] for source, target in state.cuts if target == name]
+        links = BlockedPorts(frozenset().union(*target_ports), frozenset().union(*source_ports))
         write_atomically(directory.partition_rules_path(name), msgspec.json.encode(links).decode())
     directory.save(state)
     time.sleep(POLL_INTERVAL_S + POLL_MARGIN_S)

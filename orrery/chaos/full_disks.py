@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from cluster.service.free_space import POLL_INTERVAL_S_MAX
 from orrery.monitoring.status import fetch_process_info
 from plugin.local.nodes import resolve_node
-from plugin.local.state import ClusterDirectory, write_atomically
+from plugin.local.state import ClusterDirectory, ClusterState, write_atomically
 from runtime.real.quota import POLL_INTERVAL_S
 
 FREE_BYTES = 16 << 20
@@ -22,8 +22,12 @@ def fill_disks(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
     for node in nodes:
         write_atomically(directory.space_limit_path(node), str(FREE_BYTES))
     deadline_s = time.monotonic() + POLL_INTERVAL_S + POLL_INTERVAL_S_MAX
-    while time.monotonic() < deadline_s and not all(
-        any("the disk is full" in notice for notice in fetch_process_info(resolve_node(state, node)).notices)
-        for node in nodes
-    ):
+    while time.monotonic() < deadline_s:
+        if all(_reports_full_disk(state, node) for node in nodes):
+            return
         time.sleep(0.1)
+
+
+def _reports_full_disk(state: ClusterState, node: str) -> bool:
+    notices = fetch_process_info(resolve_node(state, node)).notices
+    return any("the disk is full" in notice for notice in notices)

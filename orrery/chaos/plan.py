@@ -53,7 +53,8 @@ def restart_nodes(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
 
 def add_member(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
     """Adds a member process to the service that `nodes[0]` belongs to."""
-    run_orrery(directory, "add", directory.require_state().nodes[nodes[0]].service, "--wait", f"{START_S_MAX:g}")
+    service = directory.require_state().nodes[nodes[0]].service
+    run_orrery(directory, "add", service, "--wait", f"{START_S_MAX:g}")
 
 
 def remove_member(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
@@ -61,8 +62,11 @@ def remove_member(directory: ClusterDirectory, nodes: Sequence[str]) -> None:
     state = directory.require_state()
     service = state.nodes[nodes[0]].service
     is_founder = SERVICES[service].has_members and nodes[0] not in state.member_ids
-    newest = [name for name, node in state.nodes.items() if node.service == service][-1]
-    run_orrery(directory, "remove", newest if is_founder and not unused_node_names(state, service) else nodes[0])
+    leaving = nodes[0]
+    if is_founder and not unused_node_names(state, service):
+        members = [name for name, node in state.nodes.items() if node.service == service]
+        leaving = members[-1]
+    run_orrery(directory, "remove", leaving)
 
 
 def run_orrery(directory: ClusterDirectory, *argv: str) -> None:
@@ -71,9 +75,9 @@ def run_orrery(directory: ClusterDirectory, *argv: str) -> None:
     """
     # Without -P, a module in the working directory, such as an application's `plugin.py`, would replace a layer.
     command = [sys.executable, "-P", "-m", "orrery.main", *argv, "--data-dir", str(directory.root)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, start_new_session=True)
-    if done.returncode:
-        raise OperatorError(f"`orrery {' '.join(argv)}` failed: {done.stderr.strip()}")
+    process = subprocess.run(command, capture_output=True, text=True, check=False, start_new_session=True)
+    if process.returncode:
+        raise OperatorError(f"`orrery {' '.join(argv)}` failed: {process.stderr.strip()}")
 
 
 def heal_and_restart(directory: ClusterDirectory) -> None:
@@ -166,25 +170,33 @@ def fault_rounds(
         hold_s = limit_s + FAILOVER_MARGIN_S
         long_steps += [Step(name, service, hold_s, hits_leader=True) for name in FAILOVER_FAULTS if name in names]
         if "kill-all" in names:
-            long_steps += [Step("kill-all", each, hold_s) for each in services_with_dependencies([service])[:-1]]
+            dependencies = services_with_dependencies([service])[:-1]
+            long_steps += [Step("kill-all", dependency, hold_s) for dependency in dependencies]
     schedule = fault_schedule(services, names, source)
     while True:
-        yield [*(Step(*pair) for pair in islice(schedule, len(names))), *source.sample(long_steps, len(long_steps))]
+        ordinary_steps = [Step(fault, service) for fault, service in islice(schedule, len(names))]
+        yield ordinary_steps + source.sample(long_steps, len(long_steps))
 
 
 def fault_schedule(services: Sequence[str], names: Sequence[str], source: random.Random) -> Iterator[tuple[str, str]]:
     """Yields (fault, service) pairs indefinitely. Each fault eventually hits each service."""
     names = source.sample(names, len(names))
-    hit = source.sample(services, len(services))
+    shuffled_services = source.sample(services, len(services))
     for turn in count():
-        for place, name in enumerate(names):
-            yield name, hit[(place + turn) % len(hit)]
+        for position, name in enumerate(names):
+            yield name, shuffled_services[(position + turn) % len(shuffled_services)]
 
 
 def choose_targets(nodes: Sequence[str], leaders: Sequence[str], fault: Fault, source: random.Random) -> Sequence[str]:
     """Chooses the target nodes of a fault. Prefers a leader half of the time."""
     drawn = source.choice(nodes)
     prefers_leader = source.random() < 0.5 or fault.hits == "leader"
-    if fault.hits in ("first", "all"):
-        return nodes if fault.hits == "all" else nodes[:1]
-    return [next((node for node in nodes if node in leaders), drawn) if prefers_leader else drawn]
+    if fault.hits == "all":
+        return nodes
+    if fault.hits == "first":
+        return nodes[:1]
+    if prefers_leader:
+        for node in nodes:
+            if node in leaders:
+                return [node]
+    return [drawn]

@@ -27,7 +27,14 @@ from orrery.addresses.port_ranges import reserve_ports
 from orrery.chaos.backup import BackupCheck
 from orrery.chaos.plan import DESTRUCTIVE_FAULTS, FAULTS, PARTITIONS
 from orrery.chaos.resize import resized_services
-from orrery.chaos.runner import POLL_INTERVAL_S, ChaosOutcome, ChaosRun, nodes_with_fault_rules, unready_reasons
+from orrery.chaos.runner import (
+    POLL_INTERVAL_S,
+    ChaosOutcome,
+    ChaosRun,
+    FaultEpisode,
+    nodes_with_fault_rules,
+    unready_reasons,
+)
 from orrery.supervision.layout import PORT_SPAN
 from orrery.supervision.owned_files import hide_from_git
 from orrery.supervision.supervisor import Supervisor
@@ -67,9 +74,9 @@ def run(
     if grow_to is not None and "members" in names:
         raise OperatorError("--grow-to cannot be combined with the fault members", code=2)
     resized = [] if grow_to is None else resized_services(services or default_services(), grow_to)
-    losses = [name for name in names if name in DESTRUCTIVE_FAULTS]
+    destructive = [name for name in names if name in DESTRUCTIVE_FAULTS]
     if resized:
-        losses.append("--grow-to")
+        destructive.append("--grow-to")
     seed = random.randrange(SEED_MAX) if seed is None else seed
     stream = sys.stderr if as_json else sys.stdout
 
@@ -79,7 +86,7 @@ def run(
     home = ClusterDirectory(data_dir)
     home.become_owner()
     with (
-        _target_cluster(home, services, losses, print_line) as directory,
+        _target_cluster(home, services, destructive, print_line) as directory,
         tempfile.TemporaryDirectory(prefix="orrery-chaos-backup-") as scratch,
     ):
         # Connections fail constantly during a run, so logging would be noise.
@@ -87,23 +94,25 @@ def run(
         state = directory.require_state()
         chosen = list(services) or [service for service in state.services if service in with_traffic]
         _require_known_names(chosen, state.services, "service of this cluster")
-        if len(state.nodes) == 1 and not (names := [name for name in names if name not in PARTITIONS]):
-            raise OperatorError("a cluster with one node cannot be partitioned; name another fault", code=2)
+        if len(state.nodes) == 1:
+            names = [name for name in names if name not in PARTITIONS]
+            if not names:
+                raise OperatorError("a cluster with one node cannot be partitioned; name another fault", code=2)
         name = f"chaos-{time.strftime('%Y%m%d-%H%M%S')}-{seed}"
         histories = home.root / "chaos" / name
         histories.mkdir(parents=True)
         hide_from_git(home.root)
         print_line(f"{', '.join(chosen)} in {directory.root}; --seed {seed}")
         site = local_cluster_access(directory, state, name)
-        playing = ChaosRun(directory, site, chosen, histories, print_line)
+        chaos_run = ChaosRun(directory, site, chosen, histories, print_line)
         backed_up = chosen if checks_backup and "wipe" not in names else ()
-        backup = BackupCheck(directory, site, backed_up, Path(scratch), playing.log_progress)
-        backup.may_begin = lambda: not playing.is_growing
-        inject_faults = partial(playing.inject_faults, names, duration_s, hold_s, seed, resized, grow_to or 0)
-        if not _run_interruptible(playing, backup, inject_faults):
+        backup = BackupCheck(directory, site, backed_up, Path(scratch), chaos_run.log_progress)
+        backup.may_begin = lambda: not chaos_run.is_growing
+        inject_faults = partial(chaos_run.inject_faults, names, duration_s, hold_s, seed, resized, grow_to or 0)
+        if not _run_interruptible(chaos_run, backup, inject_faults):
             print_line("Interrupted; everything is healed.")
             return INTERRUPTED
-        outcome = playing.check_histories()
+        outcome = chaos_run.check_histories()
     if as_json:
         print(json.dumps({"verdict": outcome.verdict, "seed": seed, **asdict(outcome)}, indent=2))
     else:
@@ -118,7 +127,7 @@ def _require_known_names(named: Sequence[str], known: Collection[str], what: str
 
 
 def _run_interruptible(
-    playing: ChaosRun, backup: BackupCheck, inject_faults: Callable[[], Coroutine[Any, Any, None]]
+    chaos_run: ChaosRun, backup: BackupCheck, inject_faults: Callable[[], Coroutine[Any, Any, None]]
 ) -> bool:
     """Runs the chaos test. Returns False if a signal interrupted it, after healing all faults."""
 
@@ -128,13 +137,13 @@ def _run_interruptible(
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, task.cancel)
         try:
-            await playing.run_under_traffic(partial(backup.back_up_during, inject_faults))
+            await chaos_run.run_under_traffic(partial(backup.back_up_during, inject_faults))
         finally:
             await backup.clean_up()
         try:
-            playing.outcome.restored = await backup.restore_and_verify(local_cluster_access)
+            chaos_run.outcome.restored = await backup.restore_and_verify(local_cluster_access)
         except OperatorError as error:
-            playing.outcome.problem = playing.outcome.problem or str(error)
+            chaos_run.outcome.problem = chaos_run.outcome.problem or str(error)
 
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -146,16 +155,19 @@ def _run_interruptible(
 
 @contextmanager
 def _target_cluster(
-    home: ClusterDirectory, services: Sequence[str], losses: Sequence[str], tell: Callable[[str], None]
+    home: ClusterDirectory, services: Sequence[str], destructive: Sequence[str], print_line: Callable[[str], None]
 ) -> Iterator[ClusterDirectory]:
-    """Yields the running cluster, or a temporary cluster that is removed afterwards. `losses` need the latter."""
-    known = home.load()
-    if known is not None and Supervisor(home).running_nodes(known):
-        if losses:
+    """Yields the running cluster, or a temporary cluster that is removed afterwards.
+
+    `destructive` names the faults and options that destroy data, which require a temporary cluster.
+    """
+    running_state = home.load()
+    if running_state is not None and Supervisor(home).running_nodes(running_state):
+        if destructive:
             raise OperatorError(
-                f"{', '.join(losses)} destroys data; stop this cluster, and chaos starts its own", code=2
+                f"{', '.join(destructive)} destroys data; stop this cluster, and chaos starts its own", code=2
             )
-        if reason := _unhealthy_reason(home, known):
+        if reason := _unhealthy_reason(home, running_state):
             raise OperatorError(f"the cluster is not healthy: {reason}")
         if nodes := nodes_with_fault_rules(home):
             raise OperatorError(
@@ -169,7 +181,7 @@ def _target_cluster(
         directory = ClusterDirectory(root)
         directory.create()
         supervisor = Supervisor(directory)
-        tell(f"No cluster is running in {home.root}; starting a temporary one in {root}.")
+        print_line(f"No cluster is running in {home.root}; starting a temporary one in {root}.")
         state = supervisor.prepare_state(list(services) or defaults, HOST, port_base, None)
         try:
             with directory.locked():
@@ -187,9 +199,11 @@ def _unhealthy_reason(directory: ClusterDirectory, state: ClusterState) -> str:
         return "links are cut"
     are_all_running = len(Supervisor(directory).running_nodes(state)) >= len(state.nodes)
     end_s = time.monotonic() + (HEALTHY_S_MAX if are_all_running else 0.0)
-    while (reasons := unready_reasons(cluster_nodes(state))) and time.monotonic() < end_s:
+    while True:
+        reasons = unready_reasons(cluster_nodes(state))
+        if not reasons or time.monotonic() >= end_s:
+            return reasons
         time.sleep(POLL_INTERVAL_S)
-    return reasons
 
 
 def local_cluster_access(directory: ClusterDirectory, state: ClusterState, name: str) -> ClusterAccess:
@@ -211,27 +225,28 @@ def local_cluster_access(directory: ClusterDirectory, state: ClusterState, name:
     )
 
 
+def _episode_row(episode: FaultEpisode, services: Sequence[str]) -> tuple[str, ...]:
+    fault = f"{episode.fault} {' '.join(episode.nodes)}"
+    if episode.hits_leader:
+        fault += " (leader)"
+    lasted = f"{episode.healed_s - episode.at_s:.1f} s" if episode.healed_s else "-"
+    recovered_after = f"{episode.whole_s - episode.healed_s:.1f} s" if episode.whole_s else "never"
+    unserved = [f"{episode.unserved_s[service]:.1f} s" for service in services]
+    return f"{episode.at_s:.0f} s", fault, lasted, recovered_after, *unserved
+
+
 def _format_outcome(outcome: ChaosOutcome) -> str:
     parts = []
     if outcome.episodes:
         services = list(outcome.episodes[0].unserved_s)
         header = ("AT", "FAULT", "LASTED", "RECOVERED AFTER", *(f"{service.upper()} UNSERVED" for service in services))
-        rows = [
-            (
-                f"{each.at_s:.0f} s",
-                f"{each.fault} {' '.join(each.nodes)}{' (leader)' if each.hits_leader else ''}",
-                f"{each.healed_s - each.at_s:.1f} s" if each.healed_s else "-",
-                f"{each.whole_s - each.healed_s:.1f} s" if each.whole_s else "never",
-                *(f"{each.unserved_s[service]:.1f} s" for service in services),
-            )
-            for each in outcome.episodes
-        ]
+        rows = [_episode_row(episode, services) for episode in outcome.episodes]
         parts.append(format_table(header, rows, sys.stdout))
-    for service, judged in outcome.services.items():
-        answer = colourize(judged.verdict, COLOURS[judged.verdict], sys.stdout)
-        parts.append(f"{service}: {answer}: {judged.summary} ({judged.writes} writes acknowledged)\n  {judged.history}")
-        if judged.failover_s is not None:
-            parts.append(f"  longest time without a write after a kill of the leader: {judged.failover_s:.1f} s")
+    for service, check in outcome.services.items():
+        answer = colourize(check.verdict, COLOURS[check.verdict], sys.stdout)
+        parts.append(f"{service}: {answer}: {check.summary} ({check.writes} writes acknowledged)\n  {check.history}")
+        if check.failover_s is not None:
+            parts.append(f"  longest time without a write after a kill of the leader: {check.failover_s:.1f} s")
     for service, result in outcome.restored.items():
         answer = colourize(result.verdict, COLOURS[result.verdict], sys.stdout)
         parts.append(f"restored {service}: {answer}: {result.summary}")

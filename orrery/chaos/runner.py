@@ -53,8 +53,9 @@ class FaultEpisode:
     nodes: list[str]
     at_s: float
     healed_s: float = 0.0
+    """The time at which the fault was healed, or 0 if it was not."""
     whole_s: float = 0.0
-    """The time at which all processes were ready and all services had acknowledged writes again."""
+    """The time at which all processes were ready and all services had acknowledged writes again, or 0 if never."""
     unserved_s: dict[str, float] = field(default_factory=dict)
     """Each service's longest interval without an acknowledged write, from the fault until recovery."""
     hits_leader: bool = False
@@ -101,15 +102,20 @@ class ChaosOutcome:
         """The overall result: no if a check failed or the cluster did not recover, yes if all passed, else unknown."""
         if self.had_fault_rules:
             return "unknown"
-        answers = {each.verdict for each in self.services.values()} | {each.verdict for each in self.restored.values()}
+        answers = {result.verdict for result in self.services.values()}
+        answers |= {result.verdict for result in self.restored.values()}
         if "no" in answers or (self.problem and self.is_steady):
             return "no"
         return "yes" if answers == {"yes"} and not self.problem else "unknown"
 
     def check_failovers(self, service: str, limit_s: float) -> None:
         """Records the longest time without a write after a kill of the service's leader. Fails above the limit."""
-        kills = (each for each in self.episodes if each.fault in KILLS and each.hits_leader)
-        gaps_s = [each.unserved_s[service] for each in kills if each.nodes[0].rpartition("-")[0] == service]
+        gaps_s = []
+        for episode in self.episodes:
+            if episode.fault in KILLS and episode.hits_leader:
+                killed_service, _, _ = episode.nodes[0].rpartition("-")
+                if killed_service == service:
+                    gaps_s.append(episode.unserved_s[service])
         result = self.services[service]
         result.failover_s = max(gaps_s, default=None)
         if result.failover_s is not None and result.failover_s > limit_s:
@@ -137,12 +143,10 @@ class ChaosRun:
         self._directory = directory
         self._site = site
         self._print_line = tell
-        self.traffic: list[Traffic] = [
-            import_service_module(name, "operations.traffic").TRAFFIC(
-                site, OperationHistoryFile(histories / f"{name}.jsonl")
-            )
-            for name in services
-        ]
+        self.traffic: list[Traffic] = []
+        for name in services:
+            traffic_class = import_service_module(name, "operations.traffic").TRAFFIC
+            self.traffic.append(traffic_class(site, OperationHistoryFile(histories / f"{name}.jsonl")))
         self.is_growing = False
         """Whether nodes remain to be added."""
         self._began_s = time.monotonic()
@@ -158,15 +162,15 @@ class ChaosRun:
         try:
             try:
                 async with asyncio.timeout(STEADY_S_MAX):
-                    await asyncio.gather(*(each.prepare() for each in self.traffic))
+                    await asyncio.gather(*(traffic.prepare() for traffic in self.traffic))
             except TimeoutError:
                 self.outcome.problem = f"client setup did not finish within {STEADY_S_MAX:g} s"
                 return
             self._began_s = time.monotonic()
             self._clients = [
-                asyncio.create_task(self._record_violation(each, client))
-                for each in self.traffic
-                for client in each.clients()
+                asyncio.create_task(self._record_violation(traffic, client))
+                for traffic in self.traffic
+                for client in traffic.clients()
             ]
             try:
                 await self._wait_for_writes(STEADY_S_MAX)
@@ -176,8 +180,8 @@ class ChaosRun:
             except RecoveryFailed as error:
                 self.outcome.problem = str(error)
                 self.log_progress(f"aborted: {error}")
-            for each in self.traffic:
-                each.stop()
+            for traffic in self.traffic:
+                traffic.stop()
             await self._finish_and_audit()
         finally:
             for task in (watch, *self._clients):
@@ -190,7 +194,10 @@ class ChaosRun:
             await asyncio.gather(*map(self._clean_up_traffic, self.traffic))
 
     async def _watch_fault_rules(self) -> None:
-        while not (nodes := await asyncio.to_thread(nodes_with_fault_rules, self._directory)):  # noqa: ASYNC110 - polls
+        while True:
+            nodes = await asyncio.to_thread(nodes_with_fault_rules, self._directory)
+            if nodes:
+                break
             await asyncio.sleep(RULES_POLL_S)
         self.outcome.had_fault_rules = True
         self.log_progress(f"fault rules are active on {', '.join(nodes)}; the verdict will be unknown")
@@ -224,37 +231,43 @@ class ChaosRun:
         kinds = {**FAULTS, **DESTRUCTIVE_FAULTS}
         end_s = time.monotonic() + duration_s
         # A service with one node may run without its dependencies.
-        needed = services_with_dependencies([each.service for each in self.traffic])
+        needed = services_with_dependencies([traffic.service for traffic in self.traffic])
         targets = [service for service in needed if service in self._directory.require_state().services]
         rounds = fault_rounds(targets, names, self._failover_limits_s(), source)
-        first = next(rounds)
-        for number, step in enumerate(chain(first, chain.from_iterable(rounds))):
+        first_round = next(rounds)
+        steps = chain(first_round, chain.from_iterable(rounds))
+        for number, step in enumerate(steps):
             change = growing.pop(0) if growing else None
-            is_over = change is None and time.monotonic() > end_s and number >= len(first)
-            if is_over and (change := next(shrinking, None)) is None:
-                return
+            is_over = change is None and time.monotonic() > end_s and number >= len(first_round)
+            if is_over:
+                change = next(shrinking, None)
+                if change is None:
+                    return
             await asyncio.sleep(FAULT_INTERVAL_S)
             state = self._directory.require_state()
             leaders = await asyncio.to_thread(_leader_names, cluster_nodes(state))
-            nodes = [node for node, known in state.nodes.items() if known.service == step.service]
+            nodes = [name for name, node in state.nodes.items() if node.service == step.service]
             fault = replace(kinds[step.fault], hits="leader") if step.hits_leader else kinds[step.fault]
             if change is not None:
                 self.log_progress(str(change))
                 nodes = [node for node in nodes if node != change.leaving]
                 fault = during_change(fault, change)
-            hit = list(choose_targets(nodes, leaders, fault, source))
-            leads = hit[0] in leaders and len(hit) == 1
-            self.log_progress(f"{step.fault} {' '.join(hit)}{' (leader)' if leads else ''}")
-            await self.inject_and_heal(
-                step.fault, fault, hit, step.hold_s if hold_s is None else hold_s, hits_leader=leads
-            )
+            target_nodes = list(choose_targets(nodes, leaders, fault, source))
+            hits_leader = target_nodes[0] in leaders and len(target_nodes) == 1
+            suffix = " (leader)" if hits_leader else ""
+            self.log_progress(f"{step.fault} {' '.join(target_nodes)}{suffix}")
+            step_hold_s = step.hold_s if hold_s is None else hold_s
+            await self.inject_and_heal(step.fault, fault, target_nodes, step_hold_s, hits_leader=hits_leader)
             self.is_growing = bool(growing)
 
     def _failover_limits_s(self) -> dict[str, float]:
         """Returns the limit of each service that has one, and has a second node to fail over to."""
-        members = [node.service for node in self._directory.require_state().nodes.values()]
-        limited = (each for each in self.traffic if each.failover_s_max and members.count(each.service) > 1)
-        return {each.service: each.failover_s_max for each in limited}
+        node_services = [node.service for node in self._directory.require_state().nodes.values()]
+        limits_s = {}
+        for traffic in self.traffic:
+            if traffic.failover_s_max and node_services.count(traffic.service) > 1:
+                limits_s[traffic.service] = traffic.failover_s_max
+        return limits_s
 
     async def inject_and_heal(
         self, name: str, fault: Fault, nodes: list[str], hold_s: float, *, hits_leader: bool = False
@@ -262,14 +275,14 @@ class ChaosRun:
         """Injects and heals one fault, then waits for recovery. Raises RecoveryFailed."""
         episode = FaultEpisode(name, nodes, self._now_s(), hits_leader=hits_leader)
         began_ns = time.monotonic_ns()
-        whom = " ".join(nodes)
+        targets = " ".join(nodes)
         self.outcome.episodes.append(episode)
         try:
-            self._record_nemesis_event(name, whom)
+            self._record_nemesis_event(name, targets)
             await asyncio.to_thread(fault.strike, self._directory, nodes)
             await asyncio.sleep(hold_s)
             await asyncio.to_thread(fault.heal, self._directory, nodes)
-            self._record_nemesis_event("healed", whom)
+            self._record_nemesis_event("healed", targets)
             episode.healed_s = self._now_s()
             await self._wait_for_recovery()
             episode.whole_s = self._now_s()
@@ -278,16 +291,17 @@ class ChaosRun:
         finally:
             now_ns = time.monotonic_ns()
             episode.unserved_s = {
-                each.service: round(each.history.longest_write_gap_s(began_ns, now_ns), 2) for each in self.traffic
+                traffic.service: round(traffic.history.longest_write_gap_s(began_ns, now_ns), 2)
+                for traffic in self.traffic
             }
         unserved = ", ".join(f"{service} {gap_s:.1f} s" for service, gap_s in episode.unserved_s.items())
         self.log_progress(
             f"recovered {episode.whole_s - episode.healed_s:.1f} s after healing; time without writes: {unserved}"
         )
 
-    def _record_nemesis_event(self, what: str, whom: str) -> None:
-        for each in self.traffic:
-            each.history.record_fault(what, whom)
+    def _record_nemesis_event(self, what: str, targets: str) -> None:
+        for traffic in self.traffic:
+            traffic.history.record_fault(what, targets)
 
     async def _wait_for_recovery(self) -> None:
         """Waits until all processes are ready, no shard lacks a replica, and all services acknowledge writes.
@@ -298,7 +312,10 @@ class ChaosRun:
         nodes = cluster_nodes(self._directory.require_state())
         for service, addresses in client_addresses(nodes).items():
             self._site.addresses[service][:] = addresses
-        while missing := await asyncio.to_thread(lambda: unready_reasons(nodes) or _degraded_shards(nodes)):
+        while True:
+            missing = await asyncio.to_thread(lambda: unready_reasons(nodes) or _degraded_shards(nodes))
+            if not missing:
+                break
             if time.monotonic() > began_s + RECOVERY_S_MAX:
                 raise RecoveryFailed(f"not recovered {RECOVERY_S_MAX:g} s after the fault: {missing}")
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -306,10 +323,16 @@ class ChaosRun:
 
     async def _wait_for_writes(self, within_s: float) -> None:
         """Waits until each service has acknowledged STEADY_WRITES more writes. Raises RecoveryFailed."""
-        wanted = {each: len(each.history.acknowledged_ns) + STEADY_WRITES for each in self.traffic}
+        wanted = {traffic: len(traffic.history.acknowledged_ns) + STEADY_WRITES for traffic in self.traffic}
         end_s = time.monotonic() + within_s
-        while missing := [each.service for each, count in wanted.items() if len(each.history.acknowledged_ns) < count]:
-            if broken := [service for service in missing if service in self._first_violations]:
+        while True:
+            missing = [
+                traffic.service for traffic, count in wanted.items() if len(traffic.history.acknowledged_ns) < count
+            ]
+            if not missing:
+                return
+            broken = [service for service in missing if service in self._first_violations]
+            if broken:
                 raise RecoveryFailed(f"clients of {', '.join(broken)} have failed")
             self._reraise_client_error()
             if time.monotonic() > end_s:
@@ -323,16 +346,15 @@ class ChaosRun:
                 client.result()
 
     async def _finish_and_audit(self) -> None:
-        _, late = await asyncio.wait(
-            self._clients, timeout=CLIENT_STOP_TIMEOUT_S if self.outcome.problem else AUDIT_S_MAX
-        )
+        timeout_s = CLIENT_STOP_TIMEOUT_S if self.outcome.problem else AUDIT_S_MAX
+        _, late = await asyncio.wait(self._clients, timeout=timeout_s)
         self._reraise_client_error()
         if late and not self.outcome.problem:
             self.outcome.problem = f"{len(late)} clients are still waiting for a response after {AUDIT_S_MAX:g} s"
         if self.outcome.problem:
             return
         self.log_progress("running the final writes and reading all data back")
-        await asyncio.gather(*(self._audit_stored_data(each) for each in self.traffic))
+        await asyncio.gather(*(self._audit_stored_data(traffic) for traffic in self.traffic))
 
     async def _clean_up_traffic(self, traffic: Traffic) -> None:
         # Cleanup is best effort and does not affect the result.
@@ -348,20 +370,20 @@ class ChaosRun:
             self.outcome.problem = f"{traffic.service} could not be read back within {AUDIT_S_MAX:g} s"
 
     def check_histories(self) -> ChaosOutcome:
-        for each in self.traffic:
-            each.history.close()
-            self.log_progress(f"checking the history of {each.service}")
-            path = each.history.path
-            found = check_history(each.model, read_history(path), CheckLimits(seconds_max=CHECK_S_MAX))
-            answer = found.answer
-            summary = found.summary
-            if found.anomalies:
-                summary += f"; {found.anomalies[0].text}"
-            if each.service in self._first_violations:
+        for traffic in self.traffic:
+            traffic.history.close()
+            self.log_progress(f"checking the history of {traffic.service}")
+            path = traffic.history.path
+            check = check_history(traffic.model, read_history(path), CheckLimits(seconds_max=CHECK_S_MAX))
+            answer = check.answer
+            summary = check.summary
+            if check.anomalies:
+                summary += f"; {check.anomalies[0].text}"
+            if traffic.service in self._first_violations:
                 answer = "no"
-                summary = self._first_violations[each.service]
-            result = ServiceCheckResult(answer, summary, str(path), len(each.history.acknowledged_ns))
-            self.outcome.services[each.service] = result
+                summary = self._first_violations[traffic.service]
+            result = ServiceCheckResult(answer, summary, str(path), len(traffic.history.acknowledged_ns))
+            self.outcome.services[traffic.service] = result
         for service, limit_s in self._failover_limits_s().items():
             self.outcome.check_failovers(service, limit_s)
         return self.outcome
@@ -386,15 +408,25 @@ def nodes_with_fault_rules(directory: ClusterDirectory) -> list[str]:
 
 def _degraded_shards(nodes: Sequence[Node]) -> str:
     """Returns a description of the shards that lack a leader or a replica, or an empty string."""
-    for service in dict.fromkeys(node.service.name for node in nodes if node.service.has_placement):
-        if (placement := fetch_placement([node for node in nodes if node.service.name == service])) is not None:
-            if not placement.is_current:
-                return f"no node of {service} runs the allocator"
-            if message := unavailable_message(service, placement) or missing_message(service, placement):
-                return message
+    placed_services = dict.fromkeys(node.service.name for node in nodes if node.service.has_placement)
+    for service in placed_services:
+        service_nodes = [node for node in nodes if node.service.name == service]
+        placement = fetch_placement(service_nodes)
+        if placement is None:
+            continue
+        if not placement.is_current:
+            return f"no node of {service} runs the allocator"
+        message = unavailable_message(service, placement) or missing_message(service, placement)
+        if message:
+            return message
     return ""
 
 
 def unready_reasons(nodes: Sequence[Node]) -> str:
     """Returns the reasons why processes are not ready, or an empty string if all are ready."""
-    return "; ".join(f"{node.name}: {why}" for node in nodes if (why := unready_reason(node)) is not None)
+    reasons = []
+    for node in nodes:
+        reason = unready_reason(node)
+        if reason is not None:
+            reasons.append(f"{node.name}: {reason}")
+    return "; ".join(reasons)
