@@ -29,13 +29,13 @@ class Hook(BuildHookInterface[Any]):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Adds the assembled package to the build."""
-        own = Path(self.root) / PACKAGE
+        package = Path(self.root) / PACKAGE
         if version == "editable":
             raise RuntimeError("editable installs are not supported: run `make setup` in the repository")
-        if not (own / "_layers").is_dir():  # A source distribution is already assembled.
+        if not (package / "_layers").is_dir():  # A source distribution is already assembled.
             self._folder = TemporaryDirectory()
-            own = assemble(Path(self.root).parents[1], own, Path(self._folder.name) / PACKAGE)
-        build_data["force_include"][str(own)] = PACKAGE
+            package = assemble(Path(self.root).parents[1], package, Path(self._folder.name) / PACKAGE)
+        build_data["force_include"][str(package)] = PACKAGE
 
 
 def assemble(repository: Path, own: Path, target: Path) -> Path:
@@ -85,30 +85,34 @@ class Modules:
         """Returns `source` with imports of the layers rewritten to refer to the copied modules."""
         lines = source.splitlines()
         imports = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ImportFrom)]
+        # Later imports are replaced first, so that the line numbers of earlier ones remain valid.
         for node in sorted(imports, key=lambda node: -node.lineno):
             module = str(node.module)
             if module.split(".")[0] in LAYERS:
-                found = [
-                    (*self._find_definition(module, alias.name), alias.asname or alias.name) for alias in node.names
-                ]
-                lines[node.lineno - 1 : node.end_lineno] = [
-                    f"{' ' * node.col_offset}from {TARGET}.{place} import {name} as {known_as}"
-                    for place, name, known_as in found
-                ]
+                indent = " " * node.col_offset
+                replacements = []
+                for alias in node.names:
+                    origin, name = self._find_definition(module, alias.name)
+                    local_name = alias.asname or alias.name
+                    replacements.append(f"{indent}from {TARGET}.{origin} import {name} as {local_name}")
+                lines[node.lineno - 1 : node.end_lineno] = replacements
         return "\n".join(lines) + "\n"
 
     def _find_definition(self, module: str, name: str) -> tuple[str, str]:
         """Returns the module or package that defines `name`, and its name there."""
-        inner = f"{module}.{name}"
-        if name.endswith(("_pb2", "_pb2_grpc")) or (not module.startswith(GENERATED) and self.path(inner).exists()):
-            self.wanted.add(inner)
+        submodule = f"{module}.{name}"
+        is_generated = module.startswith(GENERATED)
+        imports_generated_module = name.endswith(("_pb2", "_pb2_grpc"))
+        if imports_generated_module or (not is_generated and self.path(submodule).exists()):
+            self.wanted.add(submodule)
             return module, name
-        if not module.startswith(GENERATED) and self.path(module).name == "__init__.py":
+        if not is_generated and self.path(module).name == "__init__.py":
             body = ast.parse(self.path(module).read_text()).body
-            exports = [(each, alias) for each in body if isinstance(each, ast.ImportFrom) for alias in each.names]
-            for each, alias in exports:
-                if (alias.asname or alias.name) == name:
-                    return self._find_definition(str(each.module), alias.name)
+            exports = [statement for statement in body if isinstance(statement, ast.ImportFrom)]
+            for statement in exports:
+                for alias in statement.names:
+                    if (alias.asname or alias.name) == name:
+                        return self._find_definition(str(statement.module), alias.name)
             raise ImportError(f"{module} has no {name}")
         self.wanted.add(module)
         return module, name
@@ -120,16 +124,16 @@ def descriptors(folder: Path, files: list[str]) -> bytes:
     google_api = Path(http_pb2.__file__).parents[2]
     with TemporaryDirectory() as scratch:
         output = Path(scratch) / "set"
-        options = [f"-I{each}" for each in (folder, well_known, google_api)]
+        options = [f"-I{directory}" for directory in (folder, well_known, google_api)]
         if protoc.main(["protoc", *options, "--include_imports", f"--descriptor_set_out={output}", *files]):
             raise RuntimeError("protoc failed")
-        found = FileDescriptorSet.FromString(output.read_bytes())
-    kept = [file for file in found.file if not file.name.startswith("google/api/")]
-    for file in kept:
+        descriptor_set = FileDescriptorSet.FromString(output.read_bytes())
+    needed_files = [file for file in descriptor_set.file if not file.name.startswith("google/api/")]
+    for file in needed_files:
         for index, name in reversed(list(enumerate(file.dependency))):
             if name.startswith("google/api/"):
                 del file.dependency[index]
         for service in file.service:
             for method in service.method:
                 method.options.CopyFrom(MethodOptions())
-    return FileDescriptorSet(file=kept).SerializeToString()
+    return FileDescriptorSet(file=needed_files).SerializeToString()

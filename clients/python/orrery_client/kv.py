@@ -18,7 +18,7 @@ from orrery_client.errors import Conflict
 from orrery_client.graph import ITEMS_MAX, AsyncGraph
 from orrery_client.reach import reach
 from orrery_client.records import ALWAYS, Condition, Delete, Lease, Put, Record, to_bytes, to_record, to_text
-from orrery_client.records import equals as equals  # Programs may know these four by this module.
+from orrery_client.records import equals as equals  # The four conditions are re-exported.
 from orrery_client.records import held as held
 from orrery_client.records import missing as missing
 from orrery_client.records import unchanged as unchanged
@@ -73,24 +73,27 @@ class AsyncKv(OpenableClient):
 
     async def get(self, key: str) -> Record | None:
         """Reads a key. Returns None if it does not exist."""
-        found = (await self._client.range(pb.RangeRequest(key=to_bytes(key)))).kvs
-        return to_record(found[0]) if found else None
+        response = await self._client.range(pb.RangeRequest(key=to_bytes(key)))
+        return to_record(response.kvs[0]) if response.kvs else None
 
     async def scan(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> list[Record]:
         """Returns the keys that start with `prefix`, in key order and at one revision. `after` skips keys up to and
         including that key, and `limit` caps the number of results.
         """
         request = _range_request(prefix, prefix=True)
-        request.key = max(request.key, to_bytes(after) + b"\0" if after else b"")
+        if after:
+            request.key = max(request.key, to_bytes(after) + b"\0")
         if limit is None:
-            return [to_record(pair) for pair in (await self._read_range(request))[0].values()]
-        found: list[Record] = []
-        if limit > 0 and (not request.range_end or request.key < request.range_end):
+            pairs, _ = await self._read_range(request)
+            return [to_record(pair) for pair in pairs.values()]
+        records: list[Record] = []
+        is_valid_range = not request.range_end or request.key < request.range_end
+        if limit > 0 and is_valid_range:
             async for page in self._client.pages(request):
-                found += map(to_record, page.kvs)
-                if len(found) >= limit:
+                records += map(to_record, page.kvs)
+                if len(records) >= limit:
                     break
-        return found[:limit]
+        return records[:limit]
 
     async def put(
         self,
@@ -112,7 +115,8 @@ class AsyncKv(OpenableClient):
 
     async def transact(self, writes: Iterable[Put | Delete], *, when: Condition = ALWAYS, repeat: bool = False) -> int:
         """Applies all writes atomically and returns the revision. Raises Conflict if `when` does not hold."""
-        return int((await self._commit(tuple(writes), when, repeat=repeat)).header.revision)
+        response = await self._commit(tuple(writes), when, repeat=repeat)
+        return int(response.header.revision)
 
     async def change(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         """Runs `function` in a serializable transaction and returns its result.
@@ -139,7 +143,8 @@ class AsyncKv(OpenableClient):
         """
 
         async def unless_done(transaction: AsyncTransaction) -> bytes:
-            if (done := await transaction.get(key)) is not None:
+            done = await transaction.get(key)
+            if done is not None:
                 return done.value
             result = to_bytes(await function(transaction))
             transaction.put(key, result)
@@ -163,7 +168,7 @@ class AsyncKv(OpenableClient):
         disconnection, several writes to one key are reported as one change.
         """
         request = _range_request(key, prefix=prefix)
-        known: dict[bytes, int] = {}
+        mod_revisions: dict[bytes, int] = {}
         has_begun = False
         while True:
             try:
@@ -174,23 +179,23 @@ class AsyncKv(OpenableClient):
                 await asyncio.sleep(PAUSE_S)
                 continue
             has_begun = True
-            for name in known.keys() - present.keys():
-                del known[name]
+            for name in mod_revisions.keys() - present.keys():
+                del mod_revisions[name]
                 yield Change(to_text(name), None)
             for name, pair in present.items():
-                if known.get(name) != pair.mod_revision:
-                    known[name] = pair.mod_revision
+                if mod_revisions.get(name) != pair.mod_revision:
+                    mod_revisions[name] = pair.mod_revision
                     yield Change(to_text(name), to_record(pair))
-            feed = _WatchBuffer()
-            while not feed.has_gap:
-                watch = feed.follow(self._client, request, revision + 1)
+            buffer = _WatchBuffer()
+            while not buffer.has_gap:
+                watch = buffer.follow(self._client, request, revision + 1)
                 try:
-                    async for event in feed.events():
+                    async for event in buffer.events():
                         revision = event.kv.mod_revision
                         if event.type == Event.PUT:
-                            known[event.kv.key] = revision
+                            mod_revisions[event.kv.key] = revision
                             yield Change(to_text(event.kv.key), to_record(event.kv))
-                        elif known.pop(event.kv.key, None):
+                        elif mod_revisions.pop(event.kv.key, None):
                             yield Change(to_text(event.kv.key), None)
                 finally:
                     watch.cancel()
@@ -198,8 +203,9 @@ class AsyncKv(OpenableClient):
     @asynccontextmanager
     async def lease(self, ttl_s: int = 10) -> AsyncIterator[Lease]:
         """Grants a lease and renews it while the block runs. It expires `ttl_s` after the last renewal."""
-        asked_s = self._at.clock.monotonic_s()
-        lease = Lease((await self._client.grant(ttl_s)).ID, expires_s=asked_s + ttl_s)
+        requested_s = self._at.clock.monotonic_s()
+        response = await self._client.grant(ttl_s)
+        lease = Lease(response.ID, expires_s=requested_s + ttl_s)
         renewing = asyncio.create_task(self._keep_lease_alive(lease, ttl_s), name="kv-lease")
         try:
             yield lease
@@ -223,24 +229,24 @@ class AsyncKv(OpenableClient):
     async def _keep_lease_alive(self, lease: Lease, ttl_s: int) -> None:
         while self._at.clock.monotonic_s() < lease.expires_s:
             await asyncio.sleep(ttl_s / RENEWALS_PER_TTL)
-            asked_s = self._at.clock.monotonic_s()
+            requested_s = self._at.clock.monotonic_s()
             with contextlib.suppress(KvError):
                 if not await self._client.renew(lease.id):
                     break
-                lease.expires_s = asked_s + ttl_s
+                lease.expires_s = requested_s + ttl_s
         lease.is_live = False
         lease.expires_s = float("-inf")
 
     async def _commit(self, writes: Sequence[Put | Delete], when: Condition, *, repeat: bool) -> pb.TxnResponse:
         request = pb.TxnRequest(compare=when.compares, success=[_to_request_op(write) for write in writes])
-        is_settled = all(to_bytes(write.key) in when.settled and not _is_prefix_delete(write) for write in writes)
-        answered = await self._client.txn(request, repeat=repeat or is_settled)
-        if not answered.response.succeeded:
-            if answered.is_repeated:
+        is_safe_to_retry = all(to_bytes(write.key) in when.settled and not _is_prefix_delete(write) for write in writes)
+        result = await self._client.txn(request, repeat=repeat or is_safe_to_retry)
+        if not result.response.succeeded:
+            if result.is_repeated:
                 message = "a condition does not hold, possibly because an earlier attempt succeeded"
                 raise KvUnavailable(grpc.StatusCode.UNKNOWN, message, definite=False)
-            raise Conflict("a condition does not hold: " + ", ".join(to_text(each.key) for each in when.compares))
-        return answered.response
+            raise Conflict("a condition does not hold: " + ", ".join(to_text(compare.key) for compare in when.compares))
+        return result.response
 
 
 class _WatchBuffer:
@@ -248,7 +254,9 @@ class _WatchBuffer:
 
     def __init__(self) -> None:
         self.has_gap = False
+        """Whether events were lost to compaction, so the consumer must read the range again."""
         self._is_full = False
+        """Whether the watch was cancelled at EVENTS_MAX. It restarts after the last buffered event."""
         self._waiting: deque[Event] = deque()
         self._changed = asyncio.Event()
 
@@ -282,8 +290,10 @@ class _WatchBuffer:
 
 def _range_request(key: str, *, prefix: bool) -> pb.RangeRequest:
     name = to_bytes(key)
-    # The empty key is invalid: "\\0" is the smallest valid key.
-    return pb.RangeRequest(key=name or b"\0", range_end=prefix_end(name)) if prefix else pb.RangeRequest(key=name)
+    if not prefix:
+        return pb.RangeRequest(key=name)
+    # The empty key is invalid: "\0" is the smallest valid key.
+    return pb.RangeRequest(key=name or b"\0", range_end=prefix_end(name))
 
 
 def _is_prefix_delete(write: Put | Delete) -> bool:

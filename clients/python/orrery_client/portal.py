@@ -38,14 +38,14 @@ class Portal:
     """Runs the coroutines of one client, and of the objects that it returns, on the background event loop."""
 
     def __init__(self) -> None:
-        self._to = loop_thread()
-        self._waits: set[Future[Any]] = set()
+        self._loop_thread = loop_thread()
+        self._pending: set[Future[Any]] = set()
         self._is_closed = False
 
     @property
     def is_inherited(self) -> bool:
         """Whether the process has forked since the portal was created, so the loop thread does not exist here."""
-        return self._to.process != os.getpid()
+        return self._loop_thread.process != os.getpid()
 
     def run(self, work: Coroutine[Any, Any, T], *, ends: bool = False) -> T:
         """Runs a coroutine and returns its result. Cancels it if the wait is interrupted, for example by Ctrl-C.
@@ -56,31 +56,31 @@ class Portal:
         reason = ""
         if self.is_inherited:
             reason = "this client was created before the process was forked: create one in each process"
-        elif threading.current_thread() is self._to.thread:
+        elif threading.current_thread() is self._loop_thread.thread:
             reason = "a client cannot be used in a function that a client calls"
         if reason:
             work.close()
             raise RuntimeError(reason)
-        wait = asyncio.run_coroutine_threadsafe(_run_as_caller(work, threading.get_ident()), self._to.loop)
-        self._waits.add(wait)
+        future = asyncio.run_coroutine_threadsafe(_run_as_caller(work, threading.get_ident()), self._loop_thread.loop)
+        self._pending.add(future)
         if self._is_closed and not ends:
-            wait.cancel()
+            future.cancel()
         try:
-            return wait.result()
+            return future.result()
         except ClientError as error:
             # Drop the loop thread's frames from the traceback: they would only obscure the caller's.
             raise error.with_traceback(None) from error.__cause__
         except CancelledError:
             raise Unavailable("the client was closed before the call completed") from None
         finally:
-            wait.cancel()
-            self._waits.discard(wait)
+            future.cancel()
+            self._pending.discard(future)
 
     def close(self) -> None:
         """Cancels the pending calls of other threads and rejects new ones."""
         self._is_closed = True
-        for wait in tuple(self._waits):
-            wait.cancel()
+        for future in tuple(self._pending):
+            future.cancel()
 
 
 async def _run_as_caller(work: Coroutine[Any, Any, T], caller: int) -> T:
@@ -89,13 +89,13 @@ async def _run_as_caller(work: Coroutine[Any, Any, T], caller: int) -> T:
 
 
 _thread: LoopThread | None = None
-_making = threading.Lock()
+_thread_lock = threading.Lock()
 
 
 def loop_thread() -> LoopThread:
     """Returns this process's event-loop thread, starting it if necessary."""
     global _thread
-    with _making:
+    with _thread_lock:
         if _thread is None or _thread.process != os.getpid():
             _thread = LoopThread()
         return _thread
@@ -178,7 +178,8 @@ def iterate(through: Portal, values: AsyncIterator[T]) -> Generator[T, None, Non
     # An interrupted step may still be running when the iterator is closed.
     step = asyncio.Lock()
 
-    async def following() -> tuple[T, ...]:
+    async def next_value() -> tuple[T, ...]:
+        """Returns a tuple with the next value, or an empty tuple at the end."""
         async with step:
             try:
                 return (await anext(values),)
@@ -190,8 +191,8 @@ def iterate(through: Portal, values: AsyncIterator[T]) -> Generator[T, None, Non
             await generator.aclose()
 
     try:
-        while found := through.run(following()):
-            yield found[0]
+        while result := through.run(next_value()):
+            yield result[0]
     finally:
         if isinstance(values, AsyncGenerator):
             through.run(close(values), ends=True)
@@ -204,18 +205,19 @@ def entered(through: Portal, manager: AbstractAsyncContextManager[T]) -> Iterato
     The same task enters and exits it, because scopes such as a lock's belong to a task. An exception from the block
     takes precedence over errors during exit.
     """
-    held = _ContextHolder(manager)
-    value = through.run(held.enter())
+    holder = _ContextHolder(manager)
+    value = through.run(holder.enter())
     try:
         yield value
     except BaseException as error:
         traceback = error.__traceback__
         # This thread's interrupts must not reach the loop thread, and a future does not accept StopIteration.
         is_plain = isinstance(error, Exception) and not isinstance(error, StopIteration)
-        through.run(held.leave(error if is_plain else asyncio.CancelledError()), ends=True)
+        forwarded_error = error if is_plain else asyncio.CancelledError()
+        through.run(holder.leave(forwarded_error), ends=True)
         error.__traceback__ = traceback
         raise
-    through.run(held.leave(None), ends=True)
+    through.run(holder.leave(None), ends=True)
 
 
 class _ContextHolder(Generic[T]):
@@ -227,7 +229,7 @@ class _ContextHolder(Generic[T]):
     async def enter(self) -> T:
         loop = asyncio.get_running_loop()
         self._value: asyncio.Future[T] = loop.create_future()
-        self._over: asyncio.Future[None] = loop.create_future()
+        self._block_ended: asyncio.Future[None] = loop.create_future()
         self._task = asyncio.create_task(self._hold_open(), name="orrery-client-scope")
         # Mark the exception as retrieved: the block raises it, and the process may exit before `leave` runs.
         self._task.add_done_callback(lambda task: task.cancelled() or task.exception())
@@ -237,15 +239,15 @@ class _ContextHolder(Generic[T]):
             self._task.cancel()
             raise
         if not self._value.done():
-            self._task.result()
+            self._task.result()  # Raises the error that prevented entering the context.
         return self._value.result()
 
     async def leave(self, error: BaseException | None) -> None:
-        if not self._over.done():
+        if not self._block_ended.done():
             if error is None:
-                self._over.set_result(None)
+                self._block_ended.set_result(None)
             else:
-                self._over.set_exception(error)
+                self._block_ended.set_exception(error)
         await asyncio.wait((self._task,))
         if error is None:
             self._task.result()
@@ -253,4 +255,4 @@ class _ContextHolder(Generic[T]):
     async def _hold_open(self) -> None:
         async with self._manager as value:
             self._value.set_result(value)
-            await self._over
+            await self._block_ended

@@ -72,9 +72,9 @@ class AsyncServices(OpenableClient):
         host = address or await self._local_address()
         name = f"{service}-{host}-{port}"
         instance = ServiceInstance(service, name, "", host, port, tags=tags, metadata=metadata)
-        calls = RegistryClient(lambda: at.addresses, net=at.net, random=at.random)
+        client = RegistryClient(lambda: at.addresses, net=at.net, random=at.random)
         timing = RegistrationTiming(ttl_s=ttl_s, forget_s=FORGET_S)
-        registration = Registration(calls, instance, lambda: InstanceCondition(is_well()), at.random, timing)
+        registration = Registration(client, instance, lambda: InstanceCondition(is_well()), at.random, timing)
         try:
             try:
                 await registration.register()
@@ -98,9 +98,10 @@ class AsyncServices(OpenableClient):
         """Yields the healthy instances of a service, initially and on change. A slow consumer gets only the latest."""
         last_yielded: list[Endpoint] | None = None
         async for endpoints in watch(self._balancer_for(service).source):
-            if (found := healthy(endpoints)) != last_yielded:
-                last_yielded = found
-                yield found
+            instances = healthy(endpoints)
+            if instances != last_yielded:
+                last_yielded = instances
+                yield instances
 
     @asynccontextmanager
     async def pick(self, service: str) -> AsyncIterator[Endpoint]:

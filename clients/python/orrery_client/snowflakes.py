@@ -33,6 +33,7 @@ class AsyncSnowflakes:
         self._pid = os.getpid()
         self._fork_marker = fork_marker()
         self._current: WorkerLease | None = None
+        """The leased worker ID. None while a new one must be claimed, and after closing."""
         self._lease_scope = AsyncExitStack()
         self._start_ms = 0
         """The first timestamp after those used with earlier worker IDs."""
@@ -50,14 +51,16 @@ class AsyncSnowflakes:
         Raises Unavailable if they cannot be renewed, and RuntimeError after a fork or after the block has ended.
         """
         while (value := self.next_nowait()) is None:
-            failure = self._failure
-            renewals_started = self._renewals_started
+            failure_before = self._failure
+            renewals_before = self._renewals_started
             async with self._renewing:
-                if (value := self.next_nowait()) is not None:
+                value = self.next_nowait()
+                if value is not None:
                     break
+                failed_while_waiting = self._failure is not failure_before
                 # A holder may have exited between the start of an earlier renewal and this call.
-                is_outdated = isinstance(self._failure, NoFreeWorker) and self._renewals_started == renewals_started
-                if self._failure is not None and self._failure is not failure and not is_outdated:
+                is_outdated = isinstance(self._failure, NoFreeWorker) and self._renewals_started == renewals_before
+                if self._failure is not None and failed_while_waiting and not is_outdated:
                     raise self._failure  # Waiting callers share one failed renewal instead of each timing out in turn.
                 await self._renew()
         return value
@@ -74,7 +77,8 @@ class AsyncSnowflakes:
                 return current.generator.next()
             except IdsExhausted:
                 # No reservation can help at the end of the epoch, which an earlier holder's clock may have reached.
-                if max(self._wall_s() * 1000, current.generator.timestamp_ms + 1) >= END_MS:
+                next_ms = max(self._wall_s() * 1000, current.generator.timestamp_ms + 1)
+                if next_ms >= END_MS:
                     raise
                 return None
 
@@ -120,7 +124,8 @@ class AsyncSnowflakes:
         range_ms = self._ttl_s * 1000
         if current is not None and self._monotonic_s() < current.lease.expires_s:
             with suppress(Conflict):
-                await current.reserve(max(int(self._wall_s() * 1000), current.generator.timestamp_ms + 1) + range_ms)
+                next_ms = max(int(self._wall_s() * 1000), current.generator.timestamp_ms + 1)
+                await current.reserve(next_ms + range_ms)
                 return
         self._detach()
         await self._lease_scope.aclose()

@@ -78,12 +78,15 @@ class WorkerPool:
         """
         for _ in range(CLAIM_ATTEMPTS_MAX):
             records = {record.key: record for record in await self._kv.scan(self._prefix)}
-            worker, first_ms = self._choose(records, lease, max(start_ms, int(self._clock.wall_s() * 1000)))
+            now_ms = int(self._clock.wall_s() * 1000)
+            worker, first_ms = self._choose(records, lease, max(start_ms, now_ms))
             key = f"{self._prefix}{worker}"
-            writes = Put(f"{key}/owner", str(lease.id), lease), Put(f"{key}/reserved", str(first_ms + range_ms))
-            owner, reserved = (_as_read(write.key, records.get(write.key)) for write in writes)
+            owner = Put(f"{key}/owner", str(lease.id), lease)
+            reserved = Put(f"{key}/reserved", str(first_ms + range_ms))
+            owner_unchanged = _as_read(owner.key, records.get(owner.key))
+            reserved_unchanged = _as_read(reserved.key, records.get(reserved.key))
             with suppress(Conflict, Unavailable):  # The next scan shows the outcome, or fails if kv is unavailable.
-                await self._kv.transact(writes, when=owner & reserved)
+                await self._kv.transact((owner, reserved), when=owner_unchanged & reserved_unchanged)
                 generator = SnowflakeGenerator(worker, self._clock.wall_s, start_ms=first_ms)
                 generator.limit_ms = first_ms + range_ms
                 return WorkerLease(self._kv, key, lease, generator)
@@ -98,12 +101,13 @@ class WorkerPool:
         for worker in self._workers:
             owner = records.get(f"{self._prefix}{worker}/owner")
             if owner is None or owner.value == b"%d" % lease.id:
-                first_ms[worker] = max(start_ms, _reserved_ms(records.get(f"{self._prefix}{worker}/reserved")))
+                reserved = records.get(f"{self._prefix}{worker}/reserved")
+                first_ms[worker] = max(start_ms, _reserved_ms(reserved))
         if not first_ms:
             message = f"all {len(self._workers)} worker IDs of {self._name!r} are in use: retry after a holder exits"
             raise NoFreeWorker(message, definite=True)
         earliest_ms = min(first_ms.values())
-        candidates = [worker for worker, each_ms in first_ms.items() if each_ms == earliest_ms]
+        candidates = [worker for worker, timestamp_ms in first_ms.items() if timestamp_ms == earliest_ms]
         return candidates[self._random.integer(0, len(candidates))], earliest_ms
 
 
@@ -112,4 +116,5 @@ def _reserved_ms(record: Record | None) -> int:
 
 
 def _as_read(key: str, record: Record | None) -> Condition:
+    """Returns the condition that `key` still has `record`, or is still missing if that is None."""
     return missing(key) if record is None else unchanged(record)

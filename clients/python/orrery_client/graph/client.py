@@ -33,28 +33,35 @@ class AsyncGraphView:
 
     async def snapshot(self) -> "AsyncGraphView":
         """Returns a view whose queries all read the current revision, until kv compacts it."""
-        return AsyncGraphView(self._client, self._keys, self._items_max, (await self._open()).revision)
+        reader = await self._open()
+        return AsyncGraphView(self._client, self._keys, self._items_max, reader.revision)
 
     async def node(self, node: NodeId) -> Node | None:
         """Returns a node, or None if it does not exist."""
-        return (await Reader(self._client, self._keys, self._revision).nodes([node])).get(node)
+        nodes = await Reader(self._client, self._keys, self._revision).nodes([node])
+        return nodes.get(node)
 
     async def edge(self, source: NodeId, edge_type: str, target: NodeId) -> Edge | None:
         """Returns an edge, or None if it does not exist."""
-        key = self._keys.edge(source, edge_type, target)[0]
-        found = await Reader(self._client, self._keys, self._revision).get(
-            [key, *map(self._keys.marker, (source, target))]
-        )
-        return Edge(source, edge_type, target, decode_properties(found[key])) if found.keys() == {key} else None
+        key, _ = self._keys.edge(source, edge_type, target)
+        markers = [self._keys.marker(source), self._keys.marker(target)]
+        records = await Reader(self._client, self._keys, self._revision).get([key, *markers])
+        if records.keys() != {key}:  # The edge is missing, or one of its nodes is marked as removed.
+            return None
+        return Edge(source, edge_type, target, decode_properties(records[key]))
 
     async def edges(self, node: NodeId, *, direction: Direction = "out", types: Sequence[str] = ()) -> list[Edge]:
         """Returns the edges of a node."""
-        pages = (await self._open()).links([node], direction, types)
-        return [*dict.fromkeys([each.to_edge() async for links in pages for each in links])]  # A loop has two keys.
+        reader = await self._open()
+        edges: list[Edge] = []
+        async for links in reader.links([node], direction, types):
+            edges += [link.to_edge() for link in links]
+        return list(dict.fromkeys(edges))  # A self-loop is read twice, once in each direction.
 
     async def indexes(self) -> list[str]:
         """Returns the names of the properties whose indexes are complete."""
-        return [name for name, index in (await self._open()).indexes.items() if index["is_ready"]]
+        reader = await self._open()
+        return [name for name, index in reader.indexes.items() if index["is_ready"]]
 
     def nodes(self, *ids: NodeId) -> Traversal[Coroutine[Any, Any, list[Any]]]:
         """Starts a traversal at those of the nodes that exist, or at all nodes if there is no argument."""
@@ -109,14 +116,16 @@ class AsyncGraphView:
     ) -> dict[NodeId, float]:
         """Returns the least cost to each node within `cost_max`, by Dijkstra's algorithm."""
         search = Search(await self._open(), direction, types)
-        return (await search.least_weight(source, None, weight, None, cost_max))[0]
+        costs, _ = await search.least_weight(source, None, weight, None, cost_max)
+        return costs
 
     async def to_networkx(self) -> Any:
         """Returns the whole graph as a `MultiDiGraph`, regardless of `items_max`.
 
         The key of an edge is its type, and a node's attribute `@label` is its label.
         """
-        return await to_networkx(await Reader(self._client, self._keys, self._revision).open())
+        reader = await Reader(self._client, self._keys, self._revision).open()
+        return await to_networkx(reader)
 
     async def _open(self) -> Reader:
         return await Reader(self._client, self._keys, self._revision, self._items_max).open()
@@ -165,7 +174,8 @@ class AsyncGraph(AsyncGraphView):
 
     async def vacuum(self) -> None:
         """Deletes the hidden edges that interrupted calls of `remove_node` have left."""
-        for node in (await Reader(self._client, self._keys).open()).removed:
+        reader = await Reader(self._client, self._keys).open()
+        for node in reader.removed:
             await self._writer.delete_edges(node)
 
     async def create_index(self, name: str) -> None:

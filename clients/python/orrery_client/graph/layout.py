@@ -38,7 +38,9 @@ def escape(name: NodeId) -> str:
     if isinstance(name, int) and not isinstance(name, bool):
         name = f"#{name:d}"
         is_text = False
-    elif not (is_text := isinstance(name, str)):
+    elif isinstance(name, str):
+        is_text = True
+    else:
         raise TypeError(f"a node's ID must be a string or an integer, not {name!r:.80}")
     if len(name.encode()) > NAME_BYTES_MAX:
         raise ValueError(f"an ID, label, type or indexed name is limited to {NAME_BYTES_MAX} bytes: {name!r:.80}")
@@ -68,7 +70,9 @@ def indexed_value(value: object) -> NodeId | None:
         return value[:INDEXED_CHARACTERS_MAX].encode(errors="replace").decode()
     if isinstance(value, float) and not value.is_integer():
         return repr(float(value))
-    return str(int(value))[:INDEXED_CHARACTERS_MAX] if isinstance(value, int | float) else None
+    if isinstance(value, int | float):
+        return str(int(value))[:INDEXED_CHARACTERS_MAX]
+    return None
 
 
 def check_properties(properties: dict[str, Any]) -> None:
@@ -83,14 +87,23 @@ def check_properties(properties: dict[str, Any]) -> None:
 
 
 def _is_json(value: object, depth: int) -> bool:
+    """Returns whether `value` is a JSON value with at most `depth` levels of objects and arrays."""
     if isinstance(value, dict):
-        return all(isinstance(each, str) for each in value) and _is_json([*value.values()], depth)
+        has_string_keys = all(isinstance(key, str) for key in value)
+        return has_string_keys and _is_json([*value.values()], depth)
     if isinstance(value, list | tuple):
+        if depth <= 0:
+            return False
+        # Vectors can be long, so these two cases avoid a recursive call for each item.
         types = {*map(type, value)}
-        if types <= {str, int} or (types == {float} and all(map(isfinite, value))):  # Vectors can be long.
-            return depth > 0
-        return depth > 0 and all(_is_json(each, depth - 1) for each in value)
-    return isfinite(value) if isinstance(value, float) else value is None or isinstance(value, str | int)
+        if types <= {str, int}:
+            return True
+        if types == {float}:
+            return all(map(isfinite, value))
+        return all(_is_json(item, depth - 1) for item in value)
+    if isinstance(value, float):
+        return isfinite(value)
+    return value is None or isinstance(value, str | int)
 
 
 def encode(value: dict[str, Any]) -> bytes:
@@ -137,18 +150,22 @@ class Keys:
         return self.key(section, *parts) + "/"
 
     def marker(self, node: NodeId) -> str:
+        """Returns the key that exists while a removed node still has edges."""
         return self.key("meta/removed", node)
 
     def guard(self, key: str) -> str:
+        """Returns the guard key that each removal of `key` writes."""
         return self.key("guard", crc32(key.encode()) % GUARDS)
 
     def edge(self, source: NodeId, edge_type: str, target: NodeId) -> tuple[str, str]:
+        """Returns the two keys of an edge: the one under `out/`, and the one under `in/`."""
         return self.key("out", source, require_text(edge_type), target), self.key("in", target, edge_type, source)
 
     def mirror(self, key: str) -> str:
         """Returns the other key of an edge."""
         direction, *parts = key.removeprefix(self.root).split("/")
-        return self.root + "/".join(["in" if direction == "out" else "out", *reversed(parts)])
+        opposite = "in" if direction == "out" else "out"
+        return self.root + "/".join([opposite, *reversed(parts)])
 
     def index_entries(self, node: Node, names: Iterable[str]) -> set[str]:
         values = ((name, indexed_value(node.properties.get(name))) for name in names)
@@ -156,4 +173,6 @@ class Keys:
 
     def entries(self, node: Node | None, names: Iterable[str]) -> set[str]:
         """Returns the keys that refer to a node: that of its label, and those in the named indexes."""
-        return {self.key("label", node.label, node.id), *self.index_entries(node, names)} if node else set()
+        if node is None:
+            return set()
+        return {self.key("label", node.label, node.id), *self.index_entries(node, names)}

@@ -67,12 +67,12 @@ class Reader:
     async def open(self) -> Self:
         """Reads `indexes` and `removed`, which every query needs."""
         async for records in self.scan([self.keys.prefix("meta")]):
-            for each in records:
-                if each.key.decode() == self.keys.indexes:
-                    self.indexes = decode(each)
+            for record in records:
+                if record.key.decode() == self.keys.indexes:
+                    self.indexes = decode(record)
                 else:
-                    self.removed.add(last_part(each))
-        self._items = 0
+                    self.removed.add(last_part(record))
+        self._items = 0  # The metadata does not count toward the query's limit.
         return self
 
     def count(self, items: int) -> None:
@@ -84,18 +84,29 @@ class Reader:
 
     async def get(self, keys: Iterable[str], *, keys_only: bool = False) -> dict[str, KeyValue]:
         """Returns those keys that exist."""
-        requests = [RangeRequest(key=each.encode(), keys_only=keys_only) for each in dict.fromkeys(keys)]
-        return {pair.key.decode(): pair async for batch in self._read(requests) for _, own in batch for pair in own.kvs}
+        requests = [RangeRequest(key=key.encode(), keys_only=keys_only) for key in dict.fromkeys(keys)]
+        records = {}
+        async for batch in self._read(requests):
+            for _, response in batch:
+                for record in response.kvs:
+                    records[record.key.decode()] = record
+        return records
 
     async def first(self, prefix: str, limit: int, after: bytes = b"") -> Sequence[KeyValue]:
         """Returns up to `limit` of the first records with a prefix, and at least one if there is any."""
         request = _range(prefix, limit)
-        request.key = after + b"\0" if after else request.key
-        return [pair async for batch in self._read([request]) for pair in batch[0][1].kvs]
+        if after:
+            request.key = after + b"\0"
+        records: list[KeyValue] = []
+        async for batch in self._read([request]):
+            _, response = batch[0]
+            records += response.kvs
+        return records
 
     async def scan(self, prefixes: Sequence[str], *, keys_only: bool = False) -> AsyncIterator[Sequence[KeyValue]]:
         """Yields the records with the prefixes. Those of one prefix are in key order."""
-        async for batch in self._read([_range(each, FIRST_RECORDS, keys_only=keys_only) for each in prefixes]):
+        requests = [_range(prefix, FIRST_RECORDS, keys_only=keys_only) for prefix in prefixes]
+        async for batch in self._read(requests):
             yield [pair for _, response in batch for pair in response.kvs]
             for request, response in batch:
                 if response.more:
@@ -108,19 +119,21 @@ class Reader:
 
     async def nodes(self, ids: Iterable[NodeId]) -> dict[NodeId, Node]:
         """Returns a dictionary that includes those of the nodes that exist."""
-        keys = [self.keys.key("node", each) for each in ids if each not in self._nodes]
-        self.decode_nodes((await self.get(keys)).values())
+        keys = [self.keys.key("node", node) for node in ids if node not in self._nodes]
+        records = await self.get(keys)
+        self.decode_nodes(records.values())
         return self._nodes
 
     async def require_nodes(self, *ids: NodeId) -> None:
-        found = await self.nodes(ids)
-        for each in ids:
-            if each not in found:
-                raise NodeNotFound(f"the node {each!r} does not exist")
+        existing = await self.nodes(ids)
+        for node in ids:
+            if node not in existing:
+                raise NodeNotFound(f"the node {node!r} does not exist")
 
     def decode_nodes(self, records: Iterable[KeyValue]) -> list[Node]:
+        """Returns the nodes in `records`, and caches them for `nodes`."""
         nodes = [*map(decode_node, records)]
-        self._nodes |= {each.id: each for each in nodes}
+        self._nodes |= {node.id: node for node in nodes}
         return nodes
 
     def links(
@@ -129,16 +142,21 @@ class Reader:
         """Yields the edges of nodes. No types selects all. `keys_only` can omit their properties."""
         if direction not in _DIRECTIONS:
             raise ValueError(f"the direction must be out, in or both, not {direction!r}")
-        parts = [[require_text(each)] for each in dict.fromkeys([types] if isinstance(types, str) else types)] or [[]]
-        sides = _DIRECTIONS[direction]
-        prefixes = [self.keys.prefix(side, node, *each) for node in nodes for side in sides for each in parts]
+        type_names = [types] if isinstance(types, str) else types
+        type_parts = [[require_text(name)] for name in dict.fromkeys(type_names)]
+        if not type_parts:
+            type_parts = [[]]  # A prefix without a type matches all types.
+        prefixes = []
+        for node in nodes:
+            for side in _DIRECTIONS[direction]:
+                prefixes += [self.keys.prefix(side, node, *type_part) for type_part in type_parts]
         if direction == "both":
             return self._links_without_reverses(prefixes)
         return self.scan_links(prefixes, keys_only=keys_only)
 
     async def _links_without_reverses(self, prefixes: Sequence[str]) -> AsyncIterator[list[Link]]:
         async for links in self.scan_links(prefixes):
-            yield [each for each in links if not is_reverse(each.record)]
+            yield [link for link in links if not is_reverse(link.record)]
 
     async def scan_links(self, prefixes: Sequence[str], *, keys_only: bool = False) -> AsyncIterator[list[Link]]:
         """Yields the edges with the prefixes, except those of removed nodes."""
@@ -149,17 +167,18 @@ class Reader:
             for record in records:
                 side, node, edge_type, neighbor = record.key.decode()[start:].split("/")
                 links.append(Link(unescape(node), unescape(neighbor), side == "out", str(unescape(edge_type)), record))
-            yield [each for each in links if each.node not in removed and each.neighbor not in removed]
+            yield [link for link in links if link.node not in removed and link.neighbor not in removed]
 
     def _count_response(self, response: RangeResponse) -> None:
         self.count(len(response.kvs) + response.ByteSize() // ITEM_BYTES)
 
     async def _read(self, requests: list[RangeRequest]) -> AsyncIterator[list[tuple[RangeRequest, RangeResponse]]]:
+        """Yields batches of requests with their responses. The next batch shrinks if only a part was answered."""
         done = 0
         size = OPERATIONS_MAX
         while batch := requests[done : done + size]:
-            for each in batch:
-                each.revision = self.revision
+            for request in batch:
+                request.revision = self.revision
             responses = await self._client.ranges(batch)
             self.revision = self.revision or responses[0].header.revision
             for response in responses:

@@ -27,6 +27,7 @@ BATCH_PATHS = 1024
 PATH_NODES = 32
 """A path counts as one more item for each multiple of this length."""
 _ANY: Any = object()
+"""The default value of `has`, which every value of the property matches."""
 
 
 @dataclass
@@ -46,11 +47,16 @@ class _Output:
 
 
 def _holds(properties: dict[str, Any], name: str, wanted: Any) -> bool:
+    """Returns whether the property `name` exists and matches `wanted`, which is a value, a predicate or `_ANY`."""
     if name not in properties:
         return False
     if callable(wanted):
         return _test(wanted, properties[name])
-    return wanted is _ANY or bool(properties[name] == ([*wanted] if isinstance(wanted, tuple) else wanted))
+    if wanted is _ANY:
+        return True
+    if isinstance(wanted, tuple):  # JSON stores a tuple as a list.
+        wanted = list(wanted)
+    return bool(properties[name] == wanted)
 
 
 def _test(predicate: Callable[[Any], object], value: object) -> bool:
@@ -84,17 +90,19 @@ def _follow(
             followed = set[tuple[NodeId, NodeId]]()
             for path in paths:
                 by_node[path[at]].append(path)
-            cost = 1 + max(map(len, paths), default=0) // PATH_NODES
+            path_length_max = max(map(len, paths), default=0)
+            items_per_path = 1 + path_length_max // PATH_NODES
             async for links in query.reader.links(by_node, direction, types, keys_only=not wanted):
                 extended: Paths = []
                 for link in links:
-                    if wanted and not all(_holds(decode(link.record), *each) for each in wanted.items()):
+                    if wanted and not all(_holds(decode(link.record), name, value) for name, value in wanted.items()):
                         continue
                     if is_distinct:
                         if (link.node, link.neighbor) in followed:
                             continue
                         followed.add((link.node, link.neighbor))
-                    query.reader.count(cost * len(by_node[link.node]) - 1)  # The edge itself has been counted.
+                    items = items_per_path * len(by_node[link.node])
+                    query.reader.count(items - 1)  # The edge itself has been counted.
                     extended += [(*path, link.neighbor) for path in by_node[link.node]]
                 async for batch in _stream(extended):
                     yield batch
@@ -107,9 +115,12 @@ def _require_edge(join: Join) -> Step:
 
     async def step(query: _Query, stream: Stream) -> Stream:
         async for rows in stream:
-            keys = [query.reader.keys.edge(row[join.start], join.types[0], row[join.end])[0] for row in rows]
-            found = await query.reader.get(keys, keys_only=True)
-            yield [row for row, key in zip(rows, keys, strict=True) if key in found]
+            keys = []
+            for row in rows:
+                out_key, _ = query.reader.keys.edge(row[join.start], join.types[0], row[join.end])
+                keys.append(out_key)
+            existing = await query.reader.get(keys, keys_only=True)
+            yield [row for row, key in zip(rows, keys, strict=True) if key in existing]
 
     return step
 
@@ -158,16 +169,19 @@ class Traversal(Generic[ResultT_co]):
 
     def has(self, name: str, value: Any = _ANY) -> Self:
         """Keeps the nodes that have a property. It must equal `value`, or satisfy it if that is a function."""
-        kept = self.filter(lambda node: _holds(node.properties, name, value))
-        if self._has_only_filters and (indexed := indexed_value(value)) is not None:
-            return replace(kept, _equalities=(*self._equalities, (name, indexed)))
-        return kept
+        filtered = self.filter(lambda node: _holds(node.properties, name, value))
+        if not self._has_only_filters:
+            return filtered
+        indexed = indexed_value(value)
+        if indexed is None:
+            return filtered
+        return replace(filtered, _equalities=(*self._equalities, (name, indexed)))
 
     def has_label(self, label: str, /, *others: str) -> Self:
         """Keeps the nodes that have one of the labels."""
         labels = tuple(dict.fromkeys(map(require_text, (label, *others))))
-        kept = self.filter(lambda node: node.label in labels)
-        return replace(kept, _labels=labels) if self._has_only_filters else kept
+        filtered = self.filter(lambda node: node.label in labels)
+        return replace(filtered, _labels=labels) if self._has_only_filters else filtered
 
     def simple_path(self) -> Self:
         """Keeps the paths that repeat no node."""
@@ -192,10 +206,13 @@ class Traversal(Generic[ResultT_co]):
         """Keeps the first results. In a `repeat`, it applies to each iteration."""
 
         async def step(_: _Query, stream: Stream) -> Stream:
-            left = count
-            while left > 0 and (paths := await anext(stream, None)) is not None:
-                yield paths[:left]
-                left -= len(paths)
+            remaining = count
+            while remaining > 0:
+                paths = await anext(stream, None)
+                if paths is None:
+                    return
+                yield paths[:remaining]
+                remaining -= len(paths)
 
         if count < 0:
             raise ValueError("the limit must not be negative")
@@ -219,24 +236,30 @@ class Traversal(Generic[ResultT_co]):
             level = [path async for paths in stream for path in paths]
             iterations = 0
             while level and iterations != times:
-                following = Paths()
-                iterations = iterations + 1
+                next_level = Paths()
+                iterations += 1
+                is_last_iteration = iterations == times
                 query.reader.count(len(level))
                 async for paths in _apply(inner._steps, query, _stream(level)):
                     nodes = await query.reader.nodes(path[-1] for path in paths) if until else {}
-                    ends = [
-                        iterations == times or (until is not None and _test(until, nodes[path[-1]])) for path in paths
-                    ]
-                    following += [path for path, has_ended in zip(paths, ends, strict=True) if not has_ended]
-                    yield [path for path, has_ended in zip(paths, ends, strict=True) if has_ended or emit]
-                level = following
+                    results = Paths()
+                    for path in paths:
+                        has_ended = is_last_iteration or (until is not None and _test(until, nodes[path[-1]]))
+                        if not has_ended:
+                            next_level.append(path)
+                        if has_ended or emit:
+                            results.append(path)
+                    yield results
+                level = next_level
 
         inner: Any = body(Traversal(self._execute))
         if not isinstance(inner, Traversal) or inner._output is not None or inner._has_only_filters:
             raise ValueError(
                 "the body of repeat must return steps that follow edges, and cannot use path, values, ids or match"
             )
-        if not (times is None or operator.index(times) >= 0) or (times is None and not (until or emit)):
+        is_negative = times is not None and operator.index(times) < 0
+        has_no_results = times is None and not (until or emit)
+        if is_negative or has_no_results:
             raise ValueError("repeat needs `until`, `emit`, or a number of `times` that is not negative")
         return self._then() if times == 0 else self._then(step)
 
@@ -248,7 +271,8 @@ class Traversal(Generic[ResultT_co]):
         """
         variables, joins = plan_pattern(edges, conditions)
         steps = [_select(lambda paths: [path[-1:] for path in paths])]
-        steps += [_filter(conditions[variables[0]])] if variables[0] in conditions else []
+        if variables[0] in conditions:
+            steps.append(_filter(conditions[variables[0]]))
         for join in joins:
             if join.types and not join.binds:
                 steps.append(_require_edge(join))
@@ -256,7 +280,8 @@ class Traversal(Generic[ResultT_co]):
                 steps += [_follow(join.direction, join.types, {}, join.start, is_distinct=True), _select(join.select)]
             if join.binds in conditions:
                 steps.append(_filter(conditions[join.binds]))
-        return self._finish(_Output(lambda nodes: dict(zip(variables, nodes, strict=True)), slice(None)), *steps)
+        output = _Output(lambda nodes: dict(zip(variables, nodes, strict=True)), nodes=slice(None))
+        return self._finish(output, *steps)
 
     def path(self) -> Self:
         """Returns the list of nodes that led to each result."""
@@ -284,18 +309,26 @@ class Traversal(Generic[ResultT_co]):
 
 
 async def _start(traversal: Traversal[Any], reader: Reader) -> Stream:
-    keys = reader.keys
-    for ids in batches(traversal._ids, BATCH_PATHS):
-        found = await reader.nodes(ids)
-        yield [(each,) for each in ids if each in found]
+    """Yields the starting paths: the given nodes, or else the candidates in an index, with a label, or in the graph."""
     if traversal._ids:
+        for ids in batches(traversal._ids, BATCH_PATHS):
+            existing = await reader.nodes(ids)
+            yield [(node,) for node in ids if node in existing]
         return
-    indexed = [each for each in traversal._equalities if reader.indexes.get(each[0], {}).get("is_ready")]
-    prefixes = [keys.prefix("index", *indexed[0])] if indexed else [keys.prefix("label", x) for x in traversal._labels]
-    async for records in reader.scan(prefixes or [keys.prefix("node")]):
+    prefixes = _candidate_prefixes(traversal, reader)
+    async for records in reader.scan(prefixes or [reader.keys.prefix("node")]):
         if not prefixes:
-            reader.decode_nodes(records)
-        yield [(last_part(each),) for each in records]
+            reader.decode_nodes(records)  # Caches the nodes, so that later steps do not read them again.
+        yield [(last_part(record),) for record in records]
+
+
+def _candidate_prefixes(traversal: Traversal[Any], reader: Reader) -> list[str]:
+    """Returns the key prefix in the first usable index, or else those of the traversal's labels, if it has any."""
+    for name, value in traversal._equalities:
+        index = reader.indexes.get(name, {})
+        if index.get("is_ready"):
+            return [reader.keys.prefix("index", name, value)]
+    return [reader.keys.prefix("label", label) for label in traversal._labels]
 
 
 async def run_traversal(traversal: Traversal[Any], reader: Reader) -> list[Any]:
@@ -305,7 +338,7 @@ async def run_traversal(traversal: Traversal[Any], reader: Reader) -> list[Any]:
     async for paths in _apply(traversal._steps, _Query(reader), _start(traversal, reader)):
         rows: list[list[Any]] = [[*path[output.nodes]] for path in paths]
         if output.reads_nodes:
-            nodes = await reader.nodes(each for row in rows for each in row)
-            rows = [[nodes[each] for each in row] for row in rows]
+            nodes = await reader.nodes(node_id for row in rows for node_id in row)
+            rows = [[nodes[node_id] for node_id in row] for row in rows]
         results += map(output.convert, rows)
     return results

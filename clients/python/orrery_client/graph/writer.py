@@ -23,6 +23,7 @@ from orrery_client.errors import Conflict, Unavailable
 from orrery_client.graph.elements import Edge, Node, NodeId, NodeNotFound, ReverseEdge
 from orrery_client.graph.layout import (
     REVERSE,
+    Indexes,
     Keys,
     check_properties,
     decode,
@@ -72,23 +73,41 @@ class _Draft:
 
     async def read(self, keys: Sequence[str], existing: Sequence[str] = ()) -> dict[str, KeyValue]:
         """Returns records. The commit requires that `keys` are unchanged, and that `existing` are not deleted."""
-        found = await self.reader.get([*keys, *existing])
+        records = await self.reader.get([*keys, *existing])
         for key in keys:
-            self.require(key, target=Compare.MOD, mod_revision=found[key].mod_revision if key in found else 0)
-        for key in found.keys() & existing:
-            self.require(key, target=Compare.CREATE, create_revision=found[key].create_revision)
-        return found
+            mod_revision = records[key].mod_revision if key in records else 0
+            self.require(key, target=Compare.MOD, mod_revision=mod_revision)
+        for key in records.keys() & existing:
+            self.require(key, target=Compare.CREATE, create_revision=records[key].create_revision)
+        return records
+
+    async def read_indexes(self) -> Indexes:
+        """Returns the graph's indexes. The commit requires that they are unchanged."""
+        key = self.reader.keys.indexes
+        records = await self.read([key])
+        return decode(records.get(key))
 
     def require(self, key: str, **comparison: Any) -> None:
         self.compares[key] = Compare(key=key.encode(), **comparison)
 
     def require_not_removed(self, key: str) -> None:
+        """Requires that `key` has not been removed since the revision that the draft read."""
         guard = self.reader.keys.guard(key)
         self.require(guard, target=Compare.MOD, result=Compare.LESS, mod_revision=self.reader.revision + 1)
 
 
 def _merged(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in (old | new).items() if value is not None}
+
+
+def _check_size(writes: Sequence[Put | Delete], condition: Condition) -> None:
+    """Raises _ChangeTooLarge unless the writes and the condition fit in one transaction."""
+    size = sum(len(to_bytes(write.key)) + len(getattr(write, "value", "")) for write in writes)
+    size += sum(len(compare.key) for compare in condition.compares)
+    operations = max(len(writes), len(condition.compares))
+    if operations > OPERATIONS_MAX or size > CHANGE_BYTES_MAX:
+        limit = f"{OPERATIONS_MAX} keys and {CHANGE_BYTES_MAX} bytes"
+        raise _ChangeTooLarge(f"a change is limited to {limit}; use load() for many elements")
 
 
 class Writer:
@@ -103,7 +122,8 @@ class Writer:
     async def add(self, elements: Sequence[Node | Edge], when: Condition) -> None:
         if len(elements) > OPERATIONS_MAX:
             raise _ChangeTooLarge(f"a change is limited to {OPERATIONS_MAX} keys; use load() for many elements")
-        await self._change(partial(self._draft_additions, await self._validated(elements)), when)
+        validated = await self._validated(elements)
+        await self._change(partial(self._draft_additions, validated), when)
 
     async def load(self, elements: Sequence[Node | Edge]) -> None:
         async def add_in_parts(batch: Sequence[Node | Edge]) -> None:
@@ -118,87 +138,113 @@ class Writer:
                     await add_in_parts(half)
 
         valid = await self._validated(elements)
-        for phase in ([each for each in valid if isinstance(each, own)] for own in (Node, Edge)):
-            for group in batches([*batches(phase, IMPORT_ELEMENTS)], IMPORT_TRANSACTIONS):
-                for result in await asyncio.gather(*map(add_in_parts, group), return_exceptions=True):
-                    if result is not None:
-                        raise result
+        for element_type in (Node, Edge):
+            of_type = [element for element in valid if isinstance(element, element_type)]
+            transactions = list(batches(of_type, IMPORT_ELEMENTS))
+            for concurrent in batches(transactions, IMPORT_TRANSACTIONS):
+                errors = await asyncio.gather(*map(add_in_parts, concurrent), return_exceptions=True)
+                for error in errors:
+                    if error is not None:
+                        raise error
 
     async def _validated(self, elements: Sequence[Node | Edge]) -> list[Node | Edge]:
-        """Returns the elements, of which the updates of one are merged in order."""
+        """Validates the elements and returns them. Several updates of the same node or edge are merged in order."""
         merged: dict[str, Node | Edge] = {}
         size = 0
-        for each in elements:
-            if isinstance(each, Node):
-                self._keys.key("label", require_text(each.label))
-                key = self._keys.key("node", each.id)
-            elif isinstance(each, Edge):
-                key = self._keys.edge(each.source, each.type, each.target)[0]
+        for element in elements:
+            if isinstance(element, Node):
+                self._keys.key("label", require_text(element.label))  # Raises an error for an invalid label.
+                key = self._keys.key("node", element.id)
+            elif isinstance(element, Edge):
+                key, _ = self._keys.edge(element.source, element.type, element.target)
             else:
-                raise TypeError(f"an element must be a Node or an Edge, not {each!r:.80}")
-            check_properties(each.properties)
-            merged[key] = replace(each, properties=merged[key].properties | each.properties) if key in merged else each
-            if (size := size + len(key) + len(encode(each.properties))) > VALIDATED_BYTES:
+                raise TypeError(f"an element must be a Node or an Edge, not {element!r:.80}")
+            check_properties(element.properties)
+            if key in merged:
+                merged[key] = replace(element, properties=merged[key].properties | element.properties)
+            else:
+                merged[key] = element
+            size += len(key) + len(encode(element.properties))
+            if size > VALIDATED_BYTES:
                 size = 0
                 await asyncio.sleep(0)
         return [*merged.values()]
 
     async def _draft_additions(self, elements: Sequence[Node | Edge], draft: _Draft) -> None:
+        """Adds the writes and conditions that store `elements` to `draft`. Raises NodeNotFound."""
         keys = self._keys
-        nodes = [each for each in elements if isinstance(each, Node)]
-        edges = [each for each in elements if isinstance(each, Edge)]
-        own = {each.id: keys.key("node", each.id) for each in nodes}
-        ends = {end: keys.key("node", end) for each in edges for end in (each.source, each.target) if end not in own}
-        pairs = [keys.edge(each.source, each.type, each.target) for each in edges]
-        guarded = [keys.indexes, *own.values(), *map(keys.marker, own)] if own else []
-        found = await draft.read([*guarded, *(out for out, _ in pairs)], [*ends.values()])
-        for end, key in ends.items():
-            if key not in found:
+        nodes = [element for element in elements if isinstance(element, Node)]
+        edges = [element for element in elements if isinstance(element, Edge)]
+        node_keys = {node.id: keys.key("node", node.id) for node in nodes}
+        required_node_keys = {}  # The ends of the edges, except the nodes that this change adds.
+        for edge in edges:
+            for end in (edge.source, edge.target):
+                if end not in node_keys:
+                    required_node_keys[end] = keys.key("node", end)
+        edge_keys = [keys.edge(edge.source, edge.type, edge.target) for edge in edges]
+        out_keys = [out_key for out_key, _ in edge_keys]
+        compared_keys = []
+        if nodes:
+            compared_keys = [keys.indexes, *node_keys.values(), *map(keys.marker, node_keys)]
+
+        records = await draft.read([*compared_keys, *out_keys], existing=[*required_node_keys.values()])
+        for end, key in required_node_keys.items():
+            if key not in records:
                 raise NodeNotFound(f"the node {end!r} does not exist; add it before its edges")
-        for key in {*own.values(), *(out for out, _ in pairs)} - found.keys():
+        for key in {*node_keys.values(), *out_keys} - records.keys():
             draft.require_not_removed(key)
-        indexes = decode(found.get(keys.indexes))
-        for node, key in zip(nodes, own.values(), strict=True):
-            if keys.marker(node.id) in found:
+
+        indexes = decode(records.get(keys.indexes))
+        for node, key in zip(nodes, node_keys.values(), strict=True):
+            if keys.marker(node.id) in records:
                 await self.delete_edges(node.id)  # The commit fails, and the next attempt finds no marker.
-            old = decode_node(found[key]) if key in found else None
-            new = replace(node, properties=_merged(old.properties if old else {}, node.properties))
+            old = decode_node(records[key]) if key in records else None
+            old_properties = old.properties if old else {}
+            new = replace(node, properties=_merged(old_properties, node.properties))
             value = encode({"label": new.label, "properties": new.properties})
-            if old is None or value != found[key].value:
+            if old is None or value != records[key].value:
                 # An index that is being built may lack the old entry, and its builder skips newer nodes.
-                present = keys.entries(old, (name for name, index in indexes.items() if index["is_ready"]))
+                ready_indexes = (name for name, index in indexes.items() if index["is_ready"])
+                present = keys.entries(old, ready_indexes)
                 wanted = keys.entries(new, indexes)
-                draft.writes += [Put(key, value), *(Put(each, "") for each in wanted - present)]
+                draft.writes.append(Put(key, value))
+                draft.writes += (Put(entry, "") for entry in wanted - present)
                 draft.writes += map(Delete, keys.entries(old, indexes) - wanted)
-        for pair, edge in zip(pairs, edges, strict=True):
-            stored = found.get(pair[0])
+
+        for (out_key, in_key), edge in zip(edge_keys, edges, strict=True):
+            stored = records.get(out_key)
             properties = _merged(decode_properties(stored), edge.properties)
             if isinstance(edge, ReverseEdge) and (stored is None or is_reverse(stored)):
                 properties[REVERSE] = True
             value = encode(properties)
-            if pair[0] not in found or value != found[pair[0]].value:
-                draft.writes += (Put(each, value) for each in pair)
+            if stored is None or value != stored.value:
+                draft.writes += [Put(out_key, value), Put(in_key, value)]
 
     async def remove_edge(self, source: NodeId, edge_type: str, target: NodeId) -> None:
+        edge_keys = self._keys.edge(source, edge_type, target)
+        reverse_keys = self._keys.edge(target, edge_type, source)
+        out_key, _ = edge_keys
+        reverse_out_key, _ = reverse_keys
+
         async def draft_removal(draft: _Draft) -> None:
-            found = await draft.read([pair[0], reverse[0]])
-            if pair[0] not in found:
+            records = await draft.read([out_key, reverse_out_key])
+            if out_key not in records:
                 return
-            is_undirected = any(map(is_reverse, found.values()))
-            removed = [pair, reverse] if is_undirected else [pair]
+            is_undirected = any(map(is_reverse, records.values()))
+            removed = [edge_keys, reverse_keys] if is_undirected else [edge_keys]
             for keys in removed:
                 draft.writes += map(Delete, keys)
             guards = {self._keys.guard(out) for out, _ in removed}
             draft.writes += (Put(guard, "") for guard in sorted(guards))
 
-        pair = self._keys.edge(source, edge_type, target)
-        reverse = self._keys.edge(target, edge_type, source)
         await self._change(draft_removal)
 
     async def remove_node(self, node: NodeId) -> None:
         async def draft_removal(draft: _Draft) -> None:
-            if key in (found := await draft.read([key, keys.indexes])):
-                entries = keys.entries(decode_node(found[key]), decode(found.get(keys.indexes)))
+            records = await draft.read([key, keys.indexes])
+            if key in records:
+                indexes = decode(records.get(keys.indexes))
+                entries = keys.entries(decode_node(records[key]), indexes)
                 draft.writes += [
                     Delete(key),
                     *map(Delete, entries),
@@ -216,13 +262,15 @@ class Writer:
         """Deletes the edges of a removed node, and then its marker."""
 
         async def draft_batch(draft: _Draft) -> bool:
+            """Drafts the next deletions, and returns whether another batch must follow."""
             if not await draft.read([keys.marker(node)]):
                 return False
             for side in ("out", "in"):
                 # A reader at the latest revision need not skip the edges that are already deleted.
-                if edges := await Reader(self._client, keys).first(keys.prefix(side, node), BATCH_RECORDS):
-                    own = [each.key.decode() for each in edges]
-                    draft.writes += map(Delete, [*own, *map(keys.mirror, own)])
+                records = await Reader(self._client, keys).first(keys.prefix(side, node), BATCH_RECORDS)
+                if records:
+                    edge_keys = [record.key.decode() for record in records]
+                    draft.writes += map(Delete, [*edge_keys, *map(keys.mirror, edge_keys)])
                     return True
             draft.writes.append(Delete(keys.marker(node)))
             return False
@@ -233,7 +281,7 @@ class Writer:
 
     async def create_index(self, name: str) -> None:
         async def draft_start(draft: _Draft) -> int:
-            indexes = decode((await draft.read([keys.indexes])).get(keys.indexes))
+            indexes = await draft.read_indexes()
             if name not in indexes:
                 if len(indexes) >= INDEXES_MAX:
                     raise ValueError(f"a graph is limited to {INDEXES_MAX} indexes")
@@ -242,7 +290,9 @@ class Writer:
             return int(indexes[name]["since"])
 
         async def draft_batch(draft: _Draft) -> bytes:
-            stored = (await draft.read([keys.indexes])).get(keys.indexes)
+            """Drafts the entries of the nodes after `after`. Returns the last node's key, or b"" at the end."""
+            metadata = await draft.read([keys.indexes])
+            stored = metadata.get(keys.indexes)
             indexes = decode(stored)
             if stored is None or indexes.get(name) != {"since": since, "is_ready": False}:
                 return b""  # Another client has finished or dropped it.
@@ -252,20 +302,22 @@ class Writer:
                     for entry in keys.index_entries(decode_node(record), [name]):
                         draft.writes.append(Put(entry, ""))
                         draft.require(record.key.decode(), target=Compare.MOD, mod_revision=record.mod_revision)
-            if not records:
-                draft.writes.append(Put(keys.indexes, encode(indexes | {name: {"since": since, "is_ready": True}})))
-            return records[-1].key if records else b""
+            if records:
+                return records[-1].key
+            indexes[name] = {"since": since, "is_ready": True}
+            draft.writes.append(Put(keys.indexes, encode(indexes)))
+            return b""
 
         keys = self._keys
         after = b""
-        keys.prefix("index", require_text(name))
+        keys.prefix("index", require_text(name))  # Raises an error for an invalid name.
         since = await self._change(draft_start, is_repeatable=True)
         while after := await self._change(draft_batch, is_repeatable=True):
             pass
 
     async def drop_index(self, name: str) -> None:
         async def draft_drop(draft: _Draft) -> None:
-            indexes = decode((await draft.read([keys.indexes])).get(keys.indexes))
+            indexes = await draft.read_indexes()
             if indexes.pop(require_text(name), None):
                 draft.writes += [Put(keys.indexes, encode(indexes)), Delete(keys.prefix("index", name), prefix=True)]
 
@@ -274,10 +326,14 @@ class Writer:
 
     async def clear(self) -> None:
         async def draft_clear(draft: _Draft) -> None:
-            indexes = decode((await draft.read([keys.indexes])).get(keys.indexes))
-            if indexes or any([await draft.reader.first(each, 1) for each in prefixes]):
-                # The list of indexes stays, as the guard against delayed additions of nodes.
-                draft.writes += [*(Delete(each, prefix=True) for each in prefixes), Put(keys.indexes, "")]
+            indexes = await draft.read_indexes()
+            if not indexes:
+                first_records = [await draft.reader.first(prefix, 1) for prefix in prefixes]
+                if not any(first_records):
+                    return
+            draft.writes += (Delete(prefix, prefix=True) for prefix in prefixes)
+            # The list of indexes stays, as the guard against delayed additions of nodes.
+            draft.writes.append(Put(keys.indexes, ""))
 
         keys = self._keys
         prefixes = [*map(keys.prefix, ("node", "out", "in", "label", "index", "guard", "meta/removed"))]
@@ -303,18 +359,15 @@ class Writer:
             if not draft.writes and not when.compares:
                 return result
             condition = Condition(tuple(draft.compares.values())) & when
-            size = sum(len(to_bytes(each.key)) + len(getattr(each, "value", "")) for each in draft.writes)
-            size += sum(len(each.key) for each in condition.compares)
-            if max(len(draft.writes), len(condition.compares)) > OPERATIONS_MAX or size > CHANGE_BYTES_MAX:
-                limit = f"{OPERATIONS_MAX} keys and {CHANGE_BYTES_MAX} bytes"
-                raise _ChangeTooLarge(f"a change is limited to {limit}; use load() for many elements")
+            _check_size(draft.writes, condition)
             try:
                 await self._transact(draft.writes, when=condition, repeat=True)
             except Conflict:
-                if (attempts_max := attempts_max - 1) <= 0:
+                attempts_max -= 1
+                if attempts_max <= 0:
                     raise
                 if when.compares:
-                    await self._transact([], when=when, repeat=True)  # Raises Conflict if the caller's has failed.
+                    await self._transact([], when=when, repeat=True)  # Raises Conflict if `when` does not hold.
             except Unavailable as error:
                 if error.definite:
                     raise
