@@ -112,7 +112,8 @@ class AwsAuthenticator:
     def _verify_with_template(self, request: Request) -> _Key | None:
         """Returns the key of a correctly signed request of the usual form, and None for any other request."""
         headers = request.headers.first_values
-        if request.target != "/" or request.method != "POST" or len(headers) != len(request.headers.fields):
+        has_repeated_headers = len(headers) != len(request.headers.fields)
+        if request.target != "/" or request.method != "POST" or has_repeated_headers:
             return None
         authorization = headers.get("authorization", "")
         time = headers.get("x-amz-date", "")
@@ -128,6 +129,7 @@ class AwsAuthenticator:
         return key
 
     def _verify(self, request: AwsRequest) -> _Key:
+        """Verifies a signature of any form, and returns its key. Raises SignatureError and AwsError."""
         http = request.http
         headers: dict[str, str] = {}
         for name, value in http.headers:
@@ -137,7 +139,8 @@ class AwsAuthenticator:
         now_s = self._clock.wall_s()
         if "authorization" in headers:
             # Unlike S3, these services report an outdated request before they parse its credential.
-            if (sent_s := sigv4.parse_amz_date(headers.get("x-amz-date", ""))) is not None:
+            sent_s = sigv4.parse_amz_date(headers.get("x-amz-date", ""))
+            if sent_s is not None:
                 sigv4.check_skew(headers["x-amz-date"], sent_s, now_s)
             time, signed = sigv4.parse_header_signature(headers["authorization"], headers, now_s)
         elif "X-Amz-Signature" in query:
@@ -153,11 +156,13 @@ class AwsAuthenticator:
         key = self._find_key(signed.access_key, session_token, request)
         # Parameters may repeat. Unlike S3, these services encode the path a second time.
         encoded = sorted(canonical_query({name: value}).partition("=") for name, value in pairs)
+        sorted_query = "&".join(f"{name}={value}" for name, separator, value in encoded if separator)
+        path, _, _ = http.target.partition("?")
         canonical = partial(
             canonical_request,
             http.method,
-            quote(http.target.partition("?")[0], safe="/~"),
-            "&".join("".join(pair) for pair in encoded if pair[1]),
+            quote(path, safe="/~"),
+            sorted_query,
             signed_names=signed.signed_names,
             payload=sha256(http.body).hexdigest(),
         )

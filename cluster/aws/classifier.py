@@ -64,15 +64,17 @@ def find_api(method: str, target: str, header: HeaderLookup, body: bytes = b"") 
     scope = _find_scope(authorization, target)
     if scope in OWNERS:
         return scope
-    named = find_api_of_operation(method, target, header, body)
+    operation_api = find_api_of_operation(method, target, header, body)
     if scope:
-        return named if named in OWNERS else scope
-    if named not in ("", UNKNOWN_QUERY_API):
-        return named
-    if host := _match_localstack_host((header("host") or "").lower()):
-        return S3 if host[2] == S3 else "sqs"
-    if named:
-        return named
+        return operation_api if operation_api in OWNERS else scope
+    if operation_api not in ("", UNKNOWN_QUERY_API):
+        return operation_api
+    host = (header("host") or "").lower()
+    if match := _match_localstack_host(host):
+        _bucket, host_api = match.groups()
+        return S3 if host_api == S3 else "sqs"
+    if operation_api:
+        return operation_api
     return S3 if _has_version_2_signature(authorization, target) else ""
 
 
@@ -151,11 +153,13 @@ def _has_version_2_signature(authorization: str, target: str) -> bool:
 
 def find_api_of_operation(method: str, target: str, header: HeaderLookup, body: bytes) -> str:
     """Returns the API of the operation in a request. The name of a foreign API may differ from that in signatures."""
-    operation = header("x-amz-target") or ""
-    if prefix := _match_name(operation.rpartition(".")[0]):
+    target_prefix, _, _ = (header("x-amz-target") or "").rpartition(".")
+    if prefix := _match_name(target_prefix):
         return _TARGET_PREFIXES.get(prefix[0], prefix[0])
-    if header("smithy-protocol") and (service := _match_rpc_path(target)):
-        return service[1]
+    if header("smithy-protocol"):
+        service = _match_rpc_path(target)
+        if service:
+            return service[1]
     if not is_query_request(method, target, header):
         return "sns" if _is_sns_certificate(target) else ""
     path, _, query = target.partition("?")

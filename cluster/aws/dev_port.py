@@ -32,13 +32,12 @@ class DevAwsPort:
         self._pages: dict[str, Callable[[], Response]] = {
             "/_localstack/health": self._localstack_health,
             "/_localstack/init": self._localstack_init,
-            **{
-                f"/_localstack/init/{stage.lower()}": self._stage_page(stage)
-                for stage in ("BOOT", "START", "READY", "SHUTDOWN")
-            },
-            **{f"/minio/health/{name}": self._minio_health for name in _MINIO_CHECKS},
-            "/minio/health/live": Response,
         }
+        for stage in ("BOOT", "START", "READY", "SHUTDOWN"):
+            self._pages[f"/_localstack/init/{stage.lower()}"] = self._stage_page(stage)
+        for name in _MINIO_CHECKS:
+            self._pages[f"/minio/health/{name}"] = self._minio_health
+        self._pages["/minio/health/live"] = Response  # Liveness does not depend on readiness.
 
     def __call__(self, request: Request) -> Awaitable[Response]:
         page = self._find_page(request)
@@ -53,14 +52,13 @@ class DevAwsPort:
         return self._guard.serve(self._handler if page is None else self._serve_page, request)
 
     def _find_page(self, request: Request) -> Callable[[], Response] | None:
-        # A signed request reads an object of the bucket `minio`.
-        if (
-            request.method not in ("GET", "HEAD")
-            or request.headers.get("authorization")
-            or "Signature=" in request.target
-        ):
+        if request.method not in ("GET", "HEAD"):
             return None
-        return self._pages.get(request.target.partition("?")[0].removesuffix("/"))
+        # A signed request reads an object of the bucket `minio`.
+        if request.headers.get("authorization") or "Signature=" in request.target:
+            return None
+        path, _, _ = request.target.partition("?")
+        return self._pages.get(path.removesuffix("/"))
 
     async def _serve_page(self, request: Request) -> Response:
         page = self._find_page(request)
@@ -80,13 +78,16 @@ class DevAwsPort:
     def _localstack_health(self) -> Response:
         membership = self._process.presence.membership
         members = [] if membership is None else membership.members()
-        running = [each.metadata for each in members if each.status.name in ("ALIVE", "SUSPECT")]
-        endpoints = {(each.service, name) for each in running for name in each.endpoints}
-        apis = {STS, *(api for api, owner in OWNERS.items() if owner in endpoints | self._process.own_endpoints)}
+        running = [member.metadata for member in members if member.status.name in ("ALIVE", "SUSPECT")]
+        endpoints = {(metadata.service, name) for metadata in running for name in metadata.endpoints}
+        endpoints.update(self._process.own_endpoints)
+        apis = {api for api, owner in OWNERS.items() if owner in endpoints}
+        apis.add(STS)
         if "dynamodb" in apis:
             apis.add("dynamodbstreams")
         # LocalStack reports `available` until an API's first request, so scripts search the text for either word.
-        running_apis, available_apis = (dict.fromkeys(sorted(apis), status) for status in ("running", "available"))
+        running_apis = dict.fromkeys(sorted(apis), "running")
+        available_apis = dict.fromkeys(sorted(apis), "available")
         document = {"services": running_apis, "apis": available_apis, "edition": "orrery"}
         return _json_response(document, 200 if self._process.is_ready() else 503)
 
@@ -103,8 +104,12 @@ class DevAwsPort:
 
 def _may_address_bucket(request: Request) -> bool:
     """Returns whether a request has a path, or a host name with a subdomain."""
-    name = request.headers.get("host", "").partition(":")[0]
-    return request.target.partition("?")[0] != "/" or ("." in name and not name.replace(".", "").isdigit())
+    path, _, _ = request.target.partition("?")
+    if path != "/":
+        return True
+    host, _, _ = request.headers.get("host", "").partition(":")
+    is_ip_address = host.replace(".", "").isdigit()
+    return "." in host and not is_ip_address
 
 
 def _json_response(document: object, status: int = 200) -> Response:

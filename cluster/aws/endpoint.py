@@ -72,14 +72,17 @@ class AwsEndpoint:
         self._streams = has_bucket is not None
         owned = [name for name, owner in OWNERS.items() if owner.service == service]
         self._owned_apis = frozenset(owned)
-        self._own_apis = frozenset({*owned, STS, ""})
+        self._local_apis = frozenset({*owned, STS, ""})
+        """The APIs that are never forwarded. The empty string stands for a request that names no API."""
         self._own_scope = f"/{owned[0]}/aws4_request"
+        """The end of the credential scope for the service's first API. Such requests skip the classifier."""
         self._forwarded = ForwardedHeader(membership_keys(config.membership))
         tls = process.tls.client_context("http/1.1") if process.tls is not None else None
         self._forwarder = Forwarder(process.presence, process.runtime.net, tls)
         self._unrouted = process.pipeline.protocol("aws", "AWS").operation(UNKNOWN, is_write=False)
         process.pipeline.forwarded_protocols = frozenset(OWNERS.keys() - {S3, *owned})
         self._colocated = {} if process.colocation is None else process.colocation.aws_handlers
+        """The handlers of the services in this operating system process, by service name."""
         self._log_identity = LOG_IDENTITY.get()
         self._streamed_bodies = BodyBudget(BUFFERED_BYTES_MAX)
         self._colocated_calls = 0
@@ -134,7 +137,7 @@ class AwsEndpoint:
                 return serve_and_report_fault(self.handle, http)
             hop, peer = self._forwarded.decode(headers[FORWARDED_HEADER], http.target)
             # S3's signature errors quote the signed headers, and a client could replay this one from another address.
-            fields = [field for field in http.headers.fields if field[0] != FORWARDED_HEADER]
+            fields = [(name, value) for name, value in http.headers.fields if name != FORWARDED_HEADER]
             http = replace(http, peer=peer or http.peer, headers=Headers(fields))
             if hop is Hop.IF_BUCKET:
                 return self._serve_if_bucket_exists(http)
@@ -143,7 +146,7 @@ class AwsEndpoint:
         if self._own_scope in headers.get("authorization", ""):
             return self._serve_own(http)
         api = find_api(http.method, http.target, headers.get, http.body)
-        is_own = api in self._own_apis and not _is_unsigned_sts(api, http)
+        is_own = api in self._local_apis and not _is_unsigned_sts(api, http)
         return self._serve_own(http) if is_own else self._serve_foreign(api, http)
 
     def _may_get_fault(self, forwarded: str) -> bool:
@@ -163,7 +166,7 @@ class AwsEndpoint:
         """Returns whether a request may be a long poll of another API, which must not lease a message for a client that
         has left.
         """
-        return find_api(http.method, http.target, http.headers.get, http.body) not in self._own_apis
+        return find_api(http.method, http.target, http.headers.get, http.body) not in self._local_apis
 
     def _serve_own(self, http: Request) -> Awaitable[Response]:
         if len(http.body) > self._limits.body_bytes_max:
@@ -176,22 +179,30 @@ class AwsEndpoint:
         return await self._handler(http)
 
     async def _serve_foreign(self, api: str, http: Request) -> Response:
+        """Routes a request that appears to be for another API: it is served here, passed to its owner, or rejected."""
         started_s = self._unrouted.pipeline.now_s()
         held_bytes = 0
         try:
             is_query = is_query_request(http.method, http.target, http.headers.get)
             if not is_query and await self._is_own_operation(api, http):
-                return await (self._handler(http) if self._streams else self._serve_buffered(http))
+                if self._streams:
+                    return await self._handler(http)
+                return await self._serve_buffered(http)
             if self._streams and (is_query or api in OWNERS):
-                http = replace(http, body=await _read_body(http.stream, self._streamed_bodies), stream=NO_BODY)
-                self._streamed_bodies.used_bytes += (held_bytes := len(http.body))
+                body = await _read_body(http.stream, self._streamed_bodies)
+                http = replace(http, body=body, stream=NO_BODY)
+                held_bytes = len(body)
+                self._streamed_bodies.used_bytes += held_bytes
                 if api not in OWNERS:
                     api = find_api(http.method, http.target, http.headers.get, http.body)
             if _is_unsigned_sts(api, http):
                 raise unsigned_sts_request()
             # The service's own handler reports a missing or unknown action.
             is_unnamed = api == UNKNOWN_QUERY_API and b"Version=" not in http.body
-            if api in self._own_apis or is_unnamed or (is_query and await self._is_own_operation(api, http)):
+            is_local = api in self._local_apis or is_unnamed
+            if not is_local and is_query:
+                is_local = await self._is_own_operation(api, http)
+            if is_local:
                 return await self._serve_buffered(http)
             if api not in OWNERS:
                 raise unsupported_api(api)
@@ -203,7 +214,8 @@ class AwsEndpoint:
                 return await owner(http)
             forwarded = self._forwarded.encode(Hop.LAST, http.peer, http.target)
             injector = self._process.pipeline.fault_injector
-            return await self._forwarder.forward(api, http, forwarded, injector.longest_delay_s if injector else 0.0)
+            injected_delay_s = injector.longest_delay_s if injector else 0.0
+            return await self._forwarder.forward(api, http, forwarded, injected_delay_s)
         except AwsError as error:
             return self._reject(api, http, error, started_s)
         finally:
@@ -214,11 +226,13 @@ class AwsEndpoint:
 
         The services accept any service name in a signature, and generic signers default to one such as `execute-api`.
         """
-        named = find_api_of_operation(http.method, http.target, http.headers.get, http.body)
-        if named not in ("", UNKNOWN_QUERY_API):
-            return named in self._owned_apis
+        operation_api = find_api_of_operation(http.method, http.target, http.headers.get, http.body)
+        if operation_api not in ("", UNKNOWN_QUERY_API):
+            return operation_api in self._owned_apis
         # The scheduler's paths are also those of the buckets `schedules` and `tags`.
-        return api != SCHEDULER and await self._api.has_operation(http)
+        if api == SCHEDULER:
+            return False
+        return await self._api.has_operation(http)
 
     async def _serve_colocated(self, http: Request) -> Response:
         """Serves a buffered request that another service of the same operating system process has received."""
@@ -249,7 +263,8 @@ class AwsEndpoint:
         request.describe_unknown()
         request.set_error(error.code, error.message)
         envelope = Envelope(find_protocol(api, http.method, http.target, http.headers.get))
-        return request.finish_with(envelope.error_response(error, self._process.runtime.random.bytes(16).hex()))
+        request_id = self._process.runtime.random.bytes(16).hex()
+        return request.finish_with(envelope.error_response(error, request_id))
 
 
 def _is_unsigned_sts(api: str, http: Request) -> bool:
@@ -261,7 +276,8 @@ async def _read_body(stream: BodyStream, budget: BodyBudget) -> bytes:
     body = bytearray()
     try:
         while max(stream.length or 0, stream.received_bytes) <= BODY_BYTES_MAX:
-            if not (chunk := await stream.read(BODY_BYTES_MAX)):
+            chunk = await stream.read(BODY_BYTES_MAX)
+            if not chunk:
                 return bytes(body)
             budget.reserve(len(body), len(chunk))
             body += chunk

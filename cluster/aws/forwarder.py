@@ -57,9 +57,11 @@ class _Node:
         self.responded_s = -math.inf
         """The time of the last response to a forwarded request."""
         self.wanted_s = -math.inf
+        """The time at which the node was last a candidate for a request."""
         self.waiting: dict[asyncio.Timeout, None] = {}
         """The timeouts of the requests that wait for the node's response."""
         self.prober: asyncio.Task[None] | None = None
+        """The task that probes the node, or None while the node is not in use."""
 
 
 class Forwarder:
@@ -84,7 +86,8 @@ class Forwarder:
 
     async def find_url(self, api: str) -> str:
         """Returns the URL of a node that owns an API. Raises AwsError if there is none."""
-        url = (await self._discover(api))[0].url
+        nodes = await self._discover(api)
+        url = nodes[0].url
         return f"{url.scheme}://{url.authority}"
 
     async def forward(self, api: str, request: Request, forwarded: str, injected_delay_s: float = 0.0) -> Response:
@@ -107,7 +110,8 @@ class Forwarder:
             node.waiting[timeout] = None
             try:
                 async with timeout:
-                    reply = await connection.send_request(request.method, *_encode_request(request, forwarded))
+                    head, body = _encode_request(request, forwarded)
+                    reply = await connection.send_request(request.method, head, body)
                     response = await _to_response(reply, request)
             except OSError as error:
                 cause = "a node received the request but did not respond, so the request may have been executed"
@@ -115,10 +119,12 @@ class Forwarder:
             finally:
                 del node.waiting[timeout]
             node.responded_s = self._loop.time()
-            if (fault := reply.headers.get(FAULT_HEADER)) == DROPPED:
+            fault = reply.headers.get(FAULT_HEADER)
+            if fault == DROPPED:
                 raise ConnectionDropped
             is_busy = reply.status == 503 and response.body == b""  # Its port has too many large requests.
-            if reply.status >= 500 and fault is None and not is_busy and reply.headers.get("connection") == "close":
+            has_failed = reply.status >= 500 and fault is None and not is_busy
+            if has_failed and reply.headers.get("connection") == "close":
                 node.is_ready = False  # It has lost its quorum or is stopping.
             return response
         raise service_unavailable(api, "no node responds")
@@ -131,10 +137,12 @@ class Forwarder:
             known = {(node.url, node.readiness_url): node for node in nodes}
             nodes = []
             for member in membership.members():
-                addresses = [endpoint_addresses([member], owner.service, name) for name in (owner.endpoint, "admin")]
-                if all(addresses):
-                    urls = self._url(addresses[0][0], "/"), self._url(addresses[1][0], "/readyz")
-                    nodes.append(known.get(urls) or _Node(*urls))
+                api_addresses = endpoint_addresses([member], owner.service, owner.endpoint)
+                admin_addresses = endpoint_addresses([member], owner.service, "admin")
+                if api_addresses and admin_addresses:
+                    url = self._url(api_addresses[0], "/")
+                    readiness_url = self._url(admin_addresses[0], "/readyz")
+                    nodes.append(known.get((url, readiness_url)) or _Node(url, readiness_url))
             self._nodes[owner] = membership.core.digest, nodes
         return nodes
 
@@ -170,8 +178,9 @@ class Forwarder:
             for node in responsive:
                 if node.is_ready:
                     return node
-            is_complete = all(node in responsive or node.failed_s >= began_s for node in nodes)
-            if is_complete or now_s - began_s >= (READY_WAIT_S if responsive else SILENT_S_MAX):
+            all_probed = all(node in responsive or node.failed_s >= began_s for node in nodes)
+            wait_s_max = READY_WAIT_S if responsive else SILENT_S_MAX
+            if all_probed or now_s - began_s >= wait_s_max:
                 return responsive[0] if responsive else None
             await wait_for_event(self._probe_ended, PROBE_INTERVAL_S)
             now_s = self._loop.time()
@@ -195,7 +204,8 @@ class Forwarder:
         except OSError as error:
             node.probed_s = -math.inf
             node.failed_s = self._loop.time()
-            if isinstance(error, TimeoutError) and node.responded_s < began_s:
+            is_silent = isinstance(error, TimeoutError) and node.responded_s < began_s
+            if is_silent:  # The requests that wait for the node time out now.
                 for timeout in node.waiting:
                     with suppress(RuntimeError):  # It has already expired.
                         timeout.reschedule(node.failed_s)
@@ -219,7 +229,7 @@ def _encode_request(request: Request, forwarded: str) -> tuple[bytes, bytes]:
 
 async def _to_response(reply: StreamedResponse, request: Request) -> Response:
     omitted = _RESPONSE_FRAMING if isinstance(request, ForwardedRequest) else _HIDDEN_FROM_CLIENTS
-    headers = [field for field in reply.headers.fields if field[0] not in omitted]
+    headers = [(name, value) for name, value in reply.headers.fields if name not in omitted]
     length = reply.stream.length
     if request.method == "HEAD":
         return Response(reply.status, b"", "", headers, int(reply.headers.get("content-length", "0")))

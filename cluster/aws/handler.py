@@ -153,10 +153,10 @@ class AwsHandler(HttpApi[RequestT], Generic[RequestT, DecodedT]):
             return self.execute_sts(request, parameters, request.user, request.principal or root)
         decoded = await self.decode(request)
         request.admit()
-        if (injector := self.protocol.pipeline.fault_injector) is not None:
-            return await execute_with_fault(
-                injector, request, partial(self.execute, request, decoded), None, before_delay
-            )
+        injector = self.protocol.pipeline.fault_injector
+        if injector is not None:
+            execute = partial(self.execute, request, decoded)
+            return await execute_with_fault(injector, request, execute, None, before_delay)
         return await self.execute(request, decoded)
 
     async def complete(self, request: RequestT) -> Response:
@@ -171,7 +171,9 @@ class AwsHandler(HttpApi[RequestT], Generic[RequestT, DecodedT]):
         converted: AwsError | None
         if isinstance(error, AwsError) and request.envelope is self.sts_envelope:
             converted = error  # A service's conventions do not apply to STS.
-        elif (converted := self.convert_error(request, error)) is None:
+        else:
+            converted = self.convert_error(request, error)
+        if converted is None:
             return None
         request.set_error(converted.code, converted.message)
         return request.envelope.error_response(converted, request.request_id)
@@ -198,5 +200,8 @@ class AwsHandler(HttpApi[RequestT], Generic[RequestT, DecodedT]):
 
 
 def _with_random_digits(pattern: str, random: Randomness) -> str:
+    """Replaces each `#` by a random hexadecimal digit, which is upper case if the pattern ends with `X`."""
     digits = random.bytes(16).hex()
-    return pattern.replace("#", "{}").format(*(digits.upper() if pattern.endswith("X") else digits))
+    if pattern.endswith("X"):
+        digits = digits.upper()
+    return pattern.replace("#", "{}").format(*digits)

@@ -22,6 +22,7 @@ from structures.memoize import memoize
 
 SKEW_S_MAX = 15 * 60
 EXPIRES_S_MAX = 7 * 24 * 3600
+_EXPIRES_CHARACTERS_MAX = 18
 _TIME = re.compile(r"(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z", re.ASCII)
 QUERY_PARAMETERS = (
     "X-Amz-Algorithm",
@@ -120,10 +121,10 @@ def parse_query_signature(query: Mapping[str, str], now_s: float) -> tuple[str, 
         )
     if algorithm != ALGORITHM:
         raise _query_parameter_error(f'X-Amz-Algorithm only supports "{ALGORITHM}"')
-    found = parse_credential(credential)
-    if found is None:
+    parsed = parse_credential(credential)
+    if parsed is None:
         raise _query_parameter_error(f"Error parsing the X-Amz-Credential parameter; {_CREDENTIAL_EXPECTED}")
-    access_key, scope = found
+    access_key, scope = parsed
     sent_s = parse_amz_date(time)
     if sent_s is None:
         raise _query_parameter_error("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
@@ -131,11 +132,13 @@ def parse_query_signature(query: Mapping[str, str], now_s: float) -> tuple[str, 
         raise _query_parameter_error(
             f'Invalid credential date "{scope.date}". This date is not the same as X-Amz-Date: "{time}".'
         )
-    if not (expires.isascii() and expires.removeprefix("-").isdigit() and len(expires) <= 18):
+    is_number = expires.isascii() and expires.removeprefix("-").isdigit()
+    if not is_number or len(expires) > _EXPIRES_CHARACTERS_MAX:
         raise _query_parameter_error("X-Amz-Expires should be a number")
-    if int(expires) < 0:
+    lifetime_s = int(expires)
+    if lifetime_s < 0:
         raise _query_parameter_error("X-Amz-Expires must be non-negative")
-    if int(expires) > EXPIRES_S_MAX:
+    if lifetime_s > EXPIRES_S_MAX:
         raise SignatureError(
             "AccessDenied",
             "X-Amz-Expires must be less than a week (in seconds); that is, the given X-Amz-Expires must be less than"
@@ -143,25 +146,29 @@ def parse_query_signature(query: Mapping[str, str], now_s: float) -> tuple[str, 
         )
     if sent_s - SKEW_S_MAX > now_s:
         raise SignatureError("AccessDenied", "Request is not yet valid")
-    if sent_s + int(expires) < now_s:
-        ended = http_date(sent_s + int(expires))
-        details = {"X-Amz-Expires": expires, "Expires": ended, "ServerTime": http_date(now_s)}
+    expires_s = sent_s + lifetime_s
+    if expires_s < now_s:
+        details = {"X-Amz-Expires": expires, "Expires": http_date(expires_s), "ServerTime": http_date(now_s)}
         raise SignatureError("AccessDenied", "Request has expired", **details)
     return time, Signature(access_key, scope, signed_names, signature)
 
 
 def check_query_expiry(query: Mapping[str, str], now_s: float) -> None:
     """Raises SignatureError if a presigned URL is malformed or has expired. The signer's clock may be ahead."""
-    parse_query_signature(query, max(now_s, parse_amz_date(query.get("X-Amz-Date", "")) or 0))
+    sent_s = parse_amz_date(query.get("X-Amz-Date", "")) or 0
+    parse_query_signature(query, max(now_s, sent_s))
 
 
 @memoize(1024)
 def parse_credential(credential: str) -> tuple[str, CredentialScope] | None:
     """Parses `KEY/DATE/REGION/SERVICE/aws4_request`, or returns None. The key may contain slashes."""
     parts = credential.rsplit("/", 4)
-    if len(parts) != 5 or not all(parts) or parts[4] != "aws4_request" or not re.fullmatch(r"[0-9]{8}", parts[1]):
+    if len(parts) != 5 or not all(parts):
         return None
-    return parts[0], CredentialScope(*parts[1:4])
+    access_key, date, region, service, terminator = parts
+    if terminator != "aws4_request" or not re.fullmatch(r"[0-9]{8}", date):
+        return None
+    return access_key, CredentialScope(date, region, service)
 
 
 def parse_authorization(authorization: str) -> Signature:
@@ -182,15 +189,19 @@ def _parse_authorization_prefix(head: str) -> tuple[str, CredentialScope, str]:
         if algorithm in ("Bearer", "Basic") or algorithm.startswith("AWS4-"):
             raise SignatureError("InvalidRequest", _OTHER_MECHANISM)
         raise SignatureError("InvalidArgument", "Unsupported Authorization Type", ArgumentName="Authorization")
-    fields = dict(field.strip().partition("=")[::2] for field in rest.split(","))
+    fields = {}
+    for field in rest.split(","):
+        name, _, value = field.strip().partition("=")
+        fields[name] = value
     credential = fields.get("Credential")
     signed_names = fields.get("SignedHeaders")
     if not credential or not signed_names:
         raise _malformed_header_error("it must have a Credential and SignedHeaders.")
-    found = parse_credential(credential)
-    if found is None:
+    parsed = parse_credential(credential)
+    if parsed is None:
         raise _malformed_header_error(_CREDENTIAL_EXPECTED)
-    return *found, signed_names
+    access_key, scope = parsed
+    return access_key, scope, signed_names
 
 
 def check_signed_headers(signed_names: str, headers: Mapping[str, str]) -> None:
@@ -216,11 +227,13 @@ def _split_signed_headers(signed_names: str) -> frozenset[str]:
 @memoize(1024)
 def parse_amz_date(time: str) -> int | None:
     """Parses `YYYYMMDDTHHMMSSZ` into Unix seconds, or returns None."""
-    found = _TIME.fullmatch(time)
-    if found is None:
+    match = _TIME.fullmatch(time)
+    if match is None:
         return None
-    year, month, day, hour, minute, second = map(int, found.groups())
-    if not (year and 1 <= month <= 12 and 1 <= day <= 31 and hour < 24 and minute < 60 and second < 61):
+    year, month, day, hour, minute, second = map(int, match.groups())
+    is_valid_date = year > 0 and 1 <= month <= 12 and 1 <= day <= 31
+    is_valid_time = hour < 24 and minute < 60 and second < 61
+    if not (is_valid_date and is_valid_time):
         return None
     return timegm((year, month, day, hour, minute, second))
 

@@ -46,8 +46,10 @@ def sts_result(
     """Returns the result of an STS action. `principal` is None for a user outside the user store. Raises AwsError."""
     action = _action(parameters)
     if action == "GetCallerIdentity":
-        if principal is None or not principal.role:
-            return caller_identity(user, (principal.user_id if principal is not None else "") or user)
+        if principal is None:
+            return caller_identity(user, user)
+        if not principal.role:
+            return caller_identity(user, principal.user_id or user)
         return _role_identity(principal.role, user)
     if access is None or principal is None:
         raise AwsError("AccessDenied", "Session credentials require a user of `orrery users`, or root.", 403)
@@ -83,7 +85,8 @@ def root_sts_result(parameters: Mapping[str, str], root: RootAccess, session: Ro
         raise AwsError("ValidationError", f"RoleArn must be the ARN of a role: arn:aws:iam::{ACCOUNT_ID}:role/NAME.")
     if not _is_name(name):
         raise AwsError("ValidationError", "RoleSessionName must consist of up to 64 letters, digits and _+=,.@-.")
-    return [*_credentials(root.issue_session(name, role, expires_s), expires_s), _assumed_role_user(role, name)]
+    credentials = root.issue_session(name, role, expires_s)
+    return [*_credentials(credentials, expires_s), _assumed_role_user(role, name)]
 
 
 def role_name(parameters: Mapping[str, str]) -> str:
@@ -124,14 +127,16 @@ def _duration_s(parameters: Mapping[str, str]) -> int:
         default_s = 12 * 3600
         duration_s_max = SESSION_DURATION_S_MAX
     text = parameters.get("DurationSeconds", str(default_s))
-    if not (text.isascii() and text.isdigit() and len(text) < 10 and DURATION_S_MIN <= int(text) <= duration_s_max):
+    is_number = text.isascii() and text.isdigit() and len(text) < 10
+    if not is_number or not DURATION_S_MIN <= int(text) <= duration_s_max:
         raise AwsError("ValidationError", f"DurationSeconds must be between {DURATION_S_MIN} and {duration_s_max}.")
     return int(text)
 
 
 def _user_credentials(access: "AccessControl", principal: "Principal", duration_s: int) -> list[tuple[str, Content]]:
     expires_s = int(access.clock.wall_s()) + duration_s
-    expires_s = min(expires_s, principal.expires_s or expires_s)
+    if principal.expires_s:  # A session must not outlast the credentials that requested it.
+        expires_s = min(expires_s, principal.expires_s)
     return _credentials(access.session_credentials(principal, duration_s), expires_s)
 
 
