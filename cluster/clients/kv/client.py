@@ -114,7 +114,9 @@ class KvClient:
         self._watches = WatchMultiplexer(self._watch_stub, self._fail_over)
         self._renewals = LeaseRenewer(self._lease_stub, self._fail_over)
         self.failures = 0
+        """The number of attempts that ended in a failover."""
         self.is_reachable = False
+        """Whether a member responded to the latest attempt."""
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -145,7 +147,8 @@ class KvClient:
 
     async def range(self, request: pb.RangeRequest, *, within_s: float | None = None) -> pb.RangeResponse:
         """Reads a key range. Raises KvError."""
-        return (await self._call(lambda member, timeout_s: member.kv.Range(request, timeout=timeout_s), within_s))[0]
+        response, _ = await self._call(lambda member, timeout_s: member.kv.Range(request, timeout=timeout_s), within_s)
+        return response
 
     async def pages(self, request: pb.RangeRequest) -> AsyncIterator[pb.RangeResponse]:
         """Reads a range of any size in pages of about 1 MiB, in key order and at a single revision.
@@ -154,32 +157,34 @@ class KvClient:
         including when the revision is compacted before the last page.
         """
         size = PageSize()
-        asked = pb.RangeRequest()
-        asked.CopyFrom(request)
-        left = request.limit
+        page_request = pb.RangeRequest()
+        page_request.CopyFrom(request)
+        remaining = request.limit  # 0 means that there is no limit.
 
         async def attempt(member: KvStubs, timeout_s: float) -> pb.RangeResponse | None:
+            """Returns the next page, or None if it is too large."""
             try:
-                return await member.kv.Range(asked, timeout=timeout_s)
+                return await member.kv.Range(page_request, timeout=timeout_s)
             except grpc.aio.AioRpcError as error:
-                if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED and asked.limit > 1:
+                if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED and page_request.limit > 1:
                     return None
                 raise
 
         while True:
-            asked.limit = min(size.records, left) if left else size.records
-            page = (await self._call(attempt))[0]
+            page_request.limit = min(size.records, remaining) if remaining else size.records
+            page, _ = await self._call(attempt)
             if page is None:
                 size.shrink()
                 continue
             # Pin the revision, so that a lagging member cannot serve a page that is older than the first.
-            asked.revision = asked.revision or page.header.revision
+            page_request.revision = page_request.revision or page.header.revision
             yield page
-            if not page.more or len(page.kvs) == left:
+            if not page.more or len(page.kvs) == remaining:
                 return
-            left -= len(page.kvs) if left else 0
+            if remaining:
+                remaining -= len(page.kvs)
             size.record_page(len(page.kvs), page.ByteSize())
-            asked.key = page.kvs[-1].key + b"\0"
+            page_request.key = page.kvs[-1].key + b"\0"
 
     async def ranges(self, requests: Sequence[pb.RangeRequest]) -> list[pb.RangeResponse]:
         """Reads ranges in one transaction. Raises KvError.
@@ -195,25 +200,29 @@ class KvClient:
                     return None
                 raise
 
-        request = pb.TxnRequest(success=[pb.RequestOp(request_range=each) for each in requests])
-        if (response := (await self._call(attempt))[0]) is not None:
-            found = [each.response_range for each in response.responses]
-            found[0].header.revision = response.header.revision
-            return found
+        request = pb.TxnRequest(success=[pb.RequestOp(request_range=range_request) for range_request in requests])
+        response, _ = await self._call(attempt)
+        if response is not None:
+            ranges = [operation.response_range for operation in response.responses]
+            ranges[0].header.revision = response.header.revision
+            return ranges
+        # The response was too large.
         if len(requests) == 1:
             return [await anext(self.pages(requests[0]))]
         return await self.ranges(requests[: max(1, len(requests) // 4)])
 
     async def txn(self, request: pb.TxnRequest, *, repeat: bool = True) -> TxnResult:
         """Executes a transaction, which must be idempotent if `repeat` (retry) is set. Raises KvError."""
-        return TxnResult(
-            *await self._call(lambda member, timeout_s: member.kv.Txn(request, timeout=timeout_s), repeat=repeat)
+        response, is_repeated = await self._call(
+            lambda member, timeout_s: member.kv.Txn(request, timeout=timeout_s), repeat=repeat
         )
+        return TxnResult(response, is_repeated)
 
     async def grant(self, ttl_s: int) -> pb.LeaseGrantResponse:
         """Grants a lease. Raises KvError. A lease whose response was lost expires on its own."""
         request = pb.LeaseGrantRequest(TTL=ttl_s)
-        return (await self._call(lambda member, timeout_s: member.lease.LeaseGrant(request, timeout=timeout_s)))[0]
+        response, _ = await self._call(lambda member, timeout_s: member.lease.LeaseGrant(request, timeout=timeout_s))
+        return response
 
     async def renew(self, lease: int) -> int:
         """Renews a lease. Returns its TTL in seconds, 0 when it does not exist. Raises KvError."""
@@ -227,7 +236,8 @@ class KvClient:
                 call.cancel()
             raise KvUnavailable(grpc.StatusCode.UNAVAILABLE, "the stream ended without a response", definite=False)
 
-        return (await self._call(attempt))[0]
+        ttl_s, _ = await self._call(attempt)
+        return ttl_s
 
     def renew_batched(self, lease: int) -> "asyncio.Future[int]":
         """Renews a lease like `renew`, but on a stream shared by all leases, so that renewals share round trips.
@@ -239,7 +249,10 @@ class KvClient:
     async def time_to_live(self, lease: int, *, keys: bool = False) -> pb.LeaseTimeToLiveResponse:
         """Returns the remaining TTL of a lease, which is -1 if the lease does not exist. Raises KvError."""
         request = pb.LeaseTimeToLiveRequest(ID=lease, keys=keys)
-        return (await self._call(lambda member, timeout_s: member.lease.LeaseTimeToLive(request, timeout=timeout_s)))[0]
+        response, _ = await self._call(
+            lambda member, timeout_s: member.lease.LeaseTimeToLive(request, timeout=timeout_s)
+        )
+        return response
 
     async def revoke(self, lease: int) -> None:
         """Revokes a lease if it still exists. Raises KvError."""
@@ -257,18 +270,21 @@ class KvClient:
 
         Without `repeat`, the call is retried only if no earlier attempt can have had an effect.
         """
-        deadline_s = self._clock.monotonic_s() + (self._within_s if within_s is None else within_s)
-        definite = True
+        if within_s is None:
+            within_s = self._within_s
+        deadline_s = self._clock.monotonic_s() + within_s
+        definite = True  # No attempt so far can have had an effect.
         failures = 0
         while True:
             left_s = max(0.0, deadline_s - self._clock.monotonic_s())
             current = await self._wait_for_member(left_s)
             try:
-                answer = await attempt(current.stubs, min(left_s, ATTEMPT_S_MAX))
+                response = await attempt(current.stubs, min(left_s, ATTEMPT_S_MAX))
             except grpc.aio.AioRpcError as error:
                 code = error.code()
                 message = error.details() or code.name
-                definite &= bool(getattr(error, "definite", False)) or message in _NOT_PROPOSED_MESSAGES
+                had_no_effect = bool(getattr(error, "definite", False)) or message in _NOT_PROPOSED_MESSAGES
+                definite = definite and had_no_effect
                 if code not in _FAILOVER_CODES:
                     self.is_reachable = True
                     raise KvRefused(code, message, definite=definite or failures == 0) from error
@@ -278,15 +294,15 @@ class KvClient:
                 definite = False
             else:
                 self.is_reachable = True
-                return answer, not definite
+                return response, not definite
             self.failures += 1
             self.is_reachable = False
             failures += 1
             self._roster.fail_over(current)
             pause_s = 0.0
-            members = len(self._roster)
-            if failures % members == 0:
-                pause_s = BACKOFF.delay_s(failures // members - 1, self._random)
+            rounds, failures_in_round = divmod(failures, len(self._roster))
+            if failures_in_round == 0:  # Every member has failed once more.
+                pause_s = BACKOFF.delay_s(rounds - 1, self._random)
             if not (repeat or definite):
                 raise KvUnavailable(code, f"the outcome of the kv request is unknown: {message}", definite=False)
             if self._clock.monotonic_s() + pause_s >= deadline_s:
@@ -316,8 +332,10 @@ class KvClient:
     async def _track_leader_loop(self) -> None:
         members_by_id: dict[int, FailoverMember[KvStubs]] = {}
         while True:
-            leader = await self._query_leader_id(await self._roster.wait_for_member(), members_by_id)
+            member = await self._roster.wait_for_member()
+            leader = await self._query_leader_id(member, members_by_id)
             if leader and members_by_id.get(leader) not in self._roster.members:
+                # The leader's address is unknown, so ask every member for its ID.
                 for member in tuple(self._roster.members):
                     await self._query_leader_id(member, members_by_id)
             if leader in members_by_id:
@@ -329,14 +347,14 @@ class KvClient:
                     break
 
     async def _query_leader_id(
-        self, member: FailoverMember[KvStubs], places: dict[int, FailoverMember[KvStubs]]
+        self, member: FailoverMember[KvStubs], members_by_id: dict[int, FailoverMember[KvStubs]]
     ) -> int:
         """Returns the leader ID that `member` reports, or 0. Records the member's own ID in `members_by_id`."""
         try:
             status = await member.stubs.maintenance.Status(pb.StatusRequest(), timeout=STATUS_S_MAX)
         except grpc.aio.AioRpcError:
             return 0
-        places[status.header.member_id] = member
+        members_by_id[status.header.member_id] = member
         return status.leader
 
     def _fail_over(self) -> None:

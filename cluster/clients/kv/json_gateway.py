@@ -29,11 +29,15 @@ PENDING_RESPONSES_MAX = 1000
 def is_within(prefix: bytes, request: Any) -> bool:
     """Returns whether all keys of a request have the prefix. A transaction is checked at every depth."""
     if isinstance(request, pb.TxnRequest):
-        return all(is_within(prefix, each) for each in (*request.compare, *request.success, *request.failure))
+        parts = (*request.compare, *request.success, *request.failure)
+        return all(is_within(prefix, part) for part in parts)
     if isinstance(request, pb.RequestOp):
-        return is_within(prefix, getattr(request, request.WhichOneof("request") or "request_put"))
-    end = getattr(request, "range_end", b"")
-    return request.key.startswith(prefix) and (not end or prefix < end <= prefix_end(prefix))
+        field = request.WhichOneof("request") or "request_put"  # An empty operation counts as a put of the empty key.
+        return is_within(prefix, getattr(request, field))
+    if not request.key.startswith(prefix):
+        return False
+    range_end = getattr(request, "range_end", b"")
+    return not range_end or prefix < range_end <= prefix_end(prefix)
 
 
 class _WatchQueue(asyncio.Queue[pb.WatchResponse]):
@@ -62,7 +66,7 @@ class JsonGateway:
         self._url = url
         self._required_key = required_key
         self.key_is_missing = asyncio.Event()
-        """Set whenever a request fails for that reason."""
+        """Set whenever a request fails because `required_key` is missing."""
         self.admit: Callable[[pb.TxnRequest], Awaitable[bool]] | None = None
         """A check of each conditional transaction. A rejected one reports a failed comparison."""
         unary = grpc.unary_unary_rpc_method_handler
@@ -78,11 +82,14 @@ class JsonGateway:
             "Watch": {"Watch": stream(self._watch)},
             "Cluster": {"MemberList": unary(self._list_members)},
         }
-        calls = InProcessServer()
-        calls.add_generic_rpc_handlers(
-            [grpc.method_handlers_generic_handler(f"etcdserverpb.{name}", each) for name, each in methods.items()]
+        server = InProcessServer()
+        server.add_generic_rpc_handlers(
+            [
+                grpc.method_handlers_generic_handler(f"etcdserverpb.{name}", handlers)
+                for name, handlers in methods.items()
+            ]
         )
-        self._transcoder = Transcoder([pb.DESCRIPTOR.services_by_name[name] for name in methods], calls)
+        self._transcoder = Transcoder([pb.DESCRIPTOR.services_by_name[name] for name in methods], server)
 
     async def __call__(self, request: Request) -> Response:
         return await self._transcoder(request)
@@ -103,11 +110,14 @@ class JsonGateway:
 
     async def _transaction(self, request: pb.TxnRequest, context: Any) -> pb.TxnResponse:
         await self._authorize(request, context)
-        if request.compare and self.admit is not None and not await _abort_on_error(self.admit(request), context):
-            return pb.TxnResponse(succeeded=False)
+        if request.compare and self.admit is not None:
+            is_admitted = await _abort_on_error(self.admit(request), context)
+            if not is_admitted:
+                return pb.TxnResponse(succeeded=False)
         guarded = pb.TxnRequest(success=[pb.RequestOp(request_txn=request)])
         guarded.compare.add(key=self._required_key, target=pb.Compare.VERSION, result=pb.Compare.GREATER, version=0)
-        result = (await _abort_on_error(self._kv.txn(guarded, repeat=False), context)).response
+        outcome = await _abort_on_error(self._kv.txn(guarded, repeat=False), context)
+        result = outcome.response
         if not result.succeeded:
             self.key_is_missing.set()
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, "the node has not prepared its keys in kv")
@@ -129,14 +139,17 @@ class JsonGateway:
             yield pb.LeaseKeepAliveResponse(ID=request.ID, TTL=ttl_s)
 
     async def _watch(self, requests: AsyncIterator[pb.WatchRequest], context: Any) -> AsyncIterator[object]:
-        request = (await anext(requests, pb.WatchRequest())).create_request
+        first_request = await anext(requests, pb.WatchRequest())
+        request = first_request.create_request
         responses = _WatchQueue()
         await self._authorize(request, context)
         watch = self._kv.watch(request.key, request.range_end, request.start_revision, responses)
         try:
-            yield (response := pb.WatchResponse(created=True))
+            response = pb.WatchResponse(created=True)
+            yield response
             while not response.canceled:
-                yield (response := await responses.get())
+                response = await responses.get()
+                yield response
         finally:
             watch.cancel()
 
@@ -152,5 +165,6 @@ async def _abort_on_error(call: Awaitable[T], context: Any) -> T:
     try:
         return await call
     except KvError as error:
-        await context.abort(error.code if isinstance(error, KvRefused) else grpc.StatusCode.UNAVAILABLE, error.message)
+        code = error.code if isinstance(error, KvRefused) else grpc.StatusCode.UNAVAILABLE
+        await context.abort(code, error.message)
         raise

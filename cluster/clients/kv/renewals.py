@@ -33,8 +33,10 @@ class LeaseRenewer:
         self._waiting: dict[int, dict[asyncio.Future[int], None]] = {}
         """The waiting futures, by lease. Each caller has its own, so that cancelling one does not affect the others."""
         self._unsent: dict[int, None] = {}
+        """The leases whose renewal has not been written to the current stream, in order."""
         self._changed = asyncio.Event()
         self._response_timeout: asyncio.Timeout | None = None
+        """The timeout of the current read from the stream, or None while there is no stream."""
         self._is_idle = False
         """Whether `_response_timeout` currently times an idle stream rather than a pending renewal."""
 
@@ -46,28 +48,33 @@ class LeaseRenewer:
         on timeout.
         """
         loop = asyncio.get_running_loop()
-        answer: asyncio.Future[int] = loop.create_future()
+        future: asyncio.Future[int] = loop.create_future()
         waiting = self._waiting.get(lease)
         if waiting is None:
             if len(self._waiting) >= WAITING_MAX:
                 message = "too many lease renewals are pending"
-                answer.set_exception(KvUnavailable(grpc.StatusCode.RESOURCE_EXHAUSTED, message, definite=True))
-                return answer
-            if not self._waiting and self._response_timeout is not None and not self._response_timeout.expired():
-                self._response_timeout.reschedule(loop.time() + RESPONSE_TIMEOUT_S)
+                future.set_exception(KvUnavailable(grpc.StatusCode.RESOURCE_EXHAUSTED, message, definite=True))
+                return future
+            timeout = self._response_timeout
+            if not self._waiting and timeout is not None and not timeout.expired():
+                # The stream was idle. It must now respond within the shorter timeout.
+                timeout.reschedule(loop.time() + RESPONSE_TIMEOUT_S)
                 self._is_idle = False
             waiting = self._waiting[lease] = {}
             self._unsent[lease] = None
             self._changed.set()
-        waiting[answer] = None
-        timer = loop.call_later(within_s, _time_out_renewal, lease, answer)
-        answer.add_done_callback(lambda _: self._remove_waiter(lease, answer, timer))
-        return answer
+        waiting[future] = None
+        timer = loop.call_later(within_s, _time_out_renewal, lease, future)
+        future.add_done_callback(lambda _: self._remove_waiter(lease, future, timer))
+        return future
 
-    def _remove_waiter(self, lease: int, answer: "asyncio.Future[int]", timer: asyncio.TimerHandle) -> None:
+    def _remove_waiter(self, lease: int, future: "asyncio.Future[int]", timer: asyncio.TimerHandle) -> None:
         timer.cancel()
         waiting = self._waiting.get(lease)
-        if waiting is not None and waiting.pop(answer, answer) is None and not waiting:
+        if waiting is None or future not in waiting:
+            return
+        del waiting[future]
+        if not waiting:
             del self._waiting[lease]
             self._unsent.pop(lease, None)
 
@@ -98,10 +105,9 @@ class LeaseRenewer:
         try:
             while True:
                 self._is_idle = not self._waiting
+                timeout_s = IDLE_S if self._is_idle else RESPONSE_TIMEOUT_S
                 try:
-                    async with asyncio.timeout(
-                        IDLE_S if self._is_idle else RESPONSE_TIMEOUT_S
-                    ) as self._response_timeout:
+                    async with asyncio.timeout(timeout_s) as self._response_timeout:
                         response = await call.read()
                 except TimeoutError:
                     # A renewal that arrives just as the idle timeout expires does not indicate a failed member.
@@ -110,9 +116,9 @@ class LeaseRenewer:
                     return True
                 if not isinstance(response, LeaseKeepAliveResponse):
                     return False
-                for answer in self._waiting.pop(response.ID, ()):
-                    if not answer.done():
-                        answer.set_result(response.TTL)
+                for future in self._waiting.pop(response.ID, ()):
+                    if not future.done():
+                        future.set_result(response.TTL)
                 if not self._waiting and self._stub() is not stub:
                     return True
         finally:
@@ -133,7 +139,7 @@ class LeaseRenewer:
             await self._changed.wait()
 
 
-def _time_out_renewal(lease: int, answer: "asyncio.Future[int]") -> None:
-    if not answer.done():
+def _time_out_renewal(lease: int, future: "asyncio.Future[int]") -> None:
+    if not future.done():
         message = f"kv did not renew the lease {lease:x} in time"
-        answer.set_exception(KvUnavailable(grpc.StatusCode.DEADLINE_EXCEEDED, message, definite=False))
+        future.set_exception(KvUnavailable(grpc.StatusCode.DEADLINE_EXCEEDED, message, definite=False))

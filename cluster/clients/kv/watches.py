@@ -86,7 +86,7 @@ class WatchMultiplexer:
         """Creates the multiplexer. `stub` returns the current kv member's stub or None; `leave` fails over."""
         self._stub = stub
         self._fail_over = leave
-        self._numbers = itertools.count(1)
+        self._watch_ids = itertools.count(1)
         self._watches: dict[int, Watch] = {}
         self._outgoing: deque[pb.WatchRequest] = deque()
         self._changed = asyncio.Event()
@@ -101,7 +101,7 @@ class WatchMultiplexer:
         listener: WatchListener,
         on_progress: OnProgress | None = None,
     ) -> Watch:
-        watch = Watch(self, next(self._numbers), key, range_end, revision, listener, on_progress)
+        watch = Watch(self, next(self._watch_ids), key, range_end, revision, listener, on_progress)
         self._watches[watch.id] = watch
         self._send(watch.create_request())
         return watch
@@ -112,7 +112,10 @@ class WatchMultiplexer:
 
     def request_progress(self) -> None:
         """Requests a progress notification, unless such a request is already queued."""
-        if self._watches and not (self._outgoing and self._outgoing[-1].HasField("progress_request")):
+        if not self._watches:
+            return
+        is_queued = self._outgoing and self._outgoing[-1].HasField("progress_request")
+        if not is_queued:
             self._send(pb.WatchRequest(progress_request=pb.WatchProgressRequest()))
 
     def _send(self, request: pb.WatchRequest) -> None:
@@ -181,7 +184,7 @@ class WatchMultiplexer:
 
     def _handle_response(self, response: pb.WatchResponse) -> bool:
         """Dispatches a watch response. Returns False if the stream can no longer be used."""
-        if response.watch_id < 0:
+        if response.watch_id < 0:  # The response concerns the whole stream.
             if response.canceled:
                 return False
             self._handle_progress(response.header.revision)

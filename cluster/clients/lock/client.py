@@ -129,7 +129,10 @@ class Locks(OpenableClient):
         request.exclusive.CopyFrom(pb.Exclusive())
         started_s = self._clock.monotonic_s()
         async with self._hold_local_mutex(name, wait_s):
-            left_s = None if wait_s is None else max(0.0, wait_s - (self._clock.monotonic_s() - started_s))
+            left_s = None
+            if wait_s is not None:
+                waited_s = self._clock.monotonic_s() - started_s
+                left_s = max(0.0, wait_s - waited_s)
             async with self._acquire_scoped(request, left_s, cancels=cancels) as grant:
                 yield grant
 
@@ -197,7 +200,8 @@ class Locks(OpenableClient):
         while True:
             await self._roster.wait_for_member()
             members = self._roster.members
-            call = members[index % len(members)].stubs.elections.Observe(pb.LeaderRequest(name=name))
+            member = members[index % len(members)]
+            call = member.stubs.elections.Observe(pb.LeaderRequest(name=name))
             try:
                 async for response in call:
                     leader = Leader(response.token, response.value, response.revision)
@@ -247,9 +251,10 @@ class Locks(OpenableClient):
             yield
             return
         mutex.users += 1
+        timeout_s = None if wait_s is None else max(wait_s, 0.001)
         try:
             try:
-                async with asyncio.timeout(wait_s if wait_s is None else max(wait_s, 0.001)):
+                async with asyncio.timeout(timeout_s):
                     await mutex.lock.acquire()
             except TimeoutError:
                 raise NotGranted(f"{name!r} was not free within {wait_s} s: this client holds it") from None
@@ -275,14 +280,15 @@ class Locks(OpenableClient):
                 while True:
                     members = tuple(self._roster.members)
                     for member in members:
-                        with contextlib.suppress(TimeoutError):
-                            try:
-                                async with asyncio.timeout(CALL_S_MAX / len(members)):
-                                    return await call(member.stubs)
-                            except grpc.aio.AioRpcError as error:
-                                message = error.details() or error.code().name
-                                if error.code() is not grpc.StatusCode.UNAVAILABLE:
-                                    raise LockRefused(error.code(), message) from error
+                        try:
+                            async with asyncio.timeout(CALL_S_MAX / len(members)):
+                                return await call(member.stubs)
+                        except TimeoutError:
+                            continue
+                        except grpc.aio.AioRpcError as error:
+                            message = error.details() or error.code().name
+                            if error.code() is not grpc.StatusCode.UNAVAILABLE:
+                                raise LockRefused(error.code(), message) from error
                     await asyncio.sleep(RETRY_PAUSE_S)
         raise LockUnavailable(f"no process of the lock service responded: {message}", definite=False)
 
@@ -293,4 +299,6 @@ class _LocalMutex:
     def __init__(self) -> None:
         self.lock = asyncio.Lock()
         self.owner: object = None
+        """The caller that holds the mutex, or None."""
         self.users = 0
+        """The number of callers that hold the mutex or wait for it. It is discarded at 0."""

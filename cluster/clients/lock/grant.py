@@ -112,7 +112,9 @@ class GrantScope:
         self._cancels = cancels
         self._task: asyncio.Task[object] | None = None
         self._cancelling = 0
+        """The number of cancellation requests that the task had when it entered the block."""
         self._has_cancelled = False
+        """Whether this scope has cancelled the task because the lock was lost."""
 
     async def __aenter__(self) -> Self:
         self._task = asyncio.current_task()
@@ -134,9 +136,9 @@ class GrantScope:
                 # The task was also cancelled externally, which takes precedence.
                 raise asyncio.CancelledError from error
         elif isinstance(error, asyncio.CancelledError):
-            return
+            return  # An external cancellation propagates.
         if error is not None and not isinstance(error, asyncio.CancelledError):
-            return
+            return  # The block's own exception takes precedence over LockLost.
         if self._grant.reason:
             raise LockLost(self._grant.name, self._grant.token, self._grant.reason) from error
 

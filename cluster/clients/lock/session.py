@@ -83,7 +83,7 @@ class SessionManager:
         self._open_request = terms
         self._clock = clock
         self._random = random
-        self._numbers = itertools.count(1)
+        self._request_ids = itertools.count(1)
         self._hold_ids = itertools.count(1)
         self._acquisitions: dict[int, Acquisition] = {}
         self._releases: dict[int, PendingRelease] = {}
@@ -92,8 +92,10 @@ class SessionManager:
         self._outgoing: deque[pb.SessionRequest] = deque()
         self._changed = asyncio.Event()
         self._is_streaming = False
+        """Whether a stream has opened the session. Until then, requests stay pending and are not sent."""
         self._is_closed = False
         self._fatal: BaseException | None = None
+        """The error with which all requests fail after the client was closed or has failed permanently."""
         self.session_id = 0
         """The ID of the current lock session; 0 if there is none."""
         self._ttl_s = float(terms.ttl_s)
@@ -110,7 +112,8 @@ class SessionManager:
         """Returns when the lock is granted. Raises NotGranted, LockRefused, LockUnavailable."""
         deadline_s = None if wait_s is None else self._clock.monotonic_s() + wait_s
         if self._releases:
-            await self._wait_for_releases(request.name, None if wait_s is None else wait_s + RESPONSE_TIMEOUT_S)
+            timeout_s = None if wait_s is None else wait_s + RESPONSE_TIMEOUT_S
+            await self._wait_for_releases(request.name, timeout_s)
         while True:
             request.hold_id = next(self._hold_ids)
             acquisition = Acquisition(request, deadline_s, asyncio.get_running_loop().create_future())
@@ -229,23 +232,26 @@ class SessionManager:
 
     def on_run_done(self, task: "asyncio.Task[None]") -> None:
         """Handles the end of `run`. If it failed, passes the error to all waiters, which would otherwise hang."""
-        if not task.cancelled() and (error := task.exception()) is not None:
+        if task.cancelled():
+            return
+        error = task.exception()
+        if error is not None:
             self._fail_permanently(error, f"the client failed: {error!r}")
 
     async def _run_stream(self, stub: "LocksAsyncStub") -> None:
         """Serves one stream until it ends. Raises AioRpcError, or TimeoutError if nothing is received in time."""
         call = stub.Session()
         tasks: list[asyncio.Task[None]] = []
-        wanted = self.session_id
+        resumed_id = self.session_id
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 sent_s = self._clock.monotonic_s()
-                wanted_session = pb.Open(session_id=wanted) if wanted else self._open_request
-                await call.write(pb.SessionRequest(open=wanted_session))
+                open_request = pb.Open(session_id=resumed_id) if resumed_id else self._open_request
+                await call.write(pb.SessionRequest(open=open_request))
                 first = await call.read()
             if not isinstance(first, pb.SessionResponse) or not first.HasField("opened"):
                 return
-            if self.session_id != wanted:
+            if self.session_id != resumed_id:
                 # The session expired locally while it was being resumed. Its locks were reported lost and stay lost.
                 # Found by `orrery sim run --scenario lock --seed 49`.
                 return
@@ -255,7 +261,9 @@ class SessionManager:
             self._resend_pending()
             tasks.append(asyncio.create_task(self._write_requests(call), name="lock-session-writer"))
             tasks.append(asyncio.create_task(self._keep_alive_loop(), name="lock-session-renewer"))
-            silence_s = min(RESPONSE_TIMEOUT_S, self._ttl_s / 3) + self._ttl_s / RENEWALS_PER_TTL
+            renewal_interval_s = self._ttl_s / RENEWALS_PER_TTL
+            response_timeout_s = min(RESPONSE_TIMEOUT_S, self._ttl_s / 3)
+            silence_s = response_timeout_s + renewal_interval_s
             loop = asyncio.get_running_loop()
             async with asyncio.timeout(None) as timeout:
                 while self.session_id:
@@ -305,14 +313,17 @@ class SessionManager:
             left_s = self._valid_until_s - self._clock.monotonic_s()
             if self.session_id and left_s <= 0:
                 self._on_session_ended("it was not renewed in time")
-            # Sleep for a minimum time: a nanosecond left on this clock may be zero on the event loop's clock.
-            await asyncio.sleep(max(left_s, TIME_STEP_S) if self.session_id else self._ttl_s / 10)
+            if self.session_id:
+                # Sleep for a minimum time: a nanosecond left on this clock may be zero on the event loop's clock.
+                await asyncio.sleep(max(left_s, TIME_STEP_S))
+            else:
+                await asyncio.sleep(self._ttl_s / 10)
 
     # ---- requests and responses
 
-    def _send(self, request: pb.SessionRequest, take: Callable[[pb.SessionResponse], None]) -> None:
-        request.id = next(self._numbers)
-        self._handlers[request.id] = take
+    def _send(self, request: pb.SessionRequest, handler: Callable[[pb.SessionResponse], None]) -> None:
+        request.id = next(self._request_ids)
+        self._handlers[request.id] = handler
         self._outgoing.append(request)
         self._changed.set()
 
@@ -328,8 +339,9 @@ class SessionManager:
         request = acquisition.request
         if acquisition.grant is not None:
             request.held_token = acquisition.grant.token
-        if acquisition.deadline_s is not None and acquisition.grant is None:
-            request.wait_ms_max = max(0, int((acquisition.deadline_s - self._clock.monotonic_s()) * 1000))
+        elif acquisition.deadline_s is not None:
+            left_s = acquisition.deadline_s - self._clock.monotonic_s()
+            request.wait_ms_max = max(0, int(left_s * 1000))
         self._send(
             pb.SessionRequest(acquire=request), lambda response: self._on_acquire_response(acquisition, response)
         )
@@ -353,7 +365,7 @@ class SessionManager:
         hold_id = acquisition.request.hold_id
         grant = Grant(name, granted.token, granted.oldest_token, granted.key, hold_id, lambda: self.is_live)
         acquisition.grant = grant
-        if acquisition.done.done():
+        if acquisition.done.done():  # The caller no longer waits for the grant.
             self._start_release(acquisition)
         else:
             acquisition.done.set_result(grant)
@@ -390,9 +402,9 @@ class SessionManager:
             pending.done.set_result(None)
 
     def _handle_response(self, response: pb.SessionResponse) -> None:
-        take = self._handlers.pop(response.id, None)
-        if take is not None:
-            take(response)
+        handler = self._handlers.pop(response.id, None)
+        if handler is not None:
+            handler(response)
         elif response.HasField("lost"):
             lost = response.lost
             acquisition = self._acquisitions.get(lost.hold_id)
@@ -401,13 +413,13 @@ class SessionManager:
         elif response.HasField("session_lost"):
             self._on_session_ended(response.session_lost.detail)
 
-    def _on_lock_lost(self, acquisition: Acquisition, why: str) -> None:
+    def _on_lock_lost(self, acquisition: Acquisition, reason: str) -> None:
         """Marks a lock as lost, and still releases it, because its queue entry may remain in kv."""
         self._start_release(acquisition)
         if acquisition.grant is not None:
-            acquisition.grant.mark_lost(why)
+            acquisition.grant.mark_lost(reason)
 
-    def _on_session_ended(self, why: str) -> None:
+    def _on_session_ended(self, reason: str) -> None:
         """Marks all held locks as lost. Pending acquisitions are resent in the next session."""
         self.session_id = 0
         self._is_streaming = False
@@ -416,12 +428,12 @@ class SessionManager:
         for hold_id, acquisition in tuple(self._acquisitions.items()):
             if acquisition.grant is not None:
                 del self._acquisitions[hold_id]
-                acquisition.grant.mark_lost(f"the session is over: {why}")
+                acquisition.grant.mark_lost(f"the session is over: {reason}")
 
-    def _fail_permanently(self, error: BaseException, why: str) -> None:
+    def _fail_permanently(self, error: BaseException, reason: str) -> None:
         """Shuts the client down: all locks are lost, and all pending and future requests fail with `error`."""
         self._fatal = error
-        self._on_session_ended(why)
+        self._on_session_ended(reason)
         for acquisition in self._acquisitions.values():
             _fail_future(acquisition.done, error)
         self._acquisitions.clear()

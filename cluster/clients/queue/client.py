@@ -171,13 +171,9 @@ class Queue:
             )
             for body in bodies
         ]
-        return list(
-            (
-                await call_with_retries(
-                    self._stub.Send, pb.SendRequest(queue=self.name, messages=messages), repeat=once or deduplicate
-                )
-            ).ids
-        )
+        request = pb.SendRequest(queue=self.name, messages=messages)
+        response = await call_with_retries(self._stub.Send, request, repeat=once or deduplicate)
+        return list(response.ids)
 
     def _deduplication_id(self, body: bytes, *, once: bool, by_content: bool) -> str:
         if by_content:
@@ -187,10 +183,12 @@ class Queue:
     async def peek(self, count: int = BATCH) -> list[PeekedMessage]:
         """Returns up to `count` ready messages, which remain available. It counts as a delivery of each."""
         request = pb.ReceiveRequest(queue=self.name, count=count, keep_available=True)
-        return [
-            PeekedMessage(each.id, each.body, {header.name: header.value for header in each.headers}, each.deliveries)
-            for each in (await call_with_retries(self._stub.Receive, request)).messages
-        ]
+        response = await call_with_retries(self._stub.Receive, request)
+        peeked = []
+        for message in response.messages:
+            headers = {header.name: header.value for header in message.headers}
+            peeked.append(PeekedMessage(message.id, message.body, headers, message.deliveries))
+        return peeked
 
     def receive(self, *, batch: int = BATCH, lease_s: float = 30.0, wait_s: float | None = None) -> Messages:
         """Receives messages until none arrives for `wait_s`, or indefinitely. Up to `batch` messages are leased at a
@@ -208,20 +206,22 @@ class Queue:
 
     async def dead_letters(self) -> AsyncIterator[DeadLetter]:
         """Yields all dead letters, oldest first."""
-        first = 0
+        first_id = 0
         while True:
-            request = pb.ListDeadRequest(queue=self.name, first_id=first, limit=DEAD_LETTER_PAGE_SIZE)
-            letters = (await call_with_retries(self._stub.ListDead, request)).messages
+            request = pb.ListDeadRequest(queue=self.name, first_id=first_id, limit=DEAD_LETTER_PAGE_SIZE)
+            response = await call_with_retries(self._stub.ListDead, request)
+            letters = response.messages
             for letter in letters:
                 headers = {header.name: header.value for header in letter.headers}
                 yield DeadLetter(letter.id, letter.body, headers, letter.deliveries, letter.reason)
             if not letters:
                 return
-            first = letters[-1].id + 1
+            first_id = letters[-1].id + 1
 
     async def redrive(self, *ids: int) -> int:
         """Requeues the given dead letters, or all of them if no ID is given. Returns the count."""
-        return (await call_with_retries(self._stub.Redrive, pb.RedriveRequest(queue=self.name, ids=ids))).count
+        response = await call_with_retries(self._stub.Redrive, pb.RedriveRequest(queue=self.name, ids=ids))
+        return response.count
 
     async def start_move(self, destination: str = "", *, rate: int = 0) -> None:
         """Starts moving the messages to `destination`, or else back to the queues that dead-lettered them.
@@ -237,12 +237,14 @@ class Queue:
 
     async def move_tasks(self) -> list[MoveTask]:
         """Returns the last ten move tasks, newest first."""
-        tasks = (await call_with_retries(self._stub.Describe, pb.QueueRequest(queue=self.name))).move_tasks
-        return [MoveTask(each.destination, each.status, each.total, each.moved, each.failure) for each in tasks]
+        response = await call_with_retries(self._stub.Describe, pb.QueueRequest(queue=self.name))
+        tasks = response.move_tasks
+        return [MoveTask(task.destination, task.status, task.total, task.moved, task.failure) for task in tasks]
 
     async def tags(self) -> dict[str, str]:
         """Returns the queue's tags."""
-        return dict((await call_with_retries(self._stub.Describe, pb.QueueRequest(queue=self.name))).tags)
+        response = await call_with_retries(self._stub.Describe, pb.QueueRequest(queue=self.name))
+        return dict(response.tags)
 
     async def tag(self, tags: Mapping[str, str] | None = None, *, remove: Sequence[str] = ()) -> None:
         """Adds or replaces `tags`, and removes the tags named in `remove`."""
@@ -250,7 +252,8 @@ class Queue:
 
     async def purge(self, *, dead: bool = False) -> int:
         """Deletes all messages except dead letters or, with `dead`, only the dead letters. Returns the count."""
-        return (await call_with_retries(self._stub.Purge, pb.PurgeRequest(queue=self.name, dead=dead))).count
+        response = await call_with_retries(self._stub.Purge, pb.PurgeRequest(queue=self.name, dead=dead))
+        return response.count
 
     async def delete(self) -> None:
         """Deletes the queue with all its messages."""

@@ -64,10 +64,13 @@ class Messages:
         self._lease_s = lease_s
         self._wait_s = wait_s
         self._current: Message | None = None
-        self._waiting: deque[Message] = deque()
+        """The message that the consumer is processing, until it is acknowledged, released or rejected."""
+        self._buffered: deque[Message] = deque()
+        """Leased messages that the consumer has not seen yet."""
         self._unacknowledged: list[Message] = []
         """Messages that are processed but not yet acknowledged; at most one batch."""
         self._acknowledging: asyncio.Task[None] | None = None
+        """The task that sends `_unacknowledged`, or None. A failed task is kept, so that its error is raised."""
 
     async def __aenter__(self) -> Self:
         self._renewing = asyncio.create_task(self._renew_leases_loop(), name="queue-renewal")
@@ -80,8 +83,8 @@ class Messages:
             elif self._current is not None:
                 await self.release(self._current)
             await self._wait_for_acknowledgements()
-            if self._waiting:
-                await self._release(self._waiting, unseen=True)
+            if self._buffered:
+                await self._release(self._buffered, unseen=True)
         except QueueError as failure:
             if error is None:
                 raise
@@ -101,21 +104,21 @@ class Messages:
         arrives in time.
         """
         self._acknowledge_current()
-        if not self._waiting:
+        if not self._buffered:
             await self._wait_for_acknowledgements()
         left_s = self._wait_s
-        while not self._waiting:
+        while not self._buffered:
             wait_s = WAIT_S if left_s is None else min(left_s, WAIT_S)
             request = pb.ReceiveRequest(
                 queue=self._queue, count=self._batch, lease_ms=int(self._lease_s * 1000), wait_ms=int(wait_s * 1000)
             )
             response = await call_with_retries(self._stub.Receive, request, wait_s=wait_s)
-            self._waiting += [Message(self, message) for message in response.messages]
-            if left_s is not None and not self._waiting:
+            self._buffered += [Message(self, message) for message in response.messages]
+            if left_s is not None and not self._buffered:
                 left_s -= wait_s
                 if left_s <= 0:
                     raise StopAsyncIteration
-        self._current = self._waiting.popleft()
+        self._current = self._buffered.popleft()
         return self._current
 
     async def release(self, message: Message, *, delay_s: float = 0.0) -> None:
@@ -143,7 +146,8 @@ class Messages:
         while self._unacknowledged:
             done = self._unacknowledged.copy()
             request = pb.AcknowledgeRequest(queue=self._queue, receipts=[message.receipt for message in done])
-            lost = set((await call_with_retries(self._stub.Acknowledge, request)).lost_ids)
+            response = await call_with_retries(self._stub.Acknowledge, request)
+            lost = set(response.lost_ids)
             del self._unacknowledged[: len(done)]
             for message in done:
                 message.is_lost = message.id in lost
@@ -158,10 +162,12 @@ class Messages:
             task.result()
 
     def _take_buffered_group(self, group: str) -> list[Message]:
-        """Removes and returns the buffered messages of a group, which must not overtake a message that went back."""
-        taken = [each for each in self._waiting if group and each.group == group]
+        """Removes and returns the buffered messages of a group, which must not overtake a released or lost message."""
+        if not group:
+            return []
+        taken = [message for message in self._buffered if message.group == group]
         if taken:
-            self._waiting = deque(each for each in self._waiting if each.group != group)
+            self._buffered = deque(message for message in self._buffered if message.group != group)
         return taken
 
     def _clear_current_message(self, message: Message) -> None:
@@ -181,9 +187,8 @@ class Messages:
     async def _renew_leases_loop(self) -> None:
         while True:
             await asyncio.sleep(self._lease_s / RENEWALS_PER_LEASE)
-            held = {
-                each.id: each for each in (self._current, *self._waiting, *self._unacknowledged) if each is not None
-            }
+            leased = (self._current, *self._buffered, *self._unacknowledged)
+            held = {message.id: message for message in leased if message is not None}
             if not held:
                 continue
             request = pb.RenewRequest(
@@ -192,11 +197,12 @@ class Messages:
                 lease_ms=int(self._lease_s * 1000),
             )
             try:
-                lost = (await call_with_retries(self._stub.Renew, request, repeat=False)).lost_ids
+                response = await call_with_retries(self._stub.Renew, request, repeat=False)
             except QueueError:
                 continue
-            for message_id in lost:
-                # It may have been acknowledged meanwhile.
-                held[message_id].is_lost = not held[message_id].is_acknowledged
-                self._take_buffered_group(held[message_id].group if held[message_id].is_lost else "")
-            self._waiting = deque(message for message in self._waiting if not message.is_lost)
+            for message_id in response.lost_ids:
+                message = held[message_id]
+                message.is_lost = not message.is_acknowledged  # It may have been acknowledged meanwhile.
+                if message.is_lost:
+                    self._take_buffered_group(message.group)
+            self._buffered = deque(message for message in self._buffered if not message.is_lost)

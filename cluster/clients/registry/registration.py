@@ -25,6 +25,9 @@ from runtime.timers import EARLY_S_MAX, aligned_delay_s
 OUTPUT_CHARACTERS_MAX = 1024
 """Maximum length of the check output that is sent. The registry truncates it at 4 KiB."""
 RETRY = Backoff(base_delay_s=0.2, delay_s_max=2.0, jitter=0.2)
+_OK = grpc.StatusCode.OK.value[0]
+_UNAVAILABLE = grpc.StatusCode.UNAVAILABLE.value[0]
+"""The numbers of these gRPC status codes, as they appear in the result of a heartbeat."""
 
 _log = logging.getLogger(__name__)
 
@@ -77,8 +80,9 @@ class RegistrationTiming:
 
     def __post_init__(self) -> None:
         for name in ("ttl_s", "look_s", "refused_s", "forget_s"):
-            if getattr(self, name) is not None and getattr(self, name) <= 0:
-                raise ValueError(f"{name} must be positive, not {getattr(self, name)}")
+            seconds = getattr(self, name)
+            if seconds is not None and seconds <= 0:
+                raise ValueError(f"{name} must be positive, not {seconds}")
 
 
 class Registration:
@@ -106,9 +110,11 @@ class Registration:
         self._polls_condition = polls_condition
         self._changed = asyncio.Event()
         self._reported: InstanceCondition | None = None
+        """The condition in the last heartbeat that the registry accepted."""
         self._last_failure = ""
         self._last_logged: tuple[type[RegistryError], str] | None = None
         self._may_be_registered = False
+        """Whether a registration was ever sent, with or without a response."""
         self.is_registered = False
         """Whether the registry has the instance, as far as is known."""
         self.registrations = 0
@@ -232,12 +238,15 @@ class Registration:
             output=condition.output[:OUTPUT_CHARACTERS_MAX].encode(errors="replace").decode(),
         )
         response = await self._calls.heartbeat(pb.HeartbeatRequest(beats=[beat]))
-        result = response.results[0] if response.results else None
-        if result is not None and result.code == grpc.StatusCode.OK.value[0]:
+        if not response.results:
+            self._last_failure = "no result"
+            return False
+        result = response.results[0]
+        if result.code == _OK:
             self._reported = condition
             return True
-        self._last_failure = result.message if result is not None else "no result"
-        if result is not None and result.code != grpc.StatusCode.UNAVAILABLE.value[0]:
+        self._last_failure = result.message
+        if result.code != _UNAVAILABLE:
             # The registry does not know the check, or the check was replaced.
             self.is_registered = False
         return False
@@ -253,7 +262,8 @@ class Registration:
         while (left_s := due_s - loop.time()) > EARLY_S_MAX:
             # Poll less often while healthy: that state rarely changes, and each poll wakes the process.
             is_healthy = self._reported is not None and self._reported.ok
-            await asyncio.sleep(min(left_s, aligned_delay_s(self._timing.look_s * (2 if is_healthy else 1))))
+            interval_s = 2 * self._timing.look_s if is_healthy else self._timing.look_s
+            await asyncio.sleep(min(left_s, aligned_delay_s(interval_s)))
             if self._condition() != self._reported:
                 return
 
