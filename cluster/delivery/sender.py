@@ -126,7 +126,8 @@ class TargetSender:
         self._webhook_net = EgressFilterNet(runtime.net, denied)
         self._http_clients: dict[str, HttpClient] = {}
         # The small profile has three senders in one process, beside a listener with half of the descriptors.
-        requests_max = min(_LIMITS.connections_max, connection_limit() // (6 if is_colocated else 2))
+        descriptors_max = connection_limit() // (6 if is_colocated else 2)
+        requests_max = min(_LIMITS.connections_max, descriptors_max)
         self._slots = RequestSlots(requests_max)
         self._limits = replace(_LIMITS, total_idle_max=requests_max // 4)
         self._channel: BalancedChannel | None = None
@@ -164,9 +165,11 @@ class TargetSender:
 
         async def request(timeout: asyncio.Timeout) -> None:
             if isinstance(target, HttpTarget):
-                timeout.reschedule(None)
-                await self._webhook_net.resolver.prepare((url := parse_url(target.url)).host)
-                async with self._slots.hold(url, url[:3]):
+                timeout.reschedule(None)  # The waits for the address and for a slot do not count.
+                url = parse_url(target.url)
+                await self._webhook_net.resolver.prepare(url.host)
+                origin = url.scheme, url.host, url.port
+                async with self._slots.hold(url, origin):
                     if admit is not None:
                         await admit()
                     timeout.reschedule(asyncio.get_running_loop().time() + timeout_s)
@@ -183,7 +186,9 @@ class TargetSender:
                         await request(timeout)
                     return
                 except DeliveryFailed as error:
-                    if repeats == PAUSE_REPEATS_MAX or not (error.retryable and was_paused()):
+                    if repeats == PAUSE_REPEATS_MAX or not error.retryable:
+                        raise
+                    if not was_paused():
                         raise
 
     async def has_sns_topic(self, name: str, timeout_s: float) -> bool:
@@ -222,47 +227,61 @@ class TargetSender:
             await self._sns.close()
 
     async def _call_webhook(
-        self, target: HttpTarget, message_id: str, body: bytes, public: list[tuple[str, str]], timeout: asyncio.Timeout
+        self,
+        target: HttpTarget,
+        message_id: str,
+        body: bytes,
+        public_headers: list[tuple[str, str]],
+        timeout: asyncio.Timeout,
     ) -> None:
+        """Sends the request and follows redirects. Returns after a 2xx response, and otherwise raises an error."""
         loop = asyncio.get_running_loop()
         url = parse_url(target.url)
-        private = [*target.headers]
+        secret_headers = [*target.headers]
         if target.secret:
-            private.append((SIGNATURE_HEADER, sign(target.secret, int(self._runtime.clock.wall_s()), message_id, body)))
+            signature = sign(target.secret, int(self._runtime.clock.wall_s()), message_id, body)
+            secret_headers.append((SIGNATURE_HEADER, signature))
         for _ in range(REDIRECTS_MAX + 1):
             client = self._http_client(url.scheme)
-            async with await client.request(
-                target.method, url, [*public, *private], body, is_idempotent=True
-            ) as response:
+            headers = [*public_headers, *secret_headers]
+            response = await client.request(target.method, url, headers, body, is_idempotent=True)
+            async with response:
                 status = response.status
+                is_accepted = 200 <= status < 300
                 location = response.headers.get("location")
-                remaining = RESPONSE_BYTES_MAX
                 deadline_s = loop.time() + RESPONSE_BODY_S_MAX
-                if 200 <= status < 300 and not timeout.expired():
+                if is_accepted and not timeout.expired():
                     if len(body) > KERNEL_BUFFER_BYTES_MIN:  # An abort would discard the part that is still unsent.
                         deadline_s = max(deadline_s, timeout.when() or 0)
                     timeout.reschedule(None)  # The target has accepted the message, however slow the body is.
+                remaining = RESPONSE_BYTES_MAX
                 with suppress(OSError, IncompleteBody):
                     async with asyncio.timeout_at(deadline_s):
-                        while remaining > 0 and (chunk := await response.stream.read(remaining)):
+                        while remaining > 0:
+                            chunk = await response.stream.read(remaining)
+                            if not chunk:
+                                break
                             remaining -= len(chunk)
-            if 200 <= status < 300:
+            if is_accepted:
                 await response.finish_request(deadline_s - loop.time())
                 return
             # The other redirects change the method to GET, which would drop the message.
             keeps_method = status in (307, 308) or (status in (301, 302, 303) and target.method == "GET")
             if not (keeps_method and location):
-                raise DeliveryFailed(f"HTTP {status}", retryable=status in (408, 429) or status >= 500)
-            previous, url = url, _resolve_redirect(url, location)
-            if previous[:3] != url[:3]:
-                private = []  # Credentials are only for the configured origin.
+                retryable = status in (408, 429) or status >= 500
+                raise DeliveryFailed(f"HTTP {status}", retryable=retryable)
+            origin = url.scheme, url.host, url.port
+            url = _resolve_redirect(url, location)
+            if (url.scheme, url.host, url.port) != origin:
+                secret_headers = []  # Credentials are only for the configured origin.
                 await self._wait_for_address(url, timeout)
         raise DeliveryFailed(f"more than {REDIRECTS_MAX} redirects", retryable=False)
 
     async def _wait_for_address(self, url: Url, timeout: asyncio.Timeout) -> None:
         """Extends the timeout by the first lookup of a host, which can wait behind the lookups of a hanging zone."""
         loop = asyncio.get_running_loop()
-        if (deadline_s := timeout.when()) is not None and not timeout.expired():
+        deadline_s = timeout.when()
+        if deadline_s is not None and not timeout.expired():
             remaining_s = deadline_s - loop.time()
             timeout.reschedule(None)
             await self._webhook_net.resolver.prepare(url.host)
@@ -319,7 +338,8 @@ class TargetSender:
         record = pb.ProduceRequest(topic=target.name, key=target.key.encode() or None, value=body, headers=fields)
         call = TopicsStub(channel).Produce(iter([record]))
         try:
-            if not [response async for response in call]:
+            acknowledgements = [response async for response in call]
+            if not acknowledgements:
                 raise DeliveryFailed("the broker did not acknowledge the record", retryable=True)
         finally:
             call.cancel()
