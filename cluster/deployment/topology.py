@@ -27,7 +27,9 @@ class Address(str):
     @property
     def host(self) -> str:
         """The host, without IPv6 brackets."""
-        return self.rpartition("/")[2].rpartition(":")[0].strip("[]")
+        _, _, authority = self.rpartition("/")
+        host, _, _ = authority.rpartition(":")
+        return host.strip("[]")
 
     @property
     def port(self) -> int:
@@ -77,18 +79,21 @@ class Node:
     def on_shared_host(name: str, service: str, host: str, port_base: int, certificates: str = "") -> "Node":
         """Returns a node that shares its machine with others, and therefore has its own port range."""
         spec = SERVICES[service]
-        before = int(name.rpartition("-")[2]) - 1
-        first = port_base + spec.first_port + PORTS_PER_NODE * before
-        if before >= spec.room:
-            first = port_base + spec.further_ports[before - spec.room]
-        ports = {port: first + each.offset for port, each in spec.ports.items()}
+        _, _, number = name.rpartition("-")
+        index = int(number) - 1
+        if index < spec.room:
+            first_port = port_base + spec.first_port + PORTS_PER_NODE * index
+        else:
+            first_port = port_base + spec.further_ports[index - spec.room]
+        ports = {port_name: first_port + port.offset for port_name, port in spec.ports.items()}
         return Node(name, spec, host, ports, certificates=certificates)
 
     @staticmethod
     def for_dedicated_host(name: str, service: str) -> "Node":
         """Returns a node in its own container or simulated host, with its name as host and the standard ports."""
         spec = SERVICES[service]
-        return Node(name, spec, name, {port: each.standard for port, each in spec.ports.items()}, "0.0.0.0")  # noqa: S104
+        ports = {port_name: port.standard for port_name, port in spec.ports.items()}
+        return Node(name, spec, host=name, ports=ports, listen_host="0.0.0.0")  # noqa: S104
 
     def address(self, port: str) -> Address:
         return join_address(self.host, self.ports[port])
@@ -100,15 +105,12 @@ class Node:
     def endpoints(self) -> dict[str, Address]:
         client = self.address("client")
         spec = self.service
-        return {
-            **{protocol: self._url(scheme, client) for protocol, scheme in spec.endpoints.items()},
-            **{
-                port: self._url(each.scheme, self.address(port))
-                for port, each in spec.more_ports.items()
-                if port in self.ports
-            },
-            "admin": self._url("http://", self.address("admin")),
-        }
+        endpoints = {protocol: self._url(scheme, client) for protocol, scheme in spec.endpoints.items()}
+        for port_name, port in spec.more_ports.items():
+            if port_name in self.ports:
+                endpoints[port_name] = self._url(port.scheme, self.address(port_name))
+        endpoints["admin"] = self._url("http://", self.address("admin"))
+        return endpoints
 
     @property
     def client_certificate(self) -> ClientCertificate | None:
@@ -116,12 +118,17 @@ class Node:
         return client_certificate(self.certificates)
 
     def _url(self, scheme: str, address: str) -> Address:
-        return Address(f"{ENCRYPTED.get(scheme, scheme) if self.certificates else scheme}{address}")
+        if self.certificates:
+            scheme = ENCRYPTED.get(scheme, scheme)
+        return Address(f"{scheme}{address}")
 
 
 def client_certificate(directory: str) -> ClientCertificate | None:
     """Returns the paths of the operator's certificate files, or None if there is no certificate authority."""
-    return ClientCertificate(*(f"{directory}/{name}" for name in CLIENT_FILES)) if directory else None
+    if not directory:
+        return None
+    paths = [f"{directory}/{name}" for name in CLIENT_FILES]
+    return ClientCertificate(*paths)
 
 
 def join_address(host: str, port: int) -> Address:
@@ -138,36 +145,41 @@ def build_node_config(node: Node, nodes: Sequence[Node], *, cluster: str, data_d
 
     def set_option(path: str, value: str | Sequence[str]) -> None:
         section, _, key = path.partition(".")
-        at = document.setdefault(section, {})
-        assert isinstance(at, dict)
-        at[key] = str(value) if isinstance(value, str) else [str(each) for each in value]
+        table = document.setdefault(section, {})
+        assert isinstance(table, dict)
+        table[key] = str(value) if isinstance(value, str) else [str(item) for item in value]
 
     for name, port in spec.ports.items():
-        set_option(port.key, [node.listen_address(name)] if port.takes_list else node.listen_address(name))
+        address = node.listen_address(name)
+        set_option(port.key, [address] if port.takes_list else address)
     set_option(f"{spec.name}.advertise", node.address("client"))
     if spec.has_members or spec.runs_external_server:
-        members = [
-            f"{other.name}={other.address('peer')}"
-            for other in nodes
-            if other.service.name == spec.name and (not other.member_id or other.name == node.name)
-        ]
+        members = []
+        for other in nodes:
+            is_initial_member = not other.member_id
+            if other.service.name == spec.name and (is_initial_member or other.name == node.name):
+                members.append(f"{other.name}={other.address('peer')}")
         set_option(f"{spec.name}.members", members)
     if spec.has_members:
         if node.member_id:
             set_option(f"{spec.name}.member_id", node.member_id)
-        elif added := [other for other in _active_nodes_of_service(nodes, spec.name) if other.member_id]:
-            entries = [f"{other.name}={other.member_id}@{other.address('peer')}" for other in added]
-            set_option(f"{spec.name}.added_members", entries)
+        else:
+            added = [other for other in _active_nodes_of_service(nodes, spec.name) if other.member_id]
+            if added:
+                entries = [f"{other.name}={other.member_id}@{other.address('peer')}" for other in added]
+                set_option(f"{spec.name}.added_members", entries)
         set_option(f"{spec.name}.cluster_token", cluster)
     for key, (service, port_name) in spec.needs.items():
         set_option(key, [other.address(port_name) for other in _active_nodes_of_service(nodes, service)])
     set_option("membership.advertise", node.address("membership"))
-    set_option("membership.seeds", [other.address("membership") for other in nodes if not other.has_left][:SEEDS])
+    gossip_addresses = [other.address("membership") for other in nodes if not other.has_left]
+    set_option("membership.seeds", gossip_addresses[:SEEDS])
     set_option("membership.cluster", cluster)
     set_option("membership.keys_file", keys_file)
     if keys_file:
+        directory, _, _ = keys_file.rpartition("/")
         for secret in (*spec.secrets, *spec.secret_files):
-            set_option(spec.secret_file_setting(secret), f"{keys_file.rpartition('/')[0]}/{secret}")
+            set_option(spec.secret_file_setting(secret), f"{directory}/{secret}")
     if node.users_keys_file:
         set_option("users.kv_peers", [other.address("peer") for other in _active_nodes_of_service(nodes, "kv")])
     if node.certificates:
