@@ -34,7 +34,7 @@ class BalancedStream:
         """Creates a streaming method. `kind` is `unary_stream`, `stream_unary` or `stream_stream`."""
         self._pool = pool
         self._kind = kind
-        self._converters = (method, serialize, deserialize)
+        self._method_arguments = (method, serialize, deserialize)
 
     def __call__(
         self,
@@ -62,7 +62,7 @@ class BalancedStream:
             name="balanced-stream",
         )
         # Mark the exception as retrieved. Readers of the call still get it; an unread call logs nothing.
-        task.add_done_callback(lambda ended: None if ended.cancelled() else ended.exception() and None)
+        task.add_done_callback(_retrieve_exception)
         return DeferredCall(task, timeout, pool.loop, writer)
 
     def _start_call(
@@ -76,7 +76,7 @@ class BalancedStream:
         pool = self._pool
         starter = target.starters.get(self)
         if starter is None:
-            starter = target.starters[self] = getattr(target.channel, self._kind)(*self._converters)
+            starter = target.starters[self] = getattr(target.channel, self._kind)(*self._method_arguments)
         pool.record_call_start(target)
         call = starter(request, timeout=timeout, metadata=metadata, compression=compression)
         call.add_done_callback(lambda ended: pool.record_call_end(target, _status_code(ended)))
@@ -94,24 +94,29 @@ class BalancedStream:
     ) -> Any:
         pool = self._pool
         deadline_s = None if timeout is None else pool.clock.monotonic_s() + timeout
-        found = await pool.acquire(key, wait_for_ready=wait_for_ready, deadline_s=deadline_s)
-        if not isinstance(found, SubChannel):
-            raise unsent_call_error(found, pool.unavailable_reason())
+        target = await pool.acquire(key, wait_for_ready=wait_for_ready, deadline_s=deadline_s)
+        if not isinstance(target, SubChannel):
+            raise unsent_call_error(target, pool.unavailable_reason())
         left_s = None if deadline_s is None else max(0.0, deadline_s - pool.clock.monotonic_s())
-        return self._start_call(found, request, left_s, metadata, compression)
+        return self._start_call(target, request, left_s, metadata, compression)
+
+
+def _retrieve_exception(task: "asyncio.Task[Any]") -> None:
+    if not task.cancelled():
+        task.exception()
 
 
 def _status_code(call: "grpc.aio.Call") -> grpc.StatusCode | None:
     """Returns the status of a finished call, or None if it was cancelled locally."""
     if call.cancelled():
         return None
-    asked = call.code()
+    coroutine = call.code()
     try:
         # The call has finished, so the coroutine does not suspend. Neither engine has a synchronous accessor.
-        asked.send(None)
-    except StopIteration as answer:
-        return cast(grpc.StatusCode, answer.value)
-    asked.close()
+        coroutine.send(None)
+    except StopIteration as result:
+        return cast(grpc.StatusCode, result.value)
+    coroutine.close()
     return None
 
 
@@ -194,7 +199,7 @@ def balanced_channel(
     The channel connects to all endpoints immediately and reconnects after failures. Calls wait for the first
     connection. If no endpoint is reachable, they fail with UNAVAILABLE unless they set `wait_for_ready`.
     """
-    asyncio.get_running_loop()
+    asyncio.get_running_loop()  # Raises RuntimeError if there is none.
     return BalancedChannel(
         ChannelPool(source, balancer, options or BalancedOptions(), net=net, random=random, clock=clock)
     )

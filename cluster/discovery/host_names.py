@@ -36,36 +36,35 @@ class HostNameSource(BackgroundEndpointSource):
     def __init__(self, endpoints: Sequence[Endpoint], look_up: LookUp | None = None) -> None:
         self._configured = endpoints
         self._look_up = look_up or resolve_preferred_family
-        self._found: dict[str, Sequence[str]] = {}
+        self._addresses_by_host: dict[str, Sequence[str]] = {}
         super().__init__(EndpointSet.from_endpoints(endpoints))
 
     async def _run(self) -> None:
         hosts = {split_address(endpoint.address)[0] for endpoint in self._configured}
         hosts = {host for host in hosts if not _is_ip_address(host)}
         while hosts:
-            await asyncio.gather(*(self._resolve_host_names(host) for host in sorted(hosts)))
-            self.publish(
-                EndpointSet.from_endpoints(
-                    found for endpoint in self._configured for found in self._expand_resolved_addresses(endpoint)
-                )
-            )
+            await asyncio.gather(*(self._resolve_host(host) for host in sorted(hosts)))
+            endpoints = []
+            for endpoint in self._configured:
+                endpoints += self._expand_resolved_addresses(endpoint)
+            self.publish(EndpointSet.from_endpoints(endpoints))
             await asyncio.sleep(RESOLVE_INTERVAL_S)
 
-    async def _resolve_host_names(self, host: str) -> None:
+    async def _resolve_host(self, host: str) -> None:
         try:
             async with asyncio.timeout(RESOLVE_TIMEOUT_S):
-                self._found[host] = await self._look_up(host)
+                self._addresses_by_host[host] = await self._look_up(host)
         except (OSError, UnicodeError) as error:  # TimeoutError is an OSError; UnicodeError means a label is too long.
             _log.warning("failed to resolve a host name", extra={"host": host, "reason": str(error)})
 
     def _expand_resolved_addresses(self, endpoint: Endpoint) -> list[Endpoint]:
         host, port = split_address(endpoint.address)
-        found = self._found.get(host, ())
-        if len(found) < 2:
+        addresses = self._addresses_by_host.get(host, ())
+        if len(addresses) < 2:
             return [endpoint]
         return [
-            replace(endpoint, address=join_address(each, port), metadata={**endpoint.metadata, NAME: host})
-            for each in found
+            replace(endpoint, address=join_address(address, port), metadata={**endpoint.metadata, NAME: host})
+            for address in addresses
         ]
 
 
@@ -103,12 +102,13 @@ class DnsCachingNet:
                 await asyncio.wait([lookup], timeout=CACHED_WAIT_S_MAX)
         if host in self._cache:
             return self._cache[host]
-        found = await asyncio.shield(lookup)
-        if isinstance(found, Exception):
-            raise found
-        return found
+        result = await asyncio.shield(lookup)
+        if isinstance(result, Exception):
+            raise result
+        return result
 
     async def _look_up_and_cache(self, host: str) -> Sequence[str] | OSError | UnicodeError:
+        """Returns the addresses, or the error. It does not raise the error, because the task may have no waiter."""
         try:
             self._cache[host] = await self._look_up(host)
         except (OSError, UnicodeError) as error:
@@ -130,11 +130,15 @@ async def resolve_preferred_family(host: str) -> Sequence[str]:
 
     A server often has addresses in both families, so only the family that the resolver prefers is used (RFC 6724).
     """
-    found = await resolve_all_addresses(host)
-    return tuple(address for address in found if (":" in address) is (":" in found[0]))
+    addresses = await resolve_all_addresses(host)
+    if not addresses:
+        return ()
+    prefers_ipv6 = ":" in addresses[0]
+    return tuple(address for address in addresses if (":" in address) == prefers_ipv6)
 
 
 async def resolve_all_addresses(host: str) -> Sequence[str]:
     """Returns all addresses from the system resolver, in order of preference."""
-    found = await asyncio.get_running_loop().getaddrinfo(host, None)
-    return tuple(dict.fromkeys(str(address[0]) for *_, address in found))
+    results = await asyncio.get_running_loop().getaddrinfo(host, None)
+    addresses = [str(socket_address[0]) for *_, socket_address in results]
+    return tuple(dict.fromkeys(addresses))

@@ -123,9 +123,10 @@ class ChannelPool(EndpointPool[SubChannel]):
         self._draining = DrainingChannels()
         self._sweeper: asyncio.TimerHandle | None = None
         self._source = source
-        self._is_known = False
+        self._has_discovered = False
+        """Whether the source has published its first endpoint set."""
         self._subscription = source.subscribe(self._on_endpoints_changed)
-        self._known_by_s = now_s + options.resolve_s_max
+        self._discovery_deadline_s = now_s + options.resolve_s_max
         if source.current.is_known:
             self._on_endpoints_changed(source.current)
         self._schedule_outlier_sweep()
@@ -150,6 +151,7 @@ class ChannelPool(EndpointPool[SubChannel]):
         target.in_flight -= 1
         self.in_flight -= 1
         if code is OK:
+            # The usual case updates the record directly, which saves a call.
             record = target.record
             record.successes += 1
             record.consecutive = 0
@@ -181,21 +183,24 @@ class ChannelPool(EndpointPool[SubChannel]):
                 now_s = self.clock.monotonic_s()
                 until_s = deadline_s
                 if not wait_for_ready:
-                    if not self._is_known:
-                        if now_s >= self._known_by_s:
+                    if not self._has_discovered:
+                        if now_s >= self._discovery_deadline_s:
                             return grpc.StatusCode.UNAVAILABLE
-                        until_s = self._known_by_s if deadline_s is None else min(self._known_by_s, deadline_s)
+                        until_s = self._discovery_deadline_s
+                        if deadline_s is not None:
+                            until_s = min(until_s, deadline_s)
                     elif not self.is_pending:
                         return grpc.StatusCode.UNAVAILABLE
                 if deadline_s is not None and now_s >= deadline_s:
                     return grpc.StatusCode.DEADLINE_EXCEEDED
-                await self._wait_for_change(None if until_s is None else max(0.001, until_s - now_s))
+                wait_s = None if until_s is None else max(0.001, until_s - now_s)
+                await self._wait_for_change(wait_s)
         finally:
             self.waiting -= 1
 
     def unavailable_reason(self) -> str:
         name = self.options.name or "the service"
-        if not self._is_known:
+        if not self._has_discovered:
             return f"the endpoints of {name} have not been discovered yet"
         if not self.targets:
             return f"{name} has no endpoints"
@@ -207,7 +212,7 @@ class ChannelPool(EndpointPool[SubChannel]):
         """Applies a new endpoint set. Connections to remaining endpoints are kept; the others are drained."""
         if self.is_closed or not endpoints.is_known:
             return
-        self._is_known = True
+        self._has_discovered = True
         for target in self.replace_endpoints(endpoints, self.clock.monotonic_s()):
             target.watcher.cancel()
             self._draining.add(target.channel, target.address, self.options.drain_s)
@@ -223,15 +228,15 @@ class ChannelPool(EndpointPool[SubChannel]):
     async def _watch_connectivity(self, target: SubChannel) -> None:
         channel = target.channel
         while (state := channel.get_state(try_to_connect=True)) is not _Connectivity.SHUTDOWN:
-            reach = target.connectivity
+            connectivity = target.connectivity
             if state is _Connectivity.READY:
-                reach = EndpointConnectivity.READY
+                connectivity = EndpointConnectivity.READY
             elif state is _Connectivity.TRANSIENT_FAILURE:
-                reach = EndpointConnectivity.AWAY
-            elif reach is EndpointConnectivity.READY:
-                reach = EndpointConnectivity.LOST
-            if reach is not target.connectivity:
-                target.connectivity = reach
+                connectivity = EndpointConnectivity.AWAY
+            elif connectivity is EndpointConnectivity.READY:
+                connectivity = EndpointConnectivity.LOST
+            if connectivity is not target.connectivity:
+                target.connectivity = connectivity
                 self._has_changed = True
                 self._wake_waiters()
             await channel.wait_for_state_change(state)
@@ -270,10 +275,10 @@ class ChannelPool(EndpointPool[SubChannel]):
         """Returns the best connectivity state among the endpoints (READY is best), as gRPC's own balancers do."""
         if self.is_closed:
             return _Connectivity.SHUTDOWN
-        reaches = {target.connectivity for target in self}
-        if EndpointConnectivity.READY in reaches:
+        states = {target.connectivity for target in self}
+        if EndpointConnectivity.READY in states:
             return _Connectivity.READY
-        if not self._is_known or EndpointConnectivity.NEW in reaches or EndpointConnectivity.LOST in reaches:
+        if not self._has_discovered or EndpointConnectivity.NEW in states or EndpointConnectivity.LOST in states:
             return _Connectivity.CONNECTING
         return _Connectivity.TRANSIENT_FAILURE
 

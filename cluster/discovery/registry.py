@@ -63,7 +63,8 @@ class WatchedInstances:
     def __init__(self, accepts: InstanceFilter | None = None) -> None:
         self._accepts = accepts
         self._instances: dict[tuple[str, str], Endpoint | None] = {}
-        self._has_begun = False
+        """The endpoints by node and instance ID. None stands for an instance with an invalid address."""
+        self._has_snapshot = False
         self.index = 0
         """The registry index up to which the watch stream has delivered all changes."""
         self.is_stale = False
@@ -80,8 +81,8 @@ class WatchedInstances:
         """
         if response.is_snapshot:
             self._instances.clear()
-            self._has_begun = True
-        elif not self._has_begun:
+            self._has_snapshot = True
+        elif not self._has_snapshot:
             raise WatchProtocolError("changes came before a snapshot")
         for key in response.removed:
             self._instances.pop((key.node, key.id), None)
@@ -103,19 +104,19 @@ class WatchedInstances:
         return EndpointSet.from_endpoints(endpoint for endpoint in self._instances.values() if endpoint is not None)
 
 
-def endpoint_from_proto(told: pb.Endpoint) -> Endpoint | None:
+def endpoint_from_proto(message: pb.Endpoint) -> Endpoint | None:
     """Converts a registry endpoint message to an endpoint, or returns None if it has no usable address."""
-    instance = told.instance
-    host = told.address or instance.address
+    instance = message.instance
+    host = message.address or instance.address
     try:
         address = check_address(f"[{host}]:{instance.port}" if ":" in host else f"{host}:{instance.port}")
     except ValueError:
         return None
     weight = 1
     if instance.HasField("weights"):
-        weight = instance.weights.warning if told.health == pb.WARNING else instance.weights.passing
+        weight = instance.weights.warning if message.health == pb.WARNING else instance.weights.passing
     metadata = dict(instance.metadata)
-    health = _HEALTH.get(told.health, EndpointHealth.UNKNOWN)
+    health = _HEALTH.get(message.health, EndpointHealth.UNKNOWN)
     return Endpoint(address, min(weight, WEIGHT_MAX), metadata.get(ZONE_KEY, ""), health, metadata)
 
 
@@ -157,8 +158,11 @@ class RegistrySource(BackgroundEndpointSource):
         self._clock = clock
         self._address_index = random.integer(0, ADDRESSES_MAX)
         self._index = 0
+        """The registry index of the published set."""
         self._suspicious_since_s: float | None = None
+        """The time of the first suspicious set since the last accepted one, or None."""
         self.is_watch_established = False
+        """Whether the current stream has delivered a complete set."""
         self.failures = 0
         self.suspicious_sets = 0
 
@@ -168,13 +172,13 @@ class RegistrySource(BackgroundEndpointSource):
 
     async def _run(self) -> None:
         """Follows the registry, reconnecting to the next process whenever a stream ends."""
-        pauses = 0
+        reconnections = 0
         while True:
-            known = self._registry_addresses()
-            if not known:
+            addresses = self._registry_addresses()
+            if not addresses:
                 await asyncio.sleep(ADDRESS_POLL_INTERVAL_S)
                 continue
-            address = known[self._address_index % len(known)]
+            address = addresses[self._address_index % len(addresses)]
             began_s = self._clock.monotonic_s()
             try:
                 await self._run_watch_stream(address)
@@ -187,10 +191,10 @@ class RegistrySource(BackgroundEndpointSource):
             finally:
                 self.is_watch_established = False
             if self._clock.monotonic_s() - began_s >= STEADY_S:
-                pauses = 0
+                reconnections = 0
             self._address_index += 1
-            await asyncio.sleep(BACKOFF.delay_s(pauses, self._random))
-            pauses += 1
+            await asyncio.sleep(BACKOFF.delay_s(reconnections, self._random))
+            reconnections += 1
 
     def _registry_addresses(self) -> list[str]:
         """Returns the current registry addresses. They are external input, so malformed ones are skipped."""
@@ -208,20 +212,20 @@ class RegistrySource(BackgroundEndpointSource):
         """
         channel = create_channel(address, _OPTIONS, net=self._net, random=self._random)
         loop = asyncio.get_running_loop()
-        until_s: float | None = loop.time() + FIRST_SET_TIMEOUT_S
+        deadline_s: float | None = loop.time() + FIRST_SET_TIMEOUT_S
         view = WatchedInstances(self._accepts)
         try:
             call = RegistryStub(channel).Watch(self._request)
             while True:
-                async with asyncio.timeout_at(until_s):
+                async with asyncio.timeout_at(deadline_s):
                     endpoints = await self._read_response(call, view)
                 if endpoints is None:
                     continue
-                is_believed = self._publish_if_trusted(endpoints, view.index, is_stale=view.is_stale)
-                if is_believed and not view.is_stale:
-                    until_s = None
-                elif until_s is None or not self.is_watch_established:
-                    until_s = loop.time() + RECHECK_S
+                is_published = self._publish_if_trusted(endpoints, view.index, is_stale=view.is_stale)
+                if is_published and not view.is_stale:
+                    deadline_s = None  # Stay with this process.
+                elif deadline_s is None or not self.is_watch_established:
+                    deadline_s = loop.time() + RECHECK_S  # Leave it then, unless it sends a trusted set first.
                 self.is_watch_established = True
         except TimeoutError:
             if not self.is_watch_established:
@@ -239,9 +243,8 @@ class RegistrySource(BackgroundEndpointSource):
 
     def _publish_if_trusted(self, endpoints: EndpointSet, index: int, *, is_stale: bool) -> bool:
         """Publishes endpoints and returns True, unless the set just became empty or its registry index decreased."""
-        known = self._current
-        is_doubtful = index < self._index or not endpoints.endpoints
-        if is_doubtful and (known.endpoints or is_stale):
+        is_suspicious = index < self._index or not endpoints.endpoints
+        if is_suspicious and (self._current.endpoints or is_stale):
             now_s = self._clock.monotonic_s()
             if self._suspicious_since_s is None:
                 self._suspicious_since_s = now_s

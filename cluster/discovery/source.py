@@ -122,10 +122,10 @@ def as_endpoint_source(endpoints: EndpointSource | Sequence[str]) -> EndpointSou
 
 
 def _to_endpoint_set(endpoints: Iterable[Endpoint | str]) -> EndpointSet:
-    made = [Endpoint(endpoint) if isinstance(endpoint, str) else endpoint for endpoint in endpoints]
-    for endpoint in made:
+    converted = [Endpoint(endpoint) if isinstance(endpoint, str) else endpoint for endpoint in endpoints]
+    for endpoint in converted:
         check_address(endpoint.address)
-    return EndpointSet.from_endpoints(made)
+    return EndpointSet.from_endpoints(converted)
 
 
 class CompositeSource(EndpointSource):
@@ -158,16 +158,15 @@ class CompositeSource(EndpointSource):
 
     def _merge_endpoints(self) -> EndpointSet:
         fallback = self._fallback.current
-        better = self._preferred.current
-        is_usable = any(endpoint.health is not EndpointHealth.UNHEALTHY for endpoint in better.endpoints)
+        preferred = self._preferred.current
+        is_usable = any(endpoint.health is not EndpointHealth.UNHEALTHY for endpoint in preferred.endpoints)
         if not is_usable:
             # The preferred set is empty or entirely unhealthy, so the configured addresses may be more accurate.
-            if fallback.endpoints or not better.is_known:
+            if fallback.endpoints or not preferred.is_known:
                 return fallback
-            return better
+            return preferred
         if not self._keeps_fallback:
-            return better
-        known = set(better.addresses)
-        return EndpointSet.from_endpoints(
-            (*better.endpoints, *(endpoint for endpoint in fallback.endpoints if endpoint.address not in known))
-        )
+            return preferred
+        known = set(preferred.addresses)
+        additional = [endpoint for endpoint in fallback.endpoints if endpoint.address not in known]
+        return EndpointSet.from_endpoints((*preferred.endpoints, *additional))

@@ -51,7 +51,7 @@ class BalancedUnaryUnary(grpc.aio.UnaryUnaryMultiCallable):  # type: ignore[type
         deserialize: Callable[[bytes], object] | None,
     ) -> None:
         self.pool = pool
-        self._converters = (method, serialize, deserialize)
+        self._method_arguments = (method, serialize, deserialize)
 
     def __call__(
         self,
@@ -77,7 +77,7 @@ class BalancedUnaryUnary(grpc.aio.UnaryUnaryMultiCallable):  # type: ignore[type
     def multicallable_for_endpoint(self, target: SubChannel) -> Starter:
         starter = target.starters.get(self)
         if starter is None:
-            starter = target.starters[self] = target.channel.unary_unary(*self._converters)
+            starter = target.starters[self] = target.channel.unary_unary(*self._method_arguments)
         return starter
 
 
@@ -88,13 +88,16 @@ class BalancedUnaryCall(grpc.aio.UnaryUnaryCall):  # type: ignore[type-arg]
     _inner: "grpc.aio.UnaryUnaryCall[Any, Any] | None" = None
     """The underlying gRPC call of the latest attempt, or None before the first attempt."""
     _target: SubChannel | None = None
+    """The endpoint of the attempt in progress, or None between attempts."""
     _tried: tuple[SubChannel, ...] = _NONE_TRIED
     _deadline_s: float | None = None
     _is_driven = False
+    """Whether `_run_attempts` was started by a caller or by `_task`, or must never start after a cancellation."""
     _is_cancelled = False
     _response: object = None
     _error: grpc.aio.AioRpcError | None = None
     _task: "asyncio.Task[object] | None" = None
+    """The task that drives the call, or None if the awaiting caller does."""
 
     def __init__(
         self,
@@ -186,23 +189,22 @@ class BalancedUnaryCall(grpc.aio.UnaryUnaryCall):  # type: ignore[type-arg]
             # Wait for an endpoint that is still connecting. Endpoints that were already tried are eligible again if the
             # call set `wait_for_ready` or all endpoints have been tried.
             retry_all = self._wait_for_ready or len(self._tried) >= len(pool.targets)
-            found = await self._acquire_endpoint(_NONE_TRIED if retry_all else self._tried)
+            acquired = await self._acquire_endpoint(_NONE_TRIED if retry_all else self._tried)
             if self._is_cancelled:
                 raise asyncio.CancelledError
-            if not isinstance(found, SubChannel):
+            if not isinstance(acquired, SubChannel):
                 raise error
-            next_target = found
+            next_target = acquired
         pool.retries += 1
-        self.send(
-            next_target, self._remaining_s(), (*as_pairs(self._metadata), (PREVIOUS_ATTEMPTS, str(len(self._tried))))
-        )
+        metadata = (*as_pairs(self._metadata), (PREVIOUS_ATTEMPTS, str(len(self._tried))))
+        self.send(next_target, self._remaining_s(), metadata)
 
     async def _send_when_ready(self) -> None:
         """Waits for an endpoint and sends the request. Raises AioRpcError if none is available."""
-        found = await self._acquire_endpoint(_NONE_TRIED)
-        if not isinstance(found, SubChannel):
-            raise unsent_call_error(found, self._pool.unavailable_reason())
-        self.send(found, self._remaining_s(), self._metadata)
+        acquired = await self._acquire_endpoint(_NONE_TRIED)
+        if not isinstance(acquired, SubChannel):
+            raise unsent_call_error(acquired, self._pool.unavailable_reason())
+        self.send(acquired, self._remaining_s(), self._metadata)
 
     async def _acquire_endpoint(self, tried: tuple[SubChannel, ...]) -> SubChannel | grpc.StatusCode:
         return await self._pool.acquire(
@@ -302,7 +304,9 @@ class BalancedUnaryCall(grpc.aio.UnaryUnaryCall):  # type: ignore[type-arg]
         return cast(str, await self._final_status_field("details", LOCALLY_CANCELLED))
 
     async def debug_error_string(self) -> str:
-        return f"{(await self.code()).name}: {await self.details()}"
+        code = await self.code()
+        details = await self.details()
+        return f"{code.name}: {details}"
 
     async def wait_for_connection(self) -> None:
         """Waits until an endpoint is connected. Raises AioRpcError if the call fails first."""
