@@ -145,7 +145,9 @@ def job_item(name: str, item: str) -> Iterator[None]:
         yield
     except Exception as error:
         task = asyncio.current_task()
-        if (monitor := _monitor_for(error)) is None or (task is not None and task.cancelling()):
+        monitor = _monitor_for(error)
+        is_cancelling = task is not None and task.cancelling() > 0
+        if monitor is None or is_cancelling:
             raise
         monitor.item_failed(name, item, error)
 
@@ -153,7 +155,9 @@ def job_item(name: str, item: str) -> Iterator[None]:
 def _monitor_for(error: Exception) -> JobMonitor | None:
     """Returns the monitor to report an error to, or None if the error must propagate."""
     monitor = _MONITOR.get()
-    return None if monitor is None or monitor.fail_fast or _is_fatal(error) else monitor
+    if monitor is None or monitor.fail_fast or _is_fatal(error):
+        return None
+    return monitor
 
 
 def _is_fatal(error: BaseException) -> bool:
