@@ -132,13 +132,15 @@ def membership_options(section: MembershipSection, name: str) -> MembershipOptio
     """Returns the membership options of member `name`, or None if membership is disabled. Raises ValueError."""
     if not section.listen:
         return None
-    is_coarse = not (section.probe_interval_ms % COARSE_TICK_MS or section.probe_timeout_ms % COARSE_TICK_MS)
+    is_coarse = section.probe_interval_ms % COARSE_TICK_MS == 0 and section.probe_timeout_ms % COARSE_TICK_MS == 0
     tick_ms = section.tick_ms or (COARSE_TICK_MS if is_coarse else FINE_TICK_MS)
     timeout_ticks = max(1, round(section.probe_timeout_ms / tick_ms))
     interval_ticks = max(2, round(section.probe_interval_ms / tick_ms))
     if 2 * timeout_ticks > interval_ticks:
         raise ValueError("membership.probe_timeout_ms must be at most half of membership.probe_interval_ms")
-    nack_ticks = min(max(1, int(NACK_SHARE * timeout_ticks)), interval_ticks - timeout_ticks - 1)
+    nack_ticks_max = interval_ticks - timeout_ticks - 1  # The nack must be sent before the probe's interval ends.
+    nack_ticks = max(1, int(NACK_SHARE * timeout_ticks))
+    nack_ticks = min(nack_ticks, nack_ticks_max)
     swim = SwimConfig(
         probe_interval_ticks=interval_ticks,
         probe_timeout_ticks=timeout_ticks,

@@ -38,7 +38,10 @@ class StateExchange:
         self.contacts = 0
         """Total number of exchanges with other members."""
         self._interval_ticks = core.config.first_sync_ticks or core.config.sync_ticks
-        self._next_tick = core.config.first_sync_ticks or core.random(0, core.config.sync_ticks) + 1
+        if core.config.first_sync_ticks:
+            self._next_tick = core.config.first_sync_ticks
+        else:
+            self._next_tick = core.random(0, core.config.sync_ticks) + 1
         self._reconnect_tick = core.random(0, core.config.reconnect_ticks) + 1
 
     def set_seeds(self, seeds: Iterable[MemberAddress]) -> None:
@@ -99,10 +102,8 @@ class StateExchange:
             self._merger.apply_update(update, exchanged=True, spread=spread)
         if not state.reply_wanted:
             return None
-        return encode(
-            MemberListState(core.own.name, reply_wanted=False),
-            self._encode_differences({item.name: item for item in updates}),
-        )
+        peer_updates = {update.name: update for update in updates}
+        return encode(MemberListState(core.own.name, reply_wanted=False), self._encode_differences(peer_updates))
 
     def _send_digest_offer(self, target: MemberAddress) -> None:
         core = self._core
@@ -111,17 +112,18 @@ class StateExchange:
 
     def _encode_differences(self, known: dict[str, Update]) -> list[bytes]:
         """Encodes the state of each member whose entry in `known` is missing or differs from the local one."""
-        return [
-            encode_update(record)
-            for member in self._core.members.by_name.values()
-            if (record := _member_to_update(member, self._core.own.name)) != known.get(member.name)
-        ]
+        differences = []
+        for member in self._core.members.by_name.values():
+            update = _member_to_update(member, self._core.own.name)
+            if update != known.get(member.name):
+                differences.append(encode_update(update))
+        return differences
 
     def _interval_multiplier(self) -> int:
-        living = self._core.members.live_count
-        if living <= SCALE_FROM_MEMBERS:
+        live_count = self._core.members.live_count
+        if live_count <= SCALE_FROM_MEMBERS:
             return 1
-        return 1 + math.ceil(math.log2(living / SCALE_FROM_MEMBERS))
+        return 1 + math.ceil(math.log2(live_count / SCALE_FROM_MEMBERS))
 
     def _contact_failed_member(self) -> None:
         """Contacts a failed member or an absent seed. Cluster-wide, each is tried about once per `reconnect_ticks`."""
@@ -131,8 +133,11 @@ class StateExchange:
         if self._seeds:
             live_addresses = {member.details.address for member in members.by_name.values() if member.is_live}
             failed += [seed for seed in self._seeds if seed not in live_addresses]
+        if not failed:
+            return
+        # The live members share the attempts: each makes one with the probability len(failed) / others.
         others = members.live_count - 1
-        if failed and (others <= 0 or core.random(0, others) < len(failed)):
+        if others <= 0 or core.random(0, others) < len(failed):
             self._send_digest_offer(failed[core.random(0, len(failed))])
 
 

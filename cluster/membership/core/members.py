@@ -30,9 +30,9 @@ class MemberList:
         self.digest = 0
         self.live_count = 0
         """The number of live members, including the local one."""
-        self._max = members_max
+        self._members_max = members_max
         self._random = random
-        self._next = 0
+        self._ring_position = 0
         self._departed: dict[str, int] = {}
         """Members that failed or left, with the tick at which they did; oldest first."""
         self.by_name[own.name] = own
@@ -43,7 +43,8 @@ class MemberList:
 
     def insert(self, update: Update, details: MemberDetails, tick: int) -> SwimMember | None:
         """Adds a member and returns it, or returns None if the member list is full."""
-        if len(self.by_name) >= self._max:
+        if len(self.by_name) >= self._members_max:
+            # Only a live member can take the place of the one that departed first.
             oldest = next((name for name in self._departed if name != self.own.name), None)
             if oldest is None or update.status > Status.SUSPECT:
                 return None
@@ -63,7 +64,7 @@ class MemberList:
     ) -> None:
         if member.is_live:
             self._remove_from_digest(member)
-        was_living = member.is_live
+        was_live = member.is_live
         if status != member.status:
             member.status = status
             member.changed_tick = tick
@@ -72,11 +73,11 @@ class MemberList:
             member.details = details
         if member.is_live:
             self._add_to_digest(member)
-            if not was_living:
+            if not was_live:
                 self._departed.pop(member.name, None)
                 if member.name not in self.ring:
                     self._insert_into_probe_order(member.name)
-        elif was_living:
+        elif was_live:
             self._departed[member.name] = tick
 
     def set_details(self, member: SwimMember, details: MemberDetails) -> None:
@@ -101,17 +102,18 @@ class MemberList:
 
     def departed_with_status(self, status: Status) -> list[SwimMember]:
         """Returns the members with `status`, which is FAILED or LEFT."""
-        return [member for name in self._departed if (member := self.by_name[name]).status is status]
+        departed = [self.by_name[name] for name in self._departed]
+        return [member for member in departed if member.status is status]
 
     def next_probe_target(self) -> SwimMember | None:
         """Returns the next member to probe, or None if there is none."""
         for _ in range(len(self.ring) + 1):
-            if self._next >= len(self.ring):
+            if self._ring_position >= len(self.ring):
                 self._shuffle_probe_order()
                 if not self.ring:
                     return None
-            member = self.by_name.get(self.ring[self._next])
-            self._next += 1
+            member = self.by_name.get(self.ring[self._ring_position])
+            self._ring_position += 1
             if member is not None and member.is_live:
                 return member
         return None
@@ -125,9 +127,9 @@ class MemberList:
         for index in range(len(ring)):
             if len(chosen) == count:
                 break
-            at = self._random(index, len(ring))
-            name = moved.get(at, ring[at])
-            moved[at] = moved.get(index, ring[index])
+            position = self._random(index, len(ring))
+            name = moved.get(position, ring[position])
+            moved[position] = moved.get(index, ring[index])
             member = self.by_name.get(name)
             if member is not None and member.is_live and name not in but:
                 chosen.append(member)
@@ -136,17 +138,21 @@ class MemberList:
     def _insert_into_probe_order(self, name: str) -> None:
         ring = self.ring
         ring.append(name)
-        at = self._random(0, len(ring))
-        ring[at], ring[-1] = ring[-1], ring[at]
+        position = self._random(0, len(ring))
+        ring[position], ring[-1] = ring[-1], ring[position]
 
     def _shuffle_probe_order(self) -> None:
         """Starts a new round: drops failed and departed members and shuffles the rest (Fisher-Yates)."""
-        ring = [name for name in self.ring if (member := self.by_name.get(name)) is not None and member.is_live]
+        ring = []
+        for name in self.ring:
+            member = self.by_name.get(name)
+            if member is not None and member.is_live:
+                ring.append(name)
         for end in range(len(ring) - 1, 0, -1):
-            at = self._random(0, end + 1)
-            ring[at], ring[end] = ring[end], ring[at]
+            position = self._random(0, end + 1)
+            ring[position], ring[end] = ring[end], ring[position]
         self.ring = ring
-        self._next = 0
+        self._ring_position = 0
 
     def _add_to_digest(self, member: SwimMember) -> None:
         member.mark = _member_hash(member.name, member.incarnation, member.details)

@@ -91,6 +91,7 @@ class NameConflicts:
     def __init__(self, core: SwimState) -> None:
         self._core = core
         self._challenge: _NameConflictProbe | None = None
+        """The probe of an older process with this member's name, or None while there is no conflict."""
 
     @property
     def is_contested(self) -> bool:
@@ -103,18 +104,19 @@ class NameConflicts:
         if own.status is Status.LEFT or core.is_name_taken:
             return
         details = update.details
-        foreign = details is not None and details.instance != own.details.instance
-        known = (own.incarnation, own.status)
-        if (update.incarnation, update.status) <= known and not (foreign and update.incarnation == own.incarnation):
+        is_other_process = details is not None and details.instance != own.details.instance
+        is_newer = (update.incarnation, update.status) > (own.incarnation, own.status)
+        shares_incarnation = is_other_process and update.incarnation == own.incarnation
+        if not is_newer and not shares_incarnation:
             return
-        if foreign and details is not None and update.status <= Status.SUSPECT:
-            older = details.instance < own.details.instance
-            if older and details.address != own.details.address:
+        if is_other_process and details is not None and update.status <= Status.SUSPECT:
+            is_older = details.instance < own.details.instance
+            if is_older and details.address != own.details.address:
                 self._start_probing_older_process(details, update.incarnation)
                 return
         if not core.config.mechanisms.refutation:
             return
-        if update.status in (Status.SUSPECT, Status.FAILED) and not foreign:
+        if update.status in (Status.SUSPECT, Status.FAILED) and not is_other_process:
             core.counters.refutations += 1
             core.health.degrade(1)
         core.broadcast_own_state(max(own.incarnation, update.incarnation) + 1)
@@ -185,12 +187,12 @@ class StateMerger:
         status = update.status
         if exchanged and status is Status.FAILED and member.is_live:
             status = Status.SUSPECT
-        newer = _newer_member_details(update, member)
+        newer_details = _newer_member_details(update, member)
         if (update.incarnation, status) > (member.incarnation, member.status):
-            self._change_status(member, status, update, newer, spread=spread)
+            self._change_status(member, status, update, newer_details, spread=spread)
             return
-        if newer is not None:
-            self._update_details(member, newer)
+        if newer_details is not None:
+            self._update_details(member, newer_details)
         if status is Status.SUSPECT and member.status is Status.SUSPECT and update.incarnation == member.incarnation:
             self._confirm_suspicion(member, update)
 
@@ -228,47 +230,46 @@ class StateMerger:
         self, member: SwimMember, status: Status, update: Update, details: MemberDetails | None, *, spread: bool
     ) -> None:
         core = self._core
-        was = member.status
-        was_living = member.is_live
-        said = member.details
+        old_status = member.status
+        was_live = member.is_live
+        old_details = member.details
         core.members.set_status(member, status, update.incarnation, details, core.now)
         self._suspicions.pop(member.name, None)
         self._deadlines.remove(member.name)
         if spread:
             core.broadcast(_to_gossip_update(update, status))
-        if member.is_live and not was_living:
+        if member.is_live and not was_live:
             core.emit_event(EventKind.JOINED, member)
         elif status is Status.ALIVE:
-            if was is Status.SUSPECT:
+            if old_status is Status.SUSPECT:
                 core.emit_event(EventKind.REFUTED, member)
-            if not member.details.equals_ignoring_incarnation(said):
+            if not member.details.equals_ignoring_incarnation(old_details):
                 core.emit_event(EventKind.UPDATED, member)
-        elif was_living and not member.is_live:
+        elif was_live and not member.is_live:
             core.emit_event(EventKind.FAILED if status is Status.FAILED else EventKind.LEFT, member)
         if status is Status.SUSPECT:
-            self._start_suspicion(member, update, told=was is Status.SUSPECT)
+            self._start_suspicion(member, update, was_suspect=old_status is Status.SUSPECT)
 
     def _update_details(self, member: SwimMember, details: MemberDetails) -> None:
-        said = member.details
+        old_details = member.details
         self._core.members.set_details(member, details)
-        if member.is_live and not details.equals_ignoring_incarnation(said):
+        if member.is_live and not details.equals_ignoring_incarnation(old_details):
             self._core.emit_event(EventKind.UPDATED, member)
 
-    def _start_suspicion(self, member: SwimMember, update: Update, *, told: bool = False) -> None:
+    def _start_suspicion(self, member: SwimMember, update: Update, *, was_suspect: bool = False) -> None:
         core = self._core
         config = self._core.config
-        living = core.members.live_count
-        shortest = min_suspicion_ticks(config.suspicion_factor, living, config.probe_interval_ticks)
-        wanted = config.confirmations if config.mechanisms.shrinking_suspicion else 0
+        live_count = core.members.live_count
+        ticks_min = min_suspicion_ticks(config.suspicion_factor, live_count, config.probe_interval_ticks)
+        ticks_max = ticks_min * config.suspicion_max_factor
+        confirmations = config.confirmations if config.mechanisms.shrinking_suspicion else 0
         # Neither this member nor the suspect can confirm. With too few other members, expect no confirmations.
-        if living - 2 < wanted:
-            wanted = 0
-        suspicion = Suspicion(
-            update.incarnation, core.now, shortest, shortest * config.suspicion_max_factor, wanted, {update.origin}
-        )
+        if live_count - 2 < confirmations:
+            confirmations = 0
+        suspicion = Suspicion(update.incarnation, core.now, ticks_min, ticks_max, confirmations, {update.origin})
         self._suspicions[member.name] = suspicion
         self._deadlines.set(member.name, suspicion.deadline_tick)
-        if not told:
+        if not was_suspect:
             core.emit_event(EventKind.SUSPECT, member)
 
     def _confirm_suspicion(self, member: SwimMember, update: Update) -> None:
@@ -284,13 +285,12 @@ def _newer_member_details(update: Update, member: SwimMember) -> MemberDetails |
     details = update.details
     if details is None:
         return None
-    said = (details.incarnation, -details.instance)
+    reported = (details.incarnation, -details.instance)
     known = (member.details.incarnation, -member.details.instance)
-    return details if said > known else None
+    return details if reported > known else None
 
 
 def _to_gossip_update(update: Update, status: Status) -> Update:
     """Returns an update in the form used for gossip, which includes details only for ALIVE."""
-    return Update(
-        update.name, status, update.incarnation, update.details if status is Status.ALIVE else None, update.origin
-    )
+    details = update.details if status is Status.ALIVE else None
+    return Update(update.name, status, update.incarnation, details, update.origin)

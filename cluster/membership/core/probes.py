@@ -21,13 +21,17 @@ from cluster.membership.core.wire import Ack, Nack, Ping, PingRequest
 
 @dataclass(slots=True)
 class _Probe:
+    """The probe that this member has in progress."""
+
     sequence: int
     name: str
     timeout_tick: int
     end_tick: int
     asked: int = 0
+    """The number of helpers that were asked to probe indirectly."""
     nacks: int = 0
     helped: bool = False
+    """Whether the direct ping has timed out and the indirect probes have started."""
 
 
 @dataclass(slots=True)
@@ -36,7 +40,9 @@ class _IndirectProbe:
 
     asker: MemberAddress
     name: str
+    """The name of the member that requested the probe."""
     sequence: int
+    """The sequence number of its request, which the relayed ack or the nack repeats."""
     nack_tick: int
     end_tick: int
     nacked: bool = False
@@ -51,6 +57,7 @@ class FailureDetector:
         self._probe: _Probe | None = None
         self._next_tick = core.random(0, core.config.probe_interval_ticks) + 1
         self._relays: dict[int, _IndirectProbe] = {}
+        """The indirect probes for other members, by the sequence number of this member's ping."""
 
     def tick(self) -> None:
         core = self._core
@@ -173,12 +180,12 @@ class FailureDetector:
 
     def _tick_indirect_probes(self) -> None:
         core = self._core
-        over = []
+        expired = []
         for sequence, relay in self._relays.items():
             if core.now >= relay.end_tick:
-                over.append(sequence)
+                expired.append(sequence)
             elif not relay.nacked and core.now >= relay.nack_tick:
                 relay.nacked = True
                 core.send(relay.asker, relay.name, Nack(relay.sequence, core.own.name))
-        for sequence in over:
+        for sequence in expired:
             del self._relays[sequence]

@@ -31,7 +31,7 @@ class LocalHealth:
     """
 
     def __init__(self, score_max: int) -> None:
-        self._max = score_max
+        self._score_max = score_max
         self.score = 0
 
     @property
@@ -41,7 +41,7 @@ class LocalHealth:
 
     def degrade(self, by: int) -> None:
         """Records evidence that this member is slow: a missed nack, or a suspicion that it had to refute."""
-        self.score = min(self._max, self.score + by)
+        self.score = min(self._score_max, self.score + by)
 
     def improve(self) -> None:
         """Improves the Lifeguard local health score after a probe was acknowledged in time."""
@@ -60,7 +60,7 @@ class BroadcastQueue:
     """
 
     def __init__(self, count_max: int) -> None:
-        self._max = count_max
+        self._count_max = count_max
         self._count = 0
         self._buckets: list[dict[str, bytes]] = [{}]
         """Updates indexed by transmission count. Each bucket is in arrival order."""
@@ -74,11 +74,11 @@ class BroadcastQueue:
 
     def put(self, name: str, encoded: bytes) -> bool:
         """Queues a gossip update about member `name`. Returns False if another update had to be evicted."""
-        sent = self._transmissions.pop(name, None)
-        if sent is not None:
-            del self._buckets[sent][name]
+        transmissions = self._transmissions.pop(name, None)
+        if transmissions is not None:
+            del self._buckets[transmissions][name]
             self._count -= 1
-        fits = self._count < self._max
+        fits = self._count < self._count_max
         if not fits:
             self._drop_most_transmitted()
         self._buckets[0][name] = encoded
@@ -87,9 +87,9 @@ class BroadcastQueue:
         return fits
 
     def discard(self, name: str) -> None:
-        sent = self._transmissions.pop(name, None)
-        if sent is not None:
-            del self._buckets[sent][name]
+        transmissions = self._transmissions.pop(name, None)
+        if transmissions is not None:
+            del self._buckets[transmissions][name]
             self._count -= 1
 
     def take(self, bytes_max: int, times_max: int, *, but: str = "") -> list[bytes]:
@@ -98,28 +98,28 @@ class BroadcastQueue:
             return []
         chosen = list(self._select_updates_that_fit(bytes_max, but))
         parts = []
-        for sent, name, encoded in chosen:
+        for transmissions, name, encoded in chosen:
             parts.append(encoded)
-            del self._buckets[sent][name]
-            if sent + 1 >= times_max:
+            del self._buckets[transmissions][name]
+            if transmissions + 1 >= times_max:
                 del self._transmissions[name]
                 self._count -= 1
                 continue
-            if sent + 1 == len(self._buckets):
+            if transmissions + 1 == len(self._buckets):
                 self._buckets.append({})
-            self._buckets[sent + 1][name] = encoded
-            self._transmissions[name] = sent + 1
+            self._buckets[transmissions + 1][name] = encoded
+            self._transmissions[name] = transmissions + 1
         return parts
 
     def _select_updates_that_fit(self, bytes_max: int, but: str) -> Iterator[tuple[int, str, bytes]]:
         free_bytes = bytes_max
         smallest = 8  # bytes: no update is shorter, so stop when less space remains
-        for sent, bucket in enumerate(self._buckets):
+        for transmissions, bucket in enumerate(self._buckets):
             for name in reversed(bucket):
                 encoded = bucket[name]
                 if len(encoded) <= free_bytes and name != but:
                     free_bytes -= len(encoded)
-                    yield sent, name, encoded
+                    yield transmissions, name, encoded
                 if free_bytes < smallest:
                     return
 
@@ -152,7 +152,8 @@ class SwimState:
         self.is_name_taken = False
         """Whether an older live process has this member's name. If so, this member sends nothing more."""
         self._sequence = random(0, 1 << 32)
-        self._times = (0, 0)
+        self._cached_retransmit_limit = (0, 0)
+        """The number of live members for which the limit was last computed, and that limit."""
 
     # Sending
 
@@ -182,12 +183,13 @@ class SwimState:
 
     @property
     def retransmit_limit(self) -> int:
-        living, times = self._times
-        if living != self.members.live_count:
-            living = self.members.live_count
-            times = self.config.retransmit_factor * max(1, math.ceil(math.log10(living + 1)))
-            self._times = (living, times)
-        return times
+        """The number of times that each update is gossiped."""
+        live_count, limit = self._cached_retransmit_limit
+        if live_count != self.members.live_count:
+            live_count = self.members.live_count
+            limit = self.config.retransmit_factor * max(1, math.ceil(math.log10(live_count + 1)))
+            self._cached_retransmit_limit = (live_count, limit)
+        return limit
 
     def broadcast(self, update: Update) -> None:
         if not self.broadcasts.put(update.name, encode_update(update)):

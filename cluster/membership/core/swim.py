@@ -82,7 +82,8 @@ class Swim:
         core = self._core
         if len(core.broadcasts) or self._merger.suspicion_count or self._conflicts.is_contested:
             return 0
-        return max(0, min(self._detector.next_work_tick, self._exchange.next_work_tick) - core.now - 1)
+        next_work_tick = min(self._detector.next_work_tick, self._exchange.next_work_tick)
+        return max(0, next_work_tick - core.now - 1)
 
     def skip_ticks(self, count: int) -> None:
         """Advances time by `count` ticks, at most `skippable_ticks`."""
@@ -217,8 +218,11 @@ class Swim:
     def has_left(self) -> bool:
         """Whether the leave announcement is fully broadcast, or there is no member to send it to."""
         core = self._core
-        announced = core.own.status is Status.LEFT and core.own.name not in core.broadcasts
-        return core.is_name_taken or announced or (core.own.status is Status.LEFT and core.members.live_count == 0)
+        if core.is_name_taken:
+            return True
+        if core.own.status is not Status.LEFT:
+            return False
+        return core.own.name not in core.broadcasts or core.members.live_count == 0
 
     @property
     def health(self) -> int:

@@ -8,9 +8,9 @@ go in, bytes and events come out. The driver must:
 1. Call `tick()` at a steady rate. After a stall, deliver queued datagrams before the next tick and skip missed ticks,
    so that a paused process does not conclude that the other members were unresponsive.
 2. Call `take_output()` after every call, send its `datagrams` (best effort), and run an exchange for each
-`StreamRequest`. 3. In an exchange: connect, send `data`, pass each received message to `handle_stream_message`, and
-send its result until that
-   is None. The accepting side does the same. Failures need not be reported.
+   `StreamRequest`.
+3. In an exchange: connect, send `data`, pass each received message to `handle_stream_message`, and send its result
+   until that is None. The accepting side does the same. Failures need not be reported.
 4. Deliver events in order. They concern other members, except `NAME_TAKEN`, which terminates this member.
 
 **Member state converges.** Records about a name are ordered by (incarnation, status), and a greater record always
@@ -57,7 +57,7 @@ class MemberDetails(NamedTuple):
     """The incarnation at which the member announced these details. A later suspicion may carry a higher one."""
 
     def equals_ignoring_incarnation(self, other: "MemberDetails") -> bool:
-        return self[:3] == other[:3]
+        return (self.instance, self.address, self.metadata) == (other.instance, other.address, other.metadata)
 
 
 class Update(NamedTuple):

@@ -23,7 +23,9 @@ NAME_BYTES_MAX = 128
 """Maximum length of a member name in UTF-8. Names are printable, without leading or trailing spaces."""
 METADATA_BYTES_MAX = 512
 UPDATE_BYTES_MAX = 2 + 1 + 9 + 9 + 2 * (1 + NAME_BYTES_MAX) + 8 + 1 + 16 + 2 + 2 + METADATA_BYTES_MAX
+"""The sum of the maximum sizes of an update's fields, including its details and its origin."""
 MESSAGE_BYTES_MAX = 1 + 4 + 8 + 8 + 2 * (1 + NAME_BYTES_MAX)
+"""An upper bound on the size of a message without its updates: the kind, three integers and two names."""
 PACKET_BYTES_MIN = UPDATE_BYTES_MAX + MESSAGE_BYTES_MAX
 """The smallest allowed packet size limit, which fits one message and one membership update."""
 PACKET_BYTES_MAX = 65_000
@@ -123,8 +125,9 @@ def encode(message: Message, updates: Iterable[bytes] = ()) -> bytes:
     kind = type(message)
     values: tuple[Any, ...] = message
     parts = [_NUMBERS[kind]]
-    for number, size in enumerate(_FIELD_BYTES[kind]):
-        parts.append(values[number].to_bytes(size) if size else _encode_text(values[number]))
+    for index, size in enumerate(_FIELD_BYTES[kind]):
+        value = values[index]
+        parts.append(value.to_bytes(size) if size else _encode_text(value))
     parts += updates
     return b"".join(parts)
 
@@ -191,12 +194,19 @@ def _decode_message(data: bytes) -> tuple[Message, int]:
     end = len(data)
     for size in _FIELD_BYTES[kind]:
         start = at
-        at += size or 1 + (data[start] if start < end else 0)
+        if size:
+            at += size
+        else:  # A name starts with its length.
+            name_bytes = data[start] if start < end else 0
+            at += 1 + name_bytes
         if at > end:
             raise MalformedMessage("truncated message")
-        fields.append(int.from_bytes(data[start:at]) if size else _decode_name(data[start + 1 : at]))
-    if kind is MemberListState and fields[1] not in (0, 1):
-        raise MalformedMessage(f"a flag of {fields[1]}")
+        value = int.from_bytes(data[start:at]) if size else _decode_name(data[start + 1 : at])
+        fields.append(value)
+    if kind is MemberListState:
+        _source, reply_wanted = fields
+        if reply_wanted not in (0, 1):
+            raise MalformedMessage(f"a flag of {reply_wanted}")
     return kind(*fields), at
 
 

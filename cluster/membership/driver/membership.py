@@ -61,12 +61,14 @@ class Membership:
         self._address: MemberAddress | None = None
         self._watches: dict[MembershipWatch, None] = {}
         self._timer: asyncio.TimerHandle | None = None
+        """The timer of the next tick that has work. It is None before the start, and while `_tick` runs."""
         self._due_s = 0.0
         """The loop time of the next tick."""
         self._ticks_before_timer = 0
         """The number of ticks without work that precede the tick for which the timer is set."""
         self._are_probes_aligned = False
-        self._taken: asyncio.Future[NameTaken] | None = None
+        """Whether probes start at multiples of their interval. A pause of the process ends the alignment."""
+        self._name_taken: asyncio.Future[NameTaken] | None = None
         self._join_task: asyncio.Task[None] | None = None
         self._left = asyncio.Event()
         self._stopped = False
@@ -100,7 +102,10 @@ class Membership:
     def has_joined(self) -> bool:
         """Whether the member has joined its cluster, or has no seed other than itself."""
         core = self.core
-        return core.exchange_count > 0 or core.live_count > 1 or set(self._options.seeds) <= {str(self.address)}
+        if core.exchange_count > 0 or core.live_count > 1:
+            return True
+        other_seeds = set(self._options.seeds) - {str(self.address)}
+        return not other_seeds
 
     def members(self) -> list[MemberView]:
         """Returns all live members, including this one, sorted by name. O(n log n)."""
@@ -137,8 +142,8 @@ class Membership:
 
     async def wait_name_taken(self) -> NameTaken:
         """Waits until this member's name is found to belong to an older process. The service must then stop."""
-        assert self._taken is not None
-        return await asyncio.shield(self._taken)
+        assert self._name_taken is not None
+        return await asyncio.shield(self._name_taken)
 
     wait_refused = wait_name_taken  # The name in earlier releases.
 
@@ -192,8 +197,8 @@ class Membership:
         ScrapeTimeCollector(registry, "orrery_membership_", self._transport.counters)
 
     def _count_by_status(self) -> dict[str, int]:
-        found = Counter(member.status for member in self.core.members())
-        return {status.name.lower(): found[status] for status in (Status.ALIVE, Status.SUSPECT)}
+        counts = Counter(member.status for member in self.core.members())
+        return {status.name.lower(): counts[status] for status in (Status.ALIVE, Status.SUSPECT)}
 
     def info(self) -> dict[str, object]:
         core = self.core
@@ -225,14 +230,14 @@ class Membership:
         host, port = split_address(options.listen)
         bound = await self._transport.open(host, port)
         try:
-            own = await self._resolve_advertised_address(bound)
+            address = await self._resolve_advertised_address(bound)
             instance = int(self._clock.wall_s() * 1000) << INSTANCE_RANDOM_BITS
             instance |= self._random.integer(0, 1 << INSTANCE_RANDOM_BITS)
-            self._swim = Swim(options.swim, options.name, instance, own, self._metadata, self._random.integer)
+            self._swim = Swim(options.swim, options.name, instance, address, self._metadata, self._random.integer)
         except BaseException:
             await self._transport.close()
             raise
-        self._taken = loop.create_future()
+        self._name_taken = loop.create_future()
         self._due_s = loop.time() + aligned_delay_s(options.tick_s)
         self._timer = loop.call_at(self._due_s, self._tick)
         self.join_now()
@@ -251,12 +256,16 @@ class Membership:
         return self._swim
 
     async def _resolve_advertised_address(self, bound: MemberAddress) -> MemberAddress:
-        host, port = split_address(self._options.advertise) if self._options.advertise else (bound.host, 0)
+        host = bound.host
+        port = 0
+        if self._options.advertise:
+            host, port = split_address(self._options.advertise)
         address = await resolve_host(host, port or bound.port)
         numeric = ipaddress.ip_address(address.host)
         if numeric.is_unspecified:
             raise ValueError(f"advertise must be set to the address at which other members reach {bound}")
-        if numeric.is_loopback and host != address.host and not ipaddress.ip_address(bound.host).is_loopback:
+        resolved_to_loopback = numeric.is_loopback and host != address.host
+        if resolved_to_loopback and not ipaddress.ip_address(bound.host).is_loopback:
             # Hosts often resolve their own name to 127.0.1.1. Advertising that would make members contact themselves.
             raise ValueError(f"advertise: {host} is {address.host} here, which is loopback; use a reachable address")
         return address
@@ -271,7 +280,9 @@ class Membership:
             if late_s > LATE_TICKS_MAX * tick_s:
                 self.ticks_skipped += int(late_s / tick_s)
                 delay_s = aligned_delay_s(tick_s)
-                self._due_s = loop.time() + (delay_s if delay_s > tick_s / 2 else delay_s + tick_s)
+                if delay_s <= tick_s / 2:  # Leave time to handle the queued packets.
+                    delay_s += tick_s
+                self._due_s = loop.time() + delay_s
                 self._are_probes_aligned = False
             else:
                 self._due_s += tick_s
@@ -285,9 +296,10 @@ class Membership:
     def _skip_elapsed_ticks(self) -> None:
         """Brings the core's time up to date before it receives input."""
         if self._ticks_before_timer:
-            elapsed = int((asyncio.get_running_loop().time() - self._due_s) // self._options.tick_s) + 1
-            if elapsed > 0:
-                self._skip_ticks(min(elapsed, self._ticks_before_timer))
+            late_s = asyncio.get_running_loop().time() - self._due_s
+            elapsed_ticks = int(late_s // self._options.tick_s) + 1
+            if elapsed_ticks > 0:
+                self._skip_ticks(min(elapsed_ticks, self._ticks_before_timer))
 
     def _skip_ticks(self, count: int) -> None:
         self.core.skip_ticks(count)
@@ -301,10 +313,11 @@ class Membership:
             tick_s = self._options.tick_s
             interval_ticks = self._options.swim.probe_interval_ticks
             probe_s = asyncio.get_running_loop().time() + aligned_delay_s(interval_ticks * tick_s)
-            ticks = 1 + round((probe_s - self._due_s) / tick_s) % interval_ticks
-            self._are_probes_aligned = core.advance_next_probe(ticks)
+            ticks_after_next = round((probe_s - self._due_s) / tick_s) % interval_ticks
+            self._are_probes_aligned = core.advance_next_probe(1 + ticks_after_next)
         skippable = core.skippable_ticks
-        if self._stopped or (self._timer is not None and skippable == self._ticks_before_timer):
+        is_timer_correct = self._timer is not None and skippable == self._ticks_before_timer
+        if self._stopped or is_timer_correct:
             return
         if self._timer is not None:
             self._timer.cancel()
@@ -331,8 +344,8 @@ class Membership:
         output: SwimOutput = core.take_output()
         for target, data in output.datagrams:
             self._transport.send(target, data)
-        for call in output.streams:
-            self._transport.start_exchange(call)
+        for request in output.streams:
+            self._transport.start_exchange(request)
         for kind, member in output.events:
             view = MemberView.from_member(member)
             if kind is EventKind.NAME_TAKEN:
@@ -349,8 +362,8 @@ class Membership:
     def _on_name_taken(self, holder: MemberView) -> None:
         error = NameTaken(holder.name, holder.address)
         _log.error("%s", error)
-        if self._taken is not None and not self._taken.done():
-            self._taken.set_result(error)
+        if self._name_taken is not None and not self._name_taken.done():
+            self._name_taken.set_result(error)
 
     def _remove_watch(self, watch: MembershipWatch) -> None:
         self._watches.pop(watch, None)
@@ -377,14 +390,14 @@ class Membership:
                 pause_s = min(2 * pause_s, options.seeds_refresh_s)
 
     async def _resolve_seeds(self) -> Sequence[MemberAddress]:
-        found: list[MemberAddress] = []
+        addresses: list[MemberAddress] = []
         for seed in self._options.seeds[: self._options.swim.seeds_max]:
             try:
-                found.append(await resolve_host(*split_address(seed)))
+                addresses.append(await resolve_host(*split_address(seed)))
             except (OSError, UnicodeError) as error:
                 # UnicodeError means that the name is not a valid DNS name.
                 _log.debug("seed %s: %s", seed, error)
-        return found
+        return addresses
 
 
 async def resolve_host(host: str, port: int) -> MemberAddress:
@@ -392,7 +405,8 @@ async def resolve_host(host: str, port: int) -> MemberAddress:
     try:
         return MemberAddress(str(ipaddress.ip_address(host)), port)
     except ValueError:
-        found = await asyncio.get_running_loop().getaddrinfo(host, port)
+        results = await asyncio.get_running_loop().getaddrinfo(host, port)
+    hosts = [str(socket_address[0]) for *_, socket_address in results]
     # Prefer IPv4: a local name often has both families, and most servers listen only on IPv4.
-    best = min(found, key=lambda item: ":" in str(item[4][0]))
-    return MemberAddress(str(best[4][0]), port)
+    preferred = min(hosts, key=lambda address: ":" in address)
+    return MemberAddress(preferred, port)

@@ -152,7 +152,7 @@ class GossipTransport(asyncio.DatagramProtocol):
         self._server: asyncio.Server | None = None
         self._accepted: dict[StreamExchange, None] = {}
         self._opened: dict[StreamExchange, None] = {}
-        self._calls: dict[asyncio.Task[None], None] = {}
+        self._connecting: dict[asyncio.Task[None], None] = {}
         self._all_closed: asyncio.Future[None] | None = None
         """The future on which `close` waits; resolved when the last exchange has ended."""
 
@@ -160,12 +160,14 @@ class GossipTransport(asyncio.DatagramProtocol):
         """Binds both sockets and returns their address. Raises OSError if a port is in use."""
         for tries_left in range(BIND_TRIES_MAX - 1, -1, -1):
             server = await self._net.listen(self._accept, host, port)
-            bound = server.sockets[0].getsockname()[1] if port == 0 else port
+            bound_port = server.sockets[0].getsockname()[1] if port == 0 else port
             try:
-                transport, _ = await self._net.datagram(lambda: self, host, bound)
+                transport, _ = await self._net.datagram(lambda: self, host, bound_port)
             except OSError as error:
                 server.close()
-                if port or error.errno != errno.EADDRINUSE or not tries_left:
+                # Another try helps only if the system chose a TCP port that is in use for UDP.
+                can_retry = port == 0 and error.errno == errno.EADDRINUSE and tries_left > 0
+                if not can_retry:
                     raise
                 continue
             except BaseException:
@@ -173,7 +175,7 @@ class GossipTransport(asyncio.DatagramProtocol):
                 raise
             self._server = server
             self._datagrams = transport
-            return MemberAddress(host, bound)
+            return MemberAddress(host, bound_port)
         raise AssertionError("the last try raises")
 
     async def close(self) -> None:
@@ -184,11 +186,11 @@ class GossipTransport(asyncio.DatagramProtocol):
             self._datagrams.close()
         for exchange in (*self._accepted, *self._opened):
             exchange.abort()
-        calls = tuple(self._calls)
-        for call in calls:
-            call.cancel()
-        if calls:
-            await asyncio.wait(calls)
+        tasks = tuple(self._connecting)
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
         if self._accepted or self._opened:
             self._all_closed = asyncio.get_running_loop().create_future()
             await asyncio.wait((self._all_closed,), timeout=CLOSE_S_MAX)
@@ -228,24 +230,22 @@ class GossipTransport(asyncio.DatagramProtocol):
 
     def start_exchange(self, call: StreamRequest) -> None:
         """Starts an exchange over a stream. A failure, or exceeding `streams_out_max`, increments `streams_failed`."""
-        if len(self._calls) + len(self._opened) >= self._options.streams_out_max:
+        if len(self._connecting) + len(self._opened) >= self._options.streams_out_max:
             self.counters.streams_failed += 1
             return
         task = asyncio.get_running_loop().create_task(self._open_stream(call), name=f"membership/{call.purpose.value}")
-        self._calls[task] = None
+        self._connecting[task] = None
         task.add_done_callback(self._on_connect_done)
 
     async def _open_stream(self, call: StreamRequest) -> None:
         first = self._envelope.wrap(call.data, Channel.STREAM)
+
+        def create_exchange() -> StreamExchange:
+            return StreamExchange(self._handle_frame, self._on_exchange_ended, self._options.stream_s_max, first)
+
         try:
             async with asyncio.timeout(self._options.stream_s_max):
-                _, protocol = await self._net.connect(
-                    lambda: StreamExchange(
-                        self._handle_frame, self._on_exchange_ended, self._options.stream_s_max, first
-                    ),
-                    call.target.host,
-                    call.target.port,
-                )
+                _, protocol = await self._net.connect(create_exchange, call.target.host, call.target.port)
         except (OSError, TimeoutError) as error:
             self.counters.streams_failed += 1
             _log.debug("failed to open a stream to %s for %s: %s", call.target, call.purpose.value, error)
@@ -257,7 +257,7 @@ class GossipTransport(asyncio.DatagramProtocol):
             self._opened[exchange] = None
 
     def _on_connect_done(self, task: "asyncio.Task[None]") -> None:
-        self._calls.pop(task, None)
+        self._connecting.pop(task, None)
         report_task_failure(task)
 
     def _accept(self) -> asyncio.Protocol:
@@ -291,5 +291,7 @@ class GossipTransport(asyncio.DatagramProtocol):
     def _on_exchange_ended(self, exchange: StreamExchange) -> None:
         self._opened.pop(exchange, None)
         self._accepted.pop(exchange, None)
-        if self._all_closed is not None and not (self._accepted or self._opened or self._all_closed.done()):
+        if self._accepted or self._opened:
+            return
+        if self._all_closed is not None and not self._all_closed.done():
             self._all_closed.set_result(None)

@@ -136,7 +136,7 @@ def test_streams_to_crashed_hosts_do_not_accumulate() -> None:
         await asyncio.sleep(120)
         member = site.members["a-1"]
         assert member.traffic.streams_failed > 5
-        assert len(member._transport._calls) <= 16
+        assert len(member._transport._connecting) <= 16
 
     simulated.play(scenario, options=dataclasses.replace(SwarmOptions(), refuse_probability=0.0))
 
