@@ -45,26 +45,31 @@ class ResponseTooLarge(FetchFailed):
 
 def key_ttl_s(cache_control: str | None) -> float:
     """Returns the seconds to cache keys: the Cache-Control max-age, clamped to KEY_TTL_S_MIN..KEY_TTL_S_MAX."""
-    found = _MAX_AGE.search(cache_control or "")
-    return min(max(float(found[1]), KEY_TTL_S_MIN), KEY_TTL_S_MAX) if found else KEY_TTL_S
+    max_age = _MAX_AGE.search(cache_control or "")
+    if max_age is None:
+        return KEY_TTL_S
+    return min(max(float(max_age[1]), KEY_TTL_S_MIN), KEY_TTL_S_MAX)
 
 
 async def _read_key_file(file: str) -> tuple[bytes, float]:
-    return (await read_text(file, BYTES_MAX)).encode(), FILE_POLL_INTERVAL_S
+    text = await read_text(file, BYTES_MAX)
+    return text.encode(), FILE_POLL_INTERVAL_S
 
 
 async def discover(issuer: str, net: Net) -> dict[str, object]:
     """Returns the issuer's configuration (OpenID Connect Discovery, section 4). Raises FetchFailed or ValueError."""
-    found = decode_object((await http_request(issuer.removesuffix("/") + DISCOVERY, net)).body)
-    if found.get("issuer") != issuer:
+    response = await http_request(issuer.removesuffix("/") + DISCOVERY, net)
+    configuration = decode_object(response.body)
+    if configuration.get("issuer") != issuer:
         raise ValueError(f"the configuration of {issuer} names another issuer")
-    return found
+    return configuration
 
 
 async def _fetch_key_set(options: IssuerOptions, net: Net) -> tuple[bytes, float]:
     url = options.keys
     if not url:
-        url = str((await discover(options.issuer, net)).get("jwks_uri"))
+        configuration = await discover(options.issuer, net)
+        url = str(configuration.get("jwks_uri"))
         if options.issuer.startswith("https:") and not url.startswith("https:"):
             raise ValueError(f"{options.issuer} publishes its keys at a URL without TLS")
     reply = await http_request(url, net)

@@ -83,7 +83,8 @@ class RelyingParty:
         url = parse_url(options.redirect_url)
         self.authority = url.authority.lower()
         self._origin = f"{url.scheme}://{self.authority}"
-        self.callback_path, self.login_path, self.logout_path = self.paths = options.endpoint_paths
+        self.paths = options.endpoint_paths
+        self.callback_path, self.login_path, self.logout_path = self.paths
         # Browsers send cookies to all ports of a host, so the name must distinguish the clusters on that host.
         suffix = sha256(f"{options.redirect_url} {options.issuer} {options.client_id}".encode()).hexdigest()[:12]
         self._cookie_name = COOKIE_PREFIX + suffix
@@ -98,6 +99,7 @@ class RelyingParty:
         self._clock = clock
         self._random = random
         self._callbacks = 0
+        """The number of callback requests in progress."""
 
     def find_session(self, cookies: str) -> Session | None:
         """Returns the request's session, or None if it has no valid one."""
@@ -113,10 +115,8 @@ class RelyingParty:
         if method != allowed:
             return LoginResponse(405, f"this endpoint requires {allowed}", [("allow", allowed)])
         if path == self.logout_path:
-            headers = [
-                *_NO_STORE,
-                *(self._set_cookie(name, "", 0) for name in self._session_cookies.names_to_delete(cookies)),
-            ]
+            headers = list(_NO_STORE)
+            headers += map(self._delete_cookie, self._session_cookies.names_to_delete(cookies))
             if self.options.logout_redirect_url:
                 return LoginResponse(303, "logged out", [*headers, ("location", self.options.logout_redirect_url)])
             return LoginResponse(200, "logged out", headers)
@@ -132,15 +132,17 @@ class RelyingParty:
             # The callback would not receive a cookie that is set for another host name.
             return _redirect(f"{self._origin}{self.login_path}?{urlencode({'return_to': return_to})}")
         try:
-            endpoint = (await self._provider.metadata()).authorization_endpoint
+            metadata = await self._provider.metadata()
         except FetchFailed as error:
             return self._failure(503, "the identity provider is unavailable; try again later", error)
-        state, nonce, verifier = (encode_base64url(self._random.bytes(size)) for size in (16, 16, 32))
+        state = encode_base64url(self._random.bytes(16))
+        nonce = encode_base64url(self._random.bytes(16))
+        verifier = encode_base64url(self._random.bytes(32))
         attempt = _Attempt(state, nonce, verifier, return_to, self._clock.wall_s() + ATTEMPT_S_MAX)
         name = self._attempt_cookie_name(state)
         value = self._cipher.seal(name, msgspec.json.encode(attempt))
         if len(name) + len(value) > COOKIE_BYTES_MAX:
-            return await self.start_login(host, "/", cookies)
+            return await self.start_login(host, "/", cookies)  # The return path does not fit in the cookie.
         parameters = {
             "response_type": "code",
             "client_id": self.options.client_id,
@@ -151,8 +153,10 @@ class RelyingParty:
             "code_challenge": encode_base64url(sha256(verifier.encode()).digest()),
             "code_challenge_method": "S256",
         }
+        endpoint = metadata.authorization_endpoint
+        separator = "&" if "?" in endpoint else "?"
         return _redirect(
-            f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(parameters)}",
+            f"{endpoint}{separator}{urlencode(parameters)}",
             self._set_cookie(name, value, ATTEMPT_S_MAX),
             *self._expire_oldest_attempts(cookies),
         )
@@ -169,7 +173,7 @@ class RelyingParty:
         for count, (name, value) in enumerate(reversed(attempts), 1):
             size += len(value)
             if count >= ATTEMPTS_MAX or size > COOKIE_BYTES_MAX:
-                headers.append(self._set_cookie(name, "", 0))
+                headers.append(self._delete_cookie(name))
         return headers
 
     async def _finish_login(self, parameters: Mapping[str, str], cookies: str) -> LoginResponse:
@@ -193,13 +197,16 @@ class RelyingParty:
             response = self._failure(502, "the login could not be completed; the server's log has the cause", error)
         finally:
             self._callbacks -= 1
-        expired = self._set_cookie(self._attempt_cookie_name(attempt.state), "", 0)
+        expired = self._delete_cookie(self._attempt_cookie_name(attempt.state))
         return response._replace(headers=[*response.headers, expired])
 
     async def _create_session(self, attempt: _Attempt, parameters: Mapping[str, str], cookies: str) -> LoginResponse:
         options = self.options
-        sends_issuer = (await self._provider.metadata()).authorization_response_iss_parameter_supported
-        if parameters.get("iss", None if sends_issuer else options.issuer) != options.issuer:
+        metadata = await self._provider.metadata()
+        issuer = parameters.get("iss")
+        if issuer is None and not metadata.authorization_response_iss_parameter_supported:
+            issuer = options.issuer
+        if issuer != options.issuer:
             return self._failure(400, "the response comes from another identity provider")  # RFC 9207
         if "code" not in parameters:
             error = parameters.get("error", "")
@@ -208,13 +215,13 @@ class RelyingParty:
         claims = await self._provider.redeem_code(parameters["code"], attempt.verifier, attempt.nonce)
         if claims.get("email_verified") in (False, "false"):
             claims.pop("email", None)
-        roles = tuple(
-            role
-            for role, required in sorted(options.roles.items())
-            if all(value in claim_strings(get_claim(claims, name)) for name, value in required.items())
-        )
-        kept = {name: value for name in options.claims if (value := get_claim(claims, name)) is not None}
-        session = Session(str(claims["sub"]), roles, kept, int(self._clock.wall_s()) + options.session_s)
+        roles = self._granted_roles(claims)
+        stored_claims = {}
+        for name in options.claims:
+            value = get_claim(claims, name)
+            if value is not None:
+                stored_claims[name] = value
+        session = Session(str(claims["sub"]), roles, stored_claims, int(self._clock.wall_s()) + options.session_s)
         values = self._session_cookies.encode(msgspec.json.encode(session))
         outdated = [name for name in self._session_cookies.names_to_delete(cookies) if name not in values]
         _log.info("user logged in", extra={"issuer": options.issuer, "subject": session.subject, "roles": roles})
@@ -222,8 +229,16 @@ class RelyingParty:
         return _redirect(
             self._origin + attempt.return_to,
             *(self._set_cookie(name, value, options.session_s) for name, value in values.items()),
-            *(self._set_cookie(name, "", 0) for name in outdated),
+            *map(self._delete_cookie, outdated),
         )
+
+    def _granted_roles(self, claims: Mapping[str, object]) -> tuple[str, ...]:
+        """Returns the roles, sorted by name, for which the user has all required claim values."""
+        roles = []
+        for role, required in sorted(self.options.roles.items()):
+            if all(value in claim_strings(get_claim(claims, name)) for name, value in required.items()):
+                roles.append(role)
+        return tuple(roles)
 
     def _find_attempt(self, state: str, cookies: str) -> _Attempt | None:
         for name, value in find_cookies(cookies, self._attempt_cookie_name(state)):
@@ -239,6 +254,9 @@ class RelyingParty:
 
     def _set_cookie(self, name: str, value: str, lifetime_s: int) -> tuple[str, str]:
         return "set-cookie", f"{name}={value}; Max-Age={lifetime_s}; {self._cookie_attributes}"
+
+    def _delete_cookie(self, name: str) -> tuple[str, str]:
+        return self._set_cookie(name, "", 0)
 
     def _failure(self, status: int, text: str, cause: Exception | None = None) -> LoginResponse:
         # `orrery users audit` prints the records that have the field `audit`.

@@ -92,7 +92,8 @@ class LoginOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     def __post_init__(self) -> None:
         require_secure_url("issuer", self.issuer)
         require_secure_url("redirect_url", self.redirect_url)
-        if not _CALLBACK_PATH.fullmatch(self.endpoint_paths[0]) or len(set(self.endpoint_paths)) < 3:
+        callback, login, logout = self.endpoint_paths
+        if not _CALLBACK_PATH.fullmatch(callback) or callback in (login, logout):
             raise ValueError("redirect_url: use a path such as /oidc/callback that does not end in login or logout")
         if not _VISIBLE_ASCII.fullmatch(self.logout_redirect_url):
             raise ValueError("logout_redirect_url: percent-encode spaces and special characters")

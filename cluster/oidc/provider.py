@@ -50,7 +50,9 @@ class ProviderClient:
         self._net = net
         self._clock = clock
         self._metadata: ProviderMetadata | None = None
+        """The last configuration that was fetched, or None before the first success."""
         self._error = ""
+        """The cause of the last failed fetch."""
         self._refresh_at_s = float("-inf")
         self._lock = asyncio.Lock()
 
@@ -59,7 +61,8 @@ class ProviderClient:
         async with self._lock:
             if self._clock.monotonic_s() >= self._refresh_at_s:
                 try:
-                    self._metadata = msgspec.convert(await discover(self._options.issuer, self._net), ProviderMetadata)
+                    configuration = await discover(self._options.issuer, self._net)
+                    self._metadata = msgspec.convert(configuration, ProviderMetadata)
                     ttl_s = KEY_TTL_S
                 except (FetchFailed, ValueError) as error:
                     self._error = str(error)
@@ -82,7 +85,8 @@ class ProviderClient:
         if not (access_token.isascii() and access_token.isprintable()):
             raise ValueError("the access token is malformed")
         headers = [("authorization", f"Bearer {access_token}")]
-        userinfo = decode_object((await http_request(metadata.userinfo_endpoint, self._net, headers)).body)
+        response = await http_request(metadata.userinfo_endpoint, self._net, headers)
+        userinfo = decode_object(response.body)
         if userinfo.get("sub") != claims["sub"]:
             raise ValueError("the UserInfo response describes another user")  # OpenID Connect Core, 5.3.2
         return userinfo | claims
@@ -99,7 +103,8 @@ class ProviderClient:
         if not options.client_secret_file:
             form["client_id"] = options.client_id
         else:
-            secret = (await read_text(options.client_secret_file, SECRET_BYTES_MAX)).strip()
+            file_content = await read_text(options.client_secret_file, SECRET_BYTES_MAX)
+            secret = file_content.strip()
             if "client_secret_basic" in metadata.token_endpoint_auth_methods_supported:
                 credentials = f"{quote(options.client_id, safe='')}:{quote(secret, safe='')}"  # RFC 6749, 2.3.1
                 headers.append(("authorization", f"Basic {b64encode(credentials.encode()).decode()}"))
@@ -114,8 +119,8 @@ class ProviderClient:
         token = parse_token(text.encode())
         expected = IssuerOptions(issuer=options.issuer, audiences=(options.client_id,), leeway_s=options.leeway_s)
         check_claims(token, expected, self._clock.wall_s())
-        key_set = (await http_request(metadata.jwks_uri, self._net)).body
-        keys = await asyncio.get_running_loop().run_in_executor(None, parse_key_set, key_set, ASYMMETRIC)
+        response = await http_request(metadata.jwks_uri, self._net)
+        keys = await asyncio.get_running_loop().run_in_executor(None, parse_key_set, response.body, ASYMMETRIC)
         if not verify_signature(token, keys):
             raise BadToken("the ID token is not signed by any current key of its issuer")
         claims = token.claims
@@ -123,7 +128,9 @@ class ProviderClient:
         if claims.get("nonce") != nonce:
             raise BadToken("the ID token has another nonce")
         has_one_audience = claims["aud"] in (options.client_id, [options.client_id])
-        if claims.get("azp", options.client_id if has_one_audience else None) != options.client_id:
+        # A token with several audiences must name its authorized party in `azp`.
+        default_party = options.client_id if has_one_audience else None
+        if claims.get("azp", default_party) != options.client_id:
             raise BadToken("the ID token was issued to another client")
         if not isinstance(subject, str) or not 0 < len(subject) <= SUBJECT_CHARACTERS_MAX or not subject.isprintable():
             raise BadToken("the ID token's subject is malformed")

@@ -11,22 +11,25 @@ def decode_object(data: bytes) -> dict[str, object]:
     ValueError.
     """
     try:
-        found: object = _DECODER.decode(data.decode())
+        decoded: object = _DECODER.decode(data.decode())
     except RecursionError as error:
         raise ValueError("it is nested too deeply") from error
-    if not isinstance(found, dict):
+    if not isinstance(decoded, dict):
         raise ValueError("it is not a JSON object")
-    return found
+    return decoded
 
 
 def decode_base64url(text: str | bytes) -> bytes:
     """Decodes unpadded base64url (RFC 7515, section 2). Raises ValueError for any other input."""
     raw = text.encode() if isinstance(text, str) else text
-    rest = len(raw) % 4
-    if b"+" in raw or b"/" in raw or b"=" in raw or (rest and raw[-1] not in _VALID_LAST_CHARACTERS[rest]):
+    if b"+" in raw or b"/" in raw or b"=" in raw:
         raise ValueError("it is not base64url")
+    remainder = len(raw) % 4
+    if remainder and raw[-1] not in _VALID_LAST_CHARACTERS[remainder]:
+        raise ValueError("it is not base64url")
+    padding = b"=" * (-remainder % 4)
     try:
-        return a2b_base64(raw.translate(_TO_BASE64) + b"=" * (-rest % 4), strict_mode=True)
+        return a2b_base64(raw.translate(_TO_BASE64) + padding, strict_mode=True)
     except NoBase64 as error:
         raise ValueError("it is not base64url") from error
 
@@ -37,10 +40,10 @@ _TO_BASE64 = bytes.maketrans(b"-_", b"+/")
 
 
 def _reject_duplicate_names(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
+    decoded = dict(pairs)
+    if len(decoded) != len(pairs):
         raise ValueError("an object has a duplicate name")
-    return found
+    return decoded
 
 
 def _reject_constant(constant: str) -> NoReturn:
