@@ -73,7 +73,8 @@ class Caller:
         """Returns the ranges of names on which the client may perform an action. An empty end means no upper bound."""
         if self.principal is None:
             return [(b"", b"")]
-        return [] if (policy := self.principal.policy) is None else policy.permitted_ranges(action)
+        policy = self.principal.policy
+        return [] if policy is None else policy.permitted_ranges(action)
 
     def require(self, action: str, resource: Resource = None, kind: str = "") -> None:
         """Raises AccessDenied unless the client may perform an action on a name, a range, or (None) all resources."""

@@ -103,6 +103,7 @@ class ClientRequest(Caller):
     resources: tuple[Resource, ...] = ()
     """The names that the request uses. They are collected only while the pipeline is active."""
     has_more_resources = False
+    """Whether the request uses more than RESOURCES_MAX resources, so that `resources` may be incomplete."""
     sought_patterns: "Sequence[RequestPattern]" = ()
     """The fault rules' patterns that match none of `resources`. They are set with `has_more_resources`."""
     is_write: bool | None = None
@@ -156,11 +157,15 @@ class ClientRequest(Caller):
             return
         if not self.has_more_resources:
             self.has_more_resources = True
-            if (injector := self.operation.pipeline.fault_injector) is not None:
-                self.sought_patterns = _unmatched(injector.patterns_of(self.operation.protocol.name), self.resources)
-        if sought := self.sought_patterns:
-            self.sought_patterns = _unmatched(sought, (resource,))
-            if len(self.sought_patterns) < len(sought):
+            injector = self.operation.pipeline.fault_injector
+            if injector is not None:
+                patterns = injector.patterns_of(self.operation.protocol.name)
+                self.sought_patterns = _unmatched(patterns, self.resources)
+        # Beyond the limit, a resource is kept only if it is the first to match a fault rule.
+        unmatched_before = self.sought_patterns
+        if unmatched_before:
+            self.sought_patterns = _unmatched(unmatched_before, (resource,))
+            if len(self.sought_patterns) < len(unmatched_before):
                 self.resources += (resource,)
 
     def clear_resources(self) -> None:
@@ -172,7 +177,8 @@ class ClientRequest(Caller):
         permission = self.operation.permission
         if permission is None or not self.operation.pipeline.is_active:
             return
-        if (find := permission.logged_resource or permission.resource) is not None:
+        find = permission.logged_resource or permission.resource
+        if find is not None:
             self.find_resources(_listed_resources, find, subject)
 
     def find_resources(self, find: Callable[..., Iterable[Resource]], *arguments: object) -> None:
@@ -245,8 +251,8 @@ def _unmatched(patterns: "Iterable[RequestPattern]", resources: Iterable[Resourc
 
 
 def _listed_resources(find: ResourceFinder, subject: object) -> Iterable[Resource]:
-    found = find(subject)
-    return found if isinstance(found, list) else (found,)
+    resources = find(subject)
+    return resources if isinstance(resources, list) else (resources,)
 
 
 class Interceptor:
@@ -393,12 +399,14 @@ class Pipeline:
         self.admission_hooks = self._overridden("on_admission")
         self.denial_hooks = self._overridden("on_denial")
         self.finish_hooks = self._overridden("on_finish")
-        is_active = any(each.needs_every_request for each in self._interceptors)
+        is_active = any(interceptor.needs_every_request for interceptor in self._interceptors)
         if is_active != self.is_active:
             self.is_active = is_active
             for observer in self.activity_observers:
                 observer()
 
     def _overridden(self, hook: str) -> tuple[Any, ...]:
+        """Returns the method `hook` of each interceptor whose class overrides it."""
         default = getattr(Interceptor, hook)
-        return tuple(getattr(each, hook) for each in self._interceptors if getattr(type(each), hook) is not default)
+        overriding = [step for step in self._interceptors if getattr(type(step), hook) is not default]
+        return tuple(getattr(interceptor, hook) for interceptor in overriding)

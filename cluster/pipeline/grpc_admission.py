@@ -67,11 +67,10 @@ class GrpcAdmission:
             # A call that began while the pipeline was active has a request, which must be identified and admitted.
             if head is not None and head.admission is not None and context.client_request is None:
                 epoch, principal, check = head.admission
-                if (
-                    epoch == access.epoch
-                    and (not principal.expires_s or principal.expires_s > access.clock.wall_s())
-                    and (check is None or check(resource_of(message)))
-                ):
+                is_current = epoch == access.epoch
+                if is_current and principal.expires_s:
+                    is_current = access.clock.wall_s() < principal.expires_s
+                if is_current and (check is None or check(resource_of(message))):
                     context.principal = principal
                     return servicer(message, context)
             return admit_and_start(message, context)
@@ -103,10 +102,12 @@ class GrpcAdmission:
         except AccessDenied as error:
             await context.abort(*self._status_of(error))
         result: Any = self._start(request, message, context)
-        if not context.method.streams_responses:
-            return await result if hasattr(result, "__await__") else result
-        await write_responses(result, context)
-        return None
+        if context.method.streams_responses:
+            await write_responses(result, context)
+            return None
+        if hasattr(result, "__await__"):
+            return await result
+        return result
 
     def _start(self, request: GrpcRequest, message: object, context: CallContext) -> object:
         method = context.method
@@ -117,7 +118,8 @@ class GrpcAdmission:
             if injector is not None and isinstance(support, GrpcFaultSupport) and not request.is_internal:
                 return self._execute_with_fault(injector, request, message, context)
             if is_long_lived(method, operation.permission):
-                describe_opening(request, None if method.streams_requests else message, context).finish(RECEIVED)
+                subject = None if method.streams_requests else message
+                describe_opening(request, subject, context).finish(RECEIVED)
         return method.servicer(message, context)
 
     async def _execute_with_fault(
@@ -135,16 +137,17 @@ class GrpcAdmission:
         subject = None if method.streams_requests else message
         request.admit(subject)
         context.principal = principal
-        if principal is not None and context.client_request is None and method.streams_requests:
-            request.attach_to(context)  # The audit log needs it for the denials of later messages.
-        if principal is not None and context.client_request is not None and not principal.holds_cluster_key:
-            CURRENT_DENIAL_HANDLER.set(request.record_denial_of)
-        if not is_long_lived(method, permission):
-            if principal is not None and context.head is not None:
-                context.head.admission = principal.access.epoch, principal, _resource_check(principal, permission)
+        if principal is None:
             return
-        if principal is not None:
+        if context.client_request is None and method.streams_requests:
+            request.attach_to(context)  # The audit log needs it for the denials of later messages.
+        if context.client_request is not None and not principal.holds_cluster_key:
+            CURRENT_DENIAL_HANDLER.set(request.record_denial_of)
+        if is_long_lived(method, permission):
             self._end_when_revoked(request, subject, context)
+        elif context.head is not None:
+            # `_with_cached_admission` reuses this decision for later calls with the same headers.
+            context.head.admission = principal.access.epoch, principal, _resource_check(principal, permission)
 
     def _status_of(self, error: AccessDenied) -> tuple[grpc.StatusCode, str]:
         default = _DENIAL_CODES.get(error.reason, _Code.UNAUTHENTICATED), str(error)
@@ -175,8 +178,10 @@ class GrpcAdmission:
         unsubscribe = principal.access.subscribe(check_again)
         context.add_done_callback(lambda _: unsubscribe())
         # etcd's clients do not reopen a watch whose login token has expired, so the expiry alone must not end it.
-        if principal.expires_s and not _credentials_of(context)[0].startswith(SIGNED_PREFIX):
-            _call_at_expiry(principal, context, check_again)
+        if principal.expires_s:
+            authorization, _ = _credentials_of(context)
+            if not authorization.startswith(SIGNED_PREFIX):
+                _call_at_expiry(principal, context, check_again)
 
 
 def _call_at_expiry(principal: "Principal", context: CallContext, callback: Callable[[], None]) -> None:
@@ -200,7 +205,9 @@ def _resource_check(principal: "Principal", permission: Permission | None) -> Ca
     if permission is None or permission.resource is None or permission.is_partial or not permission.actions:
         return None
     policy = principal.policy
-    return policy.compile_check(permission.actions, permission.kind) if policy is not None else lambda _: False
+    if policy is None:  # The credentials were revoked or have expired.
+        return lambda _: False
+    return policy.compile_check(permission.actions, permission.kind)
 
 
 def _credentials_of(context: CallContext) -> tuple[str, str]:

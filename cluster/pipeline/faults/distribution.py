@@ -50,7 +50,7 @@ class ClusterFaults:
         try:
             rule = Rule.parse(new.rule)
             body = msgspec.json.encode(new)
-            msgspec.json.decode(body, type=NewRule)
+            msgspec.json.decode(body, type=NewRule)  # Only decoding checks the constraints of the fields.
         except ValueError as error:
             raise InvalidRule(str(error)) from error
         failures: dict[str, str] = {}
@@ -61,15 +61,18 @@ class ClusterFaults:
             _validate(rule, coverages.values())
         except ValueError as error:
             raise InvalidRule(f"{error}{_first_failure(failures)}") from error
-        first, *others = sorted(name for name, coverage in coverages.items() if _covers(coverage, rule))
-        others += sorted(name for name, each in coverages.items() if each.is_forwarded and not _covers(each, rule))
-        # The counter needs the rule before the nodes that call it.
+        covering = sorted(name for name, coverage in coverages.items() if _covers(coverage, rule))
+        forwarding = sorted(name for name, coverage in coverages.items() if coverage.is_forwarded)
+        counter_node, *others = covering
+        others += [name for name in forwarding if name not in covering]
+        # One node numbers the matching requests of all nodes. It needs the rule before the nodes that call it.
         body = msgspec.json.encode(NodeRule(new, ""))
-        added = await self._on_nodes([first], "PUT", f"/{rule_id}", body, list[RuleStatus], failures)
+        added = await self._on_nodes([counter_node], "PUT", f"/{rule_id}", body, list[RuleStatus], failures)
         if not added:
-            raise NodeFailed(f"{first}: {failures[first]}")
+            raise NodeFailed(f"{counter_node}: {failures[counter_node]}")
         needs_counter = rule.nth or (new.seed is not None and new.probability < 1)
-        body = msgspec.json.encode(NodeRule(new, self._nodes[first] if needs_counter else ""))
+        counter_address = self._nodes[counter_node] if needs_counter else ""
+        body = msgspec.json.encode(NodeRule(new, counter_address))
         added |= await self._on_nodes(others, "PUT", f"/{rule_id}", body, list[RuleStatus], failures)
         return RuleList(_merge(added.values()), failures)
 
@@ -88,8 +91,11 @@ class ClusterFaults:
         """Returns the operations that can get faults, sorted by name, and the failures as in `RuleList`."""
         failures: dict[str, str] = {}
         results = await self._on_nodes(self._nodes, "GET", "/operations", b"", list[OperationFaults], failures)
-        found = {(each.protocol, each.operation): each for name in sorted(results) for each in results[name]}
-        return [found[name] for name in sorted(found)], failures
+        operations: dict[tuple[str, str], OperationFaults] = {}
+        for node in sorted(results):
+            for entry in results[node]:
+                operations[entry.protocol, entry.operation] = entry
+        return [operations[key] for key in sorted(operations)], failures
 
     async def _collect(self, method: str, path: str) -> RuleList:
         failures: dict[str, str] = {}
@@ -121,18 +127,22 @@ class ClusterFaults:
 
 
 def _covers(coverage: Coverage, rule: Rule) -> bool:
+    """Returns whether a node serves requests that can match the rule and get its fault."""
     return _has_fault(coverage, rule) and not coverage.resource_error
 
 
 def _has_fault(coverage: Coverage, rule: Rule) -> bool:
-    return rule.kind in coverage.kinds and (not rule.code or rule.code.lower() in map(str.lower, coverage.codes))
+    if rule.kind not in coverage.kinds:
+        return False
+    return not rule.code or rule.code.lower() in map(str.lower, coverage.codes)
 
 
 def _validate(rule: Rule, coverages: Collection[Coverage]) -> None:
     """Raises ValueError unless one of the nodes covers the rule."""
     if any(_covers(coverage, rule) for coverage in coverages):
         return
-    if errors := [coverage.resource_error for coverage in coverages if _has_fault(coverage, rule)]:
+    errors = [coverage.resource_error for coverage in coverages if _has_fault(coverage, rule)]
+    if errors:
         raise ValueError(f"no request can match the resource {rule.pattern.resource!r}: {min(errors)}")
     operations = defaultdict[str, set[str]](set)
     for coverage in coverages:
@@ -149,13 +159,20 @@ def _validate(rule: Rule, coverages: Collection[Coverage]) -> None:
 
 
 def _first_failure(failures: Mapping[str, str]) -> str:
-    return f" ({min(failures)} did not take part: {failures[min(failures)]})" if failures else ""
+    if not failures:
+        return ""
+    node = min(failures)
+    return f" ({node} did not take part: {failures[node]})"
 
 
 def _merge(results: Iterable[list[RuleStatus]]) -> list[RuleStatus]:
     merged: dict[str, RuleStatus] = {}
-    for status in (status for statuses in results for status in statuses):
-        if (total := merged.setdefault(status.id, status)) is not status:
+    for statuses in results:
+        for status in statuses:
+            total = merged.get(status.id)
+            if total is None:
+                merged[status.id] = status
+                continue
             total.added = min(total.added, status.added)
             total.matches += status.matches
             total.hits += status.hits

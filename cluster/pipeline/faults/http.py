@@ -50,7 +50,10 @@ async def execute_with_fault(
     `before_delay` releases what other requests must not wait for.
     """
     support = request.operation.protocol.fault_support
-    if not isinstance(support, HttpFaultSupport) or (fault := await injector.choose(request)) is None:
+    if not isinstance(support, HttpFaultSupport):
+        return await execute()
+    fault = await injector.choose(request)
+    if fault is None:
         return await execute()
     await support.prepare(request, fault)
     if request.fault is None:  # It was withdrawn.
@@ -68,6 +71,7 @@ async def execute_with_fault(
         return response
     if fault.kind not in (DROP_RESPONSE, ERROR_AFTER, DELAY_RESPONSE):
         return await support.execute(request, fault, execute)
+    # The remaining faults execute the request, and then delay or replace its result.
     result: Response | Exception
     try:
         result = await execute()
@@ -83,7 +87,9 @@ async def execute_with_fault(
                 raise result
             return result
         await _discard(result)
-        raise ResponseDropped(result) if fault.kind == DROP_RESPONSE else support.error(request, fault)
+        if fault.kind == DROP_RESPONSE:
+            raise ResponseDropped(result)
+        raise support.error(request, fault)
     finally:
         del result  # An error's traceback references this frame, and the cycle would keep the request's body.
 

@@ -26,16 +26,23 @@ _log = logging.getLogger(__name__)
 
 
 class _ActiveRule:
+    """An installed rule and its counts on this node."""
+
     def __init__(self, rule_id: str, settings: NodeRule, seed: bytes, added: float) -> None:
         self.id = rule_id
         self.new = settings.new
         self.counter = settings.counter
+        """The admin address of the node that numbers the matching requests, or empty if this node does."""
         self.rule = Rule.parse(settings.new.rule)
         self.is_numbered = bool(self.rule.nth) or settings.new.seed is not None
         self.added = added
         self.timer: asyncio.TimerHandle | None = None
-        self.matches = self.hits = self.uncounted = 0
+        self.matches = 0
+        self.hits = 0
+        self.uncounted = 0
+        """The number of matching requests that the counter node failed to number."""
         self.is_exhausted = False
+        """Whether the request with the number `#NTH` has been seen, so that the rule cannot hit again."""
         self._seed = seed
         self._claims = 0
 
@@ -47,10 +54,12 @@ class _ActiveRule:
         if is_hit and self.new.probability < 1:
             draw = blake2b(self._claims.to_bytes(8), key=self._seed, digest_size=8).digest()
             is_hit = int.from_bytes(draw) < self.new.probability * 2**64
-        return Claim(is_hit, 0 < nth <= self._claims)
+        is_exhausted = nth > 0 and self._claims >= nth
+        return Claim(is_hit, is_exhausted)
 
     def withdraw_hit(self, reference: weakref.ref[ClientRequest], fault: Fault) -> None:
-        if (request := reference()) is not None and request.fault is fault:
+        request = reference()
+        if request is not None and request.fault is fault:
             request.fault = None
             self.hits -= 1
 
@@ -86,7 +95,8 @@ class FaultInjector(Interceptor):
 
     def patterns_of(self, protocol: str) -> list[RequestPattern]:
         """Returns the patterns of a protocol's rules, for all operations: a queued Redis command names keys of EXEC."""
-        return [each.rule.pattern for each in self._rules.values() if each.rule.pattern.matches_protocol(protocol)]
+        patterns = (active.rule.pattern for active in self._rules.values())
+        return [pattern for pattern in patterns if pattern.matches_protocol(protocol)]
 
     async def choose(self, request: ClientRequest) -> Fault | None:
         """Returns the fault of an admitted request whose resources are recorded.
@@ -94,7 +104,9 @@ class FaultInjector(Interceptor):
         Call it once for each request. A poll may call it again with its result, if no rule applies both times.
         """
         choice = self.choose_or_defer(request)
-        return choice if choice is None or isinstance(choice, Fault) else await choice
+        if choice is None or isinstance(choice, Fault):
+            return choice
+        return await choice
 
     def has_rule_for(self, kind: FaultKind) -> bool:
         """Returns whether any rule has a fault. A protocol can then keep the history that `stale` needs."""
@@ -108,11 +120,13 @@ class FaultInjector(Interceptor):
             return None
         kinds = support.kinds(operation)
         if self._records_kinds:
-            request.fault_kinds = [
-                kind
-                for kind in KINDS
-                if kind in kinds and (kind in request.fault_kinds or support.applies(request, kind))
-            ]
+            applicable: list[FaultKind] = []
+            for kind in KINDS:
+                if kind not in kinds:
+                    continue
+                if kind in request.fault_kinds or support.applies(request, kind):
+                    applicable.append(kind)
+            request.fault_kinds = applicable
         matching = []
         for active in self._rules.values():
             rule = active.rule
@@ -135,36 +149,47 @@ class FaultInjector(Interceptor):
 
     async def _claim_and_inject(self, request: ClientRequest, matching: Sequence[_ActiveRule]) -> Fault | None:
         # All claims start before any is awaited, so that they can share a call.
-        started = [self._claim_remotely(each.counter, each.id) if each.counter else each.claim() for each in matching]
-        claims = [each if isinstance(each, Claim) else await each for each in started]
+        started: list[Claim | Awaitable[Claim | None]] = []
+        for active in matching:
+            if active.counter:
+                started.append(self._claim_remotely(active.counter, active.id))
+            else:
+                started.append(active.claim())
+        claims: list[Claim | None] = []
+        for claim in started:
+            if isinstance(claim, Claim):
+                claims.append(claim)
+            else:
+                claims.append(await claim)
         return self._inject(request, matching, claims)
 
     def _inject(
         self, request: ClientRequest, matching: Sequence[_ActiveRule], claims: Sequence[Claim | None]
     ) -> Fault | None:
         """Gives a request the fault of the oldest rule that hits it. Rules with `#NTH` go first: they hit only once."""
-        for active, claim in sorted(zip(matching, claims, strict=True), key=lambda each: not each[0].rule.nth):
+        for active, claim in sorted(zip(matching, claims, strict=True), key=_lacks_nth):
             if active.id not in self._rules:  # It was removed while another node numbered the request.
                 continue
             if claim is None:
                 active.uncounted += 1
                 continue
             active.is_exhausted |= claim.is_exhausted
-            if claim.is_hit and request.fault is None and not (active.rule.kind == DELAY and self._delays.is_full):
-                active.hits += 1
-                code = _error_code(active.rule, request) or ""
-                # A cycle would keep the request's body until the next collection.
-                withdraw = partial(active.withdraw_hit, weakref.ref(request))
-                operation = request.operation
-                request.fault = Fault(
-                    active.rule, code, operation.protocol.name, operation.name, self._delays, withdraw
-                )
+            if not claim.is_hit or request.fault is not None:
+                continue
+            if active.rule.kind == DELAY and self._delays.is_full:
+                continue
+            active.hits += 1
+            code = _error_code(active.rule, request) or ""
+            # A cycle would keep the request's body until the next collection.
+            withdraw = partial(active.withdraw_hit, weakref.ref(request))
+            operation = request.operation
+            request.fault = Fault(active.rule, code, operation.protocol.name, operation.name, self._delays, withdraw)
         return request.fault
 
     # ---- the admin port's interface
 
     def coverage(self, rule: Rule) -> Coverage:
-        """Returns what is needed to decide whether a rule can ever match."""
+        """Returns this node's operations, and the faults and error codes of those that match a rule."""
         operations: dict[str, list[str]] = {}
         kinds: set[FaultKind] = set()
         codes: dict[str, None] = {}
@@ -191,29 +216,30 @@ class FaultInjector(Interceptor):
                     resource_errors.append(support.resource_error(operation, rule.kind, resource))
                 if rule.kind in ERROR_KINDS & supported_kinds:
                     codes |= dict.fromkeys(support.error_codes(operation, rule.kind))
-        return Coverage(
-            operations,
-            [kind for kind in KINDS if kind in kinds],
-            list(codes),
-            self._is_forwarded(rule),
-            resource_errors[0] if resource_errors and all(resource_errors) else "",
-        )
+        # The resource is invalid only if it is invalid for every matching operation.
+        resource_error = resource_errors[0] if resource_errors and all(resource_errors) else ""
+        ordered_kinds = [kind for kind in KINDS if kind in kinds]
+        return Coverage(operations, ordered_kinds, list(codes), self._is_forwarded(rule), resource_error)
 
     def operations(self) -> list[OperationFaults]:
         """Returns the operations that can get faults."""
-        found = []
+        operations = []
         for name, protocol in self._pipeline.protocols.items():
-            if (support := protocol.fault_support) is None:
+            support = protocol.fault_support
+            if support is None:
                 continue
             for operation in protocol.operations:
-                if operation.name != UNKNOWN and (kinds := support.kinds(operation)):
-                    faults = {
-                        kind: list(support.error_codes(operation, kind)) if kind in ERROR_KINDS else []
-                        for kind in KINDS
-                        if kind in kinds
-                    }
-                    found.append(OperationFaults(name, operation.name, faults))
-        return found
+                if operation.name == UNKNOWN:
+                    continue
+                kinds = support.kinds(operation)
+                if not kinds:
+                    continue
+                codes_by_kind: dict[FaultKind, list[str]] = {kind: [] for kind in KINDS if kind in kinds}
+                for kind, codes in codes_by_kind.items():
+                    if kind in ERROR_KINDS:
+                        codes.extend(support.error_codes(operation, kind))
+                operations.append(OperationFaults(name, operation.name, codes_by_kind))
+        return operations
 
     def add(self, rule_id: str, settings: NodeRule) -> RuleStatus:
         """Adds a rule. Raises ValueError."""
@@ -296,9 +322,19 @@ class FaultInjector(Interceptor):
             self._pipeline.remove(self)
 
 
+def _lacks_nth(rule_and_claim: tuple[_ActiveRule, Claim | None]) -> bool:
+    active, _ = rule_and_claim
+    return not active.rule.nth
+
+
 def _error_code(rule: Rule, request: ClientRequest) -> str | None:
     """Returns the name of a rule's error, None if the request cannot get that error, or empty for another fault."""
-    if rule.kind not in ERROR_KINDS or (support := request.operation.protocol.fault_support) is None:
+    support = request.operation.protocol.fault_support
+    if rule.kind not in ERROR_KINDS or support is None:
         return ""
-    codes = (code for code in support.error_codes(request.operation, rule.kind) if support.error_applies(request, code))
-    return next((code for code in codes if rule.code.lower() in ("", code.lower())), None)
+    for code in support.error_codes(request.operation, rule.kind):
+        if not support.error_applies(request, code):
+            continue
+        if not rule.code or rule.code.lower() == code.lower():
+            return code
+    return None

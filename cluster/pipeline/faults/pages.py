@@ -12,7 +12,7 @@ from cluster.pipeline.faults.config import FaultsSection
 from cluster.pipeline.faults.counters import RemoteCounters
 from cluster.pipeline.faults.distribution import CALL_S_MAX, ClusterFaults, InvalidRule, NodeFailed, RuleList
 from cluster.pipeline.faults.injector import FaultInjector
-from cluster.pipeline.faults.messages import FAULTS_PATH, NODE_PATH, Claim, NewRule, NodeRule
+from cluster.pipeline.faults.messages import FAULTS_PATH, NODE_PATH, Claim, Coverage, NewRule, NodeRule, RuleStatus
 from cluster.pipeline.faults.rule import Rule
 from cluster.pipeline.http_api import HttpRequest
 from cluster.pipeline.permissions import AUTHENTICATED, PUBLIC
@@ -68,9 +68,9 @@ class FaultPages:
         }
         node_routes: dict[str, Callable[..., object]] = {
             f"GET {NODE_PATH}/operations": lambda _: injector.operations(),
-            f"POST {NODE_PATH}/coverage": lambda body: injector.coverage(Rule.parse(self._decode(body, NewRule).rule)),
-            f"PUT {NODE_PATH}/{{rule_id}}": lambda body, rule_id: [injector.add(rule_id, self._decode(body, NodeRule))],
-            f"POST {NODE_PATH}/claims": lambda body: [*map(injector.claim, msgspec.json.decode(body, type=list[str]))],
+            f"POST {NODE_PATH}/coverage": self._coverage,
+            f"PUT {NODE_PATH}/{{rule_id}}": self._add_to_node,
+            f"POST {NODE_PATH}/claims": self._claim,
             f"GET {NODE_PATH}": lambda _: injector.statuses(),
             f"DELETE {NODE_PATH}": lambda _: injector.clear_and_wait(),
             f"DELETE {NODE_PATH}/{{rule_id}}": lambda _, rule_id: injector.remove(rule_id),
@@ -106,10 +106,23 @@ class FaultPages:
 
     def _add_to_cluster(self, body: bytes) -> Awaitable[object]:
         new = self._decode(body, NewRule)
-        return _describe(self._cluster().add(self._runtime.random.bytes(4).hex(), new))
+        rule_id = self._runtime.random.bytes(4).hex()
+        return _describe(self._cluster().add(rule_id, new))
+
+    def _add_to_node(self, body: bytes, rule_id: str) -> list[RuleStatus]:
+        settings = self._decode(body, NodeRule)
+        return [self.injector.add(rule_id, settings)]
+
+    def _coverage(self, body: bytes) -> Coverage:
+        new = self._decode(body, NewRule)
+        return self.injector.coverage(Rule.parse(new.rule))
+
+    def _claim(self, body: bytes) -> list[Claim | None]:
+        rule_ids = msgspec.json.decode(body, type=list[str])
+        return [self.injector.claim(rule_id) for rule_id in rule_ids]
 
     def _cluster(self) -> ClusterFaults:
-        configured = dict(each.split("=") for each in self._section.nodes)
+        configured = dict(entry.split("=") for entry in self._section.nodes)
         return ClusterFaults({**configured, **self._list_nodes()}, self._call)
 
     async def _call_counter(self, address: str, rule_ids: list[str]) -> list[Claim | None]:
@@ -122,7 +135,9 @@ class FaultPages:
         tls = self._tls()
         headers = [("authorization", f"Bearer {cluster_token(self._cluster_keys[0], ROOT)}")]
         try:
-            url = Url("http" if tls is None else "https", *split_address(address), path)
+            scheme = "http" if tls is None else "https"
+            host, port = split_address(address)
+            url = Url(scheme, host, port, path)
             request = prepare_request(url, method, headers, body)
             response = await fetch(self._runtime.net, request, within_s=CALL_S_MAX, limits=FetchLimits(), tls=tls)
         except (FetchFailed, ValueError) as error:
@@ -131,4 +146,5 @@ class FaultPages:
 
 
 async def _describe(result: Awaitable[RuleList]) -> object:
-    return (await result)._asdict()
+    rules = await result
+    return rules._asdict()

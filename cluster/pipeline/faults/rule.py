@@ -75,20 +75,22 @@ class Rule(NamedTuple):
         words = text.strip().rsplit(None, 1)
         if len(words) < 2 or ":" not in words[0]:
             raise ValueError(f"expected {SYNTAX}, as in 's3:PutObject#1 drop-response'")
-        target = words[0]
+        target, fault = words
         nth = 0
-        if found := _NTH.search(target):
-            target = target[: found.start()]
-            nth = int(found[1])
+        if match := _NTH.search(target):
+            target = target[: match.start()]
+            nth = int(match[1])
             if not 1 <= nth <= NTH_MAX:
                 raise ValueError(f"#NTH counts from 1, up to {NTH_MAX:,}")
-        return Rule(" ".join(words), RequestPattern.parse(target), nth, *_parse_fault(words[1]))
+        pattern = RequestPattern.parse(target)
+        kind, code, delay_s = _parse_fault(fault)
+        return Rule(" ".join(words), pattern, nth, kind, code, delay_s)
 
 
 def _parse_fault(text: str) -> tuple[FaultKind, str, float]:
     """Returns the kind, the error's name and the delay. Raises ValueError."""
     name, equals, value = text.partition("=")
-    kind = next((each for each in KINDS if each == name.lower()), None)
+    kind = next((candidate for candidate in KINDS if candidate == name.lower()), None)
     if kind is None:
         nearest = get_close_matches(name.lower(), KINDS, n=1)
         advice = f"did you mean {nearest[0]}?" if nearest else f"the faults are: {', '.join(KINDS)}"
